@@ -105,10 +105,10 @@ fn batches(criterion: &mut Criterion) {
                     bencher.iter(|| work(black_box(&sent)))
                 });
             };
-            bench("taken as sent", &|sent| drop(black_box(store_as_sent(sent))));
-            bench("taken anew", &|sent| drop(black_box(store_reencoded(sent))));
+            bench("stored as sent", &|sent| drop(black_box(store_as_sent(sent))));
+            bench("stored re-encoded", &|sent| drop(black_box(store_reencoded(sent))));
             bench("served as sent", &|sent| drop(black_box(serve_as_sent(sent))));
-            bench("served anew", &|sent| drop(black_box(serve_reencoded(sent))));
+            bench("served re-encoded", &|sent| drop(black_box(serve_reencoded(sent))));
             group.finish();
         }
     }

@@ -190,14 +190,14 @@ impl Broker {
         start: impl FnOnce(Node) -> Result<Node, NodeError>,
     ) -> Result<Broker, NodeError> {
         node.set_limits(topic_limits(&limits, GroupLimits::default()));
-        crate::shape::allow_partitions(node.store().config().logs_max);
+        crate::shape::raise_elements_limit(node.store().config().logs_max);
         node.protect_internal_topics()?;
         node.recover();
         let topics = Topics::default();
         topics.refresh(&node)?;
         // An offline drive's producer state is restored later, on its first idempotent batch.
         let restored = producer_state::restore(&node, topics.writable());
-        if !node.home().goes_offline() {
+        if !node.home().can_go_offline() {
             restored?;
         }
         let groups = Groups::new(limits.memory_bytes_max / 4);

@@ -81,8 +81,9 @@ struct Options {
     /// Maximum client connections. The soft limit on open files is raised to fit, up to the hard limit.
     #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     connections: usize,
-    /// Memory that connections share for large requests and responses. A request other than Produce may be a sixteenth
-    /// of it, and group members may take a quarter. Default: 256MiB, or an eighth of the control group's limit if that is less.
+    /// Memory that connections share for large requests and responses. A request other than Produce may use at most
+    /// 1/16 of it, and consumer group members at most 1/4. Default: 256MiB, or an eighth of the control group's limit
+    /// if that is less.
     #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
     memory: Option<usize>,
     /// Maximum size of a Fetch response, unless its first batch is larger.
@@ -107,7 +108,7 @@ struct Options {
     #[arg(long, default_value_t = GroupLimits::default().members_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     group_members: usize,
     /// Cap on reads of data older than ten seconds while producers are active, in MiB/s or as a size such as 1GiB/s; 0
-    /// leaves it to the store.
+    /// leaves the pacing to the store.
     #[arg(long, default_value = "0", value_name = "MIB", value_parser = bytes_per_second)]
     old_data_rate: u64,
     /// Threads that serve connections. By default, one for each core that has no shard.
@@ -331,7 +332,7 @@ fn run(options: &Options) -> Outcome<()> {
     let service = AdminService::for_node(&node).with_settings(settings);
     let options = options.clone();
     let serving = async move { serve(&options, Arc::new(broker), service, (access, token), listeners, hangup).await };
-    // As a task, it is not polled at every wake-up of a connection.
+    // Spawn it, so that it is not polled each time a connection's task wakes.
     runtime.block_on(async { tokio::task::spawn_local(serving).await })??;
     drop(runtime);
     Ok(node.close()?)

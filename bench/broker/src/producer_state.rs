@@ -63,7 +63,7 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
             bucket_works = false;
         }
         if let Err(error) = scan_idempotent_batches(log, local, replay) {
-            if drive.goes_offline()
+            if drive.can_go_offline()
                 && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_device_failure())
                 || !log.is_available()
             {

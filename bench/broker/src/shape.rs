@@ -94,7 +94,7 @@ pub fn versions(key: ApiKey) -> Option<(i16, i16)> {
     apis().find(|(of, _)| *of == key).map(|(_, versions)| versions)
 }
 
-/// Each API with its lowest and highest version. Its rows are adjacent and ascending.
+/// Each API with its lowest and highest version. Each API's rows in `SHAPES` must be adjacent and sorted by version.
 pub(crate) fn apis() -> impl Iterator<Item = (ApiKey, (i16, i16))> {
     SHAPES.chunk_by(|one, next| one.0 == next.0).map(|rows| (rows[0].0, (rows[0].1, rows[rows.len() - 1].2)))
 }
@@ -108,7 +108,7 @@ pub(crate) fn of(key: ApiKey, version: i16) -> Option<&'static str> {
 static ELEMENTS_LIMIT: AtomicU32 = AtomicU32::new(ELEMENTS_MAX);
 
 /// Raises that limit, so that a request can name every topic and partition of a store.
-pub(crate) fn allow_partitions(logs_max: usize) {
+pub(crate) fn raise_elements_limit(logs_max: usize) {
     ELEMENTS_LIMIT.fetch_max(logs_max.saturating_mul(4).try_into().unwrap_or(u32::MAX), Relaxed);
 }
 

@@ -1,8 +1,8 @@
 //! The `append-throughput` scenario keeps many durable single-record appends in flight.
 //!
 //! The store is warm and has a short retention, so segment files are recycled. The load is one pipelined producer or
-//! many blocking ones. The baseline is the [reference log](crate::reference) with the same producers. Raw I/O is a bare
-//! ring whose writes are as large as the store's mean commit of the same round.
+//! many blocking ones. The baseline is the [reference log](crate::reference) with the same producers. Raw I/O writes
+//! without the store, in writes as large as the store's mean commit in that round.
 
 use super::produce::{append_on_threads, keep_in_flight};
 use super::{Context, Plan};

@@ -140,7 +140,7 @@ fn place(store: StoreId) -> FramePlace {
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
         let entries = log.snapshot(id).map(Entry::Edit).chain(log.entries_beyond_format_1(id));
-        Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
+        Vec::from_iter(entries.chain(log.upload_entries(id, |_| false)))
     });
     let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));
     let keys = state.keys.iter().map(|record| Entry::Key(Box::new(record.clone())));

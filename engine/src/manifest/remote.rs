@@ -36,7 +36,7 @@ impl State {
 
     /// Whether a topic has a segment that `catalog` lists, and so was not deleted since.
     #[must_use]
-    pub fn continues(&self, catalog: &State, topic: &Topic) -> bool {
+    pub fn shares_segment_with(&self, catalog: &State, topic: &Topic) -> bool {
         let logs = self.logs.iter().filter(|(id, _)| id.topic == *topic);
         logs.filter_map(|(id, log)| Some((log, catalog.logs.get(id)?))).any(|(log, listed)| {
             listed.segments.iter().any(|(seq, old)| log.segments.get(seq).is_some_and(|new| new.uid == old.uid))
@@ -87,7 +87,7 @@ impl SegmentRecord {
 }
 
 impl LogRecord {
-    pub(super) fn tier_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Entry> {
+    pub(super) fn upload_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Entry> {
         self.segments.iter().filter(|(_, record)| record.tier.location != Location::Local).map(move |(seq, record)| {
             let (segment, SegmentRecord { uid, tier, .. }) = (SegmentId { log: id.clone(), seq: *seq }, *record);
             Entry::Remote(RemoteEntry::Moved { segment, uid, tier, releases_file: is_released(uid) })
@@ -96,7 +96,8 @@ impl LogRecord {
 }
 
 impl State {
-    /// Uploads run beside the shards, so an entry for a file that has gone meanwhile is ignored.
+    /// Uploads run concurrently with the shards, so an entry is ignored if its file has since been replaced, deleted or
+    /// evicted.
     pub fn apply_remote(&mut self, entry: &RemoteEntry) {
         match entry {
             RemoteEntry::Claim(claim) => self.remote.claim = Some(claim.clone()),
@@ -123,7 +124,8 @@ impl State {
     }
 
     pub(super) fn remote_entries(&self) -> impl Iterator<Item = Entry> {
-        let tiers = self.logs.iter().flat_map(|(id, log)| log.tier_entries(id, |uid| self.released.contains_key(&uid)));
+        let tiers =
+            self.logs.iter().flat_map(|(id, log)| log.upload_entries(id, |uid| self.released.contains_key(&uid)));
         let claim = self.remote.claim.clone().map(RemoteEntry::Claim);
         let deletions = self.remote.deletions.values().copied().map(RemoteEntry::Deleting);
         claim.into_iter().chain(deletions).map(Entry::Remote).chain(tiers)

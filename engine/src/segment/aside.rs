@@ -4,7 +4,7 @@ use crate::id::{Generation, SegmentId, Uid};
 use crate::layout::{self, plain};
 use strandline_disk::{Disk, DiskError, Errno, Name, files, transfer};
 
-/// Durably links a segment's file below `aside`, unless it is there already, and returns that path.
+/// Durably hard-links a segment's file into the `aside` directory, unless it is there already, and returns that path.
 pub async fn keep<D: Disk>(
     disk: &D,
     segment: &SegmentId,
@@ -25,7 +25,7 @@ pub async fn keep<D: Disk>(
     Ok(format!("{}/{name}/{as_uid}", layout::ASIDE_DIRECTORY))
 }
 
-/// Deletes the kept files that are in `seen`, and returns the others.
+/// Deletes the kept files that the previous pass found (`seen`), and returns the UIDs of the others.
 pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, DiskError> {
     let aside = match transfer::open_directory(disk, &disk.root(), &plain(layout::ASIDE_DIRECTORY)).await {
         Err(error) if error.is_absent() => return Ok(Vec::new()),

@@ -213,7 +213,7 @@ impl Tiers {
         let present = BTreeSet::from_iter(state.keys.iter().map(|key| (&key.topic, key.wrapped.id)));
         let mut restored = Vec::new();
         for key in catalog.keys.iter().filter(|key| !present.contains(&(&key.topic, key.wrapped.id))) {
-            let mut is_needed = state.continues(catalog, &key.topic);
+            let mut is_needed = state.shares_segment_with(catalog, &key.topic);
             for log in state.logs.keys().filter(|log| log.topic == key.topic) {
                 is_needed = is_needed || self.may_use_key(log, key.wrapped.id).await?;
             }

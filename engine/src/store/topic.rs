@@ -60,7 +60,7 @@ impl Store {
     /// As [`Store::inventory`].
     pub async fn inventory_async(&self) -> Result<Inventory, OperationError> {
         // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
-        self.common().services.note_use(false);
+        self.common().services.note_space_use(false);
         self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
     }
 

@@ -36,7 +36,7 @@ impl Services {
             calls.cancel();
             std::thread::sleep(Duration::from_millis(1));
         }
-        let may_hang = node.home().goes_offline();
+        let may_hang = node.home().can_go_offline();
         drop(node);
         // Closing the drives has a deadline, and leaves a hung one behind.
         if may_hang && !store.is_available() {

@@ -17,13 +17,13 @@ pub struct GroupLimits {
     pub lasts_at_most_ms: Option<u64>,
 }
 
-/// Leading segments to rewrite as one.
+/// The first segments of a list, to be rewritten as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
     /// The number of segments.
     pub segments: usize,
-    /// Whether to merge even if no record is removed. True if no segment is more than half of the total, so a record is
-    /// copied only when its file at least doubles.
+    /// Whether to merge even if no record is removed. True if no segment holds more than half of the bytes. Such a
+    /// merge at least doubles the size of each record's file, which bounds how often a record is copied.
     pub merges: bool,
 }
 

@@ -49,7 +49,7 @@ pub fn audit_event(event: &'static str, topic: &Topic, base: AuditRecord) -> Aud
     AuditRecord { event, topic: Some(audit::text(&strandline::shard::topic_text(topic))), ..base }
 }
 
-/// Audits the creation of a topic that `is_new`, or else of further partitions.
+/// Runs `create`, and audits it as a new topic if `is_new`, or else as added partitions.
 pub(super) fn audit_creation(
     store: &Store,
     is_new: bool,
@@ -65,7 +65,7 @@ pub(super) fn audit_creation(
     })
 }
 
-/// Fails if the log has a role, and is not leading.
+/// Fails if the log has a replication role and is not the current leader.
 pub(super) fn check_leader(log: &Log) -> Result<()> {
     log.check_leader().map_err(|error| Reason::NotLeader.because(error.to_string()))
 }

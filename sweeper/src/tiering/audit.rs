@@ -64,8 +64,10 @@ pub fn check_catalog(
         });
     };
     let absent = catalog.keys.iter().filter(|listed| keys.iter().all(|key| key.id != listed.wrapped.id));
-    let lost_keys =
-        absent.map(|key| key.topic.clone()).filter(|topic| listing.state.continues(&catalog, topic)).collect();
+    let lost_keys = absent
+        .map(|key| key.topic.clone())
+        .filter(|topic| listing.state.shares_segment_with(&catalog, topic))
+        .collect();
     Ok(CatalogProblems { damaged, lost_keys })
 }
 

@@ -20,7 +20,8 @@ pub struct TierLimits {
     pub segments_per_pass: usize,
     /// A pass starts no upload, and no check of uploaded data, after this many bytes. Default 512 MiB.
     pub upload_bytes_per_pass: u64,
-    /// How long an object stays after the catalog has dropped it, for reads and restores in progress. Default 60 s,
+    /// How long an object stays after the bucket's catalog has dropped it, for reads and restores in progress. Default
+    /// 60 s,
     /// and at most an eighth of `erase_within`.
     pub delete_delay: Duration,
     /// The safety limits for deleting leftover objects, which the manifest does not list.

@@ -83,7 +83,7 @@ fn run_control(arguments: &[String], control: &Control) -> Result<Result<String,
 }
 
 /// The violations that this defect is expected to cause. Fails if the table has no such control.
-pub fn noticed_as(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
+pub fn expected_violations(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
     let defect = sabotage.map(in_table);
     let is_row = |control: &Control| Some(&control.defect) == defect.as_ref() && control.tier() == Some(tier);
     let row = controls::table().into_iter().find(is_row).map(|control| control.noticed_as);
@@ -91,14 +91,14 @@ pub fn noticed_as(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'st
 }
 
 /// Succeeds if at least one of the violations found was expected.
-pub fn judge(noticed_as: &[&str], broken: &BTreeSet<Promise>) -> Result<(), String> {
+pub fn judge(expected_violations: &[&str], broken: &BTreeSet<Promise>) -> Result<(), String> {
     if broken.is_empty() {
         return Err("no violation was found, and one was expected".to_owned());
     }
-    if broken.iter().any(|promise| noticed_as.contains(&promise.text())) {
+    if broken.iter().any(|promise| expected_violations.contains(&promise.text())) {
         return Ok(());
     }
-    Err(format!("it was noticed as something else than {noticed_as:?}: {broken:?}"))
+    Err(format!("it was noticed as something else than {expected_violations:?}: {broken:?}"))
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
                 Some(TestCommand::Faults(options)) => (options.sabotage, Tier::T5Below),
                 _ => (parsed.sabotage, Tier::T3),
             };
-            assert_eq!(noticed_as(sabotage, tier), Ok(control.noticed_as));
+            assert_eq!(expected_violations(sabotage, tier), Ok(control.noticed_as));
             for promise in control.noticed_as {
                 assert!(ALL.iter().any(|known| known.text() == *promise), "{promise}");
             }
@@ -141,6 +141,6 @@ mod tests {
         assert!(judge(&expected, &BTreeSet::new()).is_err());
         assert!(judge(&expected, &BTreeSet::from([Promise::Lives, Promise::Mounts])).is_err(), "another kind");
         assert!(judge(&expected, &BTreeSet::from([Promise::Kept, Promise::Readable])).is_ok());
-        assert!(noticed_as(None, Tier::T3).is_err());
+        assert!(expected_violations(None, Tier::T3).is_err());
     }
 }

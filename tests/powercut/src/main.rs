@@ -37,7 +37,7 @@ mod watch;
 mod work;
 
 use clap::Parser;
-use controls::{judge, noticed_as};
+use controls::{expected_violations, judge};
 use error::{RunError, system};
 use options::{Options, TestCommand};
 use std::os::unix::process::CommandExt;
@@ -101,7 +101,8 @@ fn run(options: &Options) -> Result<bool, RunError> {
     println!("{}", serde_json::to_string(&report).map_err(|error| system("the report")(error.into()))?);
     keep_record(options.record.as_deref(), &report.run());
     let verdict = match options.expect_violation {
-        true => noticed_as(options.sabotage, Tier::T3).and_then(|noticed_as| judge(noticed_as, &report.broken)),
+        true => expected_violations(options.sabotage, Tier::T3)
+            .and_then(|expected_violations| judge(expected_violations, &report.broken)),
         false => report.verdict(options.mode != Some(cut::Mode::Prefix)),
     };
     Ok(report_verdict(verdict))

@@ -143,7 +143,8 @@ fn reading_many_segments_keeps_only_some_of_them_open() {
             next = log.read(next, 100_000).wait().expect("a read").next;
         }
     }
-    // The active segment, its successor, and a read that may still be ending.
+    // The file cache keeps 64 rolled segments open. The other 3 are the active segment, the preallocated next one, and
+    // one whose read is still finishing.
     assert!((1..=64 + 3).contains(&open_files()), "{} files are open", open_files());
     store.close().expect("a clean close");
 }

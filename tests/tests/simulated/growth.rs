@@ -12,7 +12,7 @@ use strandline_tests::harness::{Checked, Machine, Step};
 
 const SEGMENT: usize = 1 << 20;
 const FIRST_ALLOCATION: usize = 128 << 10;
-const BOTH_PATHS: [SyncMode; 2] = [SyncMode::Auto, SyncMode::Dsync];
+const SYNC_MODES: [SyncMode; 2] = [SyncMode::Auto, SyncMode::Dsync];
 const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 const POWER_FAILURE: Step = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
 
@@ -46,7 +46,7 @@ fn fail_allocations(machine: &Machine, errno: Errno) {
 
 #[test]
 fn the_allocation_stays_ahead_of_the_data_and_in_proportion_across_restarts() -> Checked {
-    for (sync, pause) in BOTH_PATHS.into_iter().flat_map(|sync| {
+    for (sync, pause) in SYNC_MODES.into_iter().flat_map(|sync| {
         [Step::Answer, Step::Reopen, Step::Kill { again_after: None }, POWER_FAILURE].map(|pause| (sync, pause))
     }) {
         let mut machine = start(1, sync)?;
@@ -66,7 +66,8 @@ fn a_new_segments_allocation_follows_the_size_of_recent_ones() -> Checked {
     let mut machine = start(2, SyncMode::Auto)?;
     let roll = [SEAL, Step::Idle, Step::Reopen, append(1, 900), Step::Answer];
     machine.run(&[append(100, 5_500), Step::Answer])?;
-    // The first new segment starts small: it was preallocated while its predecessor held the log's whole allowance.
+    // The first new segment starts small: a log may allocate only so far ahead of its data, and all of that was still
+    // reserved for the previous segment.
     for expected_kib in [128..132, 384..420, 384..420, 128..132] {
         machine.run(&roll)?;
         let kib = newest(&mut machine)?.1 >> 10;
@@ -106,7 +107,7 @@ fn a_batch_that_is_larger_than_the_allocation_is_written_only_once_it_has_space(
 
 #[test]
 fn failed_growth_rejects_only_what_does_not_fit_and_the_log_resumes() -> Checked {
-    for (sync, errno) in BOTH_PATHS.into_iter().flat_map(|sync| [(sync, Errno::NOSPC), (sync, Errno::IO)]) {
+    for (sync, errno) in SYNC_MODES.into_iter().flat_map(|sync| [(sync, Errno::NOSPC), (sync, Errno::IO)]) {
         let mut machine = start(5, sync)?;
         fail_allocations(&machine, errno);
         machine.run(&[append(19, 5_500), Step::Answer])?;
@@ -129,7 +130,7 @@ fn failed_growth_rejects_only_what_does_not_fit_and_the_log_resumes() -> Checked
 #[test]
 fn acknowledged_batches_survive_power_failures_during_growth() {
     for_each_seed(20, |seed| {
-        let mut machine = start(seed, BOTH_PATHS[seed as usize % 2])?;
+        let mut machine = start(seed, SYNC_MODES[seed as usize % 2])?;
         for round in 0..6 {
             machine.run(&[
                 append(10, 5_500),

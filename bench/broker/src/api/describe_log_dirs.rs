@@ -17,7 +17,7 @@ pub(super) async fn handle(
 ) -> DescribeLogDirsResponse {
     let inventories = broker.run_blocking(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
     let results = broker.node.drives().into_iter().zip(inventories.into_iter().flatten()).map(|(drive, inventory)| {
-        let uses_drive_paths = broker.node.home().goes_offline();
+        let uses_drive_paths = broker.node.home().can_go_offline();
         let path = if uses_drive_paths { drive.path.display().to_string() } else { broker.options.directory.clone() };
         let mut result = DescribeLogDirsResult::default().with_log_dir(StrBytes::from_string(path));
         match inventory {

@@ -36,7 +36,7 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, fram
         Err(error) => Err(error),
     };
     if let Ok(synced) = &mut synced {
-        if broker.node.all_drives().iter().any(|drive| drive.goes_offline()) {
+        if broker.node.all_drives().iter().any(|drive| drive.can_go_offline()) {
             broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
         }
         let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;

@@ -53,7 +53,7 @@ impl Effect {
             && !matches!(self, Effect::Open { how: OpenFile::Existing | OpenFile::ToRead, .. })
     }
 
-    /// The file whose bytes it needs.
+    /// The file that it reads, modifies or syncs.
     pub(super) fn file(&self) -> Option<Inode> {
         match self {
             Effect::Write(Write { file, .. })

@@ -38,7 +38,7 @@ impl SimWorld {
         self.0.borrow().view_file(path, false, File::allocated_blocks).unwrap_or(0)
     }
 
-    /// The numbers of the disks that have this path open.
+    /// The IDs of the simulated disks that have this path open.
     #[must_use]
     pub fn holders(&self, path: &str) -> Vec<u32> {
         let world = self.0.borrow();
@@ -92,7 +92,7 @@ impl SimWorld {
         self.0.borrow().trace.lines()
     }
 
-    /// Both clocks.
+    /// The wall clock and the monotonic clock.
     #[must_use]
     pub fn now(&self) -> Now {
         self.0.borrow().clock.now()

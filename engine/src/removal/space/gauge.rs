@@ -41,7 +41,7 @@ impl Gauge {
     /// Records a use of space. Returns true for the first use, or the first shortage, since the last sample. The caller
     /// should then wake the removal thread.
     #[must_use]
-    pub(crate) fn note_use(&self, full: bool) -> bool {
+    pub(crate) fn note_space_use(&self, full: bool) -> bool {
         let is_first_shortage = full && !self.full.swap(true, Ordering::Relaxed);
         !self.stale.swap(true, Ordering::Relaxed) || is_first_shortage
     }

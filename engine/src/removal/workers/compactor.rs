@@ -349,7 +349,7 @@ impl<D: Disk> Compactor<D> {
             }
             // A part of it may have been allocated.
             transfer::truncate(&self.disk, file, 0).await?;
-            self.services.note_use(true);
+            self.services.note_space_use(true);
             let waited_ns = self.disk.now().boot_ns.saturating_sub(begun_ns);
             if waited_ns >= SPACE_WAIT_NS || !self.services.pending.has_others(uid) {
                 return Ok(());

@@ -11,7 +11,7 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::backlog::Work;
 use std::sync::Arc;
 
-/// Space can become available this long after removal has freed it, or after a segment has expired.
+/// How long free space may take to appear after a file is removed or a segment expires.
 const SETTLE_NS: u64 = 1_000_000_000;
 
 /// Work queues, the spare pool, the free space gauge, the I/O scheduler and the keyring.
@@ -90,8 +90,8 @@ impl StoreServices {
     }
 
     /// Requests a new sample of free space, after an allocation or, with `refused`, an out-of-space error.
-    pub fn note_use(&self, refused: bool) {
-        if self.gauge.note_use(refused) {
+    pub fn note_space_use(&self, refused: bool) {
+        if self.gauge.note_space_use(refused) {
             self.inbox.nudge();
         }
     }

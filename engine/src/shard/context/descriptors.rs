@@ -15,7 +15,7 @@ pub struct Descriptors {
     waiting: RefCell<VecDeque<(usize, oneshot::Sender<()>)>>,
 }
 
-/// Descriptors reserved for files that are being opened. Open files count by themselves.
+/// Descriptors reserved for files that are being opened. Once a file is open, `Handles` counts it instead.
 pub struct Permit<'a> {
     reserved: &'a Cell<usize>,
     count: usize,
@@ -54,7 +54,7 @@ impl Descriptors {
         self.open() + self.reserved.get()
     }
 
-    /// Grants waiting requests while they fit. Returns whether any did.
+    /// Grants waiting requests while they fit. Returns whether any was granted.
     pub fn grant(&self) -> bool {
         let (mut waiting, mut granted) = (self.waiting.borrow_mut(), false);
         while let Some((_, grant)) = waiting.pop_front_if(|(count, _)| self.try_reserve(*count)) {

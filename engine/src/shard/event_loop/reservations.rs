@@ -24,7 +24,8 @@ impl<D: Disk> Shard<D> {
             _ => return Some(command),
         };
         let shared = &self.core.logs[number].shared;
-        // While the queue is suspended, a reservation ends without the shard. Nothing may overtake what waits then.
+        // While the shard's queue is suspended, a caller clears the reservation directly, so commands may still be
+        // deferred. Later commands must queue behind them.
         let has_deferred = !self.deferred.is_empty() && self.deferred.contains_key(&number);
         match (if has_deferred { Reservation::Active } else { shared.access.reservation() }, command) {
             (Reservation::Active, command) if !self.core.cx.is_closing() => {
@@ -57,7 +58,7 @@ impl<D: Disk> Shard<D> {
         if is_quiet || log.health.is_failed() || log.meta.is_deleted() {
             return refusal(&self.core.cx, log).map_or(Reserved::Ready, Reserved::Refused);
         }
-        // Any operation waits for the earlier ones, and makes the appends before it durable.
+        // Only a barrier: any operation waits for earlier ones, and makes earlier appends durable.
         let (answer, drained) = pair();
         let admitted = self.core.cx.queue.admit_beyond_limit(Class::Control);
         let (control, parts) = self.control();
@@ -65,7 +66,7 @@ impl<D: Disk> Shard<D> {
         Reserved::Draining(drained)
     }
 
-    /// Fails what waits, once the shard is closing.
+    /// Fails all deferred commands. Call it only once the shard is closing.
     pub(super) fn reject_deferred(&mut self) {
         std::mem::take(&mut self.deferred).into_values().flatten().for_each(|command| self.dispatch(command));
     }

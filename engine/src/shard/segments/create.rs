@@ -132,7 +132,7 @@ impl<D: Disk> Creator<D> {
         // The segment's directory and file, and the pool's.
         let permit = self.env.descriptors.reserve(4).await?;
         // Sample free space even when reusing a spare, since other programs may fill the disk.
-        self.env.common.services.note_use(false);
+        self.env.common.services.note_space_use(false);
         if self.size <= self.expected.max(SMALL_SPARE_BYTES)
             && let Some(file) = reuse::reuse(
                 &self.env.disk,

@@ -76,7 +76,7 @@ impl Segments {
         segments.set_growth(Growth::Running);
         let grow = async move {
             let (file, services) = (file.await?, &env.common.services);
-            services.note_use(false);
+            services.note_space_use(false);
             // The gauge is up to a second old, and many files can grow in that time.
             let (free, hard) =
                 (env.disk.space().map_or(u64::MAX, |space| space.free), services.gauge.read().marks.hard);
@@ -130,7 +130,7 @@ impl Segments {
                 if let Err(error) = release.await {
                     tracing::warn!(segment = %file.id, %error, "cannot free unused allocation");
                 }
-                env.common.services.note_use(true);
+                env.common.services.note_space_use(true);
                 SegmentCompletion::Grown(file.uid, Ok(bytes))
             });
         }
@@ -149,7 +149,7 @@ impl Segments {
             (_, Ok(bytes)) => segments.set_allocated(uid, bytes),
             (Some(active), Err(error)) => {
                 tracing::warn!(segment = %active.id, %error, "cannot allocate more of the active segment");
-                core.cx.common.services.note_use(error.is_full());
+                core.cx.common.services.note_space_use(error.is_full());
                 segments.set_growth(Growth::Failed(Box::new(error), core.cx.now().boot_ns));
             }
             (None, Err(_)) => {}

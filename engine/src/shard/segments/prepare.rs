@@ -74,7 +74,7 @@ impl Segments {
             }
             Err(PrepareError::Disk(source)) => {
                 if source.is_full() {
-                    core.cx.common.services.note_use(true);
+                    core.cx.common.services.note_space_use(true);
                 }
                 core.fail_on_flush_error(&source);
                 Some(Unprepared::Disk(source))

@@ -127,7 +127,7 @@ impl Writer {
         if let (Err(source), Some(active)) = (result, log.segments.active()) {
             tracing::error!(segment = %active.id, position = %at, error = %source, "write failed; the log rejects appends");
             if source.is_full() {
-                core.cx.common.services.note_use(true);
+                core.cx.common.services.note_space_use(true);
             }
             log.health.fail(
                 Latch { segment: active.id.clone(), position: at, source: source.clone() },

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use strandline::{Log, Offset};
 
-/// The records and the changes to consumer offsets that a copy of a partition has.
+/// How far a copy of a partition has got, in records and in consumer offset changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     pub end: Offset,
@@ -30,9 +30,9 @@ struct State {
     in_sync: BTreeSet<u64>,
     /// The progress of each replica whose records were compared with the leader's.
     progress: BTreeMap<u64, Progress>,
-    /// Each with its number, in ascending order, and the progress that it waits for.
+    /// The waiting writes as (ID, awaited progress, waker), sorted by ID.
     waiters: Vec<(u64, Progress, Waker)>,
-    waiter_count: u64,
+    last_waiter_id: u64,
 }
 
 impl State {
@@ -175,8 +175,8 @@ impl Future for Confirming<'_> {
         if state.behind(self.wanted).next().is_none() {
             return Poll::Ready(Ok(()));
         }
-        state.waiter_count += 1;
-        let number = *self.waiter.insert(state.waiter_count);
+        state.last_waiter_id += 1;
+        let number = *self.waiter.insert(state.last_waiter_id);
         state.waiters.push((number, self.wanted, context.waker().clone()));
         Poll::Pending
     }

@@ -104,7 +104,7 @@ impl HttpApi {
         let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
         let perform = move |service: &AdminService| {
             let drive =
-                Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.goes_offline());
+                Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.can_go_offline());
             (
                 drive.map(Drive::number),
                 service.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)),

@@ -104,7 +104,7 @@ optional!(TimeOrOff, "off", Time, Duration);
 optional!(MillisOrOff, "off", Millis, u64);
 optional!(AgeOrOff, "off", Age, u64);
 
-/// Milliseconds in a setting whose name gives that unit, so a plain number is clear.
+/// A duration for a setting whose name ends in `_ms`. A number without a unit means milliseconds.
 struct Age;
 
 impl Age {
@@ -159,7 +159,7 @@ impl Paths {
     }
 }
 
-/// An address, or `off`. It is checked when the bucket is set up.
+/// A bucket URL, or `off`. It is checked when the bucket is set up.
 pub(super) struct Url;
 
 impl Url {

@@ -24,7 +24,7 @@ pub(crate) struct Tiers {
     /// Segments that are in the bucket but not in the manifest.
     pub leftovers: u64,
     pub error: Option<String>,
-    /// If a topic was requested, the location of each of its segments that is not only local.
+    /// If a topic was requested, the location of each of its segments whose upload has started.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub segments: BTreeMap<String, String>,
 }

@@ -50,7 +50,7 @@ impl Node {
             }
         }
         for drive in checked.iter().filter(|drive| !drive.intents().is_open()) {
-            drive.change(Drive::create_intent_log).await?;
+            drive.call_in_order(Drive::create_intent_log).await?;
         }
         self.controller.write_atomically(write)
     }

@@ -162,7 +162,7 @@ impl Node {
     /// A handle whose [store](Node::store) and audit log are those of this drive.
     #[must_use]
     pub fn on(&self, drive: &Drive) -> Node {
-        let sweeper = if drive.goes_offline() { drive.sweeper() } else { self.sweeper.clone() };
+        let sweeper = if drive.can_go_offline() { drive.sweeper() } else { self.sweeper.clone() };
         Node { sweeper, home: drive.clone(), ..self.clone() }
     }
 

@@ -38,7 +38,7 @@ impl Node {
         quarantined: usize,
     ) -> Vec<Problem> {
         let is_usable =
-            |drive: &Drive| drive.number == known.number && (drive.sweeper().is_none() || !drive.goes_offline());
+            |drive: &Drive| drive.number == known.number && (drive.sweeper().is_none() || !drive.can_go_offline());
         self.merge_problems(|drive| is_usable(drive).then(|| drive.problems_of(schedule, logs, quarantined)))
     }
 

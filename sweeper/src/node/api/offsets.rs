@@ -127,7 +127,7 @@ impl Node {
     /// another node leads all of them.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let drives = self.controller.drives();
-        if let Some(drive) = drives.iter().find(|drive| drive.goes_offline() && !drive.store.is_available()) {
+        if let Some(drive) = drives.iter().find(|drive| drive.can_go_offline() && !drive.store.is_available()) {
             return Err(drive.offline());
         }
         if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {

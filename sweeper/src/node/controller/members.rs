@@ -111,7 +111,7 @@ fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
     for drive in drives {
         let wait = if drive.store.is_available() { CLOSE_WAIT } else { OFFLINE_CLOSE_WAIT };
         let sweeper = drive.sweeper().as_ref().map(Arc::downgrade);
-        match drive.goes_offline() {
+        match drive.can_go_offline() {
             true => closing.push((started + wait, sweeper, unblock(move || close(drive)))),
             false => close(drive),
         }
@@ -188,7 +188,7 @@ impl Controller {
         *lock(&self.workers) = None;
         close_each(self.drives().to_vec(), |drive| {
             drop(drive.take_workers());
-            if !drive.goes_offline() {
+            if !drive.can_go_offline() {
                 drive.stop_watching();
             }
         });

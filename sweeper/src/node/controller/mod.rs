@@ -29,7 +29,7 @@ pub(super) use open::open;
 pub use saved::SavedLayout;
 pub(super) use sync::Session;
 
-use super::drive::{ChangeThread, Drive};
+use super::drive::{Drive, SerialThread};
 use super::error::{NodeError, Reason, Result};
 use super::topic::no_such_topic;
 use crate::inputs::pins::PinBoard;
@@ -72,7 +72,7 @@ pub(super) struct Controller {
     /// The partitions that callers wait for. They are created together.
     wanted: Mutex<Vec<topics::Wanted>>,
     /// For lookups that wait for a change.
-    lookups: ChangeThread,
+    lookups: SerialThread,
     atomic: crate::atomic::Coordinator,
 }
 

@@ -143,7 +143,7 @@ impl Session<'_> {
         };
         let results = match self.only() {
             Some(drive) => vec![take(drive)],
-            None => block_on(join_all(drives.iter().map(|drive| drive.change(take.clone())))),
+            None => block_on(join_all(drives.iter().map(|drive| drive.call_in_order(take.clone())))),
         };
         let failed = |error| {
             tracing::warn!(%error, "cannot take a drive's snapshot");

@@ -157,7 +157,7 @@ impl Session<'_> {
                     _ => Err(std::io::Error::other("its directory is gone")),
                 }?)
             };
-            writes.push(async move { (drive.clone(), drive.change(write).await) });
+            writes.push(async move { (drive.clone(), drive.call_in_order(write).await) });
         }
         Ok(block_on(join_all(writes)))
     }
@@ -226,7 +226,7 @@ impl Session<'_> {
             let read = |drive: &Drive| {
                 Ok((files::read(&drive.store.config().root).ok(), discovery::resolve(&drive.store.config().root)))
             };
-            let results = block_on(join_all(online.iter().map(|drive| drive.change(read))));
+            let results = block_on(join_all(online.iter().map(|drive| drive.call_in_order(read))));
             let reads =
                 Vec::from_iter(online.iter().zip(results).filter_map(|(drive, read)| Some((drive, read.ok()?))));
             let copies =
@@ -338,7 +338,9 @@ impl Session<'_> {
                 logs: self.progress(&drive).logs.clone(),
                 wanted,
             };
-            tasks.push(async move { (drive.clone(), is_waited_for, drive.change(|drive| task.run(drive)).await) });
+            tasks.push(
+                async move { (drive.clone(), is_waited_for, drive.call_in_order(|drive| task.run(drive)).await) },
+            );
         }
         let mut change = self.layout().propose();
         let mut result = Ok(());

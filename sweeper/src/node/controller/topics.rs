@@ -211,7 +211,7 @@ impl Session<'_> {
         let drive = ready.ok_or_else(|| drives.first().map_or_else(no_majority, Drive::offline))?;
         // Suspend passes, so that nothing expires under a change that may yet be rolled back.
         drive.store.set_passes_suspended(true);
-        let result = block_on(drive.change(make)).and_then(|changed| {
+        let result = block_on(drive.call_in_order(make)).and_then(|changed| {
             self.collect_policy_edits()?;
             (drive.store.is_available() && self.followed(drive).is_some())
                 .then_some(changed)

@@ -32,7 +32,7 @@ impl Drive {
             "drive_failed",
             cause.map(|cause| format!("The drive has failed, and is reopened as soon as it works: {cause}")),
         );
-        if all.0.is_empty() || !self.goes_offline() {
+        if all.0.is_empty() || !self.can_go_offline() {
             all.0.extend(self.store_failures());
         }
         all.0

@@ -119,7 +119,7 @@ impl Drive {
         let interrupted = intent::all(&policies).filter(|(topic, _)| !self.is_reserved(topic));
         let mut results = Vec::from_iter(interrupted.map(|(topic, _)| drive.settle(&topic)));
         let has_begun_epochs = &self.state.lifecycle.has_begun_epochs;
-        if !self.goes_offline() && self.rolls_like_kafka() && !has_begun_epochs.load(SeqCst) {
+        if !self.can_go_offline() && self.rolls_like_kafka() && !has_begun_epochs.load(SeqCst) {
             results.push(self.begin_epochs().map(|()| has_begun_epochs.store(true, SeqCst)));
         }
         results.push(drive.load_offsets().and_then(|()| drive.purge()));
@@ -263,7 +263,7 @@ impl Exclusive<'_> {
 
     pub fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
         // A supervised drive does not know whether a new topic of this name has the policy elsewhere.
-        if (self.goes_offline() && !has_internal_name(topic))
+        if (self.can_go_offline() && !has_internal_name(topic))
             || !self.store.policies().stored().definitions.contains_key(own_policy(topic).as_str())
         {
             return Ok(());

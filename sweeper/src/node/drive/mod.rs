@@ -35,8 +35,8 @@ use strandline::pending::{Pool, block_on};
 use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{Store, Topic};
 
-/// A single thread for changes, which exits after 20 ms without one.
-pub(super) type ChangeThread = Pool<1, 20>;
+/// A single thread that runs calls in order, which exits after 20 ms without one.
+pub(super) type SerialThread = Pool<1, 20>;
 
 /// A handle to one drive of a node. Clones share its state.
 #[doc(hidden)]
@@ -47,7 +47,7 @@ pub struct Drive {
     state: Arc<DriveState>,
 }
 
-/// The store holds this, so it outlasts the handles of its node.
+/// A drive's shared state. The store holds it, so it survives when all `Node` handles are dropped.
 #[derive(Debug, Default)]
 pub(super) struct DriveState {
     sweeper: Mutex<Weak<Sweeper>>,
@@ -68,8 +68,8 @@ pub(super) struct DriveState {
     backup_error: Mutex<Option<String>>,
     /// The segment sizes that policies have set.
     segment_bytes: Mutex<BTreeMap<Topic, u64>>,
-    /// Changes stay in order even if their caller has stopped waiting.
-    changes: ChangeThread,
+    /// These calls stay in order even if their caller has stopped waiting.
+    serial_calls: SerialThread,
     calls: Pool<4>,
 }
 
@@ -118,15 +118,15 @@ impl Drive {
 
     /// Runs a blocking call, and stops waiting for it if the drive is taken offline.
     pub fn call<T: Send + 'static>(&self, call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Result<T> {
-        if self.goes_offline() { block_on(self.run_on(&self.state.calls, call)) } else { call(self) }
+        if self.can_go_offline() { block_on(self.run_on(&self.state.calls, call)) } else { call(self) }
     }
 
-    /// Like [`Drive::call`], but async, and runs after all earlier changes.
-    pub(super) async fn change<T: Send + 'static>(
+    /// Like [`Drive::call`], but async, and runs after all calls that it queued earlier.
+    pub(super) async fn call_in_order<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.run_on(&self.state.changes, call).await
+        self.run_on(&self.state.serial_calls, call).await
     }
 
     async fn run_on<T: Send + 'static, const THREADS: usize, const IDLE: u64>(

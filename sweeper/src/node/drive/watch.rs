@@ -56,7 +56,7 @@ impl Drive {
     }
 
     /// Whether a failure or a hang takes it offline. Otherwise it serves what it can.
-    pub fn goes_offline(&self) -> bool {
+    pub fn can_go_offline(&self) -> bool {
         self.state.watched.supervisor.get().is_some()
     }
 
@@ -132,7 +132,7 @@ impl Drive {
     pub(in crate::node) fn reopen(&self) -> Result<(), OpenError> {
         self.store.suspend();
         // It may have missed changes to the policies.
-        self.store.set_passes_suspended(self.goes_offline());
+        self.store.set_passes_suspended(self.can_go_offline());
         self.state.watched.opens.fetch_add(1, SeqCst);
         self.store.reopen_suspended()
     }
@@ -190,7 +190,7 @@ impl Watch {
         if lock(&self.drive.state.watched.cause).replace(cause.clone()).is_none() {
             tracing::error!(drive = ?self.drive.store.config().root, cause, "the drive has failed");
         }
-        if self.drive.goes_offline() {
+        if self.drive.can_go_offline() {
             self.drive.store.suspend();
         }
     }
@@ -206,9 +206,9 @@ impl Watch {
             self.progress_at = Instant::now();
         }
         let is_stalled = self.progress_at.elapsed() >= STALL;
-        if is_stalled || (self.drive.goes_offline() && self.checked_at.elapsed() >= STALL) {
+        if is_stalled || (self.drive.can_go_offline() && self.checked_at.elapsed() >= STALL) {
             match self.probe(is_stalled) {
-                Err(error) if self.drive.goes_offline() && !is_shortage(&error) => self.fail(error.to_string()),
+                Err(error) if self.drive.can_go_offline() && !is_shortage(&error) => self.fail(error.to_string()),
                 _ => {}
             }
             self.checked_at = Instant::now();
@@ -239,7 +239,7 @@ impl Watch {
                 None if self.has_progressed() => {}
                 None => {
                     self.fail("it does not respond".to_owned());
-                    if self.drive.goes_offline() {
+                    if self.drive.can_go_offline() {
                         self.drive.store.suspend_hung();
                     }
                 }
@@ -250,7 +250,7 @@ impl Watch {
     fn recover(&mut self) {
         let Drive { state, store, .. } = self.drive.clone();
         // A node's only drive serves reads for as long as it can. Once released, it can be unmounted.
-        if self.drive.goes_offline() || self.probe(false).is_err_and(|error| !is_shortage(&error)) {
+        if self.drive.can_go_offline() || self.probe(false).is_err_and(|error| !is_shortage(&error)) {
             store.release();
         }
         if Instant::now() < self.attempt_at {

@@ -64,7 +64,8 @@ fn check_scan(content: &[u8], expected: &Expected) {
     let scanned = drive(&disk, scan(SegmentSource::new(&disk, &file), expected)).expect("no I/O error");
     let reads = disk.world().operations() - before;
     check_bounds(&scanned, content.len() as u64, expected);
-    // The forward scan, its windows and the search past the end each read the file at most a few times.
+    // The forward scan, its checks of the ranges that may have been in flight, and the search past the end each read
+    // the file at most a few times.
     let most = 64 + 16 * (content.len() / BLOCK) as u64;
     assert!(reads <= most, "{reads} reads of a file of {} bytes, {} damages", content.len(), scanned.damage.len());
     scrub(&disk, &file, expected, &scanned);

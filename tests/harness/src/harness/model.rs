@@ -30,7 +30,7 @@ pub struct Held {
     pub sent: Sent,
     /// Its first offset.
     pub first: Offset,
-    /// Its store time, if known.
+    /// Its store time, or 0 if unknown.
     pub store_time_ms: u64,
     /// Whether it was acknowledged. Otherwise it was only found readable after a recovery.
     pub acknowledged: bool,
@@ -247,9 +247,9 @@ impl Model {
     ///
     /// # Errors
     /// If the acknowledgement violates a guarantee.
-    pub fn acknowledge(&mut self, log: usize, serial: u64, receipt: &Receipt, tolerant: bool) -> Checked {
+    pub fn acknowledge(&mut self, log: usize, serial: u64, receipt: &Receipt, faults_injected: bool) -> Checked {
         let log = self.log(log);
-        if tolerant {
+        if faults_injected {
             // A failure silently drops batches that were only accepted, and their offsets are reused.
             // Whether a failed batch survived becomes known when the log resumes.
             while log.offset_of(serial).is_some_and(|first| first > receipt.first)

@@ -17,7 +17,7 @@ pub mod tree;
 
 pub use options::Options;
 
-use crate::controls::{judge, noticed_as};
+use crate::controls::{expected_violations, judge};
 use crate::error::{RunError, system};
 use crate::{keep_record, next_seed, report_verdict};
 use std::collections::BTreeSet;
@@ -37,7 +37,8 @@ pub fn run(options: &Options) -> Result<bool, RunError> {
     println!("{}", serde_json::to_string(&report).map_err(|error| system("the report")(error.into()))?);
     keep_record(options.record.as_deref(), &report.run());
     let verdict = match options.expect_violation {
-        true => noticed_as(options.sabotage, Tier::T5Below).and_then(|noticed_as| judge(noticed_as, &report.broken)),
+        true => expected_violations(options.sabotage, Tier::T5Below)
+            .and_then(|expected_violations| judge(expected_violations, &report.broken)),
         false => report.verdict(),
     };
     Ok(report_verdict(verdict))

@@ -54,7 +54,7 @@ impl<D: Disk> SpaceMonitor<D> {
     /// Requests the release of the emergency reserve, because removal itself has run out of space.
     pub fn request_reserve(&self) {
         self.needs_reserve.set(true);
-        self.services.note_use(true);
+        self.services.note_space_use(true);
         self.services.inbox.nudge();
     }
 
@@ -65,7 +65,7 @@ impl<D: Disk> SpaceMonitor<D> {
             self.services.inbox.nudge();
         }
         if self.lacks_reserve.get() {
-            self.services.note_use(false);
+            self.services.note_space_use(false);
         }
     }
 

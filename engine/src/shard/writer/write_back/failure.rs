@@ -49,7 +49,7 @@ impl WriteBack {
             tracing::error!(log = %log.id, %error, "write-back failed; the log rejects appends but has lost nothing");
             let is_transient =
                 !error.is_failed_flush() && (error.is_without_room() || error.verb == OperationKind::Open);
-            core.cx.common.services.note_use(error.is_full());
+            core.cx.common.services.note_space_use(error.is_full());
             failures::fail_log(&core.cx, &mut core.logs, number, error, is_transient);
             core.fail_on_flush_error(error);
         }

@@ -222,7 +222,7 @@ impl Drive {
         changes: &[(Log, Option<Committed>)],
         author: Author,
     ) -> Result<()> {
-        if !self.goes_offline() {
+        if !self.can_go_offline() {
             return self.append_commit(group, changes, author).await;
         }
         if changes.iter().all(|(log, _)| log.is_available()) {

@@ -13,7 +13,7 @@ impl Drive {
     /// The position of each group in one log, with every commit that is durable.
     pub async fn offsets_of(&self, log: &Log) -> Result<BTreeMap<String, Committed>> {
         if !self.has_offsets() {
-            self.change(Drive::require_offsets).await?;
+            self.call_in_order(Drive::require_offsets).await?;
         }
         self.check_offsets_final()?;
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else { return Ok(BTreeMap::new()) };
