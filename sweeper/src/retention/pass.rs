@@ -223,14 +223,7 @@ impl Sweep {
         );
         self.expire(store, expire, &mut report);
         shorten::apply(store, &cuts, deadline);
-        for (segment, _) in roll {
-            match roll_one(store, &segment) {
-                Ok(()) => report.rolled.push(segment),
-                Err(error) => {
-                    report.failures.push(Failure { segment, doing: SegmentOperation::Roll, error: error.into() })
-                }
-            }
-        }
+        roll_all(store, roll.into_iter().map(|(segment, _)| segment), &mut report);
         set_timers(store, timers, &mut report);
         report.removal = store.counters().removal;
         Ok(report)
@@ -405,6 +398,15 @@ fn changed_timers(snapshot: &Snapshot) -> Vec<RollTimer> {
 }
 
 /// Updates the engine's roll timers, ignoring deleted logs.
+fn roll_all(store: &Store, segments: impl Iterator<Item = SegmentId>, report: &mut Report) {
+    for segment in segments {
+        match roll_one(store, &segment) {
+            Ok(()) => report.rolled.push(segment),
+            Err(error) => report.failures.push(Failure { segment, doing: SegmentOperation::Roll, error: error.into() }),
+        }
+    }
+}
+
 fn set_timers(store: &Store, timers: Vec<RollTimer>, report: &mut Report) {
     for timer in timers {
         let age = timer.segment_max_age_ms.map(Duration::from_millis);

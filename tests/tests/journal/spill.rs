@@ -295,7 +295,7 @@ fn a_deletion_drops_a_backlog_without_writing_it_back() {
         sim.world.keep_trace(true);
         let written = traced(&sim.world, &["start", "Write", SEGMENT]);
         sim.delete(0);
-        (0..2).for_each(|_| sim.advance_secs(31));
+        (0..8).for_each(|_| sim.advance_secs(31));
         assert_eq!(traced(&sim.world, &["start", "Write", SEGMENT]), written);
         assert!(paths(&sim.world, RESCUE).is_empty(), "the deleted log holds the spill file");
         sim.recreate(0);

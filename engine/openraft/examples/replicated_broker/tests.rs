@@ -87,6 +87,20 @@ async fn check(members: &Addresses, partition: u32, (records, offsets): &Acknowl
     }
 }
 
+/// Puts a proxy on every link. Returns the addresses as each member sees them, and the proxies' tasks.
+async fn proxy_links(members: &Addresses, cuts: &Cuts) -> (BTreeMap<u64, Addresses>, JoinSet<()>) {
+    let mut links = JoinSet::new();
+    let mut views = BTreeMap::from_iter(members.keys().map(|id| (*id, members.clone())));
+    for (from, view) in &mut views {
+        for (to, address) in view.iter_mut().filter(|(to, _)| *to != from) {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let target = std::mem::replace(address, listener.local_addr().expect("bound"));
+            links.spawn(forward(listener, target, (*from.min(to), *from.max(to)), cuts.clone()));
+        }
+    }
+    (views, links)
+}
+
 async fn run_seed(seed: u64) -> usize {
     let mut random = Random::new(seed);
     let place = tempfile::tempdir().expect("a directory");
@@ -97,15 +111,7 @@ async fn run_seed(seed: u64) -> usize {
     });
     let members = Addresses::from_iter((1..).zip(reserved.iter().map(|socket| socket.local_addr().expect("bound"))));
     let cuts = Cuts::default();
-    let mut links = JoinSet::new();
-    let mut views = BTreeMap::from_iter(members.keys().map(|id| (*id, members.clone())));
-    for (from, view) in &mut views {
-        for (to, address) in view.iter_mut().filter(|(to, _)| *to != from) {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let target = std::mem::replace(address, listener.local_addr().expect("bound"));
-            links.spawn(forward(listener, target, (*from.min(to), *from.max(to)), cuts.clone()));
-        }
-    }
+    let (views, _links) = proxy_links(&members, &cuts).await;
     let start = |id: u64| {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.args(["--exact", "--nocapture", "tests::no_fault_loses_or_reorders_what_was_acknowledged"]);

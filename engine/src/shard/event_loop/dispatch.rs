@@ -1,6 +1,6 @@
 //! Routes commands, timers and completions to the components.
 
-use super::Shard;
+use super::{CloseError, Shard};
 use crate::config::sabotaged;
 use crate::log::Waiting;
 use crate::pending::Answer;
@@ -106,9 +106,7 @@ impl<D: Disk> Shard<D> {
                 admitted.answer(answer, set_max_age(core, &log, age))
             }
             Command::Inventory { answer, admitted } => {
-                checkpoint_watermarks(core);
-                parts.segments.unblock_retention(core);
-                parts.segments.release_unused(core);
+                self.prepare_inventory();
                 self.inventories.start(&self.core, answer, admitted);
             }
             Command::InventoryOf { logs, answer, admitted } => admitted.answer(answer, Ok(list_some(core, &logs))),
@@ -124,19 +122,12 @@ impl<D: Disk> Shard<D> {
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);
-                if let Some(number) = core.logs.open(&core.cx, log, options, answer) {
-                    apply_options(core, number);
-                }
+                core.logs.open(&core.cx, log, options, answer).inspect(|number| apply_options(core, *number));
             }
-            Command::Close { answer } => {
-                core.cx.begin_closing();
-                self.closer = Some(answer);
-                self.reject_deferred();
+            Command::Close { answer } => self.begin_closing(answer),
+            Command::Reserve { logs, change, answer } => {
+                answer.give(Ok(logs.into_iter().map(|(log, state)| self.reserve(log, state, change)).collect()))
             }
-            Command::Reserve { logs, change, answer } => answer.give(Ok(logs
-                .into_iter()
-                .map(|(number, reservation)| self.reserve(number, reservation, change))
-                .collect())),
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {
                 if let Some(catalog) = &mut self.catalog {
@@ -144,6 +135,18 @@ impl<D: Disk> Shard<D> {
                 }
             }
         }
+    }
+
+    fn prepare_inventory(&mut self) {
+        checkpoint_watermarks(&mut self.core);
+        self.segments.unblock_retention(&mut self.core);
+        self.segments.release_unused(&mut self.core);
+    }
+
+    fn begin_closing(&mut self, answer: Answer<Result<(), CloseError>>) {
+        self.core.cx.begin_closing();
+        self.closer = Some(answer);
+        self.reject_deferred();
     }
 
     pub(super) fn fire_timers(&mut self) {

@@ -159,9 +159,11 @@ fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
     logs[1][0].become_leader(4, &[]).and_then(|()| logs[1][0].append("new")).expect("stored");
     assign(5, 1, &logs[1], &logs[0]);
     replicating(&nodes, 1, nodes[1].commit_async("ahead", &logs[1][0], 500));
-    replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
     assert_eq!(offsets(&nodes[0]), offsets(&nodes[1]));
+    replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
     assert_eq!(nodes[0].committed("g", &logs[0][0]).expect("known"), Some(1));
+    // The first record of a new epoch limits a position past the end to where the previous epoch ended.
+    assert_eq!(nodes[0].committed("ahead", &logs[0][0]).expect("known"), Some(2));
 }
 
 #[test]

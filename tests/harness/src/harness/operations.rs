@@ -114,9 +114,8 @@ impl Machine {
                 self.resolve_failed((log, serial), &answer, |_| None);
                 let Some(until) = self.apply_result(request, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].fence;
-                ensure(Some(until) == wanted, "a fence says how far repairs go", || {
-                    format!("{until} and not {wanted:?}")
-                })?;
+                let describe = || format!("{until} and not {wanted:?}");
+                ensure(Some(until) == wanted, "a fence says how far repairs go", describe)?;
             }
             OperationResponse::Delete(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
