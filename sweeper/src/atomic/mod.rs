@@ -1,8 +1,8 @@
 //! Atomic writes to several logs, on any shards and drives.
 //!
 //! One thread runs them in rounds. A round reserves its logs, checks the conditions, and stores each drive's parts as a
-//! record in that drive's [intent log](intents). It is committed once all its drives have their record, and only then
-//! are the parts appended. After a crash or a failure, [recovery](settle) completes or abandons it.
+//! record in that drive's intent log. It is committed once all its drives have their record, and only then
+//! are the parts appended. After a crash or a failure, recovery completes or abandons it.
 
 mod intents;
 mod record;
