@@ -32,7 +32,7 @@ const RISE: f64 = 0.04;
 /// It falls by at most this.
 const FALL: f64 = 0.5;
 const SURPLUS_MIN: f64 = 1.0 / 128.0;
-/// Every job starts with this. It is low, since a file system does much of a removal after a short job is over.
+/// Removal and metadata work start with this, since the file system does much of it after a short job is over.
 const SURPLUS_FIRST: f64 = 1.0 / 64.0;
 /// At first, the surplus rises quickly towards this.
 const SURPLUS_EXPECTED: f64 = 0.5;
@@ -171,7 +171,11 @@ impl Budget {
         let is_new = now_ns > self.active_ns[class as usize] + STALE_NS;
         let is_in_use = |other| other != Class::Scrub && now_ns <= self.active_ns[other as usize] + ACTIVE_NS;
         if is_new && !Class::ALL.into_iter().any(is_in_use) {
-            self.surplus_limits = [SURPLUS_FIRST; 2];
+            let first = match class {
+                Class::Removal | Class::Orphans | Class::Metadata => SURPLUS_FIRST,
+                _ => (self.mean_surplus.min(SURPLUS_EXPECTED) / 2.0).max(SURPLUS_MIN),
+            };
+            self.surplus_limits = [first; 2];
         }
         self.active_ns[class as usize] = now_ns;
     }
@@ -316,12 +320,16 @@ mod tests {
     }
 
     #[test]
-    fn a_job_starts_slowly_even_beside_a_scrub() {
-        let mut budget = Budget::new(1_000_000);
-        budget.note_activity(Class::Scrub, 2 * STALE_NS);
-        budget.surplus_limits = [SURPLUS_MAX; 2];
-        budget.note_activity(Class::Removal, 2 * STALE_NS);
-        assert_eq!(budget.surplus(), 1.0 / 64.0);
+    fn transfers_start_from_what_was_learnt_and_removal_slowly_even_beside_a_scrub() {
+        let surplus = |class, mean_surplus| {
+            let mut budget = Budget { mean_surplus, ..Budget::new(1_000_000) };
+            budget.note_activity(Class::Scrub, 2 * STALE_NS);
+            budget.surplus_limits = [SURPLUS_MAX; 2];
+            budget.note_activity(class, 2 * STALE_NS);
+            budget.surplus()
+        };
+        assert_eq!([4.0, 0.04].map(|mean| surplus(Class::ColdRead, mean)), [0.25, 0.02]);
+        assert_eq!(surplus(Class::Removal, 4.0), 1.0 / 64.0);
     }
 
     /// Simulates `count` appends, five a second, all beside background work. They are late while the surplus exceeds
