@@ -159,14 +159,16 @@ impl Source<'_> {
             info.segments.iter().for_each(|_| pause(&()));
             let effective = in_force(policies, &info.id.topic, defaults, self.backstop_max_age_ms);
             let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
-            let log = info.pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
+            // A pin at the end holds nothing. Every idle replicated log has one, and a lookup waits for the shard.
+            let pinned = info.pinned.filter(|from| info.segments.iter().any(|segment| segment.end > *from));
+            let log = pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
             let watermark = log.and_then(|log| log.high_watermark());
             pins.extend(watermark.map(|from| Pin {
                 holder: "the high watermark".to_owned(),
                 from,
                 bytes_max: u64::MAX,
             }));
-            pins.extend(info.pinned.filter(|from| Some(*from) != watermark).map(engine_pin));
+            pins.extend(pinned.filter(|from| Some(*from) != watermark).map(engine_pin));
             KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
         });
         let mut logs: Vec<KeptLog> = logs.collect();
