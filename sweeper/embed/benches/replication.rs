@@ -85,12 +85,21 @@ async fn write(load: Load, store: &Strandline, logs: &[Log], random: u64) -> Res
     }
 }
 
-async fn consume(logs: Vec<Log>) -> Result<()> {
+async fn consume(logs: Vec<Log>, case: &str) -> Result<()> {
     let mut subscription = Subscription::new();
     logs.iter().enumerate().for_each(|(index, log)| subscription.insert(index, log, 0));
+    let mut has_warned = false;
     loop {
         for index in subscription.ready_async().await {
-            std::hint::black_box(subscription.read_async(&index).await?.into_iter().flatten().count());
+            match subscription.read_async(&index).await {
+                Err(error) if error.is_out_of_range() => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        println!("warning: in one round of \"{case}\", records expired before the consumer read them");
+                    }
+                    subscription.insert(index, &logs[index], logs[index].offsets().end);
+                }
+                read => _ = std::hint::black_box(read?.into_iter().flatten().count()),
+            }
         }
         tokio::task::yield_now().await;
     }
@@ -128,7 +137,7 @@ async fn measure(case: Case, tasks: u64, time: Duration) -> Result<f64> {
             log.append_replicated_async(log.batch(), Duration::from_secs(60)).await?;
         }
     }
-    running.spawn_local(consume(logs.clone()));
+    running.spawn_local(consume(logs.clone(), case.name));
     let count = Rc::new(Cell::new(0u64));
     for task in 0..tasks + u64::from(case.load == Load::AppendBesideAtomic) {
         let (store, logs, count) = (store.clone(), logs.clone(), count.clone());
