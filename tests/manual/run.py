@@ -22,6 +22,7 @@ EXEMPT = [
     ("backup", "strandline-backup.timer", "needs systemd's timers; tests/ops/backup_routine.rs runs their command"),
     ("embedding", "[dependencies]", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
+    ("replication", "--example replicated_broker", "builds an example, which .ci/run runs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
 ]
 # Blocks of from-kafka.md that only `.ci/manual --full` runs, because Kafka and MirrorMaker are slow to start.
