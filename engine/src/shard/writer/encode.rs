@@ -1,7 +1,7 @@
 //! Encodes a log's queued batches into a registered buffer: the open journal frame, or a write of its own.
 
-use super::Writer;
 use super::direct::Write;
+use super::{Writer, gather};
 use crate::batch::Batch;
 use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
@@ -88,7 +88,7 @@ impl Writer {
         let carried = (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(None));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
-        let (count, length) = select_batches(log, bytes_max);
+        let (count, length) = self.end_near_block(cx, log, number, select_batches(log, bytes_max));
         self.demand.pipelining |= are_large(count, length);
         // No backlog serves reads of these batches.
         let is_worth_caching = log.is_cached.get() || self.is_alone(number) || length >= CACHE_UNREAD_FROM_BYTES;
@@ -142,6 +142,37 @@ impl Writer {
         let level = flight.level().filter(|_| !must_flush).unwrap_or(Level::Durable);
         self.direct.write((cx, &self.mailbox), (log, number), Write { file, buffer, at, level, payload: None }, flight);
         Some(())
+    }
+
+    /// Leaves the newest of the `selected` batches to the next gathered write, if this one then needs less padding.
+    /// Only batches that nothing waits for stay behind, and only in the first half of their flush interval.
+    fn end_near_block<D: Disk>(
+        &self,
+        cx: &Context<D>,
+        log: &Log<Admitted>,
+        number: LogNumber,
+        selected: (usize, usize),
+    ) -> (usize, usize) {
+        let may_wait = self.router.plan.gathers && !self.router.is_sole(number) && gather::may_wait(cx);
+        if !may_wait || log.appends.has_queued_caller() || gather::is_needed_now(log) {
+            return selected;
+        }
+        let active = log.segments.active().expect("space was reserved in an active segment");
+        let (mut count, mut length) = selected;
+        let mut best = selected;
+        while let Some(last) = log.appends.queued().get(count.wrapping_sub(1))
+            && cx.elapsed_since(last.start_ns) < cx.config.flush_interval / 2
+        {
+            count -= 1;
+            length -= total_length(last.batch.payload().len());
+            if length < WRITE_ONCE_FROM || selected.1 - length > BLOCK {
+                break;
+            }
+            if active.pad_bytes(length) < active.pad_bytes(best.1).min(length / PAD_FRACTION) {
+                best = (count, length);
+            }
+        }
+        best
     }
 
     /// Whether the log's direct writes are the shard's only commits.

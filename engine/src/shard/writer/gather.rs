@@ -7,8 +7,10 @@ use super::Acknowledged;
 use crate::config::CheckedConfig;
 use crate::log::Log;
 use crate::route::WINDOW_NS;
+use crate::shard::context::Context;
 use crate::shard::protocol::{Admitted, LogNumber};
 use std::collections::BTreeSet;
+use strandline_disk::Disk;
 
 /// The share of the callers' outstanding bytes that waits here. The rest keeps the drive and the callers busy.
 const WAITING_SHARE: f64 = 2.0 / 3.0;
@@ -23,6 +25,16 @@ const ACCEPTED_WAIT_SHARE: f64 = 0.9;
 const ACCEPTED_QUEUE_SHARE: f64 = 0.55;
 /// The queue grows to at most this many times `outstanding_max`.
 const QUEUE_FACTOR_MAX: usize = 4;
+
+/// Whether the shard lets batches wait. The file of a log with queued batches cannot be evicted.
+pub fn may_wait<D: Disk>(cx: &Context<D>) -> bool {
+    !cx.is_closing() && !cx.descriptors.has_waiters()
+}
+
+/// Whether an operation or an immediate flush waits for the log's queued batches.
+pub fn is_needed_now(log: &Log<Admitted>) -> bool {
+    log.gate.has_waiting() || log.appends.is_flush_urgent()
+}
 
 /// A shard's load in one window.
 #[derive(Clone, Copy, Default)]
@@ -116,7 +128,7 @@ impl Gatherer {
     pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, is_full: bool) {
         let appends = &log.appends;
         let accepted_wait_ns = (ACCEPTED_WAIT_SHARE * config.flush_interval.as_nanos() as f64) as u64;
-        let wait_ns = if is_full || log.gate.has_waiting() || appends.is_flush_urgent() {
+        let wait_ns = if is_full || is_needed_now(log) {
             0
         } else if appends.has_queued_caller() {
             self.wait_ns.min(accepted_wait_ns)

@@ -2,7 +2,7 @@
 
 use super::encode::PIPELINE_BYTES;
 use super::route::Route;
-use super::{Writer, throttle};
+use super::{Writer, gather, throttle};
 use crate::config::SmallCommits;
 use crate::error::AppendError;
 use crate::format::batch::total_length;
@@ -39,8 +39,7 @@ impl Writer {
         if self.gatherer.is_empty() || (self.router.plan.gathers && !self.direct.has_free_slot(cx)) {
             return None;
         }
-        // The file of a log with queued batches cannot be evicted.
-        let may_wait = self.router.plan.gathers && !cx.is_closing() && !cx.descriptors.has_waiters();
+        let may_wait = self.router.plan.gathers && gather::may_wait(cx);
         let slots = cx.config.outstanding_max + cx.ledger().freed_early();
         self.gatherer.pop(if may_wait { cx.now().boot_ns } else { u64::MAX }, slots)
     }
