@@ -39,7 +39,7 @@ pub struct LoadTest {
     #[arg(long, value_name = "LIMIT", value_parser = retention)]
     pub retention: Option<Policy>,
     /// Target for the p99 of durable appends, counted from their scheduled time. On its own, this runs the
-    /// broker-day scenario with that target. If no rate holds it or the result is inconclusive, the exit status is 1
+    /// broker-day scenario with that target. If no rate holds it or that scenario is inconclusive, the exit status is 1
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = target)]
     pub p99: Duration,
     /// Repeat the test for 2 to 4 values of one store setting, such as shards=1,2

@@ -21,6 +21,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct Traffic {
     /// For how long the busiest shard had a commit in flight, or appends that waited for one.
     pub busy_ns: u64,
+    /// For how long the busiest shard's thread was not asleep.
+    pub awake_ns: u64,
     /// The appends that were written, their payload, and the sum of their latencies.
     pub appends: u64,
     pub appended_bytes: u64,
@@ -48,6 +50,7 @@ impl Traffic {
 
     fn add(&mut self, other: &Traffic) {
         self.busy_ns = self.busy_ns.max(other.busy_ns);
+        self.awake_ns = self.awake_ns.max(other.awake_ns);
         self.appends += other.appends;
         self.appended_bytes += other.appended_bytes;
         self.waited_ns += other.waited_ns;
@@ -67,10 +70,28 @@ struct State {
     policy: Policy,
     window: Traffic,
     window_start_ns: u64,
-    /// The busy time of each shard in the window.
-    busy_ns: Vec<u64>,
-    /// The last window with appends.
-    last_window: Traffic,
+    /// The busy time and the time awake of each shard in the window.
+    times_ns: Vec<[u64; 2]>,
+    mix: RouteMix,
+}
+
+/// The bytes that lately took each route. A window's weight falls with each later one that has appends.
+#[derive(Clone, Copy, Debug, Default)]
+struct RouteMix {
+    appended: u64,
+    direct: u64,
+    spilled: u64,
+}
+
+impl RouteMix {
+    fn with(self, window: &Traffic) -> RouteMix {
+        let add = |old: u64, new: u64| if window.appends > 0 { old * 3 / 4 + new } else { old + new };
+        RouteMix {
+            appended: add(self.appended, window.appended_bytes),
+            direct: add(self.direct, window.direct_bytes),
+            spilled: add(self.spilled, window.spilled_bytes),
+        }
+    }
 }
 
 /// One store's routing policy and the traffic that it is based on.
@@ -85,28 +106,28 @@ impl Routing {
     /// Returns the number under which a shard reports.
     pub fn join(&self) -> usize {
         let mut state = self.state();
-        state.busy_ns.push(0);
-        state.busy_ns.len() - 1
+        state.times_ns.push([0; 2]);
+        state.times_ns.len() - 1
     }
 
     /// Adds what a shard has done since its last report, and returns the plan to follow.
     pub fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
         let prescribed = Plan::prescribed(setting);
         let mut state = self.state();
-        state.busy_ns[shard] += traffic.busy_ns;
-        let busy_ns = state.busy_ns[shard];
-        state.window.add(&Traffic { busy_ns, ..*traffic });
+        let [busy_ns, awake_ns] = &mut state.times_ns[shard];
+        *busy_ns += traffic.busy_ns;
+        *awake_ns += traffic.awake_ns;
+        let totals = Traffic { busy_ns: *busy_ns, awake_ns: *awake_ns, ..*traffic };
+        state.window.add(&totals);
         let elapsed_ns = now_ns.saturating_sub(state.window_start_ns);
         if elapsed_ns >= WINDOW_NS {
             let window = std::mem::take(&mut state.window);
             state.window_start_ns = now_ns;
-            state.busy_ns.fill(0);
+            state.times_ns.fill([0; 2]);
             if prescribed.is_none() {
                 state.policy = decide(state.policy, &window, elapsed_ns);
             }
-            if window.appends > 0 {
-                state.last_window = window;
-            }
+            state.mix = state.mix.with(&window);
         }
         prescribed.unwrap_or_else(|| state.policy.plan())
     }
@@ -116,17 +137,14 @@ impl Routing {
         self.state().policy.request_cost()
     }
 
-    /// The route that most of the latest appends took.
-    pub fn route(&self) -> WriteRoute {
+    /// The route that most of the latest appends took, or `None` before the first.
+    pub fn route(&self) -> Option<WriteRoute> {
         let state = self.state();
-        let mut recent = state.last_window;
-        recent.add(&state.window);
-        if 2 * recent.direct_bytes > recent.appended_bytes {
-            WriteRoute::Direct
-        } else if recent.spilled_bytes > 0 {
-            WriteRoute::Spill
-        } else {
-            WriteRoute::Journal
+        match state.mix.with(&state.window) {
+            RouteMix { appended: 0, .. } => None,
+            mix if 2 * mix.direct > mix.appended => Some(WriteRoute::Direct),
+            mix if 8 * mix.spilled > mix.appended => Some(WriteRoute::Spill),
+            _ => Some(WriteRoute::Journal),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! drive is measured by what it delivers, in two short trials. The first uses few requests, and the second few bytes.
 //! The bandwidth that the second loses, divided by its requests, is the cost of a request in bytes. With thousands of
 //! logs, the first trial moves small write-back backlogs to the spill file and the second does not, which shows whether
-//! spilling pays.
+//! spilling pays. Spilling saves requests and costs CPU, so it does not begin while a shard's thread is the limit.
 //!
 //! *Gathering* means that each log delays its write to make it larger, and then bypasses the journal.
 
@@ -31,6 +31,8 @@ const GAIN_MIN: f64 = 1.1;
 const LOSSES_MAX: u32 = 3;
 /// The sustainable share of a spill trial's rate. The trial ends before anything is read back and written a third time.
 const SPILL_LASTING_SHARE: f64 = 0.7;
+/// A shard's thread is the limit if it is awake for this share of the time.
+const CPU_BOUND_SHARE: f64 = 0.75;
 /// Rates that differ by this factor do so beyond noise.
 const CLEAR_FACTOR: f64 = 1.4;
 /// The pause between trials grows by this factor each time. A clear result is kept for at least half of the longest.
@@ -134,6 +136,8 @@ pub(super) struct Policy {
     phase: Phase,
     request_cost: Option<usize>,
     spill_below: usize,
+    /// Whether a shard's thread is the limit. Not even a trial spills then, since that slows write-back for seconds.
+    is_cpu_bound: bool,
     /// The payload bytes per second that the drive sustained without gathering, and with the best plan, in the last
     /// trials.
     journal_rate: f64,
@@ -151,6 +155,7 @@ impl Default for Policy {
             phase: Phase::Latency(0),
             request_cost: None,
             spill_below: UNMEASURED_SPILL_BELOW,
+            is_cpu_bound: false,
             journal_rate: 0.0,
             best_rate: 0.0,
             was_gathering: false,
@@ -164,13 +169,19 @@ impl Default for Policy {
 impl Policy {
     pub(super) fn plan(&self) -> Plan {
         let request_cost = self.request_cost.unwrap_or(0);
-        match self.phase {
+        let plan = match self.phase {
             Phase::Latency(_) => Plan::for_latency(request_cost, self.spill_below),
             Phase::FewRequests(..) => Plan::for_latency(REQUEST_COST_MAX, SPILL_BELOW_BYTES),
             Phase::FewBytes(_, first) if first.can_gather() => Plan::for_bandwidth(0, 0),
             Phase::FewBytes(..) => Plan::for_latency(0, 0),
             Phase::Bandwidth(_) => Plan::for_bandwidth(request_cost, self.spill_below),
-        }
+        };
+        if self.may_spill() { plan } else { Plan { spill_below: 0, ..plan } }
+    }
+
+    /// Spilling that has won its trial continues, even if it is so fast that the thread becomes the limit.
+    fn may_spill(&self) -> bool {
+        !self.is_cpu_bound || self.spill_below == SPILL_BELOW_BYTES
     }
 
     pub(super) fn request_cost(&self) -> Option<usize> {
@@ -233,6 +244,10 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     let drift_max = window.appended_bytes as i64 / 4;
     let creates_files = window.segment_waits > window.writes / SEGMENT_WAIT_FRACTION;
     let writes_once = window.direct_bytes as f64 / 2.0 > window.appended_bytes as f64 * (GAIN_MIN - 1.0);
+    let is_cpu_bound = window.awake_ns as f64 >= CPU_BOUND_SHARE * elapsed_ns as f64;
+    if matches!(policy.phase, Phase::Latency(_) | Phase::Bandwidth(_)) {
+        policy.is_cpu_bound = is_cpu_bound;
+    }
     policy.phase = match policy.phase {
         Phase::Latency(count) if is_busy && has_queue && !creates_files => {
             if count + 1 < SATURATED_WINDOWS {
@@ -253,6 +268,11 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
         // The load has fallen, or the journal keeps up with it.
         _ if !is_busy => policy.abort_trials(),
         Phase::FewRequests(..) if creates_files => policy.abort_trials(),
+        // The drive has become the limit, so the trial starts again, with spilling.
+        Phase::FewRequests(_, before) if !policy.may_spill() && !is_cpu_bound => {
+            policy.is_cpu_bound = false;
+            Phase::FewRequests(Trial::default(), before)
+        }
         Phase::FewRequests(trial, before) => match trial.add(rates, window.backlog_growth > drift_max) {
             trial if trial.is_complete(before.max(policy.best_rate)) => {
                 policy.journal_rate = trial.rates.sustainable_progress().max(before);

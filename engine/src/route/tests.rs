@@ -189,6 +189,24 @@ fn a_drive_whose_speed_halves_keeps_its_best_route() {
 }
 
 #[test]
+fn spilling_begins_only_when_the_drive_is_the_limit_and_not_the_thread() {
+    let spills_on = |drive: Drive, is_cpu_bound: fn(Plan, u32) -> bool| {
+        let mut policy = Policy::default();
+        Vec::from_iter((0..40).map(|number| {
+            let awake_ns = if is_cpu_bound(policy.plan(), number) { WINDOW_NS } else { WINDOW_NS / 2 };
+            policy = decide(policy, &Traffic { awake_ns, ..traffic(policy.plan(), drive, MANY_LOGS) }, WINDOW_NS);
+            policy.plan().spill_below > 0
+        }))
+    };
+    assert!(!spills_on(NVME, |_, _| true).contains(&true));
+    // The volume keeps the thread busy while its write-back buffer fills, and while it spills.
+    let spills = spills_on(VOLUME, |plan, number| number < 2 || plan.spill_below > 20 << 10);
+    // Only the second trials interrupt it.
+    let later = spills[2..].iter().filter(|spills| **spills).count();
+    assert!(spills[..3] == [false, false, true] && later >= 34, "{spills:?}");
+}
+
+#[test]
 fn creating_files_is_not_taken_for_the_drives_limit() {
     let starting = Traffic { segment_waits: 1_000, ..traffic(Plan::default(), CAPPED, BATCHES) };
     let mut policy = Policy::default();
@@ -226,4 +244,24 @@ fn shards_that_are_each_mostly_idle_do_not_saturate_the_drive() {
             plans.any(|(shard, now_ns)| routing.report(shard, &window, WriteRoute::Auto, now_ns) != Plan::default());
         assert_eq!(has_trial, is_saturated);
     }
+}
+
+#[test]
+fn the_reported_route_is_that_of_most_recent_bytes() {
+    let routing = Routing::default();
+    let shard = routing.join();
+    let mut now_ns = 0;
+    let mut report = |window: Traffic| {
+        now_ns += WINDOW_NS;
+        routing.report(shard, &window, WriteRoute::Auto, now_ns);
+        routing.route()
+    };
+    let acknowledged = |appended_bytes| Traffic { appends: 1, appended_bytes, ..Traffic::default() };
+    // A write can start in one window and be acknowledged in the next.
+    assert_eq!(report(Traffic { direct_bytes: 16_000, ..Traffic::default() }), None);
+    assert_eq!(report(acknowledged(16_000)), Some(WriteRoute::Direct));
+    assert_eq!(report(acknowledged(57)), Some(WriteRoute::Direct));
+    assert_eq!(report(acknowledged(16_000)), Some(WriteRoute::Journal));
+    assert_eq!(report(Traffic { spilled_bytes: 16_000, ..acknowledged(16_000) }), Some(WriteRoute::Spill));
+    assert_eq!(report(acknowledged(1 << 20)), Some(WriteRoute::Journal));
 }

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct WriteStatus {
-    /// The route that most of the latest appends took. It is never [`WriteRoute::Auto`].
+    /// The route that most of the latest appends took, or the configured one before any. It is never
+    /// [`WriteRoute::Auto`].
     pub route: WriteRoute,
     /// How many bytes the drive could write in place of one request. It is measured once the drive is saturated.
     pub request_cost_bytes: Option<u64>,
@@ -42,8 +43,13 @@ impl Store {
         let shards = self.shards.load();
         let counters = || shards.iter().map(|shard| &shard.queue.counters);
         let written = |destination| counters().map(|counters| counters.writes.bytes(destination)).sum();
+        let route = match common.routing.route().unwrap_or(self.config().write_route()) {
+            _ if !self.config().wants_journal() => WriteRoute::Direct,
+            WriteRoute::Auto => WriteRoute::Journal,
+            route => route,
+        };
         WriteStatus {
-            route: common.routing.route(),
+            route,
             request_cost_bytes: common.routing.request_cost().map(|bytes| bytes as u64),
             appended_bytes: counters().map(|counters| counters.bytes.load(Ordering::Relaxed)).sum(),
             journal_bytes: written(Destination::Journal),

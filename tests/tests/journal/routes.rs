@@ -54,6 +54,28 @@ fn accepted_appends_become_durable_in_one_write_within_the_flush_interval() {
 }
 
 #[test]
+fn the_newest_accepted_appends_wait_for_the_next_write_if_that_saves_padding() {
+    let mut held_back = 0;
+    for young in 1..=4 {
+        let mut sim = gathering(direct(config()));
+        accept(&mut sim, 0, 10);
+        sim.world.let_pass(80);
+        accept(&mut sim, 0, young);
+        sim.world.let_pass(10);
+        sim.advance_secs(0);
+        let end = Offset(13 + young as u64);
+        assert!(writes(&sim) == 1 && sim.logs[0].latest() >= Offset(13), "the old ones must not wait");
+        held_back += end.since(sim.logs[0].latest());
+        sim.world.let_pass(80);
+        sim.advance_secs(0);
+        assert_eq!(sim.logs[0].latest(), end, "the young ones keep their own flush interval");
+        sim.histories[0].acknowledged = sim.histories[0].sent.len();
+        sim.assert_durable();
+    }
+    assert!(held_back > 0);
+}
+
+#[test]
 fn a_gathered_write_that_needs_a_sync_gets_no_second_flush_interval() {
     let mut sim = gathering(direct(Config { sync: SyncMode::PerFile, ..config() }));
     accept(&mut sim, 0, 10);
@@ -234,6 +256,7 @@ fn the_status_counts_what_a_prescribed_route_writes() {
         let config = Config { segment_bytes: 4 << 20, idle_mark_after: Duration::from_secs(60), ..small(root.path()) };
         let store =
             Store::open_with(Options::new(config).journal_bytes(256 << 10).write_route(route)).expect("a store");
+        assert_eq!(store.write_status().route, route);
         let logs = ["a", "b"].map(|topic| log_of(&store, topic));
         for number in 0..100 {
             append(&logs[number % 2], &[7; 16_000]);

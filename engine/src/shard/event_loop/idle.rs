@@ -100,6 +100,8 @@ impl<D: Disk> Shard<D> {
         let (deadline, demand, cx) = (self.deadline_ns(is_busy), self.writer.take_demand(), &self.core.cx);
         self.idle.stay_responsive |= demand.pipelining || demand.immediate || self.idle.host.is_some();
         self.idle.doorbell_muted &= is_busy && !demand.pipelining && !cx.flushes.awaits_others();
+        // Polling counts as sleep, since the thread has nothing to do.
+        self.writer.note_sleep(cx);
         if self.idle.doorbell_muted {
             return cx.disk.turn(Wait::Until(deadline));
         }
@@ -127,6 +129,7 @@ impl<D: Disk> Shard<D> {
         disk.turn(Wait::No)?;
         self.writer.tailing_readers.wake();
         self.announce_gap(self.is_busy());
+        self.writer.note_sleep(&self.core.cx);
         let disk = &self.core.cx.disk;
         disk.doorbell().about_to_sleep();
         let is_due = self.has_work() || disk.in_flight() != in_flight;

@@ -14,6 +14,8 @@ pub struct Meter {
     shard: Option<usize>,
     report_ns: u64,
     busy_since_ns: Option<u64>,
+    /// When the thread last woke up or reported, unless it is asleep.
+    awake_since_ns: Option<u64>,
     /// The totals at the last report.
     backlog_bytes: usize,
     totals: Option<Totals>,
@@ -35,6 +37,16 @@ impl Meter {
         self.traffic.busy_ns += since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
     }
 
+    /// Records at the start of a turn that the thread is awake.
+    #[inline]
+    pub fn note_awake(&mut self, now_ns: u64) {
+        self.awake_since_ns.get_or_insert(now_ns);
+    }
+
+    pub fn note_sleep(&mut self, now_ns: u64) {
+        self.traffic.awake_ns += self.awake_since_ns.take().map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+    }
+
     #[inline]
     pub fn is_due(&self, now_ns: u64) -> bool {
         now_ns >= self.report_ns
@@ -44,6 +56,8 @@ impl Meter {
     pub fn report<D: Disk>(&mut self, cx: &Context<D>, backlog_bytes: usize) -> Plan {
         let now_ns = cx.now().boot_ns;
         self.note_busy(self.busy_since_ns.is_some(), now_ns);
+        self.note_sleep(now_ns);
+        self.note_awake(now_ns);
         self.report_ns = now_ns + REPORT_INTERVAL_NS;
         let (writes, written_bytes) = cx.queue.counters.writes.total();
         let segment_waits = cx.queue.counters.rolls_waited.load(Ordering::Relaxed);

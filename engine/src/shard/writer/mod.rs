@@ -140,6 +140,7 @@ impl Writer {
     /// Precedes the appends of each turn.
     #[inline]
     pub fn begin_turn<D: Disk>(&mut self, cx: &Context<D>) {
+        self.meter.note_awake(cx.now().boot_ns);
         if self.meter.is_due(cx.now().boot_ns) {
             let plan = self.meter.report(cx, self.write_back.memory());
             self.gatherer.adapt(&cx.config, self.router.plan.gathers, cx.now().boot_ns);
@@ -195,6 +196,11 @@ impl Writer {
     pub fn end_turn<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         let is_busy = self.is_committing() || logs.scheduled() > 0 || !self.gatherer.is_empty();
         self.meter.note_busy(is_busy, cx.now().boot_ns);
+    }
+
+    /// Precedes a wait that may block.
+    pub fn note_sleep<D: Disk>(&mut self, cx: &Context<D>) {
+        self.meter.note_sleep(cx.disk.now().boot_ns);
     }
 
     #[cfg(feature = "simulation")]
