@@ -150,7 +150,7 @@ impl Overview {
             governor: Governor::of(&counters.removal, &room, held_back),
             reclaim: store.reclaim_status(),
             budget: store.budget_status(),
-            writes: store.write_status(),
+            writes: writes_of_all_drives(service),
             damaged: counters.scrub.damaged,
             beats: &beats,
             passes: passes::of(service),
@@ -164,6 +164,21 @@ impl Overview {
         };
         serde_json::to_vec(&summary).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
     }
+}
+
+/// The bytes of all drives, with the route of the one that has appended most.
+fn writes_of_all_drives(service: &AdminService) -> strandline::WriteStatus {
+    let mut others = Vec::from_iter(service.node().all_drives().iter().map(|drive| drive.store().write_status()));
+    others.sort_by_key(|status| status.appended_bytes);
+    let mut total = others.pop().unwrap_or_default();
+    for status in others {
+        total.appended_bytes += status.appended_bytes;
+        total.journal_bytes += status.journal_bytes;
+        total.direct_bytes += status.direct_bytes;
+        total.write_back_bytes += status.write_back_bytes;
+        total.spill_bytes += status.spill_bytes;
+    }
+    total
 }
 
 fn unavailable(code: &str, error: &dyn std::error::Error) -> OpsError {
