@@ -1,15 +1,15 @@
 //! A thread that works at intervals.
 
+use crate::runtime::thread::Thread;
 use std::sync::mpsc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Stops the thread when it is dropped, and waits for it.
 #[derive(Debug)]
 pub(super) struct Ticker {
-    stop: mpsc::Sender<()>,
-    thread: Option<JoinHandle<()>>,
-    process: u32,
+    // Dropped in this order.
+    _stop: mpsc::Sender<()>,
+    _thread: Thread,
 }
 
 impl Ticker {
@@ -20,19 +20,9 @@ impl Ticker {
         work: impl FnOnce(&mut dyn Iterator<Item = u64>) + Send + 'static,
     ) -> std::io::Result<Ticker> {
         let (stop, stopped) = mpsc::channel();
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = Thread::start(name, move || {
             work(&mut (1..).take_while(|_| stopped.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout)));
         })?;
-        Ok(Ticker { stop, thread: Some(thread), process: std::process::id() })
-    }
-}
-
-impl Drop for Ticker {
-    fn drop(&mut self) {
-        match self.thread.take() {
-            Some(thread) if self.process == std::process::id() => drop((self.stop.send(()), thread.join())),
-            // A forked child has no such thread.
-            thread => std::mem::forget(thread),
-        }
+        Ok(Ticker { _stop: stop, _thread: thread })
     }
 }

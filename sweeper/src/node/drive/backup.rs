@@ -87,18 +87,24 @@ fn upload_last(drive: &Drive) -> Result<()> {
     let policies = drive.store.policies();
     let is_copied = |log: &Log| policies.stored().is_copied(&log.id().topic, policies.default_retention());
     let Some(log) = drive.find_internal(OFFSETS_TOPIC)?.filter(is_copied) else { return Ok(()) };
-    let sweeper = drive.sweeper();
-    let Some(worker) = sweeper.as_ref().and_then(|sweeper| sweeper.tiering()) else { return Ok(()) };
+    if drive.sweeper().is_none_or(|sweeper| sweeper.tiering().is_none()) {
+        return Ok(());
+    }
     log.seal().wait()?;
-    let started = Instant::now();
-    while !is_uploaded(drive, &log)? {
-        if started.elapsed() >= LAST_UPLOAD {
-            return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "their upload has not finished").into());
-        }
+    let timed_out = || std::io::Error::new(std::io::ErrorKind::TimedOut, "their upload has not finished").into();
+    await_upload(drive, &log)?.then_some(()).ok_or_else(timed_out)
+}
+
+/// Returns whether the log was uploaded in time.
+fn await_upload(drive: &Drive, log: &Log) -> Result<bool> {
+    let (started, sweeper) = (Instant::now(), drive.sweeper());
+    while !is_uploaded(drive, log)? {
+        let worker = sweeper.as_ref().and_then(|sweeper| sweeper.tiering());
+        let Some(worker) = worker.filter(|_| started.elapsed() < LAST_UPLOAD) else { return Ok(false) };
         worker.nudge();
         std::thread::sleep(LAST_UPLOAD / 60);
     }
-    Ok(())
+    Ok(true)
 }
 
 /// The state of the last full copy of the offsets.
@@ -126,7 +132,7 @@ impl Backup {
         if drive.store.policies().stored().levels.fields >= FORMAT_4_LEVEL {
             return if is_last { upload_last(drive) } else { discard_copies(drive) };
         }
-        self.trim_uploaded(drive)?;
+        self.trim_if(drive, is_uploaded)?;
         let version = (position, drive.store.log_changes());
         // The offsets of a deleted topic must not wait, or a restore could apply them to its successor.
         let is_due = is_last
@@ -148,21 +154,10 @@ impl Backup {
             log.seal().wait()?;
             *self = Backup { written: Some(Instant::now()), version, uploading: Some((log, first)) };
         }
-        let started = Instant::now();
-        let sweeper = drive.sweeper();
-        while let Some(worker) = sweeper.as_ref().and_then(|sweeper| sweeper.tiering())
-            && is_last
-            && self.uploading.is_some()
-            && started.elapsed() < LAST_UPLOAD
-        {
-            worker.nudge();
-            std::thread::sleep(LAST_UPLOAD / 60);
-            self.trim_uploaded(drive)?;
-        }
-        Ok(())
+        if is_last { self.trim_if(drive, await_upload) } else { Ok(()) }
     }
 
-    fn trim_uploaded(&mut self, drive: &Drive) -> Result<()> {
+    fn trim_if(&mut self, drive: &Drive, is_uploaded: fn(&Drive, &Log) -> Result<bool>) -> Result<()> {
         let Some((log, first)) = &self.uploading else { return Ok(()) };
         if is_uploaded(drive, log)? {
             let trimmed = log.trim(*first).wait();
