@@ -24,6 +24,8 @@ pub struct Change {
     pub transition: Option<usize>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub tombstones: Vec<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lineage: u64,
     /// Whether one drive is enough to commit it.
     #[serde(skip)]
     pub is_forced: bool,

@@ -35,6 +35,9 @@ pub struct Layout {
     pub version: u64,
     /// The highest term that a start has reserved, so that no two use the same.
     pub reserved_term: u64,
+    /// A random number that each restore of the whole node sets. The original may have continued, so the terms and
+    /// versions of two lineages cannot be compared.
+    pub lineage: u64,
     /// A drive's number is its index.
     pub drives: Vec<DriveRecord>,
     /// A drive that is about to join or retire. Meanwhile a majority is needed both with it and without it.
@@ -122,9 +125,14 @@ impl Layout {
         (self.term, self.version)
     }
 
-    /// Identifies the node.
+    /// Identifies the node, also across restores.
     pub fn first_store(&self) -> Option<u128> {
         self.drives.first().map(|drive| drive.store)
+    }
+
+    /// Whether both copies belong to one node, and to the same restore of it.
+    pub fn shares_history(&self, other: &Layout) -> bool {
+        (self.first_store(), self.lineage) == (other.first_store(), other.lineage)
     }
 
     pub fn find(&self, store: u128) -> Option<usize> {
@@ -167,6 +175,7 @@ impl Layout {
         self.version = change.version;
         self.reserved_term = change.reserved_term;
         self.transition = change.transition;
+        self.lineage = change.lineage;
         self.drives.clone_from(&change.drives);
         self.counts.resize(self.drives.len(), 0);
         for (Name(topic), record) in &change.topics {
@@ -195,6 +204,7 @@ impl Layout {
             reserved_term: self.reserved_term,
             drives: self.drives.clone(),
             transition: self.transition,
+            lineage: self.lineage,
             ..Change::default()
         }
     }
@@ -207,6 +217,7 @@ impl Layout {
             topics: self.topics.iter().map(|(topic, record)| (Name(topic.clone()), Some(record.clone()))).collect(),
             policies: policies::difference(&Policies::default(), &self.policies),
             transition: None,
+            lineage: 0,
             ..self.propose()
         };
         [base, Change { tombstones: self.tombstones.iter().copied().collect(), ..self.propose() }]

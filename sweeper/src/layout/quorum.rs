@@ -50,6 +50,15 @@ impl Layout {
         self.drives.get(drive).is_some_and(|record| copy < record.seen)
     }
 
+    /// Why a directory with this copy cannot serve as `drive` until the operator accepts it.
+    pub fn objection_to(&self, drive: usize, copy: Option<&Layout>) -> Option<&'static str> {
+        if copy.is_some_and(|copy| !self.shares_history(copy)) {
+            return Some("it belongs to another restore of this node");
+        }
+        let is_older = self.is_rolled_back(drive, copy.map(Layout::number).unwrap_or_default());
+        is_older.then_some("it is an older copy, which lacks later records")
+    }
+
     /// Numbers a change as the next version.
     pub fn number_next(&self, change: &mut Change) {
         change.version = self.version + 1;

@@ -14,6 +14,7 @@ mod objects;
 mod owner;
 mod pass;
 mod prefix;
+mod prefixed;
 mod publisher;
 mod report;
 mod restore;
@@ -30,12 +31,15 @@ pub use input::TierLimits;
 pub(crate) use owner::random;
 pub use pass::TierSweep;
 pub(crate) use prefix::{claim_of, erase_prefix, owner_of, owns_prefix};
+#[doc(hidden)]
+pub use prefixed::below;
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 #[doc(hidden)]
 pub use restore::restored_state;
 pub use restore::{RestoreMode, restore};
+pub(crate) use take_over::regain_prefix;
 #[doc(hidden)]
-pub use take_over::check_take_over;
+pub use take_over::{check_take_over, is_erased, take_over_covered, take_over_erased};
 pub use take_over::{move_to_bucket, take_over, take_over_discarding};
 pub(crate) use worker::Trigger;

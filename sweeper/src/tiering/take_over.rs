@@ -2,13 +2,14 @@
 
 use super::objects::Listing;
 use super::owner::{Owner, invalid};
+use super::prefix::{claim_of, owns_prefix};
 use super::publisher::CatalogPublisher;
 use super::report::TierError;
 use super::restore::{read_owner, retry};
 use super::upload::restart;
 use crate::count::count;
 use strandline::Store;
-use strandline::format::remote_entry::RemoteEntry;
+use strandline::format::remote_entry::{Claim, RemoteEntry};
 use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::pending::block_on;
@@ -20,7 +21,7 @@ use strandline::remote::{Bucket, RemoteError};
 /// # Errors
 /// The bucket is unavailable, belongs to another store, or has records that this one lacks.
 pub fn take_over(store: &Store) -> Result<(), TierError> {
-    seize(store, true)
+    take_over_covered(store, Some(&store.tiers().state().wait()?.1))
 }
 
 /// Like [`take_over`], but discards the segments that were uploaded after the snapshot.
@@ -28,23 +29,67 @@ pub fn take_over(store: &Store) -> Result<(), TierError> {
 /// # Errors
 /// The bucket is unavailable or belongs to another store.
 pub fn take_over_discarding(store: &Store) -> Result<(), TierError> {
-    seize(store, false)
+    take_over_covered(store, None)
 }
 
-/// Whether [`take_over`] would succeed for a store with this manifest.
+/// Whether [`take_over`] would succeed for a store with this manifest, or without one [`take_over_discarding`].
 ///
 /// # Errors
 /// As [`take_over`].
-pub fn check_take_over(bucket: &dyn Bucket, store: StoreId, state: &State) -> Result<(), RemoteError> {
-    block_on(retry(async || replaceable_owner(bucket, store, Some(state)).await)).map(drop)
+pub fn check_take_over(bucket: &dyn Bucket, store: StoreId, state: Option<&State>) -> Result<(), RemoteError> {
+    block_on(retry(async || replaceable_owner(bucket, store, state).await)).map(drop)
 }
 
-fn seize(store: &Store, must_keep_uploads: bool) -> Result<(), TierError> {
+/// Makes an older copy of a drive the owner of its prefix again, if it has lost that. `term` is the owner epoch that
+/// the drive had. Unless it `discards`, this fails if the bucket has newer records or a restore has taken it over.
+pub(crate) fn regain_prefix(store: &Store, term: u16, discards: bool) -> Result<(), TierError> {
+    let Some(bucket) = store.config().bucket() else { return Ok(()) };
+    let why = match block_on(owns_prefix(store))? {
+        Some(false) if discards => return take_over_discarding(store),
+        Some(false) if block_on(read_owner(&**bucket))?.term == term => return take_over(store),
+        Some(false) => "a restore has taken it over: use that copy, or add --discard-newer",
+        None if !discards && block_on(claim_of(store))?.is_some() => {
+            "it lacks this drive's owner object: mount the bucket, or add --discard-newer if it is lost"
+        }
+        _ => return Ok(()),
+    };
+    Err(invalid(&**bucket, why).into())
+}
+
+/// Whether the prefix of a retired drive has been erased, so that a backup of it needs [`take_over_erased`].
+///
+/// # Errors
+/// The bucket is unavailable, or the backup with this manifest lacks segments that were erased.
+pub fn is_erased(bucket: &dyn Bucket, state: &State) -> Result<bool, RemoteError> {
+    if block_on(Owner::read(bucket))?.is_some() {
+        return Ok(false);
+    }
+    let Some((segment, _)) = state.records().find(|(_, record)| record.is_remote()) else { return Ok(true) };
+    let why = format!(
+        "its drive was retired, and evicted segment {segment} is no longer there: restore from the bucket's URL instead"
+    );
+    Err(invalid(bucket, why))
+}
+
+/// Makes a restored store the owner of its erased prefix, which last had the owner epoch `term`.
+///
+/// # Errors
+/// As [`move_to_bucket`].
+pub fn take_over_erased(store: &Store, term: u16) -> Result<(), TierError> {
+    let claim = block_on(claim_of(store))?.unwrap_or_default();
+    // A node that has retired the drive would erase the prefix again under the same epoch.
+    let term = claim.term.max(term).saturating_add(1);
+    store.tiers().commit([RemoteEntry::Claim(Claim { term, ..claim })]).wait()?;
+    move_to_bucket(store).map(drop)
+}
+
+/// Takes a prefix over, unless it has records that `successor` lacks. That may combine the manifests of several drives.
+///
+/// # Errors
+/// As [`take_over`].
+pub fn take_over_covered(store: &Store, successor: Option<&State>) -> Result<(), TierError> {
     let bucket = &**store.config().bucket().ok_or(TierError::NoBucket)?;
-    let (id, state) = store.tiers().state().wait()?;
-    let claim = block_on(retry(async || {
-        replaceable_owner(bucket, id, must_keep_uploads.then_some(&state)).await?.seize(bucket).await
-    }))?;
+    let claim = block_on(retry(async || replaceable_owner(bucket, store.id(), successor).await?.seize(bucket).await))?;
     Ok(store.tiers().commit([RemoteEntry::Claim(claim)]).wait()?)
 }
 
@@ -68,7 +113,7 @@ async fn replaceable_owner(
     let lost = Vec::from_iter(lacking.filter_map(|(segment, record)| Some((segment.log, record.offsets()?))));
     let Some((log, first)) = lost.first() else { return Ok(owner) };
     let why = format!(
-        "taking over would drop {} in {} that the snapshot lacks, the first in {log} at offset {}: restore from the \
+        "taking over would drop {} in {} that this copy lacks, the first in {log} at offset {}: restore from the \
          bucket's URL instead, or add --discard-newer",
         count(lost.iter().map(|(_, offsets)| offsets.end.since(offsets.start)).sum(), "record"),
         count(lost.len() as u64, "uploaded segment"),

@@ -31,7 +31,7 @@ impl DriveCommand {
                 &format!("This permanently gives up the records and offsets of drive {drive}."),
             )?;
         }
-        if let DriveChange::Add { path } = &mut change {
+        if let DriveChange::Add { path, .. } = &mut change {
             *path = std::path::absolute(&path)
                 .map_err(|error| OpsError::new(Exit::Usage, "bad_usage", error.to_string()))?;
         }

@@ -1,5 +1,6 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
+use super::bucket::refusal;
 use super::expiring::Expiring;
 use super::restore_node::NodeSource;
 use super::verify_segments::{ScanReport, verify_segments};
@@ -16,9 +17,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
+use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Location};
 use strandline::view::{SegmentItem, View};
 use strandline_sweeper::last_run::LastRun;
+use strandline_sweeper::layout::DriveRecord;
+use strandline_sweeper::node::{NodeError, SavedLayout};
 use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 
 /// Arguments of `restore`.
@@ -35,10 +39,10 @@ pub struct Restore {
     pub(super) drive: Option<usize>,
     /// Become the bucket's owner. The previous owner can no longer write to it.
     #[arg(long)]
-    take_over: bool,
+    pub(super) take_over: bool,
     /// Take over from a snapshot even if that drops segments that were uploaded after it.
     #[arg(long, requires = "take_over")]
-    discard_newer: bool,
+    pub(super) discard_newer: bool,
     /// Leave the bucket to its owner (default). A store restored from a bucket then rejects appends.
     #[arg(long, conflicts_with = "take_over")]
     read_only: bool,
@@ -52,6 +56,8 @@ pub(super) struct Part<'a> {
     pub options: &'a Restore,
     pub source: &'a str,
     pub to: &'a Path,
+    /// The logs of all drives, if they are restored together. A partition may have moved between them since.
+    pub all_logs: Option<&'a State>,
 }
 
 #[derive(serde::Serialize)]
@@ -84,12 +90,20 @@ impl From<TierError> for OpsError {
     }
 }
 
-/// Sets `remote.url` to the prefix below the node's URL that the snapshot's drive used, whichever drive `--root` is.
-fn with_own_prefix(settings: Settings, snapshot: &Path) -> Result<Settings, OpsError> {
-    let Some(base) = settings.remote_url().map(|url| url.trim_end_matches('/').to_owned()) else { return Ok(settings) };
-    let claim = crate::metadata::read(snapshot).ok().and_then(|listing| listing.state.remote.claim);
-    let own = claim.map(|claim| claim.url).filter(|url| url.starts_with(&format!("{base}/drives/")));
-    settings.with("remote.url", &own.unwrap_or(base))
+/// Selects the prefix below the node's URL that the snapshot's drive used.
+fn with_own_prefix(settings: Settings, snapshot: &Path) -> Settings {
+    let Some(base) = settings.remote_url().map(|url| format!("{}/", url.trim_end_matches('/'))) else {
+        return settings;
+    };
+    let claim = crate::metadata::read(snapshot).ok().and_then(|listing| listing.state.remote.claim).unwrap_or_default();
+    let prefix = claim.url.strip_prefix(&base).filter(|prefix| prefix.starts_with("drives/"));
+    settings.with_prefix(prefix.unwrap_or_default())
+}
+
+/// The drives that the layout in the node's bucket lists.
+pub(super) fn drives_in_bucket(cli: &Cli) -> Result<Vec<DriveRecord>, OpsError> {
+    let bucket = bucket_of(&cli.settings()?.with_prefix(""), "--take-over")?;
+    Ok(SavedLayout::download(&*bucket).map_err(NodeError::from)?.map(|saved| saved.0.drives).unwrap_or_default())
 }
 
 pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Bucket>, OpsError> {
@@ -102,7 +116,7 @@ impl Restore {
         if let Some(source) = NodeSource::find(self, cli)? {
             return source.restore(self, cli);
         }
-        let part = Part { options: self, source: &self.snapshot, to: &self.to[0] };
+        let part = Part { options: self, source: &self.snapshot, to: &self.to[0], all_logs: None };
         let mut report = part.restore(cli, |_| Ok(()))?;
         report.not_restored.extend(super::restore_node::other_drives(&part, cli));
         report.print(cli)
@@ -117,41 +131,63 @@ impl RestoreReport {
     }
 }
 
+/// A source that has passed the checks which change nothing.
+pub(super) struct Checked {
+    settings: Settings,
+    from: PathBuf,
+    /// The last owner epoch of the drive's prefix, if that was erased after the drive's retirement.
+    erased_term: Option<u16>,
+}
+
 impl Part<'_> {
+    /// Checks the keys, and that a takeover would succeed.
+    pub fn check(&self, cli: &Cli) -> Result<Checked, OpsError> {
+        let from = match self.source.contains('/') {
+            true => Path::new(self.source).to_owned(),
+            false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
+        };
+        if self.source.contains("://") {
+            let settings = cli.settings()?.with("remote.url", self.source)?;
+            return Ok(Checked { settings, from, erased_term: None });
+        }
+        let settings = with_own_prefix(cli.settings()?, &from);
+        if let Some(file) = settings.key_file()
+            && let Ok(view) = View::open(&from)
+        {
+            view.decrypting(Some(&file))?;
+        }
+        let mut erased_term = None;
+        if self.options.take_over {
+            let bucket = bucket_of(&settings, "--take-over")?;
+            tiering::check(&*bucket, None).map_err(TierError::from)?;
+            // Copying reports a snapshot that cannot be read.
+            if let Ok(snapshot) = crate::metadata::read(&from) {
+                let is_retired = |drive: &DriveRecord| drive.is_retired && drive.store == snapshot.store.0;
+                if let Some(retired) = drives_in_bucket(cli)?.into_iter().find(is_retired)
+                    && tiering::is_erased(&*bucket, &snapshot.state).map_err(refusal)?
+                {
+                    erased_term = Some(retired.bucket_term);
+                } else {
+                    let kept = Some(self.all_logs.unwrap_or(&snapshot.state)).filter(|_| !self.options.discard_newer);
+                    tiering::check_take_over(&*bucket, snapshot.store, kept).map_err(refusal)?;
+                }
+            }
+        }
+        Ok(Checked { settings, from, erased_term })
+    }
+
     /// `complete` can add to the store before it is first opened.
     pub fn restore(
         &self,
         cli: &Cli,
         complete: impl FnOnce(&Settings) -> Result<(), OpsError>,
     ) -> Result<RestoreReport, OpsError> {
-        let (mut settings, is_url) = (cli.settings()?, self.source.contains("://"));
-        let from = match self.source.contains('/') {
-            true => Path::new(self.source).to_owned(),
-            false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
-        };
-        if is_url {
-            settings = settings.with("remote.url", self.source)?;
-        } else if let Some(file) = settings.key_file()
-            && let Ok(view) = View::open(&from)
-        {
-            view.decrypting(Some(&file))?;
-        }
-        if !is_url {
-            settings = with_own_prefix(settings, &from)?;
-        }
-        if !is_url && self.options.take_over {
-            let bucket = bucket_of(&settings, "--take-over")?;
-            tiering::check(&*bucket, None).map_err(TierError::from)?;
-            // Copying reports a snapshot that cannot be read.
-            if !self.options.discard_newer
-                && let Ok(snapshot) = crate::metadata::read(&from)
-            {
-                tiering::check_take_over(&*bucket, snapshot.store, &snapshot.state).map_err(super::bucket::refusal)?;
-            }
-        }
-        let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
-        complete(&settings)?;
-        let expiring = self.open_once(cli, &settings, &from)?;
+        let checked = self.check(cli)?;
+        let Checked { settings, from, .. } = &checked;
+        let is_url = self.source.contains("://");
+        let report = if is_url { self.restore_catalog(settings)? } else { self.restore_snapshot(cli, from)? };
+        complete(settings)?;
+        let expiring = self.open_once(cli, &checked)?;
         let listing = View::open(self.to)?.read()?;
         let report = Restored { segments: listing.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
         let remote = RequiredSegments::of(&listing);
@@ -173,7 +209,8 @@ impl Part<'_> {
     }
 
     /// Opening proves that the store works, and rewrites a damaged manifest copy.
-    fn open_once(&self, cli: &Cli, settings: &Settings, from: &Path) -> Result<Expiring, OpsError> {
+    fn open_once(&self, cli: &Cli, checked: &Checked) -> Result<Expiring, OpsError> {
+        let Checked { settings, from, erased_term } = checked;
         let store = from.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent);
         LastRun::copy(store.unwrap_or(from), self.to);
         let knows_defaults = cli.config.is_some() || LastRun::read(self.to).is_some();
@@ -181,10 +218,11 @@ impl Part<'_> {
         let handle = StoreHandle::open_files(self.to, &sized_for(cli, settings, self.to))?;
         let StoreHandle::Local(service) = &handle else { unreachable!("it was opened here") };
         if self.options.take_over && !self.source.contains("://") {
-            if self.options.discard_newer {
-                tiering::take_over_discarding(&service.store)
-            } else {
-                tiering::take_over(&service.store)
+            match erased_term {
+                Some(term) => tiering::take_over_erased(&service.store, *term),
+                None if self.options.discard_newer => tiering::take_over_discarding(&service.store),
+                None if self.all_logs.is_some() => tiering::take_over_covered(&service.store, self.all_logs),
+                None => tiering::take_over(&service.store),
             }?;
         }
         handle.note_restored(from)?;

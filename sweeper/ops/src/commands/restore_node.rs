@@ -1,6 +1,7 @@
 //! `restore` for a node with several drives: all of them, or one that has to join the others.
 
-use super::restore::{Part, Restore, bucket_of};
+use super::bucket::refusal;
+use super::restore::{Part, Restore, bucket_of, drives_in_bucket};
 use crate::backups::{part_name, remove};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, actor};
@@ -13,10 +14,13 @@ use crate::text::{count, escaped};
 use crate::wire::Done;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use strandline::id::StoreId;
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+use strandline::manifest::state::State;
 use strandline::{Gate, LogId, Store};
 use strandline_sweeper::layout::{DriveRecord, Layout};
 use strandline_sweeper::node::{Discovery, NodeError, SavedLayout, create_empty};
+use strandline_sweeper::tiering;
 
 /// The temporary directory to which another drive's backup is restored, so that partitions can be copied from it.
 const DONOR_DIRECTORY: &str = "strandline.donor";
@@ -150,12 +154,19 @@ impl NodeSource {
     }
 
     fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
+        // A takeover fences the running node, so none begins unless all can.
+        let all_logs = (options.take_over && !options.snapshot.contains("://")).then(|| self.all_logs());
+        let all_logs = all_logs.as_ref();
+        let left = all_logs.map_or(Ok(Vec::new()), |logs| self.check_later_drives(options, cli, logs))?;
+        for (source, to) in self.parts.values().zip(&options.to) {
+            Part { options, source, to, all_logs }.check(cli)?;
+        }
         let mut drives = Vec::new();
         options.to.iter().try_for_each(|to| make_root(to).and_then(|()| set_incomplete(to, true)))?;
         for ((number, source), to) in self.parts.iter().zip(&options.to) {
             // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
             set_incomplete(to, !source.contains("://"))?;
-            let report = Part { options, source, to }.restore(cli, |_| set_incomplete(to, false))?;
+            let report = Part { options, source, to, all_logs }.restore(cli, |_| set_incomplete(to, false))?;
             set_incomplete(to, true)?;
             if !cli.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
@@ -168,6 +179,9 @@ impl NodeSource {
         );
         options.to.iter().try_for_each(|to| set_incomplete(to, false))?;
         self.layout.assemble(&options.to)?;
+        for url in left {
+            eprintln!("warning: {} belongs to a drive that was added after the backup; delete it", escaped(&url));
+        }
         match cli.json {
             true => print_json(&serde_json::json!({ "drives": drives, "missing_drives": absent })),
             false => absent
@@ -176,6 +190,33 @@ impl NodeSource {
         }?;
         let is_whole = absent.is_empty() && drives.iter().flat_map(|drive| &drive.result).all(|report| report.is_whole);
         Ok(if is_whole { Exit::Well } else { Exit::Found })
+    }
+
+    /// The logs of all parts in one manifest. Copying reports a part that cannot be read.
+    fn all_logs(&self) -> State {
+        let SavedLayout(layout) = &self.layout;
+        let mut all = State { policies: layout.policies.clone(), ..State::default() };
+        for (number, source) in &self.parts {
+            let logs = crate::metadata::read(Path::new(source)).into_iter().flat_map(|listing| listing.state.logs);
+            all.logs.extend(logs.filter(|(id, _)| layout.drive_of(id).is_none_or(|placed| placed == *number)));
+        }
+        all
+    }
+
+    /// Checks that the drives which were added after the backup have uploaded no records that it lacks. Returns their
+    /// URLs, which the restored node does not use.
+    fn check_later_drives(&self, options: &Restore, cli: &Cli, logs: &State) -> Result<Vec<String>, OpsError> {
+        let mut urls = Vec::new();
+        for drive in drives_in_bucket(cli)? {
+            let bucket = bucket_of(&cli.settings()?.with_prefix(&drive.prefix), "--take-over")?;
+            let is_later = !drive.is_retired && self.layout.0.find(drive.store).is_none();
+            if is_later && !tiering::is_erased(&*bucket, &State::default()).map_err(refusal)? {
+                let kept = Some(logs).filter(|_| !options.discard_newer);
+                tiering::check_take_over(&*bucket, StoreId(drive.store), kept).map_err(refusal)?;
+                urls.push(bucket.url().to_owned());
+            }
+        }
+        Ok(urls)
     }
 
     /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
@@ -193,7 +234,7 @@ impl NodeSource {
         let import =
             |settings: &Settings| moved.iter().try_for_each(|(source, logs)| import(cli, settings, source, to, logs));
         if let Some(source) = own {
-            let mut report = Part { options, source, to }
+            let mut report = Part { options, source, to, all_logs: None }
                 .restore(cli, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
             let left = moved.values().flatten().filter(|_| has_bucket);
             report.not_restored.extend(

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use strandline::{Audited, LogId};
-use strandline_sweeper::node::Drive;
+use strandline_sweeper::node::{Drive, Node};
 
 #[derive(Clone, Debug, Serialize, Deserialize, clap::Subcommand)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -19,6 +19,10 @@ pub(crate) enum DriveChange {
     Add {
         /// Data directory.
         path: PathBuf,
+        /// Take back an older copy of a drive even if that drops segments that were uploaded after it was made.
+        #[arg(long)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        discard_newer: bool,
     },
     /// Keep new partitions off a drive.
     #[command(after_help = "Example:\n  strandline drive cordon 1")]
@@ -47,7 +51,7 @@ pub(crate) enum DriveChange {
         #[arg(long, requires = "discard")]
         yes: bool,
     },
-    /// Create the partitions that a restored drive lacks, without their records, and delete its logs of deleted topics.
+    /// Create the partitions that a restored drive lacks, without their records. This deletes its logs of deleted topics, and any other log that has the name of such a partition.
     #[command(after_help = "Example:\n  strandline drive recreate 1")]
     Recreate {
         /// Drive number, from `drive list`.
@@ -130,12 +134,15 @@ impl AdminService {
         let node = self.node();
         let partitions = |number: usize| count(number as u64, "partition");
         Ok(match change {
-            DriveChange::Add { path } => describe(node.add_drive(&path, actor)?, |drive| {
-                format!(
-                    "{} is drive {drive}. List it in `drives` or with --data, so that the node starts without any one drive",
-                    path.display()
-                )
-            }),
+            DriveChange::Add { path, discard_newer } => {
+                let add = if discard_newer { Node::add_drive_discarding } else { Node::add_drive };
+                describe(add(node, &path, actor)?, |drive| {
+                    format!(
+                        "{} is drive {drive}. List it in `drives` or with --data, so that the node starts without any one drive",
+                        path.display()
+                    )
+                })
+            }
             DriveChange::Cordon { drive, undo } => describe(node.cordon_drive(drive, !undo, actor)?, |()| {
                 format!("drive {drive} gets {}new partitions", if undo { "" } else { "no " })
             }),
@@ -143,7 +150,9 @@ impl AdminService {
                 format!("drive {drive} is cordoned and empty: moved {}", partitions(moved))
             }),
             DriveChange::Retire { drive, discard, .. } => describe(node.retire_drive(drive, discard, actor)?, |()| {
-                format!("drive {drive} is retired. Remove its directory from the configuration")
+                format!(
+                    "drive {drive} is retired. Remove its directory from the configuration. Its snapshots and keys stay there until you erase it"
+                )
             }),
             DriveChange::Recreate { drive } => describe(node.recreate_partitions(drive, actor)?, |created| {
                 format!("created {} without records on drive {drive}", partitions(created))

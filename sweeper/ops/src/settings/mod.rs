@@ -211,6 +211,13 @@ impl Settings {
         self.check_key_file().map(|()| self)
     }
 
+    /// Uses the part of `remote.url` below `prefix` as the bucket, whichever drive the root is.
+    pub(crate) fn with_prefix(mut self, prefix: &str) -> Settings {
+        self.bucket = self.bucket.map(|bucket| strandline_sweeper::tiering::below(bucket, prefix));
+        self.own_bucket = self.bucket.clone().into();
+        self
+    }
+
     /// Rejects intervals so short that passes would saturate a core and starve the store, and limits so low that a pass
     /// could never make progress.
     fn check_minimums(&self) -> Result<(), OpsError> {

@@ -99,14 +99,7 @@ fn one_command_restores_all_drives_from_the_bucket() {
     let host = Host::with_all_features();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy::default()).iter().for_each(|log| _ = log.engine().seal().wait().expect("sealed"));
-    let is_uploaded = |drive: &&str| {
-        host.state(drive)
-            .records()
-            .filter(|(id, own)| id.log.topic.as_bytes() == b"t" && own.tier.location.is_uploaded())
-            .count()
-            == 2
-    };
-    until(|| ALL.iter().all(is_uploaded));
+    host.await_uploads(ALL, "t", 2);
     node.close().expect("closed");
     let url = format!("file://{}", host.text("bucket"));
     assert!(restore(&host, &url, &["part"], &[]).contains("lacks these partitions: t-r1, t-r2"));
@@ -240,4 +233,144 @@ fn only_the_owner_of_a_bucket_writes_the_drive_layout_to_it() {
     copy.delete_topic("t").expect("deleted");
     copy.close().expect("closed");
     assert!(layout() == before, "a read-only copy has replaced it");
+}
+
+#[test]
+fn a_drive_of_another_restore_does_not_outrank_the_originals() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default());
+    restore(&host, &host.back_up("a", &["--all-drives"]), NEW, &[]);
+    fill(&node, "later", 3, &Policy::default());
+    node.close().expect("closed");
+    // Each start raises the rehearsal's term.
+    (0..3).for_each(|_| host.open(NEW).close().expect("closed"));
+    host.succeed("x", &["topic", "delete", "t", "--yes"]);
+    host.lose("b");
+    std::fs::rename(host.path("y"), host.path("b")).expect("moved");
+
+    let error = host.try_open(ALL).expect_err("refused").to_string();
+    assert!(error.contains("not restored together"), "{error}");
+    let node = host.open(&["a", "c"]);
+    let causes = Vec::from_iter(node.drives().expect("open").into_iter().map(|drive| drive.cause));
+    assert!(matches!(&causes[..], [None, Some(cause), None] if cause.contains("another restore")), "{causes:?}");
+    node.add_drive(host.path("b")).expect("taken back");
+    node.close().expect("closed");
+    let node = host.open(ALL);
+    assert!(is_online(&node) && has_problem(&node, "partition_missing"));
+    for (topic, partition) in [("t", 0), ("t", 2), ("later", 0), ("later", 2)] {
+        assert_eq!(values(&node.existing_log(topic, partition).expect("listed")).len(), 2);
+    }
+}
+
+#[test]
+fn an_older_copy_of_a_drive_uploads_again_once_it_is_accepted() {
+    for has_newer_uploads in [false, true] {
+        let host = Host::with_all_features();
+        let node = host.open(ALL);
+        fill(&node, "t", 3, &Policy::default()).iter().for_each(|log| _ = log.engine().seal().wait().expect("sealed"));
+        host.await_uploads(ALL, "t", 2);
+        node.close().expect("closed");
+        host.copy("b", "image");
+        let owner = || {
+            let prefix = &Discovery::of(&host.path("a")).expect("read").expect("a layout").layout.drives[1].prefix;
+            std::fs::read(host.path(&format!("bucket/{prefix}/owner"))).expect("read")
+        };
+        let (before, node) = (owner(), host.open(ALL));
+        node.set_policy("t", &Policy::default().with_max_bytes(1 << 30)).expect("set");
+        if has_newer_uploads {
+            let log = node.log("t", 1).expect("listed");
+            log.append("lost").expect("appended");
+            log.engine().seal().wait().expect("sealed");
+            host.await_uploads(&["b"], "t", 3);
+        }
+        until(|| owner() != before);
+        node.close().expect("closed");
+        host.lose("b");
+        host.copy("image", "b");
+
+        std::fs::rename(host.path("bucket"), host.path("bucket.away")).expect("moved");
+        std::fs::create_dir(host.path("bucket")).expect("a mount point");
+        assert_output(host.cli("a", &["drive", "add", &host.text("b")]), 3, "mount the bucket");
+        host.lose("bucket");
+        std::fs::rename(host.path("bucket.away"), host.path("bucket")).expect("moved");
+
+        let (node, before) = (host.open(ALL), owner());
+        let add = ["drive", "add", &host.text("b"), "--discard-newer"];
+        if has_newer_uploads {
+            assert_output(host.cli("a", &add[..3]), 3, "would drop 1 record");
+            assert!(!is_online(&node) && owner() == before);
+        }
+        host.succeed("a", &add[..3 + usize::from(has_newer_uploads)]);
+        node.delete_topic("t").expect("deleted");
+        fill(&node, "new", 3, &Policy::default());
+        host.await_uploads(ALL, "new", 1);
+        node.close().expect("closed");
+        restore(&host, &format!("file://{}", host.text("bucket")), NEW, &[]);
+        let topics = host.open(NEW).topics().expect("listed");
+        assert!(!topics.contains_key("t") && topics["new"].len() == 3, "{topics:?}");
+    }
+}
+
+/// Backs a node up, then drains and retires a drive and waits until its prefix is erased.
+fn back_up_and_retire(host: &Host, number: usize, policy: &Policy) -> String {
+    let node = host.open(ALL);
+    fill(&node, "t", 3, policy);
+    host.await_uploads(ALL, "t", 1);
+    if policy != &Policy::default() {
+        until(|| ALL.iter().all(|drive| host.state(drive).records().any(|(_, record)| record.is_remote())));
+    }
+    let backup = host.back_up("c", &["--all-drives"]);
+    let url = node.drives().expect("open")[number].remote_url.clone().expect("a URL");
+    node.close().expect("closed");
+    ["drain", "retire"].iter().for_each(|step| _ = host.succeed("c", &["drive", step, &number.to_string()]));
+    let _node = host.open(&["c"]);
+    until(|| !std::path::Path::new(url.trim_start_matches("file://")).join("owner").exists());
+    backup
+}
+
+#[test]
+fn a_backup_from_before_a_retirement_takes_the_bucket_over() {
+    for number in [0, 1] {
+        let host = Host::with_all_features();
+        let backup = back_up_and_retire(&host, number, &Policy::default());
+        restore(&host, &backup, &["p", "q", "r"], &[]);
+        restore(&host, &backup, NEW, &["--take-over"]);
+        let node = host.open(NEW);
+        assert_whole(&node, "t", 3);
+        host.await_uploads(NEW, "t", 2);
+        node.close().expect("closed");
+        // The original has lost the bucket, and must not erase the prefix again.
+        host.open(&["c"]).close().expect("closed");
+        host.succeed("x", &["verify", "--remote"]);
+    }
+}
+
+#[test]
+fn a_takeover_that_one_drive_would_refuse_fences_no_other() {
+    let host = Host::with_all_features();
+    let backup = back_up_and_retire(&host, 1, &Policy::default().with_local_max_bytes(1));
+    let owner = || std::fs::read(host.path("bucket/owner")).expect("read");
+    let before = owner();
+    let to = NEW.iter().map(|name| format!("--to={}", host.text(name))).collect::<Vec<_>>();
+    let args = ["restore", &backup, &to[0], &to[1], &to[2], "--take-over", "--discard-newer"];
+    assert_output(host.cli("a", &args), 3, "its drive was retired");
+    assert!(owner() == before && !host.path("x").exists());
+}
+
+#[test]
+fn a_takeover_does_not_drop_the_uploads_of_a_drive_that_was_added_after_the_backup() {
+    let host = Host::with_all_features();
+    let node = host.open(&ALL[..2]);
+    fill(&node, "t", 2, &Policy::default());
+    host.await_uploads(&ALL[..2], "t", 1);
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.add_drive(host.path("c")).expect("added");
+    ["0", "1"].iter().for_each(|drive| _ = host.succeed("a", &["drive", "cordon", drive]));
+    fill(&node, "later", 1, &Policy::default());
+    host.await_uploads(&["c"], "later", 1);
+    node.close().expect("closed");
+    let args = ["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y"), "--take-over", "--discard-newer"];
+    assert_output(host.cli("a", &args[..7]), 3, "would drop 1 record");
+    assert_output(host.cli("a", &args), 0, "added after the backup");
 }

@@ -83,6 +83,16 @@ impl Host {
         output.json()["path"].as_str().expect("a path").to_owned()
     }
 
+    /// Waits until these drives have uploaded `count` segments of a topic each.
+    pub fn await_uploads(&self, drives: &[&str], topic: &str, count: usize) {
+        let uploaded = |drive: &str| {
+            let state = self.state(drive);
+            let own = state.records().filter(|(id, _)| id.log.topic.as_bytes() == topic.as_bytes());
+            own.filter(|(_, record)| record.tier.location.is_uploaded()).count()
+        };
+        crate::node::until(|| drives.iter().all(|drive| uploaded(drive) == count));
+    }
+
     pub fn state(&self, drive: &str) -> strandline::manifest::state::State {
         View::open(&self.path(drive)).and_then(|view| view.read()).expect("a store").state
     }

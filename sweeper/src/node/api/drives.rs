@@ -89,7 +89,7 @@ impl Node {
     /// The directory is new or empty, or holds an offline drive of this node that was restored, rolled back or moved
     /// there. Handles of such a drive's partitions have to be opened again.
     pub fn add_drive(&self, path: &Path, actor: &str) -> Result<Audited<usize>> {
-        self.controller.add_drive(&self.home, path, actor)
+        self.controller.add_drive(&self.home, path, false, actor)
     }
 
     /// Sets whether a drive is kept from getting new partitions.
@@ -153,6 +153,11 @@ impl Node {
     /// The node's ID, which stays the same when drives are added, retired or restored.
     pub fn id(&self) -> strandline::id::StoreId {
         self.controller.id()
+    }
+
+    /// Like [`Node::add_drive`], but an older copy of a drive may lack records that the bucket has. They are discarded.
+    pub fn add_drive_discarding(&self, path: &Path, actor: &str) -> Result<Audited<usize>> {
+        self.controller.add_drive(&self.home, path, true, actor)
     }
 
     pub fn home(&self) -> &Drive {

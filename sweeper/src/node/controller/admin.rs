@@ -11,6 +11,7 @@ use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::root::create_directories;
 use crate::sync::lock;
+use crate::tiering::regain_prefix;
 use std::path::Path;
 use std::sync::Arc;
 use strandline::audit::{self, AuditRecord};
@@ -27,14 +28,15 @@ impl Controller {
         home.failure().and_then(|_| working()).unwrap_or_else(|| home.clone())
     }
 
-    pub fn add_drive(&self, home: &Drive, path: &Path, actor: &str) -> Result<Audited<usize>> {
+    /// With `discards`, an older copy of a drive is accepted even if the bucket has records that it lacks.
+    pub fn add_drive(&self, home: &Drive, path: &Path, discards: bool, actor: &str) -> Result<Audited<usize>> {
         self.audit_change(home, "drive_added", &path.display().to_string(), actor, |session| {
             let found = read_all(&[path.to_owned()]).pop().expect("one for each path");
             if let Some(error) = &found.error {
                 return Err(refusal(path, &error.to_string()));
             }
             if let Some(number) = found.store.and_then(|store| self.layout().find(store)) {
-                return session.readmit(number, &found).map(|()| number);
+                return session.readmit(number, &found, discards).map(|()| number);
             }
             let Some(only) = self.only() else {
                 let record = session.begin().and_then(|_| self.prepare(&self.layout(), found))?;
@@ -94,7 +96,7 @@ impl Controller {
             );
             return Err(refusal(&path, &why));
         }
-        if copy.is_some_and(|copy| copy.first_store() != layout.first_store()) {
+        if copy.is_some_and(|copy| !copy.shares_history(layout)) {
             return Err(refusal(&path, "it is a drive of another node"));
         }
         path.to_str().ok_or_else(|| refusal(&path, "its name is not UTF-8"))?;
@@ -106,17 +108,13 @@ impl Controller {
         {
             create_empty(self.options_for(&record, 1)?, crate::tiering::random())?;
         }
-        let (id, state) = self.with_store(&record, |store| store.tiers().state().wait())?;
+        let (id, state) = self.with_store(&record, |store| Ok(store.tiers().state().wait()?))?;
         let record = record_of(id.0, &path, &state, false)?;
         conflict(layout, &record, &state).map_or(Ok(record), |why| Err(refusal(&path, &why)))
     }
 
     /// Opens a directory's store for one call.
-    fn with_store<T>(
-        &self,
-        record: &DriveRecord,
-        call: impl FnOnce(&Store) -> std::result::Result<T, strandline::OperationError>,
-    ) -> Result<T> {
+    fn with_store<T>(&self, record: &DriveRecord, call: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
         let options = self.options_for(record, self.drives().len() + 1)?;
         let store = Store::open_with(options.configure(|config| config.lock_wait = Default::default()))?;
         store.policies().note_enforced();
@@ -238,7 +236,7 @@ impl Session<'_> {
     }
 
     /// Readmits a drive that was restored, rolled back or moved.
-    fn readmit(&mut self, number: usize, found: &Directory) -> Result<()> {
+    fn readmit(&mut self, number: usize, found: &Directory, discards: bool) -> Result<()> {
         let path = &found.path;
         let mut change = self.layout().propose();
         if change.drives[number].is_retired {
@@ -253,15 +251,16 @@ impl Session<'_> {
         }
         change.drives[number].path.clone_from(path);
         let record = change.drives[number].clone();
-        if found.copy.as_ref().is_some_and(|copy| !self.layout().is_rolled_back(number, copy.number())) {
+        if found.copy.as_ref().is_some_and(|copy| self.layout().objection_to(number, Some(copy)).is_none()) {
             // Its own copy may be the latest. Confirming records its path too.
             self.remove_drive(number);
             self.open_drive(number, &record)?;
             return if self.has_majority() { self.commit(change) } else { Ok(()) };
         }
-        if state.logs.iter().any(|(id, log)| log.epoch.0 == 0 && !has_internal_name(&id.topic)) {
-            self.with_store(&record, |store| store.mark_rewound(|id| !has_internal_name(&id.topic)))?;
-        }
+        self.with_store(&record, |store| {
+            regain_prefix(store, record.bucket_term, discards).map_err(|error| refusal(path, &error.to_string()))?;
+            Ok(store.mark_rewound(|id| !has_internal_name(&id.topic))?)
+        })?;
         // A restore may have put retention on hold. The layout needs that first, or applying it would end the hold.
         if !self.stored_policies().definitions.contains_key(RETENTION_HOLD) {
             change.policies.extend(policies::definition(&state.policies, RETENTION_HOLD));

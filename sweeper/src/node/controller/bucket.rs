@@ -3,15 +3,13 @@
 use super::{Controller, SavedLayout, files};
 use crate::node::drive::Drive;
 use crate::sync::lock;
-use crate::tiering::{erase_prefix, owner_of, owns_prefix};
-use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use crate::tiering::{below, erase_prefix, owner_of, owns_prefix};
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
-use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
+use strandline::remote::{Bucket, Condition, RemoteErrorKind};
 
 /// How long one attempt may take. Closing waits for it.
 const WAIT: Duration = Duration::from_secs(3);
@@ -80,62 +78,5 @@ impl Controller {
             Some(lock(&self.uploads.erased).insert(number))
         };
         block_until(erase, Some(Instant::now() + WAIT));
-    }
-}
-
-#[derive(Debug)]
-struct Prefixed {
-    inner: Arc<dyn Bucket>,
-    /// Includes the trailing slash.
-    prefix: String,
-    url: String,
-}
-
-pub fn below(bucket: Arc<dyn Bucket>, prefix: &str) -> Arc<dyn Bucket> {
-    if prefix.is_empty() {
-        return bucket;
-    }
-    let url = format!("{}/{prefix}", bucket.url().trim_end_matches('/'));
-    Arc::new(Prefixed { inner: bucket, prefix: format!("{prefix}/"), url })
-}
-
-impl Prefixed {
-    fn key(&self, key: &str) -> String {
-        self.prefix.clone() + key
-    }
-}
-
-impl Bucket for Prefixed {
-    fn url(&self) -> &str {
-        &self.url
-    }
-
-    fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object> {
-        self.inner.get(&self.key(key), range)
-    }
-
-    fn get_into(&self, key: &str, range: Range<u64>, buffer: Vec<u8>) -> Request<Object> {
-        self.inner.get_into(&self.key(key), range, buffer)
-    }
-
-    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
-        self.inner.put(&self.key(key), bytes, condition)
-    }
-
-    fn delete(&self, keys: Vec<String>) -> Request<()> {
-        self.inner.delete(keys.iter().map(|key| self.key(key)).collect())
-    }
-
-    fn reload(&self) -> Result<(), RemoteError> {
-        self.inner.reload()
-    }
-
-    fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>> {
-        let prefix = self.prefix.clone();
-        let own = move |mut object: ObjectInfo| {
-            object.key = object.key.strip_prefix(&prefix).unwrap_or(&object.key).to_owned();
-            object
-        };
-        self.inner.list(&self.key(directory)).map_ok(own).boxed()
     }
 }

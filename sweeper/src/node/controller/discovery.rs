@@ -1,6 +1,6 @@
 //! Finds a node's drives from some of their directories. Changes nothing, and waits for no hung drive.
 
-use super::{bucket, files};
+use super::files;
 use crate::count::count;
 use crate::layout::{self, DriveRecord, Layout};
 use crate::node::error::{Reason, Result};
@@ -44,7 +44,8 @@ impl Directory {
 
     fn describe(&self) -> String {
         let topics = self.copy.as_ref().map_or(0, |copy| copy.topics.len());
-        format!("{} ({})", self.path.display(), count(topics as u64, "topic"))
+        let restored = if self.copy.as_ref().is_some_and(|copy| copy.lineage != 0) { ", restored" } else { "" };
+        format!("{} ({}{restored})", self.path.display(), count(topics as u64, "topic"))
     }
 }
 
@@ -100,7 +101,7 @@ impl Discovery {
         let Some(Directory { store: Some(store), copy: Some(copy), .. }) = read_all(&[root.to_owned()]).pop() else {
             return bucket;
         };
-        bucket::below(bucket, copy.find(store).map_or("", |number| &copy.drives[number].prefix))
+        crate::tiering::below(bucket, copy.find(store).map_or("", |number| &copy.drives[number].prefix))
     }
 
     /// Returns the directories as the inner error if none has a drive layout.
@@ -169,21 +170,23 @@ fn relocate(layout: &mut Layout, all: &[Directory]) {
 
 /// The latest copy of the drive layout. The first `given` directories must not contradict each other.
 fn latest(all: &[Directory], given: usize) -> Result<Option<&Layout>> {
-    let node = |directory: &Directory| directory.copy.as_ref().map(Layout::first_store);
     for (index, one) in all[..given].iter().enumerate() {
         for other in &all[..index] {
-            let conflict = match node(one).zip(node(other)) {
+            let conflict = match one.copy.as_ref().zip(other.copy.as_ref()) {
                 _ if one.store.is_some() && one.store == other.store => "are copies of one store: leave one out",
-                Some((one, other)) if one != other => {
+                Some((one, other)) if one.first_store() != other.first_store() => {
                     "are drives of different nodes. A start with nothing mounted creates a new node in the bare mount points: if that \
                      happened, move that node's files out of them, and mount the drives. Otherwise leave one out"
+                }
+                Some((one, other)) if !one.shares_history(other) => {
+                    "are of one node, but were not restored together: leave one out, and give it to `strandline drive add` if you need it"
                 }
                 _ => continue,
             };
             return Err(Reason::BadDrive.because(format!("{} and {} {conflict}", other.describe(), one.describe())));
         }
     }
-    let own = all.iter().find_map(node);
-    let copies = all.iter().filter(|found| node(found) == own).filter_map(|found| found.store.zip(found.copy.as_ref()));
-    Ok(layout::latest(&Vec::from_iter(copies)))
+    let copies = || all.iter().filter_map(|found| found.store.zip(found.copy.as_ref()));
+    let Some((_, own)) = copies().next() else { return Ok(None) };
+    Ok(layout::latest(&Vec::from_iter(copies().filter(|(_, copy)| copy.shares_history(own)))))
 }

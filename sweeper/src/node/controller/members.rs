@@ -2,9 +2,9 @@
 
 use super::sync::Progress;
 use super::topics::Wanted;
-use super::{Controller, Session, Sweeping, bucket, files};
+use super::{Controller, Session, Sweeping, files};
 use crate::internal::has_internal_name;
-use crate::layout::{DriveRecord, Layout, Name};
+use crate::layout::{DriveRecord, Name};
 use crate::node::catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::drive::{Drive, DriveState, Supervisor};
 use crate::node::error::{NodeError, Result};
@@ -12,6 +12,7 @@ use crate::node::ticker::Ticker;
 use crate::node::topic::ACTOR;
 use crate::schedule::Schedule;
 use crate::sync::lock;
+use crate::tiering::below;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::any::Any;
@@ -97,10 +98,7 @@ impl Drop for Owner {
             (0..2).for_each(|_| self.session().heartbeat());
         }
         let drives = std::mem::take(&mut *lock(&self.drives)).to_vec();
-        close_each(drives, |drive| {
-            drop(drive.take_workers());
-            drive.stop_watching();
-        });
+        close_each(drives, Drive::stop_threads);
     }
 }
 
@@ -133,18 +131,9 @@ impl Supervisor for Weak<Controller> {
         }
         let Some(controller) = self.upgrade().filter(|_| is_opening) else { return Ok(()) };
         // If both files are corrupt, the next commit replaces them.
-        match files::read(root) {
-            Ok(copy)
-                if controller
-                    .layout()
-                    .is_rolled_back(drive.number, copy.as_ref().map(Layout::number).unwrap_or_default()) =>
-            {
-                Err(io::Error::other(
-                    "it is an older copy, which lacks later records: mount the drive itself, or accept the loss with `strandline drive add`",
-                ))
-            }
-            _ => Ok(()),
-        }
+        let Ok(copy) = files::read(root) else { return Ok(()) };
+        let Some(why) = controller.layout().objection_to(drive.number, copy.as_ref()) else { return Ok(()) };
+        Err(io::Error::other(format!("{why}: mount the drive itself, or accept the loss with `strandline drive add`")))
     }
 
     /// The handles of a deleted topic must accept no append.
@@ -186,12 +175,8 @@ impl Controller {
 
     pub fn stop(&self) {
         *lock(&self.workers) = None;
-        close_each(self.drives().to_vec(), |drive| {
-            drop(drive.take_workers());
-            if !drive.can_go_offline() {
-                drive.stop_watching();
-            }
-        });
+        let stop = |drive: Drive| if drive.can_go_offline() { drive.stop_workers() } else { drive.stop_threads() };
+        close_each(self.drives().to_vec(), stop);
         self.upload_layout();
     }
 
@@ -208,7 +193,7 @@ impl Controller {
         let options = lock(&self.options).clone().expect("set before there is a layout");
         let options = options.one_of(drives).configure(|config| config.root.clone_from(&record.path));
         let remote = options.clone().check().map_err(OpenError::from)?.bucket().cloned();
-        Ok(remote.into_iter().fold(options, |options, remote| options.remote(bucket::below(remote, &record.prefix))))
+        Ok(remote.into_iter().fold(options, |options, remote| options.remote(below(remote, &record.prefix))))
     }
 
     /// Switches to multi-drive mode, and starts the thread that applies the drive layout to the drives.
@@ -288,11 +273,7 @@ impl Session<'_> {
         self.state.drives.remove(&number);
         lock(&self.health).drives.remove(&number);
         drive.store.suspend();
-        close_each(vec![drive], |drive| {
-            drive.remove();
-            drop(drive.take_workers());
-            drive.stop_watching();
-        });
+        close_each(vec![drive], Drive::remove);
     }
 
     fn replace_drive(&mut self, number: usize, new: Option<&Drive>) {

@@ -61,7 +61,7 @@ fn open_store(options: Options) -> Result<Opened> {
 }
 
 fn with_added((owner, home): Opened, new: &[Directory]) -> Result<Opened> {
-    new.iter().try_for_each(|directory| owner.add_drive(&home, &directory.path, ACTOR).map(drop))?;
+    new.iter().try_for_each(|directory| owner.add_drive(&home, &directory.path, false, ACTOR).map(drop))?;
     Ok((owner, home))
 }
 

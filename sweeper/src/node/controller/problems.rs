@@ -70,11 +70,9 @@ impl Controller {
             all.add("partition_deleted", logs(Anomaly::Deleted).map(|logs| {
                 format!("{subject}: A restore has brought back deleted partitions, which are not served: {logs}. Run `strandline drive recreate {number}` to delete them.")
             }));
-            all.add(
-                "partition_duplicate",
-                logs(Anomaly::Duplicate)
-                    .map(|logs| format!("{subject}: Unused copies of partitions stay until they expire: {logs}.")),
-            );
+            all.add("partition_duplicate", logs(Anomaly::Duplicate).map(|logs| {
+                format!("{subject}: These logs are not served, since their partitions have other logs: {logs}. They stay until they expire, or `strandline drive recreate` replaces them. Save what you need with `strandline dump` first.")
+            }));
             let deletions = self.layout().drives.get(number).map_or(0, |record| record.pending.deleted_topics.len());
             let error = lock(&self.health).drives.get(&number).and_then(|health| health.error.clone());
             let behind = match drive.store.is_available() {

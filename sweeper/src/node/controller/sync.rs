@@ -231,7 +231,7 @@ impl Session<'_> {
                 Vec::from_iter(online.iter().zip(results).filter_map(|(drive, read)| Some((drive, read.ok()?))));
             let copies =
                 reads.iter().filter_map(|(drive, (copy, _))| Some((drive.store.id().0, copy.as_ref()?.as_ref()?)));
-            let copies = Vec::from_iter(copies.filter(|(_, copy)| copy.first_store() == self.layout().first_store()));
+            let copies = Vec::from_iter(copies.filter(|(_, copy)| copy.shares_history(&self.layout())));
             if let Some(later) = layout::latest(&copies).filter(|copy| copy.number() > self.layout().number()) {
                 self.install(later.clone())?;
             }
@@ -240,7 +240,7 @@ impl Session<'_> {
             for (drive, (copy, path)) in reads.iter().filter(|(drive, _)| drive.store.is_available()) {
                 // A drive whose files are corrupt has no vote.
                 let Some(copy) = copy else { continue };
-                if self.layout().is_rolled_back(drive.number, copy.as_ref().map(Layout::number).unwrap_or_default()) {
+                if self.layout().objection_to(drive.number, copy.as_ref()).is_some() {
                     drive.store.suspend();
                     continue;
                 }

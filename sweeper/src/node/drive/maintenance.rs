@@ -17,7 +17,7 @@ const RETRY_TICKS: u64 = 5;
 
 /// Dropping them stops them, in this order.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Workers {
+pub(super) struct Workers {
     maintenance: Option<Ticker>,
     sweeper: Option<Arc<Sweeper>>,
 }
@@ -55,8 +55,9 @@ impl Drive {
         lock(&self.state.workers).maintenance.is_some()
     }
 
-    pub(in crate::node) fn take_workers(&self) -> Workers {
-        std::mem::take(&mut lock(&self.state.workers))
+    pub(in crate::node) fn stop_workers(&self) {
+        let workers = std::mem::take(&mut *lock(&self.state.workers));
+        drop(workers);
     }
 }
 

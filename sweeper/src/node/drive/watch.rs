@@ -84,17 +84,19 @@ impl Drive {
         Ok(())
     }
 
-    pub(in crate::node) fn stop_watching(&self) {
+    pub(in crate::node) fn stop_threads(self) {
+        self.stop_workers();
         let thread = lock(&self.state.watched.thread).take();
         drop(thread);
     }
 
     /// Closes the store permanently. Waits for a hung drive.
-    pub(in crate::node) fn remove(&self) {
+    pub(in crate::node) fn remove(self) {
         self.state.watched.is_removed.store(true, SeqCst);
         drop(self.pause_watching());
         self.store.release();
         self.store.close_handles();
+        self.stop_threads();
     }
 
     /// Keeps the thread from releasing or reopening the store.
