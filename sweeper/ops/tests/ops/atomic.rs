@@ -75,7 +75,20 @@ fn a_write_that_is_refused_changes_nothing() {
         (table.get("k").expect("read"), node.committed("g", &logs[2]).expect("read")),
         (Some(b"new".into()), Some(1))
     );
-    assert!(node.delete_topic("strandline:atomic").is_err());
+}
+
+#[test]
+fn the_internal_topic_can_be_neither_deleted_nor_given_a_limit() {
+    for drives in [ALL, &["a"]] {
+        let host = Host::new();
+        let node = host.open(drives);
+        let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
+        node.write(append_to_each(&logs, "first")).expect("written");
+        let error = node.delete_topic("strandline:atomic").expect_err("refused").to_string();
+        assert!(error.contains("internal"), "{error}");
+        assert!(node.set_policy("strandline:atomic", &Policy::default().with_max_bytes(1)).is_err());
+        node.write(append_to_each(&logs, "second")).expect("written");
+    }
 }
 
 #[test]

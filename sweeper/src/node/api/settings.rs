@@ -1,6 +1,7 @@
 //! Reads and changes the policies and settings of topics.
 
 use super::Node;
+use crate::internal::ATOMIC_TOPIC;
 use crate::node::catalog::{TopicSettings, only};
 use crate::node::controller::Session;
 use crate::node::error::{Reason, Result};
@@ -97,6 +98,10 @@ impl Node {
     fn bind_own(&self, mut session: Session<'_>, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
         if session.partitions(topic)?.is_empty() {
             return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
+        }
+        // A limit could delete the records of unfinished writes.
+        if show(topic) == ATOMIC_TOPIC {
+            self.check_unprotected(topic)?;
         }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;

@@ -266,7 +266,9 @@ impl Node {
     /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
     pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
         let delete = || {
-            let session = self.controller.change(topic)?;
+            let mut session = self.controller.change(topic)?;
+            // A drive may have created an internal topic since the view was published.
+            session.sync();
             let checked = self.check_deletion(topic);
             match &checked {
                 Ok(_) => session.delete(topic, actor)?,
