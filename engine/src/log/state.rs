@@ -71,11 +71,8 @@ impl<A> Log<A> {
     /// Prefetches the memory outside this struct that an append touches.
     pub fn prefetch_for_append(&self) {
         self.appends.prefetch();
-
-        if let Some(active) = self.segments.active() {
-            prefetch(active);
-            active.index.entries().last().inspect(|entry| prefetch(*entry));
-        }
+        // Following a pointer in it would wait for this very prefetch.
+        self.segments.active().inspect(|active| prefetch(*active));
     }
 
     pub fn segment_id(&self, seq: Seq) -> SegmentId {

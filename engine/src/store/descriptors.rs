@@ -21,8 +21,10 @@ const SCANS: u64 = 6;
 /// Per shard: directories that are opened briefly, one at a time, to delete them or to move an orphan.
 const SHORT_LIVED: u64 = 4;
 
-/// The size of a ring's registered file table. Files beyond it are slower, so a shard gains nothing from more.
-const DEFAULT_MAX: u64 = 4_096;
+/// The default budget is half of the limit, within these bounds. A log without a descriptor reopens its file for every
+/// write-back.
+const DEFAULT_MIN: u64 = 4_096;
+const DEFAULT_MAX_PER_SHARD: u64 = 16_384;
 
 pub(super) struct DescriptorBudget {
     /// The configuration, with `descriptors_max` set to what the process's limit allows.
@@ -57,8 +59,8 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
             .max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
-    // By default, extra shards raise the budget to at most half of the limit.
-    let most = wanted.map_or((limit / 2).clamp(DEFAULT_MAX.max(min), DEFAULT_MAX * shards), |wanted| wanted as u64);
+    let default = (limit / 2).clamp(DEFAULT_MIN.max(min), DEFAULT_MAX_PER_SHARD * shards);
+    let most = wanted.map_or(default, |wanted| wanted as u64);
     Ok(usize::try_from(left.min(most)).unwrap_or(usize::MAX))
 }
 
@@ -70,8 +72,10 @@ mod tests {
     fn the_application_keeps_its_share_and_the_store_gets_the_rest() {
         assert_eq!(share(Some(1_024), None, 1).ok(), Some(1_024 - 256 - 38));
         assert_eq!(share(Some(128), None, 1).ok(), Some(128 - 32 - 38));
-        assert_eq!(share(Some(1 << 20), None, 1).ok(), Some(4_096));
-        assert_eq!(share(None, None, 1).ok(), Some(4_096));
+        assert_eq!(share(Some(6_000), None, 1).ok(), Some(4_096));
+        assert_eq!(share(Some(20_000), None, 1).ok(), Some(10_000));
+        assert_eq!(share(Some(1 << 20), None, 2).ok(), Some(32_768));
+        assert_eq!(share(None, None, 1).ok(), Some(16_384));
         assert_eq!(share(None, Some(9_000), 1).ok(), Some(9_000));
         assert_eq!(share(Some(1_024), Some(64), 2).ok(), Some(64));
         assert_eq!(share(Some(128), Some(9_000), 1).ok(), Some(58), "the limit allows fewer than configured");
