@@ -70,9 +70,15 @@ struct State {
     policy: Policy,
     window: Traffic,
     window_start_ns: u64,
-    /// The busy time and the time awake of each shard in the window.
-    times_ns: Vec<[u64; 2]>,
+    times: Vec<ShardTime>,
     mix: RouteMix,
+}
+
+/// How one shard has spent the window.
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardTime {
+    busy_ns: u64,
+    awake_ns: u64,
 }
 
 /// The bytes that lately took each route. A window's weight falls with each later one that has appends.
@@ -106,15 +112,15 @@ impl Routing {
     /// Returns the number under which a shard reports.
     pub fn join(&self) -> usize {
         let mut state = self.state();
-        state.times_ns.push([0; 2]);
-        state.times_ns.len() - 1
+        state.times.push(ShardTime::default());
+        state.times.len() - 1
     }
 
     /// Adds what a shard has done since its last report, and returns the plan to follow.
     pub fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
         let prescribed = Plan::prescribed(setting);
         let mut state = self.state();
-        let [busy_ns, awake_ns] = &mut state.times_ns[shard];
+        let ShardTime { busy_ns, awake_ns } = &mut state.times[shard];
         *busy_ns += traffic.busy_ns;
         *awake_ns += traffic.awake_ns;
         let totals = Traffic { busy_ns: *busy_ns, awake_ns: *awake_ns, ..*traffic };
@@ -123,7 +129,7 @@ impl Routing {
         if elapsed_ns >= WINDOW_NS {
             let window = std::mem::take(&mut state.window);
             state.window_start_ns = now_ns;
-            state.times_ns.fill([0; 2]);
+            state.times.fill(ShardTime::default());
             if prescribed.is_none() {
                 state.policy = decide(state.policy, &window, elapsed_ns);
             }

@@ -153,7 +153,7 @@ impl Writer {
         number: LogNumber,
         selected: (usize, usize),
     ) -> (usize, usize) {
-        let may_wait = self.router.plan.gathers && !self.router.is_sole(number) && gather::may_wait(cx);
+        let may_wait = self.router.gathers(number) && gather::may_wait(cx);
         if !may_wait || log.appends.has_queued_caller() || gather::is_needed_now(log) {
             return selected;
         }
@@ -185,8 +185,7 @@ impl Writer {
         let has_waited = |first: &Queued| {
             first.ticket.is_none() && cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION
         };
-        (self.router.plan.gathers && !self.router.is_sole(number))
-            || log.appends.queued().front().is_some_and(has_waited)
+        self.router.gathers(number) || log.appends.queued().front().is_some_and(has_waited)
     }
 
     /// The length of the durable marker that ends a direct write with `length` bytes of batches.

@@ -40,6 +40,11 @@ impl Router {
         self.has_sole_log() && self.last.is_none_or(|last| last == number)
     }
 
+    /// Whether the log's batches wait for its turn among other logs.
+    pub fn gathers(&self, number: LogNumber) -> bool {
+        self.plan.gathers && !self.is_sole(number)
+    }
+
     pub fn note_outstanding(&mut self, bytes: usize) {
         self.outstanding = bytes.max(self.outstanding - self.outstanding / 32);
     }
