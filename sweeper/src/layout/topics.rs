@@ -76,6 +76,27 @@ impl Layout {
         change
     }
 
+    /// The logs that `drive` serves under `own`, its layout from another restore of the node, and would lose under
+    /// this one. They may be newer than the backup. Those that could be adopted are marked as deleted in `change`, so
+    /// that two topics of one name never mix.
+    pub fn displace(&self, change: &mut Change, drive: usize, own: &Layout) -> Vec<LogId> {
+        let is_replaced = |topic: &Topic| {
+            self.drives[drive].pending.deleted_topics.contains(&Name(topic.clone()))
+                || self.topics.get(topic).is_some_and(|record| record.id != own.topics[topic].id)
+        };
+        let mut displaced = Vec::new();
+        for log in own.logs_on(drive) {
+            let Some(incarnation) = own.incarnation_of(&log) else { continue };
+            match self.role(drive, &log, incarnation) {
+                Role::Duplicate => {}
+                Role::Unknown if is_replaced(&log.topic) => change.tombstones.push(tombstone(&log, incarnation)),
+                Role::Current | Role::Deleted | Role::Unknown => continue,
+            }
+            displaced.push(log);
+        }
+        displaced
+    }
+
     /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and its policy is copied
     /// from the drive's `stored` policies.
     pub fn adopt(&self, change: &mut Change, drive: usize, log: &LogId, incarnation: u64, id: u128, stored: &Policies) {

@@ -35,9 +35,9 @@ pub(crate) use prefix::{claim_of, erase_prefix, owner_of, owns_prefix};
 pub use prefixed::below;
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
-#[doc(hidden)]
-pub use restore::restored_state;
 pub use restore::{RestoreMode, restore};
+#[doc(hidden)]
+pub use restore::{check_restore, restored_state};
 pub(crate) use take_over::regain_prefix;
 #[doc(hidden)]
 pub use take_over::{check_take_over, is_erased, take_over_covered, take_over_erased};

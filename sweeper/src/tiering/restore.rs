@@ -29,12 +29,22 @@ pub enum RestoreMode {
 /// # Errors
 /// The directory is not empty, or the bucket is unavailable or holds no store.
 pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
+    check_restore(options.clone())?;
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
-    // Check the keys before creating the directory and fencing the owner.
-    let (_, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
-    strandline::check_master_keys(&config, state)?;
     strandline::create_from_state(&config, || Ok(block_on(restored_state(&**bucket, mode))?))
+}
+
+/// Checks that the bucket's catalog can be read and that its keys are at hand. Changes nothing.
+///
+/// # Errors
+/// The bucket is unavailable or holds no store, or a master key is missing.
+#[doc(hidden)]
+pub fn check_restore(options: Options) -> Result<(), TierError> {
+    let config = options.check().map_err(OpenError::from)?;
+    let bucket = config.bucket().ok_or(TierError::NoBucket)?;
+    let (_, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
+    Ok(strandline::check_master_keys(&config, state)?)
 }
 
 pub(super) async fn read_owner(bucket: &dyn Bucket) -> Result<Owner, RemoteError> {

@@ -15,11 +15,11 @@ use clap::Args;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Location};
 use strandline::view::{SegmentItem, View};
+use strandline::{Offset, Options};
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::layout::DriveRecord;
 use strandline_sweeper::node::{NodeError, SavedLayout};
@@ -102,8 +102,11 @@ fn with_own_prefix(settings: Settings, snapshot: &Path) -> Settings {
 
 /// The drives that the layout in the node's bucket lists.
 pub(super) fn drives_in_bucket(cli: &Cli) -> Result<Vec<DriveRecord>, OpsError> {
-    let bucket = bucket_of(&cli.settings()?.with_prefix(""), "--take-over")?;
-    Ok(SavedLayout::download(&*bucket).map_err(NodeError::from)?.map(|saved| saved.0.drives).unwrap_or_default())
+    Ok(download(&cli.settings()?.with_prefix(""))?.map(|saved| saved.0.drives).unwrap_or_default())
+}
+
+pub(super) fn download(settings: &Settings) -> Result<Option<SavedLayout>, OpsError> {
+    Ok(SavedLayout::download(&*bucket_of(settings, "--take-over")?).map_err(NodeError::from)?)
 }
 
 pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Bucket>, OpsError> {
@@ -117,7 +120,7 @@ impl Restore {
             return source.restore(self, cli);
         }
         let part = Part { options: self, source: &self.snapshot, to: &self.to[0], all_logs: None };
-        let mut report = part.restore(cli, |_| Ok(()))?;
+        let mut report = part.restore(cli, &part.check(cli)?, |_| Ok(()))?;
         report.not_restored.extend(super::restore_node::other_drives(&part, cli));
         report.print(cli)
     }
@@ -148,6 +151,9 @@ impl Part<'_> {
         };
         if self.source.contains("://") {
             let settings = cli.settings()?.with("remote.url", self.source)?;
+            if self.options.to.len() > 1 {
+                tiering::check_restore(self.store_options(&settings))?;
+            }
             return Ok(Checked { settings, from, erased_term: None });
         }
         let settings = with_own_prefix(cli.settings()?, &from);
@@ -180,14 +186,14 @@ impl Part<'_> {
     pub fn restore(
         &self,
         cli: &Cli,
+        checked: &Checked,
         complete: impl FnOnce(&Settings) -> Result<(), OpsError>,
     ) -> Result<RestoreReport, OpsError> {
-        let checked = self.check(cli)?;
-        let Checked { settings, from, .. } = &checked;
+        let Checked { settings, from, .. } = checked;
         let is_url = self.source.contains("://");
         let report = if is_url { self.restore_catalog(settings)? } else { self.restore_snapshot(cli, from)? };
         complete(settings)?;
-        let expiring = self.open_once(cli, &checked)?;
+        let expiring = self.open_once(cli, checked)?;
         let listing = View::open(self.to)?.read()?;
         let report = Restored { segments: listing.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
         let remote = RequiredSegments::of(&listing);
@@ -230,13 +236,17 @@ impl Part<'_> {
         handle.close().map(|()| expiring)
     }
 
+    fn store_options(&self, settings: &Settings) -> Options {
+        settings.options().configure(|config| config.root = self.to.to_owned())
+    }
+
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
         if crate::restoring::is_unused(self.to).is_ok_and(|is_unused| !is_unused) {
             let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
             return Err(OpsError::new(Exit::Refused, "taken", message));
         }
         let mode = if self.options.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
-        tiering::restore(settings.options().configure(|config| config.root = self.to.to_owned()), mode)?;
+        tiering::restore(self.store_options(settings), mode)?;
         Ok(Restored { root: self.to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
     }
 

@@ -1,7 +1,7 @@
 //! `restore` for a node with several drives: all of them, or one that has to join the others.
 
 use super::bucket::refusal;
-use super::restore::{Part, Restore, bucket_of, drives_in_bucket};
+use super::restore::{Part, Restore, bucket_of, download, drives_in_bucket};
 use crate::backups::{part_name, remove};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, actor};
@@ -36,9 +36,8 @@ fn usage(message: String) -> OpsError {
     OpsError::new(Exit::Usage, "bad_usage", message)
 }
 
-fn download(cli: &Cli, url: &str) -> Result<Option<SavedLayout>, OpsError> {
-    let bucket = bucket_of(&cli.settings()?.with("remote.url", url)?, "restore")?;
-    Ok(SavedLayout::download(&*bucket).map_err(NodeError::from)?)
+fn layout_at(cli: &Cli, url: &str) -> Result<Option<SavedLayout>, OpsError> {
+    download(&cli.settings()?.with("remote.url", url)?)
 }
 
 /// The URL of the node that a drive's URL belongs to.
@@ -54,7 +53,7 @@ pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
     let store = Store::id_at(part.to).ok()??.0;
     let remedy = "Restore all with one --to for each, or give this one to `strandline drive add`";
     if part.source.contains("://") {
-        match download(cli, node_url(part.source)).ok()?.filter(|saved| saved.0.find(store).is_some()) {
+        match layout_at(cli, node_url(part.source)).ok()?.filter(|saved| saved.0.find(store).is_some()) {
             Some(saved) => {
                 _ = saved.write(part.to).inspect_err(|error| eprintln!("warning: cannot keep the layout: {error}"))
             }
@@ -91,7 +90,7 @@ impl NodeSource {
         let mut directories = BTreeMap::new();
         let mut parts = BTreeMap::new();
         let layout = if source.contains("://") {
-            let saved = download(cli, source)?;
+            let saved = layout_at(cli, source)?;
             let url = |drive: &DriveRecord| {
                 format!("{}/{}", source.trim_end_matches('/'), drive.prefix).trim_end_matches('/').to_owned()
             };
@@ -158,15 +157,16 @@ impl NodeSource {
         let all_logs = (options.take_over && !options.snapshot.contains("://")).then(|| self.all_logs());
         let all_logs = all_logs.as_ref();
         let left = all_logs.map_or(Ok(Vec::new()), |logs| self.check_later_drives(options, cli, logs))?;
-        for (source, to) in self.parts.values().zip(&options.to) {
-            Part { options, source, to, all_logs }.check(cli)?;
-        }
+        let targets = self.parts.values().zip(&options.to);
+        let parts = Vec::from_iter(targets.map(|(source, to)| Part { options, source, to, all_logs }));
+        let checked = parts.iter().map(|part| part.check(cli)).collect::<Result<Vec<_>, _>>()?;
         let mut drives = Vec::new();
         options.to.iter().try_for_each(|to| make_root(to).and_then(|()| set_incomplete(to, true)))?;
-        for ((number, source), to) in self.parts.iter().zip(&options.to) {
+        for ((number, part), checked) in self.parts.keys().zip(&parts).zip(&checked) {
+            let Part { source, to, .. } = *part;
             // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
             set_incomplete(to, !source.contains("://"))?;
-            let report = Part { options, source, to, all_logs }.restore(cli, |_| set_incomplete(to, false))?;
+            let report = part.restore(cli, checked, |_| set_incomplete(to, false))?;
             set_incomplete(to, true)?;
             if !cli.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
@@ -234,8 +234,9 @@ impl NodeSource {
         let import =
             |settings: &Settings| moved.iter().try_for_each(|(source, logs)| import(cli, settings, source, to, logs));
         if let Some(source) = own {
-            let mut report = Part { options, source, to, all_logs: None }
-                .restore(cli, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
+            let part = Part { options, source, to, all_logs: None };
+            let mut report =
+                part.restore(cli, &part.check(cli)?, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
             let left = moved.values().flatten().filter(|_| has_bucket);
             report.not_restored.extend(
                 left.map(|log| format!("{log}, which has moved to this drive since: restore from the bucket instead")),

@@ -19,7 +19,7 @@ pub(crate) enum DriveChange {
     Add {
         /// Data directory.
         path: PathBuf,
-        /// Take back an older copy of a drive even if that drops segments that were uploaded after it was made.
+        /// Take back a drive even if that drops newer records: uploads that it lacks, or logs that a restored node lacks.
         #[arg(long)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         discard_newer: bool,

@@ -374,3 +374,45 @@ fn a_takeover_does_not_drop_the_uploads_of_a_drive_that_was_added_after_the_back
     assert_output(host.cli("a", &args[..7]), 3, "would drop 1 record");
     assert_output(host.cli("a", &args), 0, "added after the backup");
 }
+
+#[test]
+fn a_takeover_from_the_bucket_fences_no_drive_unless_all_can_be_read() {
+    let host = Host::with_all_features();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default());
+    host.await_uploads(ALL, "t", 1);
+    let last = node.drives().expect("open")[2].remote_url.clone().expect("a URL");
+    node.close().expect("closed");
+    std::fs::remove_dir_all(format!("{}/catalog", last.trim_start_matches("file://"))).expect("removed");
+    let owner = || std::fs::read(host.path("bucket/owner")).expect("read");
+    let before = owner();
+    let url = format!("file://{}", host.text("bucket"));
+    let to = Vec::from_iter(NEW.iter().map(|name| format!("--to={}", host.text(name))));
+    assert_ne!(host.cli("a", &["restore", &url, &to[0], &to[1], &to[2], "--take-over"]).code, 0);
+    assert!(owner() == before && !host.path("x").exists());
+}
+
+#[test]
+fn a_surviving_drive_loses_logs_that_are_newer_than_the_backup_only_on_request() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    ["kept", "t"].iter().for_each(|topic| _ = fill(&node, topic, 3, &Policy::default()));
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.delete_topic("t").expect("deleted");
+    fill(&node, "t", 6, &Policy::default());
+    node.close().expect("closed");
+    std::fs::remove_dir_all(format!("{backup}/drive-2")).expect("removed");
+    assert_eq!(host.cli("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]).code, 1);
+
+    let node = host.open(&["x", "y"]);
+    let add = ["drive", "add", &host.text("c"), "--discard-newer"];
+    let before = host.state("c").logs;
+    assert_output(host.cli("x", &add[..3]), 3, "--discard-newer");
+    assert!(!is_online(&node) && host.state("c").logs == before);
+    host.succeed("x", &add);
+    // No partition of the newer topic joins the older one.
+    assert_eq!(node.topics().expect("listed")["t"], [0, 1, 2]);
+    host.succeed("x", &["drive", "recreate", "2"]);
+    assert!(["missing", "deleted", "duplicate"].iter().all(|kind| !has_problem(&node, &format!("partition_{kind}"))));
+    assert_whole(&node, "kept", 3);
+}

@@ -155,7 +155,7 @@ impl Node {
         self.controller.id()
     }
 
-    /// Like [`Node::add_drive`], but an older copy of a drive may lack records that the bucket has. They are discarded.
+    /// Like [`Node::add_drive`], but discards newer records, in the bucket or on the drive, instead of refusing.
     pub fn add_drive_discarding(&self, path: &Path, actor: &str) -> Result<Audited<usize>> {
         self.controller.add_drive(&self.home, path, true, actor)
     }

@@ -9,6 +9,7 @@ use crate::internal::has_internal_name;
 use crate::layout::{Change, DriveRecord, Layout, Name, Partition, policies};
 use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
+use crate::node::problem::{listed, name};
 use crate::node::root::create_directories;
 use crate::sync::lock;
 use crate::tiering::regain_prefix;
@@ -28,7 +29,7 @@ impl Controller {
         home.failure().and_then(|_| working()).unwrap_or_else(|| home.clone())
     }
 
-    /// With `discards`, an older copy of a drive is accepted even if the bucket has records that it lacks.
+    /// With `discards`, an older copy of a drive is accepted even if records in the bucket or on it are then lost.
     pub fn add_drive(&self, home: &Drive, path: &Path, discards: bool, actor: &str) -> Result<Audited<usize>> {
         self.audit_change(home, "drive_added", &path.display().to_string(), actor, |session| {
             let found = read_all(&[path.to_owned()]).pop().expect("one for each path");
@@ -256,6 +257,14 @@ impl Session<'_> {
             self.remove_drive(number);
             self.open_drive(number, &record)?;
             return if self.has_majority() { self.commit(change) } else { Ok(()) };
+        }
+        let own = found.copy.as_ref().filter(|own| !own.shares_history(&self.layout()));
+        let displaced = own.map(|own| self.layout().displace(&mut change, number, own)).unwrap_or_default();
+        if let Some(logs) = listed(displaced.iter().map(name)).filter(|_| !discards) {
+            let why = format!(
+                "it belongs to another restore of this node, and these logs would be lost, since their partitions were recreated or moved there: {logs}. Save what you need, and add --discard-newer"
+            );
+            return Err(refusal(path, &why));
         }
         self.with_store(&record, |store| {
             regain_prefix(store, record.bucket_term, discards).map_err(|error| refusal(path, &error.to_string()))?;
