@@ -37,19 +37,20 @@ pub(super) struct DescriptorBudget {
 
 pub(super) fn budget(config: &CheckedConfig) -> Result<DescriptorBudget, OpenError> {
     let limit = open_files();
-    let share = share(limit.map(|limit| limit / config.drives() as u64), config.descriptors_max, config.shards)?;
+    let share = share(limit, config.drives(), config.descriptors_max, config.shards)?;
     let warning = config.descriptors_max.filter(|wanted| share < *wanted).map(|wanted| {
         format!("Using {share} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files.")
     });
     Ok(DescriptorBudget { config: config.with_descriptors(share), limit, warning })
 }
 
-/// The segment descriptors for all shards together, given the process's `limit` and the configured number `wanted`.
-fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usize, OpenError> {
+/// The segment descriptors for all shards of one of `drives`, given the process's limit and the configured number.
+fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shards: usize) -> Result<usize, OpenError> {
     let shards = shards as u64;
+    let process_limit = process_limit.unwrap_or(u64::MAX);
     let fixed = ROOT + DISK * (shards + 1) + REMOVAL + SCANS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards;
     let min = DESCRIPTORS_MIN as u64 * shards;
-    let limit = limit.unwrap_or(u64::MAX);
+    let limit = process_limit / drives as u64;
     let host = limit.div_ceil(APPLICATION_DIVISOR).clamp(APPLICATION_MIN, APPLICATION_MAX);
     let left = limit.saturating_sub(host).saturating_sub(fixed);
     if left < min {
@@ -57,7 +58,7 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
         let least = (fixed + min)
             .saturating_add(APPLICATION_MIN)
             .max(((fixed + min) * APPLICATION_DIVISOR).div_ceil(APPLICATION_DIVISOR - 1));
-        return Err(OpenError::TooFewDescriptors { limit, least });
+        return Err(OpenError::TooFewDescriptors { limit: process_limit, least: least * drives as u64 });
     }
     let default = (limit / 2).clamp(DEFAULT_MIN.max(min), DEFAULT_MAX_PER_SHARD * shards);
     let most = wanted.map_or(default, |wanted| wanted as u64);
@@ -70,25 +71,28 @@ mod tests {
 
     #[test]
     fn the_application_keeps_its_share_and_the_store_gets_the_rest() {
-        assert_eq!(share(Some(1_024), None, 1).ok(), Some(1_024 - 256 - 38));
-        assert_eq!(share(Some(128), None, 1).ok(), Some(128 - 32 - 38));
-        assert_eq!(share(Some(6_000), None, 1).ok(), Some(4_096));
-        assert_eq!(share(Some(20_000), None, 1).ok(), Some(10_000));
-        assert_eq!(share(Some(1 << 20), None, 2).ok(), Some(32_768));
-        assert_eq!(share(None, None, 1).ok(), Some(16_384));
-        assert_eq!(share(None, Some(9_000), 1).ok(), Some(9_000));
-        assert_eq!(share(Some(1_024), Some(64), 2).ok(), Some(64));
-        assert_eq!(share(Some(128), Some(9_000), 1).ok(), Some(58), "the limit allows fewer than configured");
+        assert_eq!(share(Some(1_024), 1, None, 1).ok(), Some(1_024 - 256 - 38));
+        assert_eq!(share(Some(128), 1, None, 1).ok(), Some(128 - 32 - 38));
+        assert_eq!(share(Some(6_000), 1, None, 1).ok(), Some(4_096));
+        assert_eq!(share(Some(20_000), 1, None, 1).ok(), Some(10_000));
+        assert_eq!(share(Some(1 << 20), 1, None, 2).ok(), Some(32_768));
+        assert_eq!(share(None, 1, None, 1).ok(), Some(16_384));
+        assert_eq!(share(None, 1, Some(9_000), 1).ok(), Some(9_000));
+        assert_eq!(share(Some(1_024), 1, Some(64), 2).ok(), Some(64));
+        assert_eq!(share(Some(128), 1, Some(9_000), 1).ok(), Some(58), "the limit allows fewer than configured");
     }
 
     #[test]
     fn sc_04_a_limit_that_is_too_small_names_the_least_that_would_do() {
-        for shards in [1, 2, 7, 64] {
-            let Err(OpenError::TooFewDescriptors { limit: 20, least }) = share(Some(20), None, shards) else {
+        for (drives, shards) in [(1, 1), (1, 2), (3, 1), (1, 7), (2, 64)] {
+            let Err(OpenError::TooFewDescriptors { limit: 20, least }) = share(Some(20), drives, None, shards) else {
                 panic!("20 are too few for {shards} shards");
             };
-            assert!(share(Some(least), None, shards).is_ok(), "{shards} shards do with {least}");
-            assert!(share(Some(least - 1), None, shards).is_err(), "{shards} shards do with fewer than {least}");
+            assert!(share(Some(least), drives, None, shards).is_ok(), "{shards} shards do with {least}");
+            assert!(
+                share(Some(least - 1), drives, None, shards).is_err(),
+                "{shards} shards do with fewer than {least}"
+            );
         }
     }
 }
