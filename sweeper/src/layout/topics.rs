@@ -76,25 +76,39 @@ impl Layout {
         change
     }
 
-    /// The logs that `drive` serves under `own`, its layout from another restore of the node, and would lose under
-    /// this one. They may be newer than the backup. Those that could be adopted are marked as deleted in `change`, so
-    /// that two topics of one name never mix.
-    pub fn displace(&self, change: &mut Change, drive: usize, own: &Layout) -> Vec<LogId> {
-        let is_replaced = |topic: &Topic| {
-            self.drives[drive].pending.deleted_topics.contains(&Name(topic.clone()))
-                || self.topics.get(topic).is_some_and(|record| record.id != own.topics[topic].id)
-        };
-        let mut displaced = Vec::new();
-        for log in own.logs_on(drive) {
-            let Some(incarnation) = own.incarnation_of(&log) else { continue };
-            match self.role(drive, &log, incarnation) {
-                Role::Duplicate => {}
-                Role::Unknown if is_replaced(&log.topic) => change.tombstones.push(tombstone(&log, incarnation)),
-                Role::Current | Role::Deleted | Role::Unknown => continue,
+    /// Prepares `drive` to join with `own`, its layout from another restore of the node. Returns the logs that it loses
+    /// then, which may be newer than the backup. A topic that it brings gets all its partitions, so that those of the
+    /// other drives show as missing.
+    pub fn merge(&self, change: &mut Change, drive: usize, own: &Layout) -> Vec<LogId> {
+        let mut lost = Vec::new();
+        for (topic, record) in &own.topics {
+            let is_replaced = self.drives[drive].pending.deleted_topics.contains(&Name(topic.clone()))
+                || self.topics.get(topic).is_some_and(|known| known.id != record.id);
+            let mut is_adopted = false;
+            for (log, _) in record.logs(topic).filter(|(_, placed)| *placed == drive) {
+                let Some(incarnation) = own.incarnation_of(&log) else { continue };
+                match self.role(drive, &log, incarnation) {
+                    Role::Duplicate if self.drive_of(&log) == Some(drive) => lost.push(log),
+                    // The partition may have moved, and its current log then has the same incarnation.
+                    Role::Duplicate => {
+                        change.drives[drive].pending.stale.insert(Partition(log.clone()));
+                        lost.push(log);
+                    }
+                    Role::Unknown if is_replaced => {
+                        change.tombstones.push(tombstone(&log, incarnation));
+                        lost.push(log);
+                    }
+                    Role::Unknown => is_adopted = true,
+                    Role::Current | Role::Deleted => {}
+                }
             }
-            displaced.push(log);
+            for (log, placed) in record.logs(topic).filter(|(log, _)| is_adopted && self.drive_of(log).is_none()) {
+                let placed = self.find(own.drives[placed].store).filter(|number| !self.drives[*number].is_retired);
+                let incarnation = own.incarnation_of(&log).unwrap_or_default();
+                self.adopt(change, placed.unwrap_or(drive), &log, incarnation, record.id, &own.policies);
+            }
         }
-        displaced
+        lost
     }
 
     /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and its policy is copied

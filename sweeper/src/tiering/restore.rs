@@ -35,16 +35,17 @@ pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
     strandline::create_from_state(&config, || Ok(block_on(restored_state(&**bucket, mode))?))
 }
 
-/// Checks that the bucket's catalog can be read and that its keys are at hand. Changes nothing.
+/// Checks that the bucket's catalog can be read and that a configured master key fits. Returns its store's ID.
 ///
 /// # Errors
-/// The bucket is unavailable or holds no store, or a master key is missing.
+/// The bucket is unavailable or holds no store, or the master key is another.
 #[doc(hidden)]
-pub fn check_restore(options: Options) -> Result<(), TierError> {
+pub fn check_restore(options: Options) -> Result<StoreId, TierError> {
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
-    let (_, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
-    Ok(strandline::check_master_keys(&config, state)?)
+    let (store, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
+    strandline::check_master_keys(&config, state)?;
+    Ok(store)
 }
 
 pub(super) async fn read_owner(bucket: &dyn Bucket) -> Result<Owner, RemoteError> {

@@ -15,11 +15,11 @@ use clap::Args;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Location};
 use strandline::view::{SegmentItem, View};
-use strandline::{Offset, Options};
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::layout::DriveRecord;
 use strandline_sweeper::node::{NodeError, SavedLayout};
@@ -151,9 +151,6 @@ impl Part<'_> {
         };
         if self.source.contains("://") {
             let settings = cli.settings()?.with("remote.url", self.source)?;
-            if self.options.to.len() > 1 {
-                tiering::check_restore(self.store_options(&settings))?;
-            }
             return Ok(Checked { settings, from, erased_term: None });
         }
         let settings = with_own_prefix(cli.settings()?, &from);
@@ -236,17 +233,13 @@ impl Part<'_> {
         handle.close().map(|()| expiring)
     }
 
-    fn store_options(&self, settings: &Settings) -> Options {
-        settings.options().configure(|config| config.root = self.to.to_owned())
-    }
-
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
         if crate::restoring::is_unused(self.to).is_ok_and(|is_unused| !is_unused) {
             let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
             return Err(OpsError::new(Exit::Refused, "taken", message));
         }
         let mode = if self.options.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
-        tiering::restore(self.store_options(settings), mode)?;
+        tiering::restore(settings.options().configure(|config| config.root = self.to.to_owned()), mode)?;
         Ok(Restored { root: self.to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
     }
 

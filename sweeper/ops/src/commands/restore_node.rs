@@ -154,18 +154,23 @@ impl NodeSource {
 
     fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
         // A takeover fences the running node, so none begins unless all can.
-        let all_logs = (options.take_over && !options.snapshot.contains("://")).then(|| self.all_logs());
+        let is_url = options.snapshot.contains("://");
+        if is_url {
+            self.check_prefixes(options, cli)?;
+        }
+        let all_logs = (options.take_over && !is_url).then(|| self.all_logs());
         let all_logs = all_logs.as_ref();
         let left = all_logs.map_or(Ok(Vec::new()), |logs| self.check_later_drives(options, cli, logs))?;
         let targets = self.parts.values().zip(&options.to);
         let parts = Vec::from_iter(targets.map(|(source, to)| Part { options, source, to, all_logs }));
         let checked = parts.iter().map(|part| part.check(cli)).collect::<Result<Vec<_>, _>>()?;
         let mut drives = Vec::new();
-        options.to.iter().try_for_each(|to| make_root(to).and_then(|()| set_incomplete(to, true)))?;
+        options.to.iter().try_for_each(|to| make_root(to))?;
+        options.to.iter().try_for_each(|to| set_incomplete(to, true))?;
         for ((number, part), checked) in self.parts.keys().zip(&parts).zip(&checked) {
-            let Part { source, to, .. } = *part;
+            let to = part.to;
             // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
-            set_incomplete(to, !source.contains("://"))?;
+            set_incomplete(to, !is_url)?;
             let report = part.restore(cli, checked, |_| set_incomplete(to, false))?;
             set_incomplete(to, true)?;
             if !cli.json {
@@ -190,6 +195,23 @@ impl NodeSource {
         }?;
         let is_whole = absent.is_empty() && drives.iter().flat_map(|drive| &drive.result).all(|report| report.is_whole);
         Ok(if is_whole { Exit::Well } else { Exit::Found })
+    }
+
+    /// Checks that each drive's prefix in the bucket holds that drive, and can be restored.
+    fn check_prefixes(&self, options: &Restore, cli: &Cli) -> Result<(), OpsError> {
+        for ((number, url), to) in self.parts.iter().zip(&options.to) {
+            let check = || {
+                let settings = cli.settings()?.with("remote.url", url)?;
+                let store = tiering::check_restore(settings.options().configure(|config| config.root.clone_from(to)))?;
+                let other = || OpsError::new(Exit::Failed, "remote", format!("{url} holds another store, {store}"));
+                (store.0 == self.layout.0.drives[*number].store).then_some(()).ok_or_else(other)
+            };
+            check().map_err(|error| {
+                let advice = "If that drive's objects are lost, restore each of the others with --drive";
+                OpsError { message: format!("drive {number}: {}. {advice}", error.message), ..error }
+            })?;
+        }
+        Ok(())
     }
 
     /// The logs of all parts in one manifest. Copying reports a part that cannot be read.
@@ -237,6 +259,10 @@ impl NodeSource {
             let part = Part { options, source, to, all_logs: None };
             let mut report =
                 part.restore(cli, &part.check(cli)?, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
+            if source.contains("://") {
+                // A snapshot brings its own. Without one, a node that starts here would not know what it lacks.
+                self.layout.write(to).map_err(NodeError::from)?;
+            }
             let left = moved.values().flatten().filter(|_| has_bucket);
             report.not_restored.extend(
                 left.map(|log| format!("{log}, which has moved to this drive since: restore from the bucket instead")),

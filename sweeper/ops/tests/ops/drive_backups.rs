@@ -388,8 +388,15 @@ fn a_takeover_from_the_bucket_fences_no_drive_unless_all_can_be_read() {
     let before = owner();
     let url = format!("file://{}", host.text("bucket"));
     let to = Vec::from_iter(NEW.iter().map(|name| format!("--to={}", host.text(name))));
-    assert_ne!(host.cli("a", &["restore", &url, &to[0], &to[1], &to[2], "--take-over"]).code, 0);
+    assert_output(host.cli("a", &["restore", &url, &to[0], &to[1], &to[2], "--take-over"]), 5, "drive 2: ");
     assert!(owner() == before && !host.path("x").exists());
+
+    for (number, to) in [("0", "x"), ("1", "y")] {
+        host.succeed("gone", &["restore", &url, "--drive", number, "--to", &host.text(to), "--take-over"]);
+    }
+    let node = host.open(&NEW[..2]);
+    assert_eq!(node.topics().expect("listed")["t"], [0, 1, 2]);
+    assert!(has_problem(&node, "drive_offline") && values(&node.log("t", 1).expect("listed")) == ["first of 1"]);
 }
 
 #[test]
@@ -415,4 +422,35 @@ fn a_surviving_drive_loses_logs_that_are_newer_than_the_backup_only_on_request()
     host.succeed("x", &["drive", "recreate", "2"]);
     assert!(["missing", "deleted", "duplicate"].iter().all(|kind| !has_problem(&node, &format!("partition_{kind}"))));
     assert_whole(&node, "kept", 3);
+}
+
+#[test]
+fn a_surviving_drive_brings_whole_topics_with_their_policies_and_leaves_no_unused_copy() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    ["grown", "moved"].iter().for_each(|topic| _ = fill(&node, topic, 3, &Policy::default()));
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.close().expect("closed");
+    for args in ["drive cordon 0", "drive drain 1", "drive cordon 0 --undo", "drive cordon 1 --undo"] {
+        host.succeed("a", &Vec::from_iter(args.split(' ')));
+    }
+    let node = host.open(ALL);
+    let policy = Policy::default().with_max_bytes(1 << 30);
+    node.create_topic("grown", 12, &Policy::default()).expect("grown");
+    fill(&node, "new", 12, &policy);
+    node.close().expect("closed");
+    std::fs::remove_dir_all(format!("{backup}/drive-2")).expect("removed");
+    assert_eq!(host.cli("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]).code, 1);
+
+    let node = host.open(&["x", "y"]);
+    host.succeed("x", &["drive", "add", &host.text("c"), "--discard-newer"]);
+    let topics = node.topics().expect("listed");
+    assert_eq!((topics["grown"].len(), topics["new"].len(), node.policy("new").ok()), (12, 12, Some(policy)));
+    assert!(has_problem(&node, "partition_missing") && !has_problem(&node, "partition_duplicate"));
+    ["0", "1"].iter().for_each(|drive| _ = host.succeed("x", &["drive", "recreate", drive]));
+    assert!(!has_problem(&node, "partition_missing"));
+    assert_whole(&node, "moved", 3);
+    let survived = host.state("c").logs.into_keys().filter(|log| log.topic.as_bytes() == b"new");
+    let lengths = Vec::from_iter(survived.map(|log| values(&node.log("new", log.range.get()).expect("listed")).len()));
+    assert!(!lengths.is_empty() && lengths.iter().all(|length| *length == 2), "{lengths:?}");
 }

@@ -259,10 +259,11 @@ impl Session<'_> {
             return if self.has_majority() { self.commit(change) } else { Ok(()) };
         }
         let own = found.copy.as_ref().filter(|own| !own.shares_history(&self.layout()));
-        let displaced = own.map(|own| self.layout().displace(&mut change, number, own)).unwrap_or_default();
-        if let Some(logs) = listed(displaced.iter().map(name)).filter(|_| !discards) {
+        let lost = own.map(|own| self.layout().merge(&mut change, number, own)).unwrap_or_default();
+        if let Some(logs) = listed(lost.iter().map(name)).filter(|_| !discards) {
             let why = format!(
-                "it belongs to another restore of this node, and these logs would be lost, since their partitions were recreated or moved there: {logs}. Save what you need, and add --discard-newer"
+                "it belongs to another restore of this node, and these logs would be lost, since their partitions were recreated or moved there: {logs}. Save what you need with `strandline --root {} dump TOPIC`, and add --discard-newer",
+                path.display()
             );
             return Err(refusal(path, &why));
         }
