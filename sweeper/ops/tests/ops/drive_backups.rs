@@ -1,6 +1,6 @@
 //! Backups and buckets of a node with several drives.
 
-use crate::common::assert_output;
+use crate::common::{CliOutput, assert_output};
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
 use crate::node::until;
 use strandline::Topic;
@@ -9,9 +9,22 @@ use strandline_sweeper::node::{Discovery, SavedLayout};
 
 const NEW: &[&str] = &["x", "y", "z"];
 
-fn restore(host: &Host, source: &str, to: &[&str], more: &[&str]) -> String {
+fn try_restore(host: &Host, source: &str, to: &[&str], more: &[&str]) -> CliOutput {
     let to = Vec::from_iter(to.iter().map(|name| format!("--to={}", host.text(name))));
-    host.succeed("a", &[&["restore", source], &Vec::from_iter(to.iter().map(String::as_str))[..], more].concat())
+    host.cli("a", &[&["restore", source], &Vec::from_iter(to.iter().map(String::as_str))[..], more].concat())
+}
+
+fn restore(host: &Host, source: &str, to: &[&str], more: &[&str]) -> String {
+    let output = try_restore(host, source, to, more);
+    assert_eq!(output.code, 0, "{source}: {}{}", output.out, output.err);
+    output.out
+}
+
+/// Restores a backup without its drive 2, and opens the node.
+fn restore_incomplete(host: &Host, backup: &str) -> Strandline {
+    std::fs::remove_dir_all(format!("{backup}/drive-2")).expect("removed");
+    assert_eq!(try_restore(host, backup, &NEW[..2], &[]).code, 1);
+    host.open(&NEW[..2])
 }
 
 fn topic_id(host: &Host, drive: &str) -> u128 {
@@ -352,9 +365,7 @@ fn a_takeover_that_one_drive_would_refuse_fences_no_other() {
     let backup = back_up_and_retire(&host, 1, &Policy::default().with_local_max_bytes(1));
     let owner = || std::fs::read(host.path("bucket/owner")).expect("read");
     let before = owner();
-    let to = NEW.iter().map(|name| format!("--to={}", host.text(name))).collect::<Vec<_>>();
-    let args = ["restore", &backup, &to[0], &to[1], &to[2], "--take-over", "--discard-newer"];
-    assert_output(host.cli("a", &args), 3, "its drive was retired");
+    assert_output(try_restore(&host, &backup, NEW, &["--take-over", "--discard-newer"]), 3, "its drive was retired");
     assert!(owner() == before && !host.path("x").exists());
 }
 
@@ -387,8 +398,7 @@ fn a_takeover_from_the_bucket_fences_no_drive_unless_all_can_be_read() {
     let owner = || std::fs::read(host.path("bucket/owner")).expect("read");
     let before = owner();
     let url = format!("file://{}", host.text("bucket"));
-    let to = Vec::from_iter(NEW.iter().map(|name| format!("--to={}", host.text(name))));
-    assert_output(host.cli("a", &["restore", &url, &to[0], &to[1], &to[2], "--take-over"]), 5, "drive 2: ");
+    assert_output(try_restore(&host, &url, NEW, &["--take-over"]), 5, "drive 2: ");
     assert!(owner() == before && !host.path("x").exists());
 
     for (number, to) in [("0", "x"), ("1", "y")] {
@@ -408,10 +418,8 @@ fn a_surviving_drive_loses_logs_that_are_newer_than_the_backup_only_on_request()
     node.delete_topic("t").expect("deleted");
     fill(&node, "t", 6, &Policy::default());
     node.close().expect("closed");
-    std::fs::remove_dir_all(format!("{backup}/drive-2")).expect("removed");
-    assert_eq!(host.cli("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]).code, 1);
 
-    let node = host.open(&["x", "y"]);
+    let node = restore_incomplete(&host, &backup);
     let add = ["drive", "add", &host.text("c"), "--discard-newer"];
     let before = host.state("c").logs;
     assert_output(host.cli("x", &add[..3]), 3, "--discard-newer");
@@ -439,10 +447,8 @@ fn a_surviving_drive_brings_whole_topics_with_their_policies_and_leaves_no_unuse
     node.create_topic("grown", 12, &Policy::default()).expect("grown");
     fill(&node, "new", 12, &policy);
     node.close().expect("closed");
-    std::fs::remove_dir_all(format!("{backup}/drive-2")).expect("removed");
-    assert_eq!(host.cli("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]).code, 1);
 
-    let node = host.open(&["x", "y"]);
+    let node = restore_incomplete(&host, &backup);
     host.succeed("x", &["drive", "add", &host.text("c"), "--discard-newer"]);
     let topics = node.topics().expect("listed");
     assert_eq!((topics["grown"].len(), topics["new"].len(), node.policy("new").ok()), (12, 12, Some(policy)));
