@@ -1,4 +1,4 @@
-//! Fuzz targets for every decoder of on-disk bytes. Each takes arbitrary input and asserts the decoder's invariants.
+//! Fuzz targets for decoders of on-disk bytes. Each takes arbitrary input and asserts the decoder's invariants.
 //!
 //! A target decodes its input as is, and again with corrected checksums, since a checksum rejects nearly every input.
 //! The targets depend on no fuzzer. `cargo test` runs them over the saved corpus and random mutations of it
