@@ -26,6 +26,7 @@ mod http;
 mod journal;
 mod kafka;
 mod live;
+mod manual_links;
 mod metrics;
 mod node;
 mod node_model;
