@@ -1,4 +1,6 @@
 //! Support for the store's tests and test tools: the harness, and the record of campaign results.
+//!
+//! This crate is internal to Strandline's tests. Its interface can change in any release.
 #![forbid(unsafe_code)]
 
 pub mod record;

@@ -6,6 +6,8 @@
 //! - [`fuzzing`] has the bodies of the fuzz targets.
 //!
 //! This is a separate package so that it can be optimised while the tests that call it are not.
+//!
+//! This crate is internal to Strandline's tests. Its interface can change in any release.
 #![forbid(unsafe_code)]
 
 #[allow(missing_docs, missing_debug_implementations)]

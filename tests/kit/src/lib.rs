@@ -1,4 +1,6 @@
 //! Test support shared by all Strandline crates. It does not depend on the engine. Helpers panic on failure.
+//!
+//! This crate is internal to Strandline's tests. Its interface can change in any release.
 
 pub mod child;
 pub mod control_group;

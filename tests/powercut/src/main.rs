@@ -3,6 +3,8 @@
 //! each, opens the store, and checks that everything acknowledged before the cut is present.
 //!
 //! `faults` serves the store's directory through FUSE and fails its operations. `soak` checks a long run for leaks.
+//!
+//! This crate is internal to Strandline's tests. Its interface can change in any release.
 #![forbid(unsafe_code)]
 
 mod archive;
