@@ -21,6 +21,7 @@ EXEMPT = [
     ("deploy", "docker build", "needs a container engine; the scenario `container` runs the image's commands"),
     ("backup", "strandline-backup.timer", "needs systemd's timers; tests/ops/backup_routine.rs runs their command"),
     ("embedding", "[dependencies]", "is no command, but a part of the reader's Cargo.toml"),
+    ("embedding", "target_os", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replication", "--example replicated_broker", "builds an example, which .ci/run runs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
