@@ -51,6 +51,9 @@ pub fn create_topic<S: Read + Write>(
     }
 }
 
+/// The earlier name of [`create_topic`].
+pub use create_topic as make_topic;
+
 /// Encodes a batch of records without keys.
 pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes> {
     let record = |(offset, value)| Record {
@@ -91,3 +94,6 @@ pub fn check_response(response: &ProduceResponse) -> Result<()> {
         None => Ok(()),
     }
 }
+
+/// The earlier name of [`check_response`].
+pub use check_response as taken;
