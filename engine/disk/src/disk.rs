@@ -1,6 +1,6 @@
 //! The [`Disk`] trait and its asynchronous operations.
 
-use crate::buffer::{Buffer, Pool};
+use crate::buffer::{BLOCK, Buffer, Pool};
 use crate::capabilities::Capabilities;
 use crate::clock::Now;
 use crate::doorbell::Doorbell;
@@ -406,6 +406,11 @@ pub trait Disk: Clone + 'static {
 
     /// The capabilities detected on open.
     fn capabilities(&self) -> Rc<Capabilities>;
+
+    /// The allocation block of the root's file system in bytes: a power of two, and at least [`BLOCK`]. Does no I/O.
+    fn block_bytes(&self) -> usize {
+        BLOCK
+    }
 
     /// The number of operations in flight, including sleeps.
     fn in_flight(&self) -> usize;

@@ -1,6 +1,7 @@
 //! Identifies the root's file system and the options that affect durability.
 
 use super::mounts::{self, Mount};
+use crate::BLOCK;
 use crate::capabilities::{Filesystem, Journal};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
@@ -13,6 +14,24 @@ pub(super) type Device = (u32, u32);
 const EXT4_SUPERBLOCK: u64 = 1024;
 const EXT4_FEATURE_COMPAT: u64 = EXT4_SUPERBLOCK + 0x5c;
 const EXT4_FAST_COMMIT: u32 = 0x400;
+
+/// The `statfs` types whose `f_bsize` is their allocation block. Others, such as NFS, FUSE and ZFS, report a preferred
+/// I/O size, in `f_frsize` too.
+const REPORT_THEIR_BLOCK: [u32; 5] = [XFS, EXT4, BTRFS, F2FS, BCACHEFS];
+const XFS: u32 = 0x5846_5342;
+const EXT4: u32 = 0xef53;
+const BTRFS: u32 = 0x9123_683e;
+const F2FS: u32 = 0xf2f5_2010;
+const BCACHEFS: u32 = 0xca45_1a4e;
+
+/// The allocation block of a directory's file system, or [`BLOCK`] if it is smaller or unknown.
+pub(super) fn block_bytes(root: BorrowedFd<'_>) -> usize {
+    rustix::fs::fstatfs(root).map_or(BLOCK, |stat| allocation_block(stat.f_type as u32, stat.f_bsize as usize))
+}
+
+fn allocation_block(kind: u32, reported: usize) -> usize {
+    if REPORT_THEIR_BLOCK.contains(&kind) && reported.is_power_of_two() { reported.max(BLOCK) } else { BLOCK }
+}
 
 /// The file system of an open directory, and its block device where it has one.
 pub(super) fn inspect(root: BorrowedFd<'_>) -> (Filesystem, Option<Device>) {
@@ -208,5 +227,14 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("sdb/zoned")).expect("created");
         let zoned = |device: &str| is_zoned_xfs(dir.path(), Some(device.to_owned()));
         assert_eq!((zoned("sda1"), zoned("sdb"), zoned("sdc")), (Some(false), Some(true), None));
+    }
+
+    #[test]
+    fn a_preferred_io_size_is_not_an_allocation_block() {
+        assert_eq!(allocation_block(libc::XFS_SUPER_MAGIC as u32, 64 << 10), 64 << 10);
+        assert_eq!(allocation_block(libc::EXT4_SUPER_MAGIC as u32, 16 << 10), 16 << 10);
+        assert_eq!(allocation_block(EXT4, 1 << 10), BLOCK);
+        assert_eq!(allocation_block(libc::NFS_SUPER_MAGIC as u32, 1 << 20), BLOCK);
+        assert_eq!(allocation_block(libc::FUSE_SUPER_MAGIC as u32, 128 << 10), BLOCK);
     }
 }

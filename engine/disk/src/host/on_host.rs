@@ -164,6 +164,10 @@ impl<T: OnHost> Disk for T {
         self.base().capabilities.clone()
     }
 
+    fn block_bytes(&self) -> usize {
+        self.base().lock.host().block_bytes
+    }
+
     fn in_flight(&self) -> usize {
         self.base().slots.flying()
     }

@@ -17,6 +17,7 @@ const NO_FALLOCATE: &str = "The file system does not support fallocate. Files gr
 pub(crate) struct Host {
     kernel: String,
     filesystem: Filesystem,
+    pub(super) block_bytes: usize,
     drive: Drive,
     direct: Direct,
     fallocate: Vec<String>,
@@ -45,6 +46,7 @@ impl Host {
             kernel: kernel_release(),
             lacks_fallocate: results.lacks_fallocate,
             filesystem,
+            block_bytes: filesystem::block_bytes(root),
             drive: drive::inspect(device),
             direct: results.direct,
             fallocate: results.fallocate,

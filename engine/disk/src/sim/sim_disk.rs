@@ -46,6 +46,7 @@ struct Inner {
     root: Directory,
     uids: RefCell<Random>,
     capabilities: Rc<Capabilities>,
+    block_bytes: usize,
     doorbell: Doorbell,
 }
 
@@ -72,6 +73,7 @@ impl SimDisk {
             root,
             uids: RefCell::new(random),
             capabilities,
+            block_bytes: options.block_bytes,
             doorbell: Doorbell::silent(),
         }))
     }
@@ -244,6 +246,10 @@ impl Disk for SimDisk {
 
     fn capabilities(&self) -> Rc<Capabilities> {
         self.0.capabilities.clone()
+    }
+
+    fn block_bytes(&self) -> usize {
+        self.0.block_bytes
     }
 
     fn in_flight(&self) -> usize {

@@ -40,6 +40,7 @@ pub(super) struct Options {
     pub(super) write_through: bool,
     pub(super) write_zeroes: bool,
     pub(super) allow_overlap: bool,
+    pub(super) block_bytes: usize,
     pub(super) pool_bytes: usize,
     pub(super) descriptors: usize,
 }
@@ -88,6 +89,7 @@ impl SimWorld {
             barrier_works: true,
             write_through: false,
             allow_overlap: false,
+            block_bytes: BLOCK,
             pool_bytes: 4 << 20,
             descriptors: usize::MAX,
         };
@@ -243,6 +245,15 @@ impl SimWorld {
     /// Makes disks opened from now on report a drive without a volatile cache. Crashes lose as much as before.
     pub fn report_write_through(&self) {
         self.0.borrow_mut().options.write_through = true;
+    }
+
+    /// Makes disks opened from now on report this [block size](crate::Disk::block_bytes). They allocate as before.
+    ///
+    /// # Panics
+    /// Unless `bytes` is a power of two, and at least [`BLOCK`].
+    pub fn report_block_bytes(&self, bytes: usize) {
+        assert!(bytes.is_power_of_two() && bytes >= BLOCK, "invalid block size {bytes}");
+        self.0.borrow_mut().options.block_bytes = bytes;
     }
 
     /// Makes an allocation need free space even for the blocks of its range that the file has, as on XFS.

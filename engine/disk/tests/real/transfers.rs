@@ -162,3 +162,15 @@ fn without_ring() {
         skipped("this tests io_uring, and the disk got no ring");
     }
 }
+
+#[test]
+fn the_block_size_is_what_a_small_file_occupies() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    if !matches!(disk.capabilities().filesystem.kind.as_str(), "ext4" | "xfs") {
+        return;
+    }
+    let file = create_file(&disk, &disk.root(), "small").expect("created");
+    run(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("allocated");
+    assert_eq!(disk.allocated_bytes(&file), Some(disk.block_bytes() as u64));
+}

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use rustix::io::Errno;
-use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times, drive};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times, drive};
 use strandline_disk::{Access, BLOCK, Disk, OpenFile, OperationKind, Position, Space, Success, transfer};
 
 #[test]
@@ -79,4 +79,12 @@ fn an_overwrite_needs_free_space_only_with_copy_on_write() {
         }
     }
     assert!(refused > 5 && refused < 35, "refused {refused} of 40");
+}
+
+#[test]
+fn the_reported_block_size_can_be_set() {
+    let world = SimWorld::new(0);
+    assert_eq!(world.open().block_bytes(), BLOCK);
+    world.report_block_bytes(64 << 10);
+    assert_eq!(world.open().block_bytes(), 64 << 10);
 }
