@@ -1,7 +1,13 @@
 //! Computes the store's file descriptor budget when it opens. `RLIMIT_NOFILE` is read but never changed.
+//!
+//! A budget is fixed until the store closes. So each store reserves its own in a process-wide account, and later stores
+//! share what is left.
 
 use crate::config::{CheckedConfig, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN};
 use crate::error::OpenError;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::host::open_files;
 
 /// The application keeps a quarter of the limit, within these bounds, so that the store cannot starve it.
@@ -26,6 +32,30 @@ const SHORT_LIVED: u64 = 4;
 const DEFAULT_MIN: u64 = 4_096;
 const DEFAULT_MAX_PER_SHARD: u64 = 16_384;
 
+/// Other stores never reduce a budget below this, even if it comes out of the application's share.
+const FURTHER_STORE_MIN: u64 = 64;
+
+static PROCESS: Account = Account::new();
+
+/// The root of each store, and the most descriptors that it uses.
+#[derive(Debug)]
+struct Account(Mutex<Vec<(PathBuf, u64)>>);
+
+/// A store's entry in the account. Dropping it releases the descriptors.
+#[derive(Debug)]
+pub(super) struct DescriptorReservation {
+    account: &'static Account,
+    entry: (PathBuf, u64),
+}
+
+impl Drop for DescriptorReservation {
+    fn drop(&mut self) {
+        let mut entries = self.account.entries();
+        let index = entries.iter().position(|entry| *entry == self.entry).expect("an entry is removed only here");
+        entries.swap_remove(index);
+    }
+}
+
 pub(super) struct DescriptorBudget {
     /// The configuration, with `descriptors_max` set to what the process's limit allows.
     pub(super) config: CheckedConfig,
@@ -33,26 +63,94 @@ pub(super) struct DescriptorBudget {
     pub(super) limit: Option<u64>,
     /// Set if the budget is lower than the configured `descriptors_max`.
     pub(super) warning: Option<String>,
+    pub(super) reservation: DescriptorReservation,
 }
 
 pub(super) fn budget(config: &CheckedConfig) -> Result<DescriptorBudget, OpenError> {
-    let limit = open_files();
-    let share = share(limit, config.drives(), config.descriptors_max, config.shards)?;
-    let warning = config.descriptors_max.filter(|wanted| share < *wanted).map(|wanted| {
-        format!("Using {share} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files.")
-    });
-    Ok(DescriptorBudget { config: config.with_descriptors(share), limit, warning })
+    PROCESS.reserve(config, open_files())
+}
+
+impl Account {
+    const fn new() -> Account {
+        Account(Mutex::new(Vec::new()))
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Vec<(PathBuf, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reserve(&'static self, config: &CheckedConfig, limit: Option<u64>) -> Result<DescriptorBudget, OpenError> {
+        let alone = share(limit, config.drives(), config.descriptors_max, config.shards)?;
+        let warning = config.descriptors_max.filter(|wanted| alone < *wanted).map(|wanted| {
+            format!(
+                "Using {alone} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files."
+            )
+        });
+        let root = std::path::absolute(&config.root).unwrap_or_else(|_| config.root.clone());
+
+        let mut entries = self.entries();
+        let others = reserved(&entries, Some(&root));
+        let mut granted = alone;
+        if others > 0 && config.descriptors_max.is_none() {
+            granted = alone.min(share_beside(others, limit, config));
+        }
+        let entry = (root, granted as u64 + overhead(config.shards as u64));
+        entries.push(entry.clone());
+        drop(entries);
+        let reservation = DescriptorReservation { account: self, entry };
+
+        if granted < alone {
+            tracing::info!(
+                "using {granted} file descriptors instead of {alone}, because other stores have reserved {others}: \
+                 raise the limit on open files, or set descriptors_max for each store"
+            );
+        }
+        Ok(DescriptorBudget { config: config.with_descriptors(granted), limit, warning, reservation })
+    }
+}
+
+/// The descriptors reserved for all roots but `except`. A root counts once, since its lock admits one store at a time.
+fn reserved(entries: &[(PathBuf, u64)], except: Option<&Path>) -> u64 {
+    let mut by_root = BTreeMap::new();
+    for (root, count) in entries {
+        if except != Some(root) {
+            let most = by_root.entry(root).or_insert(0);
+            *most = u64::max(*most, *count);
+        }
+    }
+    by_root.values().sum()
+}
+
+/// The most segment descriptors for a store, if other stores have reserved `others`.
+fn share_beside(others: u64, limit: Option<u64>, config: &CheckedConfig) -> usize {
+    let limit = limit.unwrap_or(u64::MAX);
+    let shards = config.shards as u64;
+    let mut left = limit.saturating_sub(application_share(limit) + others + overhead(shards));
+    // Leave some for the next store. A node has divided the limit among its drives already.
+    if config.drives() == 1 {
+        left /= 2;
+    }
+    let min = FURTHER_STORE_MIN.max(DESCRIPTORS_MIN as u64 * shards);
+    usize::try_from(left.max(min)).unwrap_or(usize::MAX)
+}
+
+fn application_share(limit: u64) -> u64 {
+    limit.div_ceil(APPLICATION_DIVISOR).clamp(APPLICATION_MIN, APPLICATION_MAX)
+}
+
+/// The descriptors that a store needs besides those of segments.
+fn overhead(shards: u64) -> u64 {
+    ROOT + DISK * (shards + 1) + REMOVAL + SCANS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards
 }
 
 /// The segment descriptors for all shards of one of `drives`, given the process's limit and the configured number.
 fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shards: usize) -> Result<usize, OpenError> {
     let shards = shards as u64;
     let process_limit = process_limit.unwrap_or(u64::MAX);
-    let fixed = ROOT + DISK * (shards + 1) + REMOVAL + SCANS + (DESCRIPTORS_OF_ITS_OWN as u64 + SHORT_LIVED) * shards;
+    let fixed = overhead(shards);
     let min = DESCRIPTORS_MIN as u64 * shards;
     let limit = process_limit / drives as u64;
-    let host = limit.div_ceil(APPLICATION_DIVISOR).clamp(APPLICATION_MIN, APPLICATION_MAX);
-    let left = limit.saturating_sub(host).saturating_sub(fixed);
+    let left = limit.saturating_sub(application_share(limit)).saturating_sub(fixed);
     if left < min {
         // The smallest sufficient limit must also cover the application's quarter.
         let least = (fixed + min)
@@ -68,6 +166,15 @@ fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shard
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Config, Options, Store};
+
+    fn config(root: impl AsRef<Path>) -> Config {
+        Config { shards: 1, segment_bytes: 16 << 20, spare_files_min: 0, ..Config::new(root.as_ref()) }
+    }
+
+    fn reserve(account: &'static Account, options: impl Into<Options>, limit: u64) -> DescriptorBudget {
+        account.reserve(&options.into().check().expect("valid"), Some(limit)).expect("a budget")
+    }
 
     #[test]
     fn the_application_keeps_its_share_and_the_store_gets_the_rest() {
@@ -94,5 +201,55 @@ mod tests {
                 "{shards} shards do with fewer than {least}"
             );
         }
+    }
+
+    #[test]
+    fn several_stores_leave_the_application_its_share() {
+        static ACCOUNT: Account = Account::new();
+        let stores = ["a", "b", "c", "d"].map(|root| reserve(&ACCOUNT, config(root), 20_000));
+        assert!(reserved(&ACCOUNT.entries(), None) <= 20_000 - APPLICATION_MAX);
+        assert_eq!(stores.map(|store| store.config.descriptors_max), [10_000, 4_450, 2_206, 1_084].map(Some));
+        assert!(ACCOUNT.entries().is_empty());
+    }
+
+    #[test]
+    fn a_store_opens_when_nothing_is_left() {
+        static ACCOUNT: Account = Account::new();
+        let _first = reserve(&ACCOUNT, config("a"), 1_024);
+        let granted = |config| reserve(&ACCOUNT, config, 1_024).config.descriptors_max;
+        assert_eq!(granted(config("b")), Some(64));
+        assert_eq!(granted(Config { shards: 16, ..config("b") }), Some(16 * DESCRIPTORS_MIN));
+        assert_eq!(granted(Config { descriptors_max: Some(500), ..config("b") }), Some(500));
+        assert_eq!(granted(config("a")), Some(730), "it waits for the lock, and then replaces the first");
+    }
+
+    #[test]
+    fn the_drives_of_a_node_keep_equal_budgets() {
+        static ACCOUNT: Account = Account::new();
+        for limit in [1_024, 4_099, 20_000, 1 << 20] {
+            let drives = ["a", "b", "c"].map(|root| reserve(&ACCOUNT, Options::from(config(root)).one_of(3), limit));
+            for drive in &drives {
+                assert_eq!(drive.config.descriptors_max, share(Some(limit), 3, None, 1).ok());
+            }
+        }
+    }
+
+    #[test]
+    fn a_reservation_survives_a_reopen_and_ends_with_a_close_or_a_failed_open() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let root = dir.path().join("store");
+        let reservations = || PROCESS.entries().iter().filter(|entry| entry.0 == root).count();
+        let store = Store::open(config(&root)).expect("a store");
+        Store::open(Config { lock_wait: Default::default(), ..config(&root) }).expect_err("the root is locked");
+        assert_eq!(reservations(), 1);
+        store.reopen().expect("reopened");
+        assert_eq!(reservations(), 1);
+        store.close().expect("closed");
+        assert_eq!(reservations(), 0);
+
+        let removed_drive = Store::open(config(&root)).expect("a store");
+        removed_drive.release();
+        removed_drive.close_handles();
+        assert_eq!(reservations(), 0);
     }
 }

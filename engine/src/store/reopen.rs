@@ -134,9 +134,10 @@ impl Store {
         self.queues().for_each(|queue| queue.resume());
     }
 
-    /// Makes the handles of a released store fail as closed.
+    /// Makes the handles of a released store fail as closed, and leaves its descriptor budget to other stores.
     pub fn close_handles(&self) {
         serve::close_handles(&self.queues);
+        drop(self.take_descriptors());
     }
 
     /// While this is set, the sweeper starts no pass, because the store's policies may be outdated.

@@ -1,6 +1,6 @@
 //! Opens and closes a store and its logs. The `serve` module runs its threads.
 
-use super::descriptors::{self, DescriptorBudget};
+use super::descriptors::{self, DescriptorBudget, DescriptorReservation};
 use super::fit;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
@@ -46,6 +46,8 @@ pub struct Store {
     /// Warnings that the memory settings and the descriptor budget were lowered.
     warnings: [Option<String>; 2],
     open_files_limit: Option<u64>,
+    /// Held across reopens, which keep the budget.
+    descriptors: Mutex<Option<DescriptorReservation>>,
     /// Whether the application runs the shards; see [`Store::open_driven`].
     pub(super) is_driven: bool,
     /// Whether the sweeper's passes are suspended.
@@ -190,7 +192,7 @@ impl Store {
         if let Some(warning) = &less_memory {
             tracing::warn!("{warning}");
         }
-        let DescriptorBudget { config, limit, warning } = descriptors::budget(&config)?;
+        let DescriptorBudget { config, limit, warning, reservation } = descriptors::budget(&config)?;
         tracing::info!("store uses {}", MemoryBounds::of(&config));
         let reopen_state = ReopenState::new(&config);
         *reopen_state.enforcement.defaults() = config.default_retention();
@@ -208,6 +210,7 @@ impl Store {
             first_open: OnceLock::new(),
             warnings: [less_memory, warning],
             open_files_limit: limit,
+            descriptors: Mutex::new(Some(reservation)),
             is_driven: false,
             passes_suspended: false.into(),
             process: std::process::id(),
@@ -245,6 +248,10 @@ impl Store {
 
     pub(super) fn session(&self) -> MutexGuard<'_, Option<Session>> {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn take_descriptors(&self) -> Option<DescriptorReservation> {
+        self.descriptors.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn first_open(&self) -> &(Capabilities, OpenReport) {
@@ -490,16 +497,19 @@ impl Store {
         if self.is_forked() {
             // The threads exist only in the parent. Locks that they held at the fork stay locked here.
             let session = std::mem::take(&mut self.session);
-            std::mem::forget((session, self.shards.load_full(), self.queues.clone()));
+            let descriptors = std::mem::take(&mut self.descriptors);
+            std::mem::forget((session, descriptors, self.shards.load_full(), self.queues.clone()));
             return Err(CloseError::ShardGone);
         }
         let stop_threads =
             self.end_session().inspect(|_| self.reopen_state.enforcement.warn(&self.policies().stored()));
         let is_on_shard_thread = stop_threads.is_some() && self.is_on_shard_thread();
         let queues = std::mem::take(&mut self.queues);
+        let descriptors = self.take_descriptors();
         let stop = move || {
             let result = stop_threads.map_or(Ok(()), |stop| stop());
             serve::close_handles(&queues);
+            drop(descriptors);
             result
         };
         if !is_on_shard_thread {
