@@ -8,7 +8,7 @@ use crate::error::OpenError;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use strandline_disk::host::open_files;
+use strandline_disk::host::{grow_descriptor_table, open_files};
 
 /// The application keeps a quarter of the limit, within these bounds, so that the store cannot starve it.
 const APPLICATION_DIVISOR: u64 = 4;
@@ -66,8 +66,12 @@ pub(super) struct DescriptorBudget {
     pub(super) reservation: DescriptorReservation,
 }
 
+/// Reserves a store's descriptors, and grows the process's table to hold them.
 pub(super) fn budget(config: &CheckedConfig) -> Result<DescriptorBudget, OpenError> {
-    PROCESS.reserve(config, open_files())
+    let budget = PROCESS.reserve(config, open_files())?;
+    let all_stores = reserved(&PROCESS.entries(), None);
+    grow_descriptor_table(all_stores + APPLICATION_MAX);
+    Ok(budget)
 }
 
 impl Account {
@@ -251,5 +255,15 @@ mod tests {
         removed_drive.release();
         removed_drive.close_handles();
         assert_eq!(reservations(), 0);
+    }
+
+    #[test]
+    fn the_descriptor_table_holds_all_budgets_from_the_start() {
+        let budgets = ["a", "b"].map(|root| budget(&Options::from(config(root)).check().expect("valid")));
+        let wanted: u64 = budgets.into_iter().map(|budget| budget.expect("a budget").reservation.entry.1).sum();
+        let status = std::fs::read_to_string("/proc/self/status").expect("readable");
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).expect("listed");
+        let size: u64 = size.trim().parse().expect("a number");
+        assert!(size >= wanted.min(open_files().unwrap_or(u64::MAX)), "{size} slots for {wanted} descriptors");
     }
 }

@@ -3,6 +3,8 @@
 use super::options::DiskOptions;
 use super::{control_group, file_size};
 use crate::capabilities::Limits;
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::fd::{AsRawFd, RawFd};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::CapabilitySet;
 
@@ -42,6 +44,17 @@ pub(crate) fn describe(bytes: Option<u64>) -> String {
 #[must_use]
 pub fn open_files() -> Option<u64> {
     getrlimit(Resource::Nofile).current
+}
+
+/// Grows the process's descriptor table to hold `more` further descriptors, within the limit on open files.
+///
+/// Otherwise the kernel doubles it on demand, and each time that open waits for an RCU grace period. The table never
+/// shrinks. Failures are ignored, since they cost only that wait.
+pub fn grow_descriptor_table(more: u64) {
+    let Ok(lowest_free) = eventfd(0, EventfdFlags::CLOEXEC) else { return };
+    let size = more.saturating_add(lowest_free.as_raw_fd() as u64).min(open_files().unwrap_or(u64::MAX));
+    let highest = RawFd::try_from(size.saturating_sub(1)).unwrap_or(RawFd::MAX);
+    let _ = rustix::io::fcntl_dupfd_cloexec(&lowest_free, highest);
 }
 
 /// The size of the ring's file table, which the kernel caps at the limit on open files.

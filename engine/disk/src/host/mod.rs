@@ -30,6 +30,8 @@ pub use counters::DiskCounters;
 pub use directory::pregrow_directory;
 pub use file_size::{check_file_size, file_size_limit};
 pub use inspect::{RootReader, RootReader as Look};
+#[doc(hidden)]
+pub use limits::grow_descriptor_table;
 pub use limits::open_files;
 pub use options::{DirectMode, DiskOptions};
 pub use root::{LOCK_NAME, RootLock};
