@@ -47,6 +47,12 @@ impl<'a> Until<'a> {
         Until { bytes_min, ..self }
     }
 
+    /// Whether a loop stops that has appended `bytes` in `elapsed`.
+    #[inline]
+    pub fn is_reached(&self, elapsed: Duration, bytes: u64) -> bool {
+        (bytes >= self.bytes_min && (elapsed >= self.time || bytes >= self.bytes_max)) || self.interrupt.is_set()
+    }
+
     /// A loop that appends records of this size.
     pub fn appending(self, record_bytes: usize) -> ClosedLoop<'a> {
         ClosedLoop { until: self, record_bytes: record_bytes as u64, claimed: AtomicU64::new(0) }
@@ -64,9 +70,8 @@ impl ClosedLoop<'_> {
     /// Claims the next append for a producer that has run for `elapsed`. False means stop.
     #[inline]
     pub fn claim(&self, elapsed: Duration) -> bool {
-        let Until { time, bytes_min, bytes_max, interrupt } = self.until;
         let bytes = self.claimed.fetch_add(self.record_bytes, Ordering::Relaxed);
-        (bytes < bytes_min || (elapsed < time && bytes < bytes_max)) && !interrupt.is_set()
+        !self.until.is_reached(elapsed, bytes)
     }
 
     /// Keeps `depth` appends in flight on this thread, always waiting for the oldest.

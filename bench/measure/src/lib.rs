@@ -22,8 +22,8 @@ pub use closed_loop::{Producers, Until};
 pub use host::Host;
 pub use interrupt::{Interrupt, set_after};
 pub use load::Load;
-pub use pauses::Pauses;
-pub use random::{Skew, noise};
+pub use pauses::{PAUSED_PERCENT_MAX, Pauses, is_inconclusive};
+pub use random::{Skew, noise, poisson_arrivals};
 pub use stats::{Stats, median, mib};
 pub use window::{Window, latencies};
 

@@ -14,6 +14,14 @@ use std::time::{Duration, Instant};
 const STEP: Duration = Duration::from_millis(2);
 const CORES_MAX: usize = 8;
 
+/// A trial's latency is inconclusive if a larger share of its appends overlapped a pause of the whole machine.
+pub const PAUSED_PERCENT_MAX: f64 = 2.0;
+
+/// Whether a trial exceeds [`PAUSED_PERCENT_MAX`].
+pub fn is_inconclusive(paused_percent: f64) -> bool {
+    paused_percent > PAUSED_PERCENT_MAX
+}
+
 /// The pauses detected so far. Each is extended by twice its length, to let queues drain.
 #[derive(Clone, Debug, Default)]
 pub struct Pauses(Arc<Mutex<Vec<Range<Instant>>>>);

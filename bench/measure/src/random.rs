@@ -1,15 +1,27 @@
 //! Reproducible random payloads and choices.
 
-use rand::distr::Distribution;
 use rand::distr::weighted::WeightedIndex;
+use rand::distr::{Distribution, Open01};
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
+use std::time::Duration;
 
 /// Incompressible bytes, always the same for a given length.
 pub fn noise(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     Xoshiro256PlusPlus::seed_from_u64(length as u64).fill_bytes(&mut bytes);
     bytes
+}
+
+/// The times of independent arrivals, counted from the start. The mean rate `per_second` must be positive.
+pub fn poisson_arrivals(per_second: f64, seed: u64) -> impl Iterator<Item = Duration> {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let mut seconds = 0.0;
+    std::iter::repeat_with(move || {
+        let uniform: f64 = Open01.sample(&mut random);
+        seconds -= uniform.ln() / per_second;
+        Duration::from_secs_f64(seconds)
+    })
 }
 
 /// How choices are distributed over items.
@@ -34,6 +46,15 @@ impl Skew {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arrivals_have_their_mean_rate_and_exponential_gaps() {
+        let times = Vec::from_iter(poisson_arrivals(1_000.0, 1).take(10_000));
+        assert!((times[9_999].as_secs_f64() - 10.0).abs() < 0.4, "{:?}", times[9_999]);
+        // A share of 1/e of the gaps exceeds the mean.
+        let long_gaps = times.windows(2).filter(|pair| pair[1] - pair[0] > Duration::from_millis(1)).count();
+        assert!(long_gaps.abs_diff(3_679) < 200, "{long_gaps}");
+    }
 
     #[test]
     fn choices_follow_their_distribution() {
