@@ -2,6 +2,7 @@
 //! `bench/targets.toml`. The JSON report, and the fields that feed it, call a baseline a `ceiling`.
 #![forbid(unsafe_code)]
 
+mod arrivals;
 mod events;
 mod html;
 mod limits;

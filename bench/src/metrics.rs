@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+pub use strandline_measure::{PAUSED_PERCENT_MAX, is_inconclusive};
 use strandline_measure::{Window, median, mib};
 
 macro_rules! metrics {
@@ -41,6 +42,7 @@ metrics! {
     RecordsPerCommit "records_per_commit" "Records made durable by one commit",
     PeakRate "peak_records_per_second" "Records per second with 64 appends in flight and no background work",
     PeakP99 "peak_p99_us" "99th percentile latency at that rate",
+    SaturatedRate "saturated_records_per_second" "Records per second with 64 batches in flight, a consumer and retention",
     Offered "offered_per_second" "Scheduled records per second",
     Sustained "sustained_records_per_second" "The highest rate tried at which nothing was rejected or expired unread",
     TargetP99 "target_p99_us" "The p99 that a rate has to hold",
@@ -87,13 +89,6 @@ metrics! {
     Job "job_ms" "Time for one run of the background job",
     CatchUp "catch_up_factor" "Read rate of the catch-up reader, divided by the append rate",
     Descriptors "descriptors" "Open file descriptors",
-}
-
-/// A trial's latency is inconclusive if a larger share of its appends overlapped a pause of the whole machine.
-pub const PAUSED_PERCENT_MAX: f64 = 2.0;
-
-pub fn is_inconclusive(paused_percent: f64) -> bool {
-    paused_percent > PAUSED_PERCENT_MAX
 }
 
 /// Values by metric.

@@ -2,7 +2,7 @@
 
 use crate::metrics::{Metric, is_inconclusive};
 use crate::report::{Report, Row};
-use crate::scenario::{bandwidth, removal};
+use crate::scenario::{bandwidth, load_curve, removal};
 use strandline_measure::table::{figure, thousands};
 
 pub const TITLE: &str = "What this disk sustains";
@@ -17,6 +17,7 @@ pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
         ("Short burst", peak(report)),
         ("1 KiB batches", bandwidth_share(report, bandwidth::CASES[0].0)),
         ("16 KiB batches", bandwidth_share(report, bandwidth::CASES[1].0)),
+        ("Latency under load", latency_under_load(report)),
         ("Removing segments", removal(report, &removal::CASES[..2], Metric::RemovedMibPerSecond, "MiB/s")),
         ("Removing orphans", removal(report, &removal::CASES[2..], Metric::DirectoriesPerSecond, "directories/s")),
         ("One append at a time", single_append(report)),
@@ -114,6 +115,26 @@ fn bandwidth_share(report: &Report, case: &str) -> Option<String> {
     Some(format!(
         "{percent:.0}% of the drive's bandwidth becomes payload: {payload} of {drive} MiB/s{written} ({case})"
     ))
+}
+
+fn latency_under_load(report: &Report) -> Option<String> {
+    let row = |case, metric| report.row("load-curve", case, metric);
+    let point = |case, percent: f64, side: fn(&Row) -> Option<f64>| {
+        let value = |metric| side(row(case, metric)?);
+        let mut text = format!("{} at {percent}%", ms(value(Metric::P99All)?));
+        let remarks = dropped(value(Metric::Unserved)?) + &paused(value(Metric::Paused)?);
+        if !remarks.is_empty() {
+            text += &format!(" ({})", remarks.trim_start_matches([',', ';', ' ']));
+        }
+        Some(text)
+    };
+    let (first, _) = load_curve::CASES[0];
+    let mut points = vec![point(first, load_curve::BASELINE_PERCENT, |row| row.ceiling)?];
+    for (case, percent) in load_curve::CASES {
+        points.push(point(case, percent, |row| Some(row.value))?);
+    }
+    let saturated = thousands(row(first, Metric::SaturatedRate)?.value);
+    Some(format!("p99 {} of {saturated} records/s (16 KiB batches, random arrivals)", points.join(", ")))
 }
 
 /// Compares append latency during removal. `cases` names the throttled ("governed") case, then the unthrottled one.

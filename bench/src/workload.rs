@@ -1,5 +1,6 @@
-//! A broker-like load, with batches for random logs on a fixed schedule and consumers at the tail.
+//! A broker-like load, with batches for random logs on a fixed or random schedule and consumers at the tail.
 
+use crate::arrivals;
 use crate::paced::{Completion, Schedule};
 use crate::subject::{Appending, LogHandle};
 use anyhow::{Context, Result};
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
-use strandline_measure::{Interrupt, Pauses, Skew, Until, Window};
+use strandline_measure::{Interrupt, Pauses, Skew, Until, Window, poisson_arrivals};
 
 /// A consumer fetches from all its logs this often.
 const FETCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -80,6 +81,32 @@ impl Workload<'_> {
         Ok(window)
     }
 
+    /// Like [`Workload::peak`] with a consumer. The clock runs until the consumer has caught up.
+    pub fn delivered_peak(&self, depth: usize, until: Until<'_>) -> Result<f64> {
+        let (window, lag) = self.with_consumers(1, &Watch::default(), || self.saturate_until(depth, until))?;
+        Ok(window.records as f64 * f64::from(self.batch_records) / (window.seconds() + lag.as_secs_f64()))
+    }
+
+    /// Appends about `records` with a consumer, in batches that arrive at random, at a mean of `rate` records per
+    /// second. Leaves out appends that overlap a pause of the whole machine.
+    pub fn run_poisson(&self, rate: f64, records: u64, seed: u64) -> Result<Trial> {
+        let batches = (records / u64::from(self.batch_records)).max(1);
+        let times = poisson_arrivals(rate / f64::from(self.batch_records), seed).take(batches as usize);
+        let mut pick = Skew::Uniform.picker(self.logs.len(), !seed);
+        let start = || {
+            let append = self.logs[pick()].try_start_batch(&self.value, self.batch_records)?;
+            Ok(append.map(|mut append| move |waker: &Waker| append.poll(waker)))
+        };
+        let mut window = Window::new();
+        let ((), consumer_lag) = Pauses::watch(|pauses| {
+            window.leave_out(pauses);
+            self.with_consumers(1, &Watch::default(), || {
+                window.timed(|window| arrivals::follow(times, self.batch_bytes() as u64, window, self.interrupt, start))
+            })
+        })?;
+        Ok(self.trial(window, batches, consumer_lag))
+    }
+
     /// Appends `rate` records per second. Each consumer reads all of them.
     pub fn run(&self, rate: f64, consumers: usize, time: Duration) -> Result<Trial> {
         self.run_watched(rate, consumers, time, &Watch::default())
@@ -100,31 +127,45 @@ impl Workload<'_> {
             bytes: self.batch_bytes(),
             interrupt: self.interrupt,
         };
-        let (waker, is_over) = (Waker::from(Arc::new(Unpark(std::thread::current()))), AtomicBool::new(false));
-        let (mut window, mut pick, mut unserved) = (Window::new(), Skew::Uniform.picker(self.logs.len(), 0), 0);
-        watch.pauses.iter().for_each(|pauses| window.leave_out(pauses));
+        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+        let mut window = Window::new();
+        let mut pick = Skew::Uniform.picker(self.logs.len(), 0);
+        if let Some(pauses) = &watch.pauses {
+            window.leave_out(pauses);
+        }
         let start = || {
             let append = self.logs[pick()].try_start_batch(&self.value, self.batch_records)?;
             Ok(append.map(|append| (append, &waker)))
         };
+        let produce = || window.timed(|window| schedule.follow(window, start).map(drop));
+        let ((), consumer_lag) = self.with_consumers(consumers, watch, produce)?;
+        Ok(self.trial(window, schedule.count, consumer_lag))
+    }
+
+    /// `window` counts batches, of which `scheduled` were due.
+    fn trial(&self, mut window: Window, scheduled: u64, consumer_lag: Duration) -> Trial {
+        window.records *= u64::from(self.batch_records);
+        Trial { unserved_percent: 100.0 * window.rejected as f64 / scheduled as f64, window, consumer_lag }
+    }
+
+    /// Runs `produce` beside the consumers. Also returns how long they needed after it.
+    fn with_consumers<T>(
+        &self,
+        consumers: usize,
+        watch: &Watch,
+        produce: impl FnOnce() -> Result<T>,
+    ) -> Result<(T, Duration)> {
+        let is_over = AtomicBool::new(false);
         let ends = Vec::from_iter(self.logs.iter().map(|log| log.offsets().end));
         std::thread::scope(|scope| {
             let consumers: Vec<_> =
                 (0..consumers).map(|_| scope.spawn(|| self.consume(ends.clone(), &is_over, watch))).collect();
-            let appended = strandline_measure::set_after(&is_over, || {
-                window.timed(|window| schedule.follow(window, start).map(|count| unserved = count))
-            });
+            let produced = strandline_measure::set_after(&is_over, produce);
             let ended = Instant::now();
-            consumers
-                .into_iter()
-                .try_for_each(|consumer| consumer.join().expect("a consumer panicked"))
-                .and(appended)?;
-            window.records *= u64::from(self.batch_records);
-            Ok(Trial {
-                window,
-                unserved_percent: 100.0 * unserved as f64 / schedule.count as f64,
-                consumer_lag: ended.elapsed(),
-            })
+            for consumer in consumers {
+                consumer.join().expect("a consumer panicked")?;
+            }
+            Ok((produced?, ended.elapsed()))
         })
     }
 

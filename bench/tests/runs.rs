@@ -115,6 +115,22 @@ fn the_share_of_the_bandwidth_is_in_the_summary_the_page_and_the_json() {
 }
 
 #[test]
+fn the_load_curve_offers_shares_of_the_saturated_rate_and_needs_no_io_uring() {
+    seccomp::deny_io_uring();
+    let ended = Run::start("--smoke --scenario load-curve").wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.output);
+    let rows = ended.report["results"].as_array().expect("results");
+    for (case, share) in [("30 % load", 0.3), ("50 % load", 0.5), ("70 % load", 0.7)] {
+        let value = |metric: &str| {
+            let row = rows.iter().find(|row| row["case"] == case && row["metric"] == metric).expect(metric);
+            row["value"].as_f64().expect("a number")
+        };
+        assert!((value("offered_per_second") / value("saturated_records_per_second") - share).abs() < 1e-6);
+    }
+    assert!(ended.shows("Latency under load") && ended.page.contains("class=\"load-curve\""), "{}", ended.output);
+}
+
+#[test]
 fn a_case_without_space_is_reported_up_front_and_fails_only_with_enforce() {
     let arguments = "--smoke --scenario partitions --scenario idle --min-payload-mib 4000000000";
     for (flag, code) in [("", 0), (" --enforce", 1)] {

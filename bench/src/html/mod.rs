@@ -3,6 +3,7 @@
 mod growth;
 mod latency;
 pub mod load;
+mod load_curve;
 mod series;
 
 use crate::overview;
@@ -49,7 +50,10 @@ fn overview(report: &Report) -> Markup {
             section id="overview" {
                 h2 { (overview::TITLE) }
                 dl { @for (label, text) in lines { dt { (label) } dd { (text) } } }
-                @for curve in report.charts.iter().filter_map(|chart| chart.load.as_ref()) { div.charts { (load::curve(curve)) } }
+                div.charts {
+                    @for curve in report.charts.iter().filter_map(|chart| chart.load.as_ref()) { (load::curve(curve)) }
+                    @if let Some(drawn) = load_curve::chart(report) { (drawn) }
+                }
             }
         }
     }

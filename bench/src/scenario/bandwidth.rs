@@ -8,11 +8,9 @@ use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
 use crate::raw_baseline::Payload;
 use crate::rounds::Outcome;
-use crate::subject::{Options, Subject, config};
 use crate::workload::Workload;
 use anyhow::Result;
 use std::time::Duration;
-use strandline::policy::DefaultRetention;
 use strandline_measure::{Until, Window, mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
@@ -42,11 +40,7 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let mut raw = context.append_baseline(&directory, RECORD_BYTES)?;
     raw.reshape(Payload { bytes: RAW_WRITE_BYTES as f64, records: 1.0 }, RAW_DEPTH)?;
 
-    let mut retention = DefaultRetention::default();
-    retention.follows_max_bytes = true;
-    let options = Options::new(context.config(config(&directory.join("store")))).default_retention(retention);
-    let subject = Subject::open_many(options, if is_smoke { 4 } else { 100 })?;
-    subject.keep_bytes("bench", 8 << 20)?;
+    let subject = context.open_size_limited(&directory, 8 << 20)?;
     let sweeper = subject.sweeper(Schedule::default())?;
     let load =
         Workload { logs: subject.logs(), value: noise(RECORD_BYTES), batch_records: case.batch_records, interrupt };

@@ -4,10 +4,11 @@ use super::{Plan, RemovalPlan, Scale, Scenario};
 use crate::events::Event;
 use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Config, Subject, config};
+use crate::subject::{Config, Options, Subject, config};
 use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline::policy::DefaultRetention;
 use strandline_measure::{Interrupt, runner::Runner};
 
 /// The pause before each measurement. It exceeds `idle_mark_after`, so idle logs have written their durable markers.
@@ -80,6 +81,16 @@ impl Context<'_> {
     /// Opens a store with one log.
     pub fn open(&self, directory: &Path) -> Result<Subject> {
         Subject::open(self.config(config(&directory.join("store"))))
+    }
+
+    /// Opens a store with 100 logs, or 4 in a smoke run, which a sweeper keeps at `log_bytes_max` each.
+    pub fn open_size_limited(&self, directory: &Path, log_bytes_max: u64) -> Result<Subject> {
+        let mut retention = DefaultRetention::default();
+        retention.follows_max_bytes = true;
+        let options = Options::new(self.config(config(&directory.join("store")))).default_retention(retention);
+        let subject = Subject::open_many(options, self.plan.scale.pick(4, 100, 100))?;
+        subject.keep_bytes("bench", log_bytes_max)?;
+        Ok(subject)
     }
 
     /// Waits until background writes, such as a new journal's fill, cannot slow down the next measurement.

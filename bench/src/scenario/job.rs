@@ -74,6 +74,7 @@ impl Scenario {
             AppendLatency => each(&append_latency::CASES, append_latency::run),
             AppendThroughput => each(&append_throughput::CASES, append_throughput::run),
             Bandwidth => each(&bandwidth::CASES, bandwidth::run),
+            LoadCurve => joint(load_curve::CASES.map(|case| case.0), load_curve::run),
             OpenLoop => each(&open_loop::SHARES, open_loop::run),
             Levels => each(&open_loop::LEVELS, open_loop::run),
             Shards => each(&[("1 shard", 1), ("2 shards", 2)], append_throughput::run_on_shards),

@@ -12,6 +12,7 @@ mod expire_many;
 mod fallback;
 mod idle;
 mod job;
+pub mod load_curve;
 mod many_logs;
 mod mixed;
 mod needs;
@@ -75,6 +76,9 @@ scenarios! {
         "Throughput with many durable single-record appends in flight" "a minimal log with checksums and group commit",
     Bandwidth "bandwidth" "The share of the drive's write bandwidth that becomes payload, with 100 logs and a deep queue"
         "sequential durable writes of 1 MiB to one prewritten file, four at a time",
+    LoadCurve "load-curve"
+        "Latency of 16 KiB batches that arrive at random at 30, 50 and 70 % of the saturated rate, with 100 logs, a consumer and retention"
+        "the same at 10 %",
     OpenLoop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
         "direct durable writes on the same schedule",
     Levels "levels" "100,000 appends per second at each acknowledgement level"
@@ -191,14 +195,14 @@ impl Scenario {
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
-            || matches!(self, BrokerDay | Removal | Bandwidth | CreateLogs | Replay)
+            || matches!(self, BrokerDay | Removal | Bandwidth | LoadCurve | CreateLogs | Replay)
     }
 
     /// The number of rounds. Scenarios that build a large store or warm up for each round have fewer.
     fn rounds(self, plan: Plan) -> u32 {
         match self {
             Scenario::BrokerDay => 1,
-            Scenario::Bandwidth | Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
+            Scenario::Bandwidth | Scenario::LoadCurve | Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
             Scenario::ExpireMany | Scenario::TenThousand => plan.rounds.min(3),
             _ => plan.rounds,
         }

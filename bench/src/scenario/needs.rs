@@ -25,6 +25,7 @@ fn at_full_size(scenario: Scenario, case: &str, plan: Plan) -> Needs {
     let (disk_mib, memory_mib) = match scenario {
         BrokerDay => (2_600, 230),
         Bandwidth => (2_600, 300),
+        LoadCurve => (2_600, 390),
         Removal => (1_500, 150),
         AppendLatency if case == append_latency::COMPARE_BACKENDS => (1_500, 200),
         AppendLatency | AppendThroughput | OpenLoop | Levels | ManyLogs | ReadTail | RaftLog => (850, 200),

@@ -1,0 +1,98 @@
+//! An open loop for operations that arrive at arbitrary times and complete in any order.
+//!
+//! Each operation has its own waker, so an append to a slow log adds nothing to the latency of later ones.
+
+use anyhow::Result;
+use std::collections::HashMap;
+use std::sync::{Arc, mpsc};
+use std::task::{Wake, Waker};
+use std::time::{Duration, Instant};
+use strandline_measure::{Interrupt, Window};
+
+/// The longest wait between two checks for a signal.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+
+struct Notifier {
+    id: usize,
+    ready: mpsc::Sender<usize>,
+}
+
+impl Wake for Notifier {
+    fn wake(self: Arc<Self>) {
+        let _ = self.ready.send(self.id); // The loop may have failed.
+    }
+}
+
+/// Calls `start` at each of the times from now in `arrivals`, and counts latency from that time. `start` returns a
+/// function that polls an operation of `bytes` for completion, or `None` if the operation is rejected.
+pub fn follow<P: FnMut(&Waker) -> Result<bool>>(
+    arrivals: impl Iterator<Item = Duration>,
+    bytes: u64,
+    window: &mut Window,
+    interrupt: &Interrupt,
+    mut start: impl FnMut() -> Result<Option<P>>,
+) -> Result<()> {
+    let started = Instant::now();
+    let mut arrivals = arrivals.map(|offset| started + offset).enumerate().peekable();
+    let mut in_flight = HashMap::new();
+    let (ready, woken) = mpsc::channel();
+    while arrivals.peek().is_some() || !in_flight.is_empty() {
+        interrupt.check()?;
+        let wait = arrivals.peek().map_or(WAIT_MAX, |(_, due)| due.saturating_duration_since(Instant::now()));
+        // Even a zero timeout would spin and yield.
+        let next = if wait.is_zero() { woken.try_recv().ok() } else { woken.recv_timeout(wait.min(WAIT_MAX)).ok() };
+        let id = match next {
+            Some(id) => id,
+            None => {
+                let Some((id, due)) = arrivals.next_if(|(_, due)| *due <= Instant::now()) else { continue };
+                let Some(poll) = start()? else {
+                    window.rejected += 1;
+                    continue;
+                };
+                let waker = Waker::from(Arc::new(Notifier { id, ready: ready.clone() }));
+                in_flight.insert(id, (due, poll, waker));
+                id
+            }
+        };
+        if let Some((due, poll, waker)) = in_flight.get_mut(&id)
+            && poll(waker)?
+        {
+            window.completed(*due, 1, bytes);
+            in_flight.remove(&id);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::RefCell;
+
+    #[test]
+    fn operations_complete_out_of_order_and_rejections_are_counted() {
+        // Operation 0 waits for 2, and 1 is rejected.
+        let completed = &RefCell::new(Vec::new());
+        let waiting = &RefCell::new(None::<Waker>);
+        let mut numbers = 0..;
+        let start = || {
+            let number = numbers.next().expect("a number");
+            let poll = move |waker: &Waker| {
+                if number == 0 && completed.borrow().is_empty() {
+                    waiting.replace(Some(waker.clone()));
+                    return Ok(false);
+                }
+                completed.borrow_mut().push(number);
+                if let Some(first) = waiting.take() {
+                    first.wake();
+                }
+                Ok(true)
+            };
+            Ok((number != 1).then_some(poll))
+        };
+        let mut window = Window::new();
+        follow([Duration::ZERO; 3].into_iter(), 10, &mut window, &Interrupt::default(), start).expect("nothing fails");
+        assert_eq!(completed.take(), [2, 0]);
+        assert_eq!((window.records, window.bytes, window.rejected), (2, 20, 1));
+    }
+}
