@@ -7,6 +7,7 @@ mod host;
 mod options;
 mod part;
 mod producing;
+mod ratios;
 mod report;
 mod rounds;
 mod syncs;

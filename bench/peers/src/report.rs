@@ -2,6 +2,7 @@
 
 use crate::engine::Kind;
 use crate::host::Host;
+use crate::ratios::{self, Comparison};
 use crate::rounds::Row;
 use crate::syncs::CheckResult;
 use crate::verdict::{Figure, Verdict, judge, judge_partitions, wins_of_peers};
@@ -30,6 +31,8 @@ pub struct Report {
     /// Cases that could not be measured.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Skipped>,
+    /// Strandline against each peer, round by round.
+    pub ratios: Vec<Comparison>,
     /// Strandline against the best peer.
     pub verdicts: Vec<Verdict>,
     /// Strandline against naive-grouped, which is a baseline rather than a real engine.
@@ -56,7 +59,8 @@ impl Report {
         let verdicts =
             [judge(&rows, &excluded, |engine| engine != grouped), judge_partitions(&rows, &excluded)].concat();
         let against_grouped = judge(&rows, &excluded, |engine| engine == grouped);
-        Report { host, command, window_s, rounds, syncs, rows, skipped: Vec::new(), verdicts, against_grouped }
+        let ratios = ratios::compare(&rows, &excluded);
+        Report { host, command, window_s, rounds, syncs, rows, skipped: Vec::new(), ratios, verdicts, against_grouped }
     }
 
     /// The report as Markdown.
@@ -65,8 +69,18 @@ impl Report {
         let heading = format!("{}\nCommit {}; {}.\n", host.machine.summary(), host.commit, host.versions());
         let method = format!("Medians of {rounds} rounds of {window_s} s. `{command}`\n");
         let skipped = self.skipped.iter().map(|skipped| format!("\n{skipped}\n")).collect();
-        [heading, method, skipped, self.table(), self.targets_table(), self.peer_wins(), self.durability_table()]
-            .concat()
+        let ratios = ratios::table(&self.ratios);
+        [
+            heading,
+            method,
+            skipped,
+            self.table(),
+            ratios,
+            self.targets_table(),
+            self.peer_wins(),
+            self.durability_table(),
+        ]
+        .concat()
     }
 
     /// A bar chart of each workload, as SVG.
@@ -78,12 +92,22 @@ impl Report {
             let name = format!("{engine}, {producers}");
             (if excluded.contains(engine) { "excluded" } else { class }, name, median.records_per_second, label)
         };
-        let charts = self.rows.chunk_by(|one, next| one.workload == next.workload).map(|rows| {
+        let workloads = self.rows.chunk_by(|one, next| one.workload == next.workload);
+        let captions = Vec::from_iter(workloads.clone().map(|rows| self.caption(rows[0].workload)));
+        let charts = workloads.zip(&captions).map(|(rows, caption)| {
             let (height, content) = strandline_chart::bars(&Vec::from_iter(rows.iter().map(bar)));
-            (rows[0].workload, height, content)
+            (caption.as_str(), height, content)
         });
         let title = format!("Records per second, {} cores, medians of {} rounds", self.host.machine.cores, self.rounds);
         strandline_chart::image(&title, 760.0, &Vec::from_iter(charts))
+    }
+
+    /// The workload's name and, if it has only one peer, the ratio of the rates.
+    fn caption(&self, workload: &str) -> String {
+        match Vec::from_iter(self.ratios.iter().filter(|comparison| comparison.workload == workload))[..] {
+            [Comparison { rate, .. }] => format!("{workload}: ratio {}, {}", rate.summary(), rate.outcome.name()),
+            _ => workload.to_owned(),
+        }
     }
 
     fn table(&self) -> String {
@@ -145,7 +169,7 @@ impl Report {
 
     fn peer_wins(&self) -> String {
         let wins = wins_of_peers(&self.rows, &Report::excluded(self.syncs.as_deref()));
-        let mut text = "\n### Where another engine is better at the same concurrency\n\n".to_owned();
+        let mut text = "\n### Where another engine has a better median at the same concurrency\n\n".to_owned();
         if wins.is_empty() {
             text += "None in this run.\n";
         }
