@@ -1,25 +1,29 @@
 //! Compares durable appends on Strandline and other embeddable engines. See docs/benchmarks.md.
 #![forbid(unsafe_code)]
 
+mod curve;
 mod engine;
-mod fast_drive;
 mod host;
+mod loop_drive;
 mod options;
 mod part;
 mod producing;
 mod ratios;
 mod report;
 mod rounds;
+mod smooth_drive;
 mod syncs;
 mod verdict;
 mod workload;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use engine::Kind;
 use host::Host;
+use loop_drive::LoopDrive;
 use options::{Action, Options};
 use report::Report;
+use smooth_drive::SmoothDrive;
 use std::path::Path;
 use std::process::ExitCode;
 use strandline_measure::partitions::Skipped;
@@ -31,6 +35,7 @@ fn main() -> ExitCode {
     let done = match &options.action {
         Some(Action::Part { part }) => part::run(part),
         Some(Action::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
+        Some(Action::SmoothDrive { speed }) => smooth_drive::serve(*speed),
         None => run(&options),
     };
     strandline_measure::runner::exit("strandline-peers", done)
@@ -60,25 +65,58 @@ fn run(options: &Options) -> Result<()> {
     }
     process::raise_descriptor_limit();
     let interrupt = Interrupt::listen()?;
-    let drive = (options.fast || options.capped).then(|| fast_drive::FastDrive::mount(options.capped)).transpose()?;
-    let parent = drive.as_ref().map(fast_drive::FastDrive::path).or(options.dir.clone());
-    let scratch = workdir::create(parent.as_deref(), "strandline-peers-", None)?;
-    let mut host = Host::probe(scratch.path());
+    let fast = (options.fast || options.capped).then(|| LoopDrive::fast(options.capped)).transpose()?;
+    let smooth = options.smooth.map(SmoothDrive::mount).transpose()?;
+    let parent = fast.as_ref().map(LoopDrive::path).or(options.dir.clone());
+    let parent = smooth.as_ref().map(SmoothDrive::path).or(parent.as_deref());
+    let scratch = workdir::create(parent, "strandline-peers-", None)?;
+    let done = if options.loads().is_empty() {
+        run_workloads(options, scratch.path(), &interrupt)
+    } else {
+        run_curve(options, scratch.path(), &interrupt)
+    };
+    done.and(scratch.close().context("cannot remove the working directory"))
+}
+
+fn run_curve(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
+    let mut host = Host::probe(scratch);
     let load = Load::watch();
-    let measured = measure(options, scratch.path(), &interrupt);
+    if !options.unchecked {
+        for found in syncs::check(scratch, &curve::ENGINES, options.appends(), interrupt)? {
+            ensure!(found.is_durable, "{} acknowledges appends before they are durable", found.engine);
+        }
+    }
+    let plan = options.plan();
+    let curve = curve::run(&options.loads(), plan, scratch, interrupt);
+    interrupt.check()?; // Ctrl-C stops the engines too, which causes other errors.
     host.machine.cores_of_others = load.cores_of_others();
-    scratch.close().context("cannot remove the working directory")?;
-    let (syncs, rows, skipped) = measured?;
+    let drive = match options.smooth {
+        Some(speed) => format!("Simulated drive: {}", speed.describe()),
+        None => format!("Drive: {}", host.machine.mount.device),
+    };
+    let window_s = plan.window.as_secs_f64();
+    let report = curve::Report { host, command: command(), drive, window_s, rounds: plan.rounds, curve: curve? };
+    publish(options, &report, &report.markdown(), &report.chart())
+}
+
+fn run_workloads(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
+    let mut host = Host::probe(scratch);
+    let load = Load::watch();
+    let (syncs, rows, skipped) = measure(options, scratch, interrupt)?;
+    host.machine.cores_of_others = load.cores_of_others();
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
     let mut report = Report { skipped, ..report };
     let excluded = Report::excluded(report.syncs.as_deref());
     report.verdicts.extend(verdict::judge_appends(&report.rows, &excluded, options.fast));
-    let markdown = report.markdown();
+    publish(options, &report, &report.markdown(), &report.chart())
+}
+
+fn publish(options: &Options, report: &impl serde::Serialize, markdown: &str, svg: &str) -> Result<()> {
     print!("{markdown}");
-    write(options.markdown.as_deref(), &markdown)?;
-    write(options.json.as_deref(), &serde_json::to_string_pretty(&report)?)?;
-    write(options.svg.as_deref(), &report.chart())
+    write(options.markdown.as_deref(), markdown)?;
+    write(options.json.as_deref(), &serde_json::to_string_pretty(report)?)?;
+    write(options.svg.as_deref(), svg)
 }
 
 type Measured = (Option<Vec<syncs::CheckResult>>, Vec<rounds::Row>, Vec<Skipped>);

@@ -2,6 +2,7 @@
 
 use crate::engine::Kind;
 use crate::rounds::Plan;
+use crate::smooth_drive::Speed;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,6 +30,19 @@ pub struct Options {
     /// Like --fast, but a cgroup limits writes to 200 MiB/s and 20,000 per second, so that the drive is the limit
     #[arg(long, conflicts_with_all = ["dir", "fast"])]
     pub capped: bool,
+    /// Run on XFS on a drive in memory with one queue, even bandwidth and a fixed latency; needs root, FUSE and 13 GiB
+    ///
+    /// SPEED is MiB/s, requests/s and latency in microseconds. The default, 200,20000,200, is an NVMe drive slowed ten
+    /// times. 250,3000,700 is like a cloud volume.
+    #[arg(long, value_name = "SPEED", num_args = 0..=1, default_missing_value = "200,20000,200")]
+    #[arg(conflicts_with_all = ["dir", "fast", "capped"])]
+    pub smooth: Option<Speed>,
+    /// Instead of the workloads, compare append p99 of 16 KiB batches with raft-engine's under random arrivals
+    ///
+    /// LOADS are percentages of Strandline's saturated rate [default: 10,30,50,70]
+    #[arg(long, value_name = "LOADS", num_args = 0..=1, value_delimiter = ',', default_missing_value = "10,30,50,70")]
+    #[arg(value_parser = count_within::<u32, 1, 100>, conflicts_with_all = ["engines", "workload"])]
+    curve: Vec<u32>,
     /// Seconds per engine and round [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
@@ -76,6 +90,12 @@ pub enum Action {
         /// The part, as JSON
         part: String,
     },
+    /// Internal: serve the drive of --smooth as a child process
+    #[command(hide = true)]
+    SmoothDrive {
+        /// As for --smooth
+        speed: Speed,
+    },
 }
 
 impl Options {
@@ -88,6 +108,14 @@ impl Options {
                 all.filter(|kind| named.contains(kind)).collect()
             }
         }
+    }
+
+    /// The loads of `--curve` in ascending order, or none without it.
+    pub fn loads(&self) -> Vec<u32> {
+        let mut loads = self.curve.clone();
+        loads.sort_unstable();
+        loads.dedup();
+        loads
     }
 
     /// The duration and size of the run.
@@ -132,6 +160,17 @@ mod tests {
         let options = parsed("peers --engine naive --engine strandline --smoke --rounds 2").expect("options");
         assert_eq!(options.engines(), [Kind::Strandline, Kind::Naive]);
         assert_eq!((options.plan().rounds, options.plan().small), (2, true));
+    }
+
+    #[test]
+    fn the_curve_and_the_smooth_drive_have_defaults() {
+        let options = parsed("peers --curve --smooth").expect("options");
+        assert_eq!((options.loads(), options.smooth), (vec![10, 30, 50, 70], "200,20000,200".parse().ok()));
+        assert_eq!(parsed("peers --curve 90,5,90").expect("options").loads(), [5, 90]);
+        assert!(parsed("peers").expect("options").loads().is_empty());
+        for line in ["peers --curve 0", "peers --curve --engine naive", "peers --smooth --fast", "peers --smooth 1"] {
+            assert!(parsed(line).is_err(), "{line}");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! ready, and runs one window for each line on stdin until end of file.
 
 use crate::engine::service::RETAINED_BYTES;
-use crate::engine::{Kind, Setting};
+use crate::engine::{Arrivals, Engine, Kind, Setting};
 use crate::producing::produce;
 use crate::workload::{Layout, Mode};
 use anyhow::{Context as _, Result};
@@ -17,10 +17,12 @@ use std::process::Command;
 use std::time::Duration;
 use strandline_measure::child::send;
 use strandline_measure::strace::mark;
-use strandline_measure::{Interrupt, Producers, Until, Window, describe, median, mib, noise, process};
+use strandline_measure::{Interrupt, Pauses, Producers, Until, Window, describe, median, mib, noise, process};
 
 /// The warm-up before each window lasts the window's length divided by this.
 const WARM_UP_DIVISOR: u32 = 5;
+/// A service idles between its windows, and must not be measured while its empty buffers still absorb the writes.
+const SERVICE_WARM_UP_MIN: Duration = Duration::from_secs(1);
 
 /// The instructions for a child process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,12 @@ impl Part {
         command.arg("part").arg(serde_json::to_string(self)?).envs(self.kind.environment(&self.directory));
         Ok(command)
     }
+
+    fn warm_up(&self, window: Duration) -> Duration {
+        let time = window / WARM_UP_DIVISOR;
+        let is_service = matches!(self.setting.mode, Mode::Service(_) | Mode::Growing(_));
+        if is_service && !self.setting.small { time.max(SERVICE_WARM_UP_MIN) } else { time }
+    }
 }
 
 /// The work that a child process does.
@@ -54,6 +62,25 @@ pub enum Work {
     Marked(u64),
 }
 
+/// The parent's request for one window.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// The response is `Stats`.
+    ClosedLoop(Producers),
+    /// The response is [`Latencies`].
+    OpenLoop(Arrivals),
+}
+
+/// The result of an open loop. It covers all appends.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Latencies {
+    pub records_per_second: f64,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    /// The share of appends that met a pause of the whole machine.
+    pub paused_percent: f64,
+}
+
 /// How much an engine wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Volume {
@@ -63,7 +90,7 @@ pub struct Volume {
     pub write_amplification: Option<f64>,
 }
 
-/// A response to the parent: `()` once the engine is open, `Stats` for each window, and finally a [`Volume`].
+/// A response to the parent: `()` once the engine is open, one for each [`Request`], and finally a [`Volume`].
 pub type Response<T> = Result<T, String>;
 
 /// Runs a [`Part`] given as JSON.
@@ -89,14 +116,19 @@ fn serve(part: &Part) -> Result<()> {
             let turnover_bytes = if recycles { 2 * RETAINED_BYTES as u64 } else { 0 };
             respond(())?;
             for line in std::io::stdin().lock().lines() {
-                let producers: Producers = match part.setting.layout {
-                    Layout::Partitions(case) => case.producers,
-                    _ => serde_json::from_str(&line.context("cannot read from the parent process")?)?,
+                let request = serde_json::from_str(&line.context("cannot read from the parent process")?)?;
+                let producers = match (request, part.setting.layout) {
+                    (Request::ClosedLoop(_), Layout::Partitions(case)) => case.producers,
+                    (Request::ClosedLoop(producers), _) => producers,
+                    (Request::OpenLoop(arrivals), _) => {
+                        respond(open_loop(&*engine, part, arrivals, time, &interrupt)?)?;
+                        continue;
+                    }
                 };
                 let until = |time| Until::new(time, bytes_max, &interrupt);
                 let (mut warm_up, mut window) = (Window::without_series(), Window::without_series());
                 let warm_bytes = turnover_bytes.saturating_sub(payload_bytes);
-                produce(&*engine, producers, &value, until(time / WARM_UP_DIVISOR).at_least(warm_bytes), &mut warm_up)?;
+                produce(&*engine, producers, &value, until(part.warm_up(time)).at_least(warm_bytes), &mut warm_up)?;
                 produce(&*engine, producers, &value, until(time).at_least(bytes_min), &mut window)?;
                 payload_bytes += warm_up.bytes + window.bytes;
                 rounds_mib.push(mib(window.bytes));
@@ -127,6 +159,28 @@ fn serve(part: &Part) -> Result<()> {
             engine.close()
         }
     }
+}
+
+fn open_loop(
+    engine: &dyn Engine,
+    part: &Part,
+    arrivals: Arrivals,
+    time: Duration,
+    interrupt: &Interrupt,
+) -> Result<Latencies> {
+    let value = noise(part.record_bytes);
+    let mut window = Window::without_series();
+    Pauses::watch(|pauses| {
+        engine.open_loop(arrivals, part.warm_up(time), &value, interrupt, &mut Window::without_series())?;
+        window.leave_out(pauses);
+        window.timed(|window| engine.open_loop(arrivals, time, &value, interrupt, window))
+    })?;
+    Ok(Latencies {
+        records_per_second: window.records as f64 / window.seconds(),
+        p50_us: window.all_latencies().value_at_quantile(0.5) as f64 / 1e3,
+        p99_us: window.p99_all_us(),
+        paused_percent: window.paused_percent().expect("pauses were watched"),
+    })
 }
 
 fn respond(value: impl Serialize) -> Result<()> {

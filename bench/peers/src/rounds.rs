@@ -1,15 +1,15 @@
 //! Runs a workload in rounds. In each round every engine runs one window, and the order rotates between rounds.
 
 use crate::engine::{Kind, Setting};
-use crate::part::{Part, Response, Volume, Work};
+use crate::part::{Part, Request, Response, Volume, Work};
 use crate::workload::{Layout, Mode, Workload};
 use anyhow::{Context as _, Result};
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use strandline_measure::child::{Child, send};
-use strandline_measure::partitions::{ROUND_BYTES_MAX, ensure_fits};
+use strandline_measure::partitions::{ROUND_BYTES_MAX, ensure_fits, wait_for_writes_of};
 use strandline_measure::runner::Runner;
 use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
@@ -74,9 +74,7 @@ pub fn run(
     let figures = Runner::new(plan.rounds, PAUSES[usize::from(plan.small)], interrupt).run(turns.len(), |turn| {
         let (at, producers) = turns[turn];
         eprintln!("{}: measuring {}", workload.name, kinds[at].name());
-        send(contestants[at].process().stdin.as_mut().expect("a pipe"), &producers)?;
-        let stats = receive(&mut contestants[at])?;
-        workdir::sync(temp_dir.path()).map(|()| stats)
+        measure(&mut contestants[at], Request::ClosedLoop(producers), temp_dir.path(), interrupt)
     })?;
     let volumes = contestants.into_iter().map(|mut child| {
         child.process().stdin = None;
@@ -100,11 +98,27 @@ pub fn run(
     Ok(turns.into_iter().zip(figures).filter_map(row).collect())
 }
 
-fn receive<T: serde::de::DeserializeOwned>(child: &mut Child) -> Result<T> {
+/// Runs one window, and then waits for the engine's deferred writes, which would otherwise slow the next engine.
+pub fn measure<T: DeserializeOwned>(
+    child: &mut Child,
+    request: Request,
+    scratch: &Path,
+    interrupt: &Interrupt,
+) -> Result<T> {
+    send(child.process().stdin.as_mut().expect("a pipe"), &request)?;
+    let response = receive(child)?;
+    wait_for_writes_of(child.process().id(), interrupt)?;
+    workdir::sync(scratch)?;
+    Ok(response)
+}
+
+/// Waits for the child's next response.
+pub fn receive<T: DeserializeOwned>(child: &mut Child) -> Result<T> {
     child.receive::<Response<T>>()?.map_err(anyhow::Error::msg)
 }
 
-fn start(kind: Kind, workload: &Workload, plan: Plan, scratch: &Path) -> Result<Child> {
+/// Opens an engine in a child process.
+pub fn start(kind: Kind, workload: &Workload, plan: Plan, scratch: &Path) -> Result<Child> {
     let directory = scratch.join(kind.name());
     std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let (layout, bytes_min, bytes_max) = match workload.layout {

@@ -18,6 +18,7 @@ use crate::workload::{Layout, Mode};
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
+use std::time::Duration;
 use strandline_measure::{Interrupt, Until, Window};
 
 /// An engine that is open.
@@ -28,6 +29,11 @@ pub trait Engine: Send + Sync {
     /// Keeps `depth` appends in flight on one thread. Only engines with a non-blocking append implement this.
     fn outstanding(&self, depth: usize, _value: &[u8], _until: Until<'_>, _window: &mut Window) -> Result<()> {
         bail!("this engine cannot keep {depth} appends in flight on one thread")
+    }
+
+    /// Appends for `time`, counting latency from each arrival. Only the `service` workloads implement this.
+    fn open_loop(&self, _: Arrivals, _time: Duration, _value: &[u8], _: &Interrupt, _: &mut Window) -> Result<()> {
+        bail!("this workload has no open loop")
     }
 
     /// Deletes old data. Called periodically from a separate thread while others append.
@@ -44,6 +50,13 @@ pub trait Engine: Send + Sync {
     fn close(self: Box<Self>) -> Result<()> {
         Ok(())
     }
+}
+
+/// Poisson arrivals. The seed determines their times and their logs.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Arrivals {
+    pub records_per_second: f64,
+    pub seed: u64,
 }
 
 /// How an engine is opened.
@@ -143,8 +156,7 @@ impl Kind {
         if let (Layout::Partitions(case), Mode::Service(records) | Mode::Growing(records)) =
             (setting.layout, setting.mode)
         {
-            let retains = matches!(setting.mode, Mode::Service(_));
-            return service::open(self, directory, case, records, retains, backend);
+            return service::open(self, directory, case, records, setting, backend);
         }
         Ok(match self {
             Kind::Strandline | Kind::StrandlinePosix => match setting.layout {

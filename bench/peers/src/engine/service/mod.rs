@@ -1,22 +1,24 @@
-//! The `service` workload. Tasks on one thread append durable batches, a task tails each log, and size retention runs.
+//! The `service` workload. Tokio tasks append durable batches, a task tails each log, and size retention runs.
+
+mod tasks;
 
 use super::raft::{Indexed, Raft, group};
-use super::{Engine, Kind};
+use super::{Arrivals, Engine, Kind, Setting};
+use crate::workload::Mode;
 use anyhow::{Context as _, Result, bail};
-use futures_util::future::{select, try_join_all};
-use futures_util::{StreamExt, stream::FuturesUnordered};
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, Config, LogBatch, ReadableSize};
+use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
-use std::{cell::RefCell, path::Path, pin::pin};
+use std::time::Duration;
 use strandline::Backend;
 use strandline_embed::{Log, Policy, Record, Strandline};
-use strandline_measure::{Until, Window, partitions::Case};
+use strandline_measure::{Interrupt, Until, Window, partitions::Case};
 use tokio::sync::{oneshot, watch};
 
 pub const RETAINED_BYTES: usize = 1_000 << 20;
 const INDEX_BYTES: usize = 8;
+const FETCH_BYTES_MAX: usize = 1 << 20;
 
 /// The log number, an entry with space for its index, and the channel that receives the index.
 type Request = (usize, BytesValue, oneshot::Sender<u64>);
@@ -26,8 +28,9 @@ enum Logs {
     Raft { raft: Arc<Raft>, requests: mpsc::Sender<Request>, last: Vec<watch::Sender<u64>> },
 }
 
+#[derive(Clone)]
 struct Service {
-    logs: Logs,
+    logs: Arc<Logs>,
     case: Case,
     records: usize,
 }
@@ -37,9 +40,10 @@ pub fn open(
     directory: &Path,
     case: Case,
     records: usize,
-    retains: bool,
+    setting: Setting,
     backend: Backend,
 ) -> Result<Box<dyn Engine>> {
+    let retains = matches!(setting.mode, Mode::Service(_));
     let limit = if retains { (RETAINED_BYTES / case.logs) as u64 } else { 1 << 40 };
     let logs = if kind.is_ours() {
         let builder = Strandline::builder(directory.join("store")).retention_bytes(limit);
@@ -48,7 +52,7 @@ pub fn open(
     } else {
         // raft-engine purges and recycles files only above this size. Prefilling starts it in that steady state.
         let purge_threshold = ReadableSize::gb(if retains { 3 } else { 1_024 });
-        let config = Config { purge_threshold, prefill_for_recycle: retains, ..Config::default() };
+        let config = Config { purge_threshold, prefill_for_recycle: retains && !setting.small, ..Config::default() };
         let raft = Arc::new(Raft::with_config(directory, config, case.logs, true)?);
         let (requests, queue) = mpsc::channel();
         let [writer, purger] = [raft.clone(), raft.clone()];
@@ -59,7 +63,7 @@ pub fn open(
         }
         Logs::Raft { raft, requests, last: (0..case.logs).map(|_| watch::Sender::new(0)).collect() }
     };
-    Ok(Box::new(Service { logs, case, records }))
+    Ok(Box::new(Service { logs: Arc::new(logs), case, records }))
 }
 
 /// raft-engine blocks, so a thread writes everything that is queued with one sync.
@@ -119,22 +123,31 @@ impl Logs {
         }
     }
 
-    /// Reports the payload bytes that it reads. Returns only with an error.
-    async fn tail(&self, log: usize, mut next: u64, consumed: impl Fn(usize)) -> Result<()> {
+    /// Passes each payload to `consume`. Returns only with an error.
+    async fn tail(&self, log: usize, mut next: u64, consume: impl Fn(&[u8])) -> Result<()> {
         match self {
             Logs::Strandline { logs, .. } => {
                 let mut follow = logs[log].follow(next);
                 loop {
-                    consumed(follow.next().await.context("the log is closed")??.value().map_or(0, <[u8]>::len));
+                    consume(follow.next().await.context("the log is closed")??.value().unwrap_or_default());
                 }
             }
             Logs::Raft { raft, last, .. } => {
-                let (mut last, mut entries) = (last[log].subscribe(), Vec::new());
-
+                let mut last = last[log].subscribe();
+                let mut entries = Vec::new();
                 loop {
                     let end = *last.wait_for(|last| *last >= next).await? + 1;
-                    next += raft.engine.fetch_entries_to::<Indexed>(group(log), next, end, None, &mut entries)? as u64;
-                    entries.drain(..).for_each(|entry| consumed(entry.value.len()));
+                    raft.engine.fetch_entries_to::<Indexed>(
+                        group(log),
+                        next,
+                        end,
+                        Some(FETCH_BYTES_MAX),
+                        &mut entries,
+                    )?;
+                    for entry in entries.drain(..) {
+                        consume(&entry.value);
+                        next += 1;
+                    }
                 }
             }
         }
@@ -146,31 +159,18 @@ impl Engine for Service {
         bail!("this workload has no blocking producers")
     }
 
-    /// Returns once the consumers have read everything.
     fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
-        let bytes = self.records * value.len();
-        let (load, started) = (until.appending(bytes), Instant::now());
-        let (window, consumed) = (RefCell::new(window), RefCell::new(0));
-        let pick = RefCell::new(self.case.picker(0)); // All tasks run on this thread.
-        let producer = async |_| {
-            let mut now = Instant::now();
-            while load.claim(now - started) {
-                let log = pick.borrow_mut()();
-                self.logs.append(log, value, self.records).await?;
-                now = window.borrow_mut().completed(now, self.records as u64, bytes as u64);
-            }
-            anyhow::Ok(())
-        };
-        let producers = pin!(async {
-            try_join_all((0..depth).map(&producer)).await?;
-            while *consumed.borrow() < window.borrow().bytes {
-                futures_util::pending!(); // The consumers wake this task.
-            }
-            Ok(())
-        });
-        let count = |bytes| *consumed.borrow_mut() += bytes as u64;
-        let consumers = (0..self.case.logs).map(|log| self.logs.tail(log, self.logs.end(log), count));
-        let mut consumers = FuturesUnordered::from_iter(consumers);
-        strandline::pending::block_on(select(consumers.select_next_some(), producers)).factor_first().0
+        tasks::run(self, value, window, async |tasks| tasks.closed_loop(depth, until).await)
+    }
+
+    fn open_loop(
+        &self,
+        arrivals: Arrivals,
+        time: Duration,
+        value: &[u8],
+        interrupt: &Interrupt,
+        window: &mut Window,
+    ) -> Result<()> {
+        tasks::run(self, value, window, async |tasks| tasks.open_loop(arrivals, time, interrupt).await)
     }
 }

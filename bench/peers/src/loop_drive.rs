@@ -1,5 +1,4 @@
-//! A stand-in for NVMe, which shows CPU cost: default XFS on a write-through loop device in memory. With
-//! its writes capped, it stands in for a host whose drive is the limit.
+//! Default XFS on a write-through loop device.
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -11,18 +10,19 @@ const CAPPED_BYTES_PER_SECOND: u64 = 200 << 20;
 const CAPPED_WRITES_PER_SECOND: u64 = 20_000;
 
 /// Dropping it unmounts and frees it.
-pub struct FastDrive {
+pub struct LoopDrive {
     directory: TempDir,
     /// The commands that undo its setup, oldest first.
     undo: Vec<Vec<String>>,
 }
 
-fn run(command: &[impl AsRef<str>]) -> Result<String> {
+/// Runs a command, and returns its output.
+pub fn run(command: &[impl AsRef<str>]) -> Result<String> {
     let (program, arguments) = (command[0].as_ref(), command[1..].iter().map(AsRef::as_ref));
     let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run {program}"))?;
     ensure!(
         output.status.success(),
-        "{program} failed (--fast and --capped need root): {}",
+        "{program} failed (--fast, --capped and --smooth need root): {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -60,28 +60,46 @@ impl IoController {
     }
 }
 
-impl FastDrive {
-    pub fn mount(is_capped: bool) -> Result<FastDrive> {
-        let mut drive = FastDrive { directory: tempfile::tempdir()?, undo: Vec::new() };
-        let [top, point] = [drive.directory.path(), &drive.path()].map(|path| path.display().to_string());
-        let image = format!("{top}/image");
+impl LoopDrive {
+    /// An empty directory, with nothing attached yet.
+    pub fn new() -> Result<LoopDrive> {
+        Ok(LoopDrive { directory: tempfile::tempdir()?, undo: Vec::new() })
+    }
+
+    /// A drive on tmpfs, which stands in for NVMe and shows CPU cost. With its writes capped, it stands in for a host
+    /// whose drive is the limit.
+    pub fn fast(is_capped: bool) -> Result<LoopDrive> {
+        let mut drive = LoopDrive::new()?;
+        let top = drive.directory.path().display().to_string();
         run(&["mount", "-t", "tmpfs", "-o", "size=17g", "tmpfs", &top])?;
         drive.undo_with(&["umount", "-l", &top]);
-        run(&["fallocate", "-l", "16G", &image])?;
-        let device = run(&["losetup", "-f", "--show", &image])?;
-        drive.undo_with(&["losetup", "-d", &device]);
-        // The setting outlives the attachment.
-        let cache = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
-        write(Path::new(&cache), "write through")?;
-        drive.undo_with(&["sh", "-c", r#"echo "write back" >"$0""#, &cache]);
-        run(&["mkfs.xfs", "-qK", &device])?;
-        std::fs::create_dir(Path::new(&point))?;
-        run(&["mount", &device, &point])?;
-        drive.undo_with(&["umount", "-l", &point]);
+        run(&["fallocate", "-l", "16G", &drive.image()])?;
+        let device = drive.attach(&[])?;
         if is_capped {
             drive.cap_writes(&device).context("cannot cap the drive's writes")?;
         }
         Ok(drive)
+    }
+
+    /// The path of the backing file.
+    pub fn image(&self) -> String {
+        self.directory.path().join("image").display().to_string()
+    }
+
+    /// Attaches the backing file with these options of `losetup`, formats it and mounts it. Returns the device.
+    pub fn attach(&mut self, options: &[&str]) -> Result<String> {
+        let point = self.path().display().to_string();
+        let device = run(&[&["losetup", "-f", "--show"], options, &[&self.image()]].concat())?;
+        self.undo_with(&["losetup", "-d", &device]);
+        // The setting outlives the attachment.
+        let cache = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
+        write(Path::new(&cache), "write through")?;
+        self.undo_with(&["sh", "-c", r#"echo "write back" >"$0""#, &cache]);
+        run(&["mkfs.xfs", "-qK", &device])?;
+        std::fs::create_dir(Path::new(&point))?;
+        run(&["mount", &device, &point])?;
+        self.undo_with(&["umount", "-l", &point]);
+        Ok(device)
     }
 
     /// Moves this process, and so its later children, into a new cgroup that limits writes to `device`.
@@ -110,12 +128,13 @@ impl FastDrive {
         self.directory.path().join("mount")
     }
 
-    fn undo_with(&mut self, command: &[&str]) {
+    /// Adds a command that runs on drop, before those added earlier.
+    pub fn undo_with(&mut self, command: &[&str]) {
         self.undo.push(command.iter().map(|word| (*word).to_owned()).collect());
     }
 }
 
-impl Drop for FastDrive {
+impl Drop for LoopDrive {
     fn drop(&mut self) {
         for error in self.undo.iter().rev().filter_map(|command| run(command).err()) {
             eprintln!("strandline-peers: {error}");
