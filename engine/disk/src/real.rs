@@ -2,6 +2,7 @@
 
 use crate::disk::Wait;
 use crate::error::DiskError;
+use crate::host::lane::Workers;
 use crate::host::{
     Backend, Base, DiskCounters, DiskOptions, OnHost, PROBE_BYTES, RootLock, SetupError, check_file_size,
 };
@@ -37,12 +38,26 @@ impl RealDisk {
     /// # Errors
     /// [`SetupError`].
     pub fn open_locked(lock: Arc<RootLock>, options: &DiskOptions) -> Result<RealDisk, SetupError> {
+        RealDisk::open_with(lock, options, Workers::Shared)
+    }
+
+    /// Like [`RealDisk::open_locked`], for a disk that commits. Reads, writes and syncs get further workers on demand,
+    /// so that they do not queue behind the operations that `options.workers` limits.
+    ///
+    /// # Errors
+    /// [`SetupError`].
+    #[doc(hidden)]
+    pub fn open_for_shard(lock: Arc<RootLock>, options: &DiskOptions) -> Result<RealDisk, SetupError> {
+        RealDisk::open_with(lock, options, Workers::PerLane)
+    }
+
+    fn open_with(lock: Arc<RootLock>, options: &DiskOptions, workers: Workers) -> Result<RealDisk, SetupError> {
         check_file_size("the direct I/O probe file", PROBE_BYTES)?;
-        let posix = |fallback: Option<&SetupError>| PosixDisk::open_locked(lock.clone(), options, fallback);
+        let posix = |fallback: Option<&SetupError>| PosixDisk::open_locked(lock.clone(), options, workers, fallback);
         let inner = match options.backend.unless_overruled()? {
-            Backend::Uring => AnyDisk::Uring(UringDisk::open_locked(lock, options)?),
+            Backend::Uring => AnyDisk::Uring(UringDisk::open_locked(lock, options, workers)?),
             Backend::Posix => AnyDisk::Posix(posix(None)?),
-            Backend::Auto => match UringDisk::open_locked(lock.clone(), options) {
+            Backend::Auto => match UringDisk::open_locked(lock.clone(), options, workers) {
                 Ok(disk) => AnyDisk::Uring(disk),
                 Err(reason) if reason.is_of_the_ring() => {
                     lock.warn_of_fallback(&reason);

@@ -23,7 +23,7 @@ use strandline_disk::{DiskError, EntryKind, Name, Stat};
 /// Directories quarantined per request, and requests in flight. Concurrent requests share commits and syncs.
 const QUARANTINE_BATCH: usize = 128;
 const QUARANTINE_DEPTH: usize = 8;
-/// Directories per request while appends are running, since renames share kernel workers with commits.
+/// Directories per request while appends are running, since renames share workers with the creation of segments.
 const PACED_BATCH: usize = 8;
 
 /// Orphans deleted per request, and requests in flight.

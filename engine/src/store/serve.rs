@@ -310,7 +310,7 @@ fn recover(
 }
 
 fn open_disk(start: &Start, ready_tx: &ReadySender) -> Option<RealDisk> {
-    let disk = RealDisk::open_locked(start.lock.clone(), &options(&start.config));
+    let disk = RealDisk::open_for_shard(start.lock.clone(), &options(&start.config));
     disk.map_err(|error| drop(ready_tx.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 
@@ -349,7 +349,7 @@ pub(super) fn options(config: &CheckedConfig) -> DiskOptions {
         arena_bytes: config.arena_bytes,
         arena_bytes_min: config.arena_bytes_min(),
         backend: config.backend,
-        // XFS hands about a third of direct writes to the kernel workers, where a commit must not queue behind syncs.
+        // For changes to directories and allocations. More would contend for locks when many logs are created.
         workers: 8,
         lock_wait: config.lock_wait,
         access: match config.direct {

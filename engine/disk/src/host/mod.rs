@@ -14,6 +14,7 @@ mod file_size;
 mod filesystem;
 pub(crate) mod flush;
 pub(crate) mod inspect;
+pub(crate) mod lane;
 pub(crate) mod limits;
 mod mounts;
 pub(crate) mod numbers;

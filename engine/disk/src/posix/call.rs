@@ -101,6 +101,10 @@ impl Call {
         matches!(self, Call::Write { .. } | Call::Read { .. })
     }
 
+    pub(super) fn is_sync(&self) -> bool {
+        matches!(self, Call::SyncData { .. } | Call::SyncAll { .. })
+    }
+
     /// Executes the call. Its buffer loan and descriptors are released before this returns.
     pub(super) fn execute(self) -> Result<Reply, Errno> {
         match self {

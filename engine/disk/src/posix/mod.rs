@@ -5,6 +5,9 @@
 //! reference-counted descriptors and names, and a pointer to memory that the operation's slot keeps alive (invariant 1
 //! of [`crate::slot`]). Slots, handles, buffers and futures stay on the disk's thread, which handles all completions.
 //!
+//! A shard's disk has a third pool for syncs. That and its pool for reads and writes grow on demand, so that a commit
+//! does not wait behind write-back.
+//!
 //! A forked child has no workers. There a turn fails, and dropping the inherited disk does nothing.
 
 mod call;

@@ -4,6 +4,7 @@ use super::shared::PosixState;
 use crate::buffer::Pool;
 use crate::disk::Wait;
 use crate::error::{DiskError, OperationKind};
+use crate::host::lane::Workers;
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
 use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
@@ -19,6 +20,7 @@ impl PosixDisk {
     pub(crate) fn open_locked(
         lock: Arc<RootLock>,
         options: &DiskOptions,
+        workers: Workers,
         fallback: Option<&SetupError>,
     ) -> Result<PosixDisk, SetupError> {
         let mut capabilities = lock.host().report(Backend::Posix, options.access);
@@ -33,7 +35,7 @@ impl PosixDisk {
             capabilities.fallback = Some(reason.to_string());
             capabilities.warnings.push(format!("Using the POSIX backend instead of io_uring: {reason}."));
         }
-        Ok(PosixDisk(Rc::new(PosixState::new(pool, capabilities, lock, options)?)))
+        Ok(PosixDisk(Rc::new(PosixState::new(pool, capabilities, lock, options, workers)?)))
     }
 }
 

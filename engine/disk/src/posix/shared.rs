@@ -11,6 +11,7 @@ use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, Operation, Success, Wait};
 use crate::error::{DiskError, OperationKind};
+use crate::host::lane::{SYNCS_MAX, TRANSFERS_MAX, Workers};
 use crate::host::numbers::HandleTable;
 use crate::host::{Base, DiskCounters, DiskOptions, Opened, RootLock};
 use crate::host_clock::boot_ns;
@@ -24,6 +25,8 @@ use std::sync::Arc;
 pub(super) struct PosixState {
     /// The workers for reads and writes.
     pub(super) transfers: ThreadPool,
+    /// The workers for syncs, on a shard's disk.
+    pub(super) syncs: Option<ThreadPool>,
     /// The workers for all other calls.
     pub(super) others: ThreadPool,
     pub(super) completions: Arc<CompletionQueue>,
@@ -33,7 +36,7 @@ pub(super) struct PosixState {
     /// Unhandled completions, including those of operations that failed before dispatch.
     completed: RefCell<Vec<Completion>>,
     /// Reusable batches of calls, one per thread pool.
-    calls: RefCell<[Vec<(Token, Call)>; 2]>,
+    calls: RefCell<[Vec<(Token, Call)>; 3]>,
     /// Declared last, so that everything else is closed before the lock is released.
     pub(super) base: Base,
 }
@@ -44,18 +47,25 @@ impl PosixState {
         capabilities: Capabilities,
         lock: Arc<RootLock>,
         options: &DiskOptions,
+        workers: Workers,
     ) -> Result<PosixState, DiskError> {
         let failed = |errno| DiskError::new(OperationKind::Setup, lock.path().to_string_lossy(), errno);
         let completions = Arc::new(CompletionQueue::new().map_err(failed)?);
         let sleeps = RefCell::new(Sleeps::new().map_err(failed)?);
-        let transfers = ThreadPool::start("strandline-io", options.transfer_threads, &completions)?;
+        let mut transfers = ThreadPool::start("strandline-io", options.transfer_threads, &completions)?;
         let others = ThreadPool::start("strandline-fs", options.workers, &completions)?;
+        let mut syncs = None;
+        if workers == Workers::PerLane {
+            transfers = transfers.growing_to(TRANSFERS_MAX);
+            syncs = Some(ThreadPool::start("strandline-sync", 1, &completions)?.growing_to(SYNCS_MAX));
+        }
         let mut descriptors = HandleTable::new(0, u32::MAX);
         let insert = |root: OwnedFd| descriptors.insert(Arc::new(root));
         let counters = Arc::new(DiskCounters::default());
         let base = Base::new(pool, capabilities, counters, lock, options.clock.clone(), insert)?;
         Ok(PosixState {
             transfers,
+            syncs,
             others,
             completions,
             sleeps,
@@ -98,6 +108,7 @@ impl PosixState {
     /// Dispatches the queued operations to the thread pools.
     fn dispatch(&self) {
         let mut calls = self.calls.borrow_mut();
+        let [transfers, syncs, others] = &mut *calls;
         let direct = self.base.capabilities.direct.effective;
         loop {
             let Some(token) = self.base.queue.borrow_mut().pop_front() else { break };
@@ -107,15 +118,19 @@ impl PosixState {
                 None => prepare(operation, &descriptors, direct),
             });
             match prepared {
-                Some(Ok(Prepared::Call(call))) => calls[usize::from(!call.is_transfer())].push((token, call)),
+                Some(Ok(Prepared::Call(call))) if call.is_transfer() => transfers.push((token, call)),
+                Some(Ok(Prepared::Call(call))) if call.is_sync() && self.syncs.is_some() => syncs.push((token, call)),
+                Some(Ok(Prepared::Call(call))) => others.push((token, call)),
                 Some(Ok(Prepared::Sleep(ends_ns))) => self.sleeps.borrow_mut().add(token, ends_ns),
                 Some(Err(errno)) => self.completed.borrow_mut().push((token, Err(errno))),
                 None => {}
             }
         }
-        let [transfers, others] = &mut *calls;
-        self.base.counters.add_submitted((transfers.len() + others.len()) as u64);
-        let woken = self.transfers.submit(transfers) + self.others.submit(others);
+        self.base.counters.add_submitted((transfers.len() + syncs.len() + others.len()) as u64);
+        let mut woken = self.transfers.submit(transfers) + self.others.submit(others);
+        if let Some(pool) = &self.syncs {
+            woken += pool.submit(syncs);
+        }
         self.base.counters.add_enters(woken);
     }
 

@@ -5,8 +5,10 @@ use super::completion_queue::CompletionQueue;
 use crate::error::{DiskError, OperationKind};
 use crate::slot::Token;
 use rustix::io::Errno;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
@@ -17,13 +19,18 @@ const STACK_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct ThreadPool {
     work: Arc<WorkQueue>,
-    threads: Vec<JoinHandle<()>>,
+    name: &'static str,
+    completions: Arc<CompletionQueue>,
+    threads: RefCell<Vec<JoinHandle<()>>>,
+    threads_max: usize,
 }
 
 #[derive(Debug, Default)]
 struct WorkQueue {
     queue: Mutex<Queue>,
     has_work: Condvar,
+    /// Calls that are queued or executing.
+    unfinished: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -35,19 +42,36 @@ struct Queue {
 
 impl ThreadPool {
     /// Starts `threads` workers, but at least one.
-    pub(super) fn start(name: &str, threads: u32, completions: &Arc<CompletionQueue>) -> Result<ThreadPool, DiskError> {
-        let mut workers = ThreadPool { work: Arc::default(), threads: Vec::new() };
-        for number in 0..threads.max(1) {
-            let (work, completions) = (workers.work.clone(), completions.clone());
-            let thread = std::thread::Builder::new().name(format!("{name}-{number}")).stack_size(STACK_BYTES);
-            let started = thread.spawn(move || serve(&work, &completions));
-            let refused = |error: std::io::Error| {
-                let errno = Errno::from_io_error(&error).unwrap_or(Errno::AGAIN);
-                DiskError::new(OperationKind::Setup, "a POSIX backend thread", errno)
-            };
-            workers.threads.push(started.map_err(refused)?);
+    pub(super) fn start(
+        name: &'static str,
+        threads: u32,
+        completions: &Arc<CompletionQueue>,
+    ) -> Result<ThreadPool, DiskError> {
+        let threads_max = threads.max(1) as usize;
+        let completions = completions.clone();
+        let pool = ThreadPool { work: Arc::default(), name, completions, threads: RefCell::default(), threads_max };
+        pool.grow(threads_max).map_err(|error| {
+            let errno = Errno::from_io_error(&error).unwrap_or(Errno::AGAIN);
+            DiskError::new(OperationKind::Setup, "a POSIX backend thread", errno)
+        })?;
+        Ok(pool)
+    }
+
+    /// Lets the pool start a worker for each call that would wait, up to `threads` in total.
+    pub(super) fn growing_to(mut self, threads: u32) -> ThreadPool {
+        self.threads_max = threads as usize;
+        self
+    }
+
+    fn grow(&self, wanted: usize) -> std::io::Result<()> {
+        let mut threads = self.threads.borrow_mut();
+        for number in threads.len()..wanted.min(self.threads_max) {
+            let work = self.work.clone();
+            let completions = self.completions.clone();
+            let thread = std::thread::Builder::new().name(format!("{}-{number}", self.name)).stack_size(STACK_BYTES);
+            threads.push(thread.spawn(move || serve(&work, &completions))?);
         }
-        Ok(workers)
+        Ok(())
     }
 
     /// Queues calls in order and wakes up to one idle worker per call. Returns the number woken.
@@ -55,30 +79,33 @@ impl ThreadPool {
         if calls.is_empty() {
             return 0;
         }
+        self.work.unfinished.fetch_add(calls.len(), Ordering::Relaxed);
         let mut queue = self.work.locked();
         queue.calls.extend(calls.drain(..));
         let woken = queue.idle.min(queue.calls.len());
         drop(queue);
         (0..woken).for_each(|_| self.work.has_work.notify_one());
+        // If no thread can be started, the calls wait for the existing ones.
+        let _ = self.grow(self.work.unfinished.load(Ordering::Relaxed));
         woken as u64
     }
 
     /// Leaks the workers and their queue. A forked child has no workers, and their mutex may stay locked forever.
     pub(super) fn leak(&mut self) {
         std::mem::forget(self.work.clone());
-        self.threads.drain(..).for_each(std::mem::forget);
+        self.threads.get_mut().drain(..).for_each(std::mem::forget);
     }
 }
 
 impl Drop for ThreadPool {
     fn drop(&mut self) {
-        if self.threads.is_empty() {
+        if self.threads.get_mut().is_empty() {
             return;
         }
         self.work.locked().closed = true;
         self.work.has_work.notify_all();
         // Workers never panic, since `serve` catches the panics of calls.
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+        self.threads.get_mut().drain(..).for_each(|thread| drop(thread.join()));
     }
 }
 
@@ -114,6 +141,8 @@ fn serve(work: &WorkQueue, completions: &CompletionQueue) {
             tracing::error!("a POSIX backend thread panicked; failing its operation");
             Err(Errno::IO)
         });
+        // Before the completion, so that the call that follows it starts no further thread.
+        work.unfinished.fetch_sub(1, Ordering::Relaxed);
         completions.push((token, completion));
     }
 }

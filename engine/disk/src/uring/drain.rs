@@ -16,6 +16,9 @@ impl Drop for UringState {
         if self.base.is_forked() {
             return self.leak();
         }
+        if let Some(admission) = &mut self.admission {
+            self.base.queue.get_mut().extend(admission.get_mut().take_waiting());
+        }
         self.base.cancel_queued();
         if let Err(errno) = self.drain() {
             self.base.log_failed_drain(errno);

@@ -9,6 +9,7 @@
 //! lock's descriptor open, so only a clean close by the parent releases the lock. Fork before opening a store, or call
 //! `exec` right away.
 
+mod admission;
 mod arena;
 mod descriptors;
 mod drain;

@@ -110,6 +110,13 @@ impl Ring {
         let Some(Readiness { completions, .. }) = &self.readiness else { return };
         doorbell.into_iter().chain([completions.as_fd()]).for_each(|event| _ = rustix::io::read(event, &mut [0; 8]));
         if self.io.submission().taskrun() || !self.io.completion().is_empty() {
+            self.set_readiness();
+        }
+    }
+
+    /// Requests another turn from an application that polls the ring.
+    pub(super) fn set_readiness(&self) {
+        if let Some(Readiness { completions, .. }) = &self.readiness {
             let _ = rustix::io::write(completions, &1u64.to_ne_bytes());
         }
     }

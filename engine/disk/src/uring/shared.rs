@@ -3,6 +3,7 @@
 //! Neither the ring nor the descriptors are borrowed while an operation is finished, since that wakes futures and drops
 //! handles.
 
+use super::admission::Admission;
 use super::descriptors::Descriptors;
 use super::operation::{self, CANCEL, DOORBELL, EntryContext, Prepared, Reply, Sleeps};
 use super::ring::{Completion, Ring};
@@ -12,6 +13,7 @@ use crate::disk::{Access, OpenFile, Operation, Success, Wait};
 use crate::error::DiskError;
 use crate::host::beneath::open_beneath;
 use crate::host::file_rules::{check_file, check_ownership, file_to_read};
+use crate::host::lane::Lane;
 use crate::host::{Base, Opened, RootLock};
 use crate::host_clock::HostClock;
 use crate::slot::Token;
@@ -30,6 +32,8 @@ pub(super) struct UringState {
     pub(super) descriptors: Rc<RefCell<Descriptors>>,
     /// Operations that completed without reaching the ring.
     completed: RefCell<Vec<(Token, Result<Success, Errno>)>>,
+    /// `None` if the kernel's limit on workers is the only one.
+    pub(super) admission: Option<RefCell<Admission>>,
     pub(super) doorbell_watched: Cell<bool>,
     /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
@@ -42,6 +46,7 @@ impl UringState {
         capabilities: Capabilities,
         lock: Arc<RootLock>,
         clock: HostClock,
+        admission: Option<Admission>,
     ) -> Result<UringState, DiskError> {
         let mut descriptors = Descriptors::new(ring.files());
         let counters = ring.counters().clone();
@@ -52,6 +57,7 @@ impl UringState {
             sleeps: Rc::default(),
             descriptors: Rc::new(RefCell::new(descriptors)),
             completed: RefCell::default(),
+            admission: admission.map(RefCell::new),
             doorbell_watched: Cell::new(false),
             base,
         })
@@ -116,6 +122,9 @@ impl UringState {
         let direct = self.base.capabilities.direct.effective;
         loop {
             let Some(token) = self.base.queue.borrow_mut().pop_front() else { return Ok(()) };
+            if !self.admit(token) {
+                continue;
+            }
             let prepared = self.base.slots.with(token, |operation| {
                 if let Some(errno) = self.base.refusal(operation) {
                     return Prepared::Complete(Err(errno));
@@ -146,11 +155,28 @@ impl UringState {
         }
     }
 
+    fn admit(&self, token: Token) -> bool {
+        let Some(admission) = &self.admission else { return true };
+        let lane = self.base.slots.with(token, |operation| Lane::of(operation)).flatten();
+        lane.is_none_or(|lane| admission.borrow_mut().admit(token, lane))
+    }
+
+    /// Completes an operation, and queues the next one of its lane for the next turn.
+    fn finish(&self, token: Token, result: Result<Success, Errno>) {
+        if let Some(admission) = &self.admission
+            && let Some(next) = admission.borrow_mut().finish(token)
+        {
+            self.base.queue.borrow_mut().push_back(next);
+            self.ring.borrow().set_readiness();
+        }
+        self.base.finish(token, result);
+    }
+
     /// Handles all pending completions.
     pub(super) fn complete_pending(&self) {
         let mut completed = std::mem::take(&mut *self.completed.borrow_mut());
         for (token, result) in completed.drain(..) {
-            self.base.finish(token, result);
+            self.finish(token, result);
         }
         let mut reaped = std::mem::take(&mut self.ring.borrow_mut().reaped);
         let count = reaped.len() as u64;
@@ -197,7 +223,7 @@ impl UringState {
                 Ok(create_handle(Opened::Directory(number)))
             }
         });
-        self.base.finish(token, result);
+        self.finish(token, result);
     }
 
     /// Retries an open as read-only after `EROFS`; any other operation keeps the error. This blocks, but a read-only

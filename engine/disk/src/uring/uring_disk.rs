@@ -1,10 +1,12 @@
 //! Opens the io_uring backend for a locked root.
 
+use super::admission::Admission;
 use super::ring::Ring;
 use super::shared::UringState;
 use crate::capabilities::Capabilities;
 use crate::disk::Wait;
 use crate::error::DiskError;
+use crate::host::lane::Workers;
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
 use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
@@ -21,13 +23,23 @@ impl UringDisk {
     }
 
     /// Sets up a ring on this thread for a root that is locked already.
-    pub(crate) fn open_locked(lock: Arc<RootLock>, options: &DiskOptions) -> Result<UringDisk, SetupError> {
+    pub(crate) fn open_locked(
+        lock: Arc<RootLock>,
+        options: &DiskOptions,
+        workers: Workers,
+    ) -> Result<UringDisk, SetupError> {
         let mut capabilities = lock.host().report(Backend::Uring, options.access);
         let arena_bytes = limits::arena_bytes(options);
-        let (ring, pool, report) = Ring::open(options, arena_bytes, lock.descriptor())?;
+        let admission = match workers {
+            Workers::Shared => None,
+            Workers::PerLane => Some(Admission::new(options.workers)),
+        };
+        let workers = admission.as_ref().map_or(options.workers, Admission::kernel_workers);
+        let options = DiskOptions { workers, ..options.clone() };
+        let (ring, pool, report) = Ring::open(&options, arena_bytes, lock.descriptor())?;
         capabilities.ring = report;
         explain(&mut capabilities, options.arena_bytes, arena_bytes);
-        Ok(UringDisk(Rc::new(UringState::new(ring, pool, capabilities, lock, options.clock.clone())?)))
+        Ok(UringDisk(Rc::new(UringState::new(ring, pool, capabilities, lock, options.clock, admission)?)))
     }
 }
 
@@ -61,3 +73,6 @@ fn explain(capabilities: &mut Capabilities, wanted: usize, allowed: usize) {
         capabilities.warnings.push(warning.into());
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -45,7 +45,8 @@ fn writes_continue_while_all_other_workers_are_blocked() {
     let options = DiskOptions { arena_bytes: 1 << 20, workers: 2, ..DiskOptions::default() };
     let lock = RootLock::acquire(dir.path(), Duration::ZERO).expect("the lock");
     let report = lock.host().report(Backend::Posix, options.access);
-    let shared = PosixState::new(Pool::new(1 << 20).expect("a pool"), report, lock, &options).expect("a disk");
+    let shared =
+        PosixState::new(Pool::new(1 << 20).expect("a pool"), report, lock, &options, Workers::Shared).expect("a disk");
     let open = |name: &str| {
         let name = crate::Name::new(name).expect("a name");
         let (how, access) = (crate::OpenFile::New, Access::Auto);
@@ -75,4 +76,34 @@ fn writes_continue_while_all_other_workers_are_blocked() {
         assert!(run(&shared, in_flight).is_some());
     }
     assert!(run(&shared, behind).is_some_and(|outcome| outcome.result.is_ok()));
+}
+
+#[test]
+fn a_shard_commits_while_background_work_blocks_in_every_pool() {
+    static GATE: std::sync::RwLock<()> = std::sync::RwLock::new(());
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = DiskOptions::default();
+    let lock = RootLock::acquire(dir.path(), Duration::ZERO).expect("the lock");
+    let report = lock.host().report(Backend::Posix, options.access);
+    let pool = Pool::new(1 << 20).expect("a pool");
+    let shared = PosixState::new(pool, report, lock, &options, Workers::PerLane).expect("a disk");
+    let complete = |operation| run(&shared, shared.base.start(operation)).expect("a free worker").result;
+    let name = crate::Name::new("x").expect("a name");
+    let directory = shared.base.root.clone();
+    let opened = complete(Operation::Open { directory, name, how: crate::OpenFile::New, access: Access::Auto });
+    let Ok(Success::File(file)) = opened else { panic!("{opened:?}") };
+
+    let _closed = GATE.write();
+    let blocks = || GATE.read().map(|_| Reply::Done).map_err(|_| Errno::IO);
+    for pool in [&shared.transfers, &shared.others].into_iter().chain(&shared.syncs) {
+        for _ in 0..32 {
+            let (token, _) = shared.base.slots.begin(Operation::Sync { file: file.clone() });
+            pool.submit(&mut vec![(token, Call::Try(blocks))]);
+        }
+    }
+    let buffer = shared.base.pool.take(crate::BLOCK).expect("free space");
+    let position = crate::Position(0);
+    let write = Operation::Write { file: file.clone(), buffer, span: 0..crate::BLOCK, position, durable: true };
+    complete(write).expect("written");
+    complete(Operation::Sync { file }).expect("synced");
 }
