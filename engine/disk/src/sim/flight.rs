@@ -23,6 +23,8 @@ pub(super) struct PendingOp {
     pub(super) fault: Option<FaultEffect>,
     /// The remaining delay in turns.
     pub(super) delay: u32,
+    /// When it completes, if it is a sleep or the drive has a speed.
+    pub(super) due_ns: Option<u64>,
     /// The sequence number when it started. A sync covers no later change.
     pub(super) started: u64,
     /// The sectors of a write that were already applied, as one mask per block.
@@ -69,27 +71,24 @@ impl PendingOps {
         self.iter().filter(|op| op.token.is_none()).map(|op| op.number).collect()
     }
 
-    /// A disk's operations that may complete now, excluding sleeps.
+    /// A disk's operations that may complete now, excluding timed ones.
     pub(super) fn ready(&self, disk: u32) -> Vec<u64> {
-        let ready = self.of(disk).filter(|op| op.delay == 0 && op.verb != OperationKind::Sleep);
+        let ready = self.of(disk).filter(|op| op.delay == 0 && op.due_ns.is_none());
         ready.map(|op| op.number).collect()
     }
 
-    /// The sleeps of one disk that are due by `boot_ns`.
+    /// The timed operations of one disk that are due by `boot_ns`.
     pub(super) fn due(&self, disk: u32, boot_ns: u64) -> Vec<u64> {
-        self.sleeps(disk).filter(|(due_ns, _)| *due_ns <= boot_ns).map(|(_, number)| number).collect()
+        self.timed(disk).filter(|(due_ns, _)| *due_ns <= boot_ns).map(|(_, number)| number).collect()
     }
 
-    /// When the first sleep of one disk is due.
+    /// When the first timed operation of one disk is due.
     pub(super) fn first_due(&self, disk: u32) -> Option<u64> {
-        self.sleeps(disk).map(|(due_ns, _)| due_ns).min()
+        self.timed(disk).map(|(due_ns, _)| due_ns).min()
     }
 
-    fn sleeps(&self, disk: u32) -> impl Iterator<Item = (u64, u64)> {
-        self.of(disk).filter(|op| op.delay == 0).filter_map(|op| match op.effect {
-            Effect::Sleep { due_ns } => Some((due_ns, op.number)),
-            _ => None,
-        })
+    fn timed(&self, disk: u32) -> impl Iterator<Item = (u64, u64)> {
+        self.of(disk).filter(|op| op.delay == 0).filter_map(|op| Some((op.due_ns?, op.number)))
     }
 
     fn of(&self, disk: u32) -> impl Iterator<Item = &PendingOp> {

@@ -28,6 +28,7 @@ mod names;
 mod random;
 mod schedule;
 mod sim_disk;
+mod speed;
 mod trace;
 mod world;
 

@@ -56,8 +56,23 @@ impl World {
         let (number, started) = (self.next_op_number(), self.sequence);
         let kept = if early.is_some() { None } else { Some(token) };
         let reply = early.map(|moved| Completion { token, verb, path: path.clone(), result: Ok(Reply::Moved(moved)) });
-        let op =
-            PendingOp { number, disk, token: kept, verb, path, effect, fault, delay, started, applied: Vec::new() };
+        let due_ns = match effect {
+            Effect::Sleep { due_ns } => Some(due_ns),
+            _ => self.options.speed.as_mut().and_then(|speed| speed.enqueue(&effect, self.clock.now().boot_ns)),
+        };
+        let op = PendingOp {
+            number,
+            disk,
+            token: kept,
+            verb,
+            path,
+            effect,
+            fault,
+            delay,
+            due_ns,
+            started,
+            applied: Vec::new(),
+        };
         let (first, second) = op.effect.numbers();
         let hashes = [number, u64::from(disk), op.verb as u64, digest(op.path.as_bytes()), first, second];
         self.trace.record(&hashes, || format!("start {op}"));

@@ -11,6 +11,7 @@ use super::lie::{Lie, Lies};
 use super::names::{Inode, Names, ROOT};
 use super::random::Random;
 use super::sim_disk::SimDisk;
+use super::speed::Speed;
 use super::trace::Trace;
 use crate::buffer::BLOCK;
 use rustix::io::Errno;
@@ -41,6 +42,7 @@ pub(super) struct Options {
     pub(super) write_zeroes: bool,
     pub(super) allow_overlap: bool,
     pub(super) block_bytes: usize,
+    pub(super) speed: Option<Speed>,
     pub(super) pool_bytes: usize,
     pub(super) descriptors: usize,
 }
@@ -90,6 +92,7 @@ impl SimWorld {
             write_through: false,
             allow_overlap: false,
             block_bytes: BLOCK,
+            speed: None,
             pool_bytes: 4 << 20,
             descriptors: usize::MAX,
         };
@@ -116,6 +119,15 @@ impl SimWorld {
             inodes: ROOT.0,
             numbers: 0,
         })))
+    }
+
+    /// Makes writes pass one queue in order. Each holds it for its bytes or for one request, whichever takes longer,
+    /// and completes `latency` later.
+    #[doc(hidden)]
+    pub fn set_speed(&self, bytes_per_second: u64, requests_per_second: u64, latency: std::time::Duration) {
+        let speed = &mut self.0.borrow_mut().options.speed;
+        let free_ns = speed.map_or(0, |speed| speed.free_ns);
+        *speed = Some(Speed { bytes_per_second, requests_per_second, latency, free_ns });
     }
 
     /// Opens a disk in the current simulated process; all its disks die together. After a crash, starts a new process.
