@@ -168,6 +168,12 @@ impl Active {
         bytes - bytes / 2 * u64::from(self.uid.0 as u8) / 256
     }
 
+    /// As [`Active::staggered`], but from an eighth of `bytes`.
+    #[must_use]
+    pub fn spread(&self, bytes: u64) -> u64 {
+        bytes - (bytes - self.staggered(bytes)) / 4 * 7
+    }
+
     /// Whether `length` more bytes may be in flight.
     #[must_use]
     pub fn fits_look_ahead(&self, length: usize) -> bool {

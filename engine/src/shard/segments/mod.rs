@@ -30,6 +30,7 @@ use release::ReleasedFile;
 use roll::schedule_age_check;
 use seal::{SealError, SealedAs};
 use shrink::Shrink;
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::time::Duration;
@@ -68,6 +69,8 @@ pub struct Segments {
     /// Logs that are being reopened only to write a durable marker.
     reopening_for_mark: Vec<LogNumber>,
     failed_edits: Vec<DiskError>,
+    /// How many next segments are being prepared.
+    preparing: Cell<usize>,
     /// The earliest time for freeing unused allocation again.
     release_after_ns: u64,
     checkpoints: checkpoint::Checkpoints,

@@ -14,6 +14,9 @@ use strandline_disk::Disk;
 
 /// From this fill level of the active segment, per mille, the next one is needed soon.
 pub const NEEDED_SOON_PER_MILLE: u64 = 500;
+/// Each preparation in flight postpones another by this much, since their syncs delay commits, but only up to a level.
+const POSTPONE_PER_MILLE: u64 = 50;
+const LATEST_PER_MILLE: u64 = 750;
 
 impl Segments {
     /// Grows the active segment's allocation, and prepares the next segment, before appends need them.
@@ -22,7 +25,8 @@ impl Segments {
         let log = &core.logs[number];
         // The manifest must record this segment as live before it records the next as prepared.
         let Some(active) = log.segments.active().filter(|active| active.announced) else { return };
-        if active.staged_end().0 * 1000 < active.roll_bytes * NEEDED_SOON_PER_MILLE {
+        let per_mille = LATEST_PER_MILLE.min(NEEDED_SOON_PER_MILLE + POSTPONE_PER_MILLE * self.preparing.get() as u64);
+        if active.staged_end().0 * 1000 < active.roll_bytes * per_mille {
             return;
         }
         match log.next.state() {
@@ -43,6 +47,7 @@ impl Segments {
         }
         let (parked, next) = (log.next.parked().cloned(), log.next.seq().map(|seq| log.segment_id(seq)));
         log.next.set_state(Successor::Preparing);
+        self.preparing.update(|count| count + 1);
         // A spare file is worth taking for a log that will fill most of it.
         let (expected, allocation) =
             (preallocation::expected_bytes(log) * 4, preallocation::for_next_segment(log, size, logs));
@@ -61,6 +66,7 @@ impl Segments {
         number: LogNumber,
         result: Result<PreparedFile, PrepareError>,
     ) {
+        self.preparing.update(|count| count - 1);
         let cause = match result {
             Ok(prepared) => {
                 let replaced = core.logs[number].next.set_ready(prepared);

@@ -40,11 +40,12 @@ pub enum NoSpace {
 impl Segments {
     /// Makes the active segment fit the first queued batch, rolling if necessary.
     pub fn reserve<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Result<(), NoSpace> {
+        let logs = core.logs.len();
         let (cx, log) = (&core.cx, &mut core.logs[number]);
         let Some(first) = log.appends.queued().front() else { return Ok(()) };
         let (length, opened_at_ms, rolls) =
             (total_length(first.batch.payload().len()), first.receipt.store_time_ms, first.rolls());
-        if !size_limit::is_reached(cx, log, length)
+        if !size_limit::is_reached(cx, log, length, logs)
             && let Some(active) = log.segments.active()
         {
             let time_went_back = rolls && active.base < log.appends.staged_end();
@@ -93,7 +94,7 @@ impl Segments {
         cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
         self.close_active(core, number);
         core.logs[number].segments.activate(Active::begin(prepared, header, core.cx.new_index()));
-        size_limit::is_reached(&core.cx, &mut core.logs[number], length); // Limits the first write too.
+        size_limit::is_reached(&core.cx, &mut core.logs[number], length, logs); // Limits the first write too.
         schedule_age_check(core, number);
         Ok(())
     }

@@ -17,6 +17,9 @@ const FILE_BYTES_MIN: u64 = 64 << 10;
 const ROLL_BYTES_MIN: u64 = 256 << 10;
 /// How often a growing segment looks up the default limits, whose changes are not counted.
 const LOOKUP_BYTES: u64 = 256 << 10;
+/// With this many logs and segments of this size, rolls that coincide would flood the drive with write-back.
+const SPREAD_FROM_LOGS: usize = 32;
+const SPREAD_FROM_BYTES: u64 = 2 << 20;
 
 /// The log's `max_bytes`, if the application has enabled `follows_max_bytes`.
 fn max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
@@ -80,9 +83,10 @@ pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     size
 }
 
-/// Whether the active segment must roll before it takes `length` more bytes. Updates its roll size.
+/// Whether the active segment of one of a shard's `logs` must roll before it takes `length` more bytes. Updates its
+/// roll size.
 #[inline]
-pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize) -> bool {
+pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize, logs: usize) -> bool {
     let changes = cx.common.policies.as_ref().map_or(0, |policies| policies.changes());
     let Some(active) = log.segments.active() else { return false };
     let end = active.staged_end().plus(length);
@@ -91,7 +95,11 @@ pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize) ->
     }
     let limit = match roll_bytes(cx, log, length) {
         // A shorter first segment keeps logs that grow evenly out of step from then on.
-        bytes if active.id.seq == Seq::default() && bytes < 2 * active.size => active.staggered(bytes),
+        bytes if active.id.seq != Seq::default() => bytes,
+        bytes if logs >= SPREAD_FROM_LOGS && bytes.min(active.size) >= SPREAD_FROM_BYTES => {
+            active.spread(bytes.min(active.size))
+        }
+        bytes if bytes < 2 * active.size => active.staggered(bytes),
         bytes => bytes,
     };
     let roll_bytes = limit.min(size_bytes(cx, log)).min(active.size);
