@@ -20,6 +20,8 @@ pub const DESCRIPTORS_OF_ITS_OWN: usize = 8;
 pub(crate) const SPILL_BELOW_BYTES: usize = 32 << 10;
 const SPILL_FROM_MIN: usize = 256;
 const WRITE_BACK_BYTES_PER_LOG: usize = 18 << 10;
+/// It grows faster at first, since logs that are too few to be spilled need larger writes on a drive that limits requests.
+const UNSPILLED_BYTES_PER_LOG: usize = 60 << 10;
 
 pub(crate) const UPLOAD_PARTS_MIN: usize = 5;
 
@@ -210,7 +212,8 @@ impl CheckedConfig {
     pub(crate) fn write_back_bytes_for(&self, backlogs: usize) -> usize {
         let least = self.write_back_bytes();
         let most = self.1.write_back_bytes_max.or(self.1.write_back_bytes).unwrap_or(3 * least);
-        backlogs.saturating_mul(WRITE_BACK_BYTES_PER_LOG).min(most).max(least)
+        let unspilled = backlogs.saturating_mul(UNSPILLED_BYTES_PER_LOG).min(least / 8 * 13);
+        backlogs.saturating_mul(WRITE_BACK_BYTES_PER_LOG).max(unspilled).min(most).max(least)
     }
 
     pub(crate) fn with_write_back_bytes_max(mut self, bytes: usize) -> CheckedConfig {
