@@ -228,6 +228,8 @@ pub struct Ledger {
     changed: Vec<usize>,
     /// Appends and their payload bytes that no longer count as outstanding.
     released: (usize, usize),
+    /// The payload bytes of the appends that were queued and have not ended.
+    unwritten_bytes: usize,
     /// Appends that were acknowledged before their write and still wait for it.
     accepted: usize,
     /// How many of them have freed their queue slot early, and the limit on that.
@@ -274,7 +276,23 @@ impl Ledger {
         self.freed_early_max = slots;
     }
 
-    /// Ends an append that will not be written. It has no ticket if it was acknowledged at a weaker level.
+    /// Counts an append that joins its log's queue.
+    #[inline]
+    pub fn note_queued(&mut self, payload_bytes: usize) {
+        self.unwritten_bytes += payload_bytes;
+    }
+
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten_bytes
+    }
+
+    /// Ends an append instead of queueing it.
+    pub fn refuse(&mut self, ticket: Ticket, payload_bytes: usize, error: &AppendError) {
+        self.note_queued(payload_bytes);
+        self.reject(Some(ticket), payload_bytes, error);
+    }
+
+    /// Ends a queued append that will not be written. It has no ticket if it was acknowledged at a weaker level.
     pub fn reject(&mut self, ticket: Option<Ticket>, payload_bytes: usize, error: &AppendError) {
         self.release(ticket, payload_bytes);
         if let Some((block, slot)) = ticket.map(|ticket| self.claim(ticket)) {
@@ -286,6 +304,7 @@ impl Ledger {
     #[inline]
     pub fn release(&mut self, ticket: Option<Ticket>, payload_bytes: usize) {
         self.released.1 += payload_bytes;
+        self.unwritten_bytes = self.unwritten_bytes.saturating_sub(payload_bytes);
         self.accepted -= usize::from(ticket.is_none());
         if ticket.is_none() && self.freed_early > self.accepted.min(self.freed_early_max) {
             self.freed_early -= 1;

@@ -90,6 +90,12 @@ pub struct Queued {
 }
 
 impl Queued {
+    /// Whether only its write can acknowledge it.
+    #[must_use]
+    pub fn awaits_write(&self) -> bool {
+        self.receipt.level > Level::Accepted || self.awaits_space
+    }
+
     /// Whether the batch must start a new segment because append time went backwards.
     #[must_use]
     pub fn rolls(&self) -> bool {

@@ -18,6 +18,7 @@ pub mod payloads;
 pub mod pins;
 pub mod pipeline;
 pub mod preallocation;
+pub mod rate;
 pub mod ready_set;
 mod replica;
 mod segments;

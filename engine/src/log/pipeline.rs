@@ -1,10 +1,13 @@
 //! A log's appends from acceptance to acknowledgement: queued, in flight, written, durable.
 
-use super::acks::Ledger;
+use super::acks::{Ledger, Ticket};
+use super::rate::Rate;
 use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
+use crate::batch::Batch;
 use crate::error::{AppendError, Latch};
 use crate::format::batch::HEADER_BYTES;
 use crate::id::{LogId, Offset};
+use crate::scheduler::observer::Arrival;
 use std::collections::VecDeque;
 use strandline_disk::Position;
 use strandline_disk::prefetch::prefetch;
@@ -64,6 +67,7 @@ pub struct Pipeline<A> {
     accepted_batches: u64,
     /// The bytes accepted since the log was opened, including batch headers.
     accepted_bytes: u64,
+    rate: Rate,
     queued: VecDeque<Queued>,
     queued_bytes: usize,
     /// Submitted writes, in offset order.
@@ -85,6 +89,7 @@ impl<A> Pipeline<A> {
             last_commit_ns,
             accepted_batches,
             accepted_bytes: 0,
+            rate: Rate::default(),
             queued,
             queued_bytes,
             flights,
@@ -132,6 +137,28 @@ impl<A> Pipeline<A> {
         self.accepted_bytes
     }
 
+    /// The rate at which payload arrives.
+    pub fn rate(&self) -> Rate {
+        self.rate
+    }
+
+    /// Takes the ticket of the queued `Accepted` batch at this offset, if it only waited for a shorter queue.
+    pub fn take_deferred(&mut self, first: Offset) -> Option<(&Batch, Ticket)> {
+        let index = self.queued.binary_search_by_key(&first, |queued| queued.receipt.first).ok()?;
+        let queued = &mut self.queued[index];
+        if queued.awaits_write() {
+            return None;
+        }
+        Some((&queued.batch, queued.ticket.take()?))
+    }
+
+    /// Makes the I/O scheduler count the latency of the queued batches from `arrival` at the earliest.
+    pub fn postpone_arrivals(&mut self, arrival: Arrival) {
+        for queued in &mut self.queued {
+            queued.arrival = queued.arrival.max(arrival);
+        }
+    }
+
     pub fn queued(&self) -> &VecDeque<Queued> {
         &self.queued
     }
@@ -145,7 +172,7 @@ impl<A> Pipeline<A> {
         !self.queued.is_empty()
     }
 
-    /// Whether a queued batch is not acknowledged yet.
+    /// Whether a caller waits for the write of a queued batch.
     pub fn has_queued_caller(&self) -> bool {
         self.ends.awaited > self.ends.staged
     }
@@ -219,9 +246,10 @@ impl<A> Pipeline<A> {
     }
 
     #[inline]
-    pub fn enqueue(&mut self, queued: Queued) {
+    pub fn enqueue(&mut self, queued: Queued, now_ns: u64) {
+        self.rate.add(queued.batch.payload().len(), now_ns);
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
-        if queued.ticket.is_some() {
+        if queued.awaits_write() {
             self.ends.awaited = queued.receipt.end;
         }
         self.queued_bytes += queued.batch.payload().len();

@@ -12,7 +12,7 @@ pub enum Destination {
 
 #[derive(Debug, Default)]
 pub struct WriteCounters {
-    writes: AtomicU64,
+    requests: AtomicU64,
     bytes: [AtomicU64; 4],
 }
 
@@ -20,17 +20,22 @@ impl WriteCounters {
     /// Counts a completed write. Only the shard's thread may call it.
     #[inline]
     pub fn note(&self, destination: Destination, bytes: usize) {
-        for (counter, more) in [(&self.writes, 1), (&self.bytes[destination as usize], bytes as u64)] {
+        for (counter, more) in [(&self.requests, 1), (&self.bytes[destination as usize], bytes as u64)] {
             counter.store(counter.load(Relaxed) + more, Relaxed);
         }
+    }
+
+    /// Counts the request that a durable write to unwritten extents adds. Only the shard's thread may call it.
+    pub fn note_conversion(&self) {
+        self.requests.store(self.requests.load(Relaxed) + 1, Relaxed);
     }
 
     pub fn bytes(&self, destination: Destination) -> u64 {
         self.bytes[destination as usize].load(Relaxed)
     }
 
-    /// All writes, and their bytes.
+    /// All requests, and their bytes.
     pub fn total(&self) -> (u64, u64) {
-        (self.writes.load(Relaxed), self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum())
+        (self.requests.load(Relaxed), self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum())
     }
 }

@@ -2,13 +2,18 @@
 //!
 //! The shards share the drive, so they report their [`Traffic`] to one [`Routing`], and all follow its [`Plan`].
 
+mod cost;
 mod counters;
+mod load;
+#[cfg(test)]
+mod model;
 mod plan;
 mod policy;
 #[cfg(test)]
 mod tests;
 
 pub use counters::{Destination, WriteCounters};
+pub use load::{CommitTimer, Load, ShardTime};
 pub use plan::{Candidate, Plan, WRITE_ONCE_FROM};
 pub use policy::WINDOW_NS;
 
@@ -19,66 +24,83 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// What shards did in some interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
-    /// For how long the busiest shard had a commit in flight, or appends that waited for one.
-    pub busy_ns: u64,
-    /// For how long the busiest shard's thread was not asleep.
-    pub awake_ns: u64,
-    /// The appends that were written, their payload, and the sum of their latencies.
-    pub appends: u64,
+    pub time: ShardTime,
+    /// Whether write-back does not keep up.
+    pub is_behind: bool,
+    /// The change of the bytes that still have to be written back.
+    pub backlog_growth: i64,
+    /// The payload of the appends that were written.
     pub appended_bytes: u64,
-    pub waited_ns: u64,
-    /// The journalled bytes that could have been delayed and combined into direct writes.
-    pub gatherable_bytes: u64,
-    /// The bytes of batches that went straight to their segments, and the bytes written to spill files.
+    /// The bytes of batches that went to the journal, and straight to their segments.
+    pub journalled_bytes: u64,
     pub direct_bytes: u64,
+    /// The part of `direct_bytes` that bypassed the journal only to save bandwidth.
+    pub diverted_bytes: u64,
+    /// The bytes written to spill files.
     pub spilled_bytes: u64,
     /// How often appends had to wait for a new segment.
     pub segment_waits: u64,
-    /// The change of the bytes that still have to be written back.
-    pub backlog_growth: i64,
-    /// Completed writes of any route, and their length.
-    pub writes: u64,
+    /// The requests and the length of the completed writes of any route.
+    pub requests: u64,
     pub written_bytes: u64,
-    /// The duration of the shortest commit.
-    pub quickest_commit_ns: Option<u64>,
 }
 
 impl Traffic {
-    pub fn note_commit(&mut self, ns: u64) {
-        self.quickest_commit_ns = Some(self.quickest_commit_ns.map_or(ns, |quickest| quickest.min(ns)));
+    fn load(&self, elapsed_ns: u64) -> Load {
+        let queued_share = self.time.queued_ns as f64 / elapsed_ns as f64;
+        let deferred_share = self.backlog_growth as f64 / self.written_bytes.max(1) as f64;
+        // This shows a step of the load at once, while the buffer still has space.
+        let will_queue = deferred_share > 0.25 && self.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
+        if queued_share > 0.8 {
+            Load::Saturated
+        } else if self.is_behind || will_queue {
+            Load::Behind
+        } else if queued_share > 0.5 {
+            Load::Congested
+        } else {
+            Load::Light
+        }
     }
 
     fn add(&mut self, other: &Traffic) {
-        self.busy_ns = self.busy_ns.max(other.busy_ns);
-        self.awake_ns = self.awake_ns.max(other.awake_ns);
-        self.appends += other.appends;
+        self.time.add(other.time);
+        self.is_behind |= other.is_behind;
+        self.backlog_growth += other.backlog_growth;
         self.appended_bytes += other.appended_bytes;
-        self.waited_ns += other.waited_ns;
-        self.gatherable_bytes += other.gatherable_bytes;
+        self.journalled_bytes += other.journalled_bytes;
         self.direct_bytes += other.direct_bytes;
+        self.diverted_bytes += other.diverted_bytes;
         self.spilled_bytes += other.spilled_bytes;
         self.segment_waits += other.segment_waits;
-        self.backlog_growth += other.backlog_growth;
-        self.writes += other.writes;
+        self.requests += other.requests;
         self.written_bytes += other.written_bytes;
-        other.quickest_commit_ns.inspect(|ns| self.note_commit(*ns));
+    }
+
+    /// The traffic of all shards. Each one's times count by its share of the written bytes, so that one hot shard
+    /// decides for the others only if it makes most of the drive's load.
+    fn of_drive(shards: &[Traffic]) -> Traffic {
+        let written_bytes: u64 = shards.iter().map(|shard| shard.written_bytes).sum();
+        let mut total = Traffic::default();
+        let mut behind = 0.0;
+        for shard in shards {
+            let weight = shard.written_bytes as f64 / written_bytes.max(1) as f64;
+            total.add(&Traffic { time: shard.time.scaled(weight), ..*shard });
+            if shard.is_behind {
+                behind += weight;
+            }
+        }
+        Traffic { is_behind: behind > 0.5, ..total }
     }
 }
 
 #[derive(Debug, Default)]
 struct State {
     policy: Policy,
-    window: Traffic,
+    /// Each shard's traffic in the current window.
+    shards: Vec<Traffic>,
     window_start_ns: u64,
-    times: Vec<ShardTime>,
+    load: Load,
     mix: RouteMix,
-}
-
-/// How one shard has spent the window.
-#[derive(Clone, Copy, Debug, Default)]
-struct ShardTime {
-    busy_ns: u64,
-    awake_ns: u64,
 }
 
 /// The bytes that lately took each route. A window's weight falls with each later one that has appends.
@@ -91,7 +113,7 @@ struct RouteMix {
 
 impl RouteMix {
     fn with(self, window: &Traffic) -> RouteMix {
-        let add = |old: u64, new: u64| if window.appends > 0 { old * 3 / 4 + new } else { old + new };
+        let add = |old: u64, new: u64| if window.appended_bytes > 0 { old * 3 / 4 + new } else { old + new };
         RouteMix {
             appended: add(self.appended, window.appended_bytes),
             direct: add(self.direct, window.direct_bytes),
@@ -112,30 +134,27 @@ impl Routing {
     /// Returns the number under which a shard reports.
     pub fn join(&self) -> usize {
         let mut state = self.state();
-        state.times.push(ShardTime::default());
-        state.times.len() - 1
+        state.shards.push(Traffic::default());
+        state.shards.len() - 1
     }
 
     /// Adds what a shard has done since its last report, and returns the plan to follow.
     pub fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
         let prescribed = Plan::prescribed(setting);
         let mut state = self.state();
-        let ShardTime { busy_ns, awake_ns } = &mut state.times[shard];
-        *busy_ns += traffic.busy_ns;
-        *awake_ns += traffic.awake_ns;
-        let totals = Traffic { busy_ns: *busy_ns, awake_ns: *awake_ns, ..*traffic };
-        state.window.add(&totals);
+        state.shards[shard].add(traffic);
         let elapsed_ns = now_ns.saturating_sub(state.window_start_ns);
         if elapsed_ns >= WINDOW_NS {
-            let window = std::mem::take(&mut state.window);
+            let window = Traffic::of_drive(&state.shards);
+            state.shards.fill(Traffic::default());
             state.window_start_ns = now_ns;
-            state.times.fill(ShardTime::default());
+            state.load = window.load(elapsed_ns);
             if prescribed.is_none() {
                 state.policy = decide(state.policy, &window, elapsed_ns);
             }
             state.mix = state.mix.with(&window);
         }
-        prescribed.unwrap_or_else(|| state.policy.plan())
+        Plan { load: state.load, ..prescribed.unwrap_or_else(|| state.policy.plan()) }
     }
 
     /// The measured cost of a request in bytes, if the drive has been saturated.
@@ -146,7 +165,7 @@ impl Routing {
     /// The route that most of the latest appends took, or `None` before the first.
     pub fn route(&self) -> Option<WriteRoute> {
         let state = self.state();
-        match state.mix.with(&state.window) {
+        match state.mix.with(&Traffic::of_drive(&state.shards)) {
             RouteMix { appended: 0, .. } => None,
             mix if 2 * mix.direct > mix.appended => Some(WriteRoute::Direct),
             mix if 8 * mix.spilled > mix.appended => Some(WriteRoute::Spill),

@@ -1,5 +1,6 @@
 //! The thresholds that a shard applies to each log.
 
+use super::Load;
 use crate::config::{SPILL_BELOW_BYTES, WriteRoute};
 use strandline_disk::BLOCK;
 
@@ -12,12 +13,19 @@ const METADATA_COST: usize = 152 << 10;
 /// routes.
 const HYSTERESIS_BYTES: usize = 64 << 10;
 /// Until a drive is measured, only write-back backlogs that are small for any drive are moved to the spill file.
-pub(super) const UNMEASURED_SPILL_BELOW: usize = LATENCY_COST / 3;
+const UNMEASURED_SPILL_BELOW: usize = LATENCY_COST / 3;
 /// A direct write wastes about a block, so a smaller one saves nothing even if requests are free.
 pub const WRITE_ONCE_FROM: usize = BLOCK + BLOCK / 2;
+/// The least limit on background writes. It doubles so often between a usage of the write-back buffer and a full one.
+const BACKGROUND_BYTES_MIN: usize = 128 << 10;
+const DOUBLINGS_MAX: f64 = 7.0;
+const WIDEN_FROM: f64 = 0.6;
+const WIDEN_LATE_FROM: f64 = 0.8;
+/// The first step from the journal towards direct writes.
+pub(super) const PROBE_SHARE: f64 = 0.05;
 
 /// A log's next write.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     pub bytes: usize,
     /// Journalled bytes that have to reach the segment first.
@@ -28,42 +36,50 @@ pub struct Candidate {
     pub is_unwritten: bool,
     /// The bytes that all callers have in flight. Concurrent writes share the file system's commit.
     pub outstanding: usize,
+    /// The file system's block size.
+    pub block_bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Plan {
-    /// A log with this much queued is written directly.
+    /// A log with this much queued is written directly at any load.
     pub direct_from: usize,
+    /// The share of the other bytes that may be *diverted*: written directly to save bandwidth.
+    pub direct_share: f64,
+    /// What a request costs in bytes, and the smallest write that is diverted if they are free.
+    pub request_cost: usize,
+    pub divert_from: usize,
     /// When thousands of logs await write-back, a backlog below this size is moved from memory to the spill file.
     pub spill_below: usize,
-    /// Whether bandwidth is short, so that each log delays its write and collects more batches for it (*gathering*).
-    pub gathers: bool,
+    /// The load of the last window.
+    pub load: Load,
 }
 
 impl Default for Plan {
     fn default() -> Plan {
-        Plan::for_latency(0, UNMEASURED_SPILL_BELOW)
+        Plan::new(0.0, 0, None)
     }
 }
 
 impl Plan {
-    /// Prefers the journal, given what a request costs in bytes.
-    pub(super) fn for_latency(request_cost: usize, spill_below: usize) -> Plan {
-        Plan { direct_from: BLOCK + request_cost.max(LATENCY_COST), spill_below, gathers: false }
-    }
-
-    /// Takes the cheapest route for every write.
-    pub(super) fn for_bandwidth(request_cost: usize, spill_below: usize) -> Plan {
-        Plan { direct_from: (BLOCK + request_cost).max(WRITE_ONCE_FROM), spill_below, gathers: true }
+    pub(super) fn new(direct_share: f64, request_cost: usize, spill_below: Option<usize>) -> Plan {
+        Plan {
+            direct_from: BLOCK + request_cost.max(LATENCY_COST),
+            direct_share,
+            request_cost,
+            divert_from: WRITE_ONCE_FROM,
+            spill_below: spill_below.unwrap_or(UNMEASURED_SPILL_BELOW).min(SPILL_BELOW_BYTES),
+            load: Load::Light,
+        }
     }
 
     /// The plan that a setting prescribes.
     pub fn prescribed(route: WriteRoute) -> Option<Plan> {
-        let journal = Plan { direct_from: usize::MAX, spill_below: 0, gathers: false };
+        let journal = Plan { direct_from: usize::MAX, spill_below: 0, ..Plan::default() };
         match route {
             WriteRoute::Auto => None,
             WriteRoute::Journal => Some(journal),
-            WriteRoute::Direct => Some(Plan::for_bandwidth(0, 0)),
+            WriteRoute::Direct => Some(Plan::new(1.0, 0, Some(0))),
             WriteRoute::Spill => Some(Plan { spill_below: SPILL_BELOW_BYTES, ..journal }),
         }
     }
@@ -71,9 +87,9 @@ impl Plan {
     /// The plan for `step` in a cycle that covers every transition between two kinds of plan.
     #[cfg(feature = "simulation")]
     pub fn in_turn(step: u64) -> Plan {
-        let once = Plan { direct_from: 0, ..Plan::for_bandwidth(0, 0) };
-        let spill = Plan { direct_from: usize::MAX, spill_below: SPILL_BELOW_BYTES, gathers: false };
-        let mixed = Plan::for_bandwidth(0, SPILL_BELOW_BYTES);
+        let once = Plan { divert_from: 0, ..Plan::new(1.0, 0, Some(0)) };
+        let spill = Plan { direct_from: usize::MAX, spill_below: SPILL_BELOW_BYTES, ..Plan::default() };
+        let mixed = Plan { load: Load::Saturated, ..Plan::new(0.7, 0, Some(SPILL_BELOW_BYTES)) };
         [Plan::default(), once, spill, mixed, once, Plan::default(), mixed, spill, once, mixed][step as usize % 10]
     }
 
@@ -81,15 +97,44 @@ impl Plan {
         self.direct_from != usize::MAX
     }
 
-    /// Whether a write of its own costs less than writing the batches twice.
+    /// Whether more than a probe is diverted.
+    pub fn saves_bandwidth(&self) -> bool {
+        self.direct_share > 2.0 * PROBE_SHARE
+    }
+
+    /// The limit on background writes in flight, given the bytes that are journalled during one commit and how full
+    /// the write-back buffer is. While appends are diverted, the buffer is left to absorb more.
+    pub fn background_bytes(&self, per_commit: usize, usage: f64) -> usize {
+        let from = if self.saves_bandwidth() { WIDEN_LATE_FROM } else { WIDEN_FROM };
+        let doublings = DOUBLINGS_MAX * (usage.min(1.0) - from) / (1.0 - from);
+        per_commit.max(BACKGROUND_BYTES_MIN) << doublings as u32
+    }
+
+    /// Whether a write of its own is faster than the journal, even with bandwidth to spare.
     #[inline]
     pub fn prefers_direct(&self, write: Candidate) -> bool {
         let Some(margin) = write.bytes.checked_sub(self.direct_from) else { return false };
         if write.is_closed && margin < METADATA_COST {
             return false;
         }
-        // The measured cost includes the conversion, and a backlog takes the same bandwidth now or later.
-        let conversion = if write.is_unwritten { METADATA_COST / (write.outstanding / write.bytes).max(1) } else { 0 };
-        self.gathers || margin >= conversion.max(write.backlog.min(HYSTERESIS_BYTES))
+        let mut conversion = 0;
+        if write.is_unwritten {
+            conversion = METADATA_COST / (write.outstanding / write.bytes).max(1) + write.block_bytes - BLOCK;
+        }
+        margin >= conversion.max(write.backlog.min(HYSTERESIS_BYTES))
+    }
+
+    /// The size from which a write of its own costs the drive less than writing the batches twice.
+    #[inline]
+    pub fn break_even(&self, write: Candidate) -> usize {
+        let mut cost = self.request_cost;
+        if write.is_unwritten {
+            // The file system zeroes the rest of its block, and records the conversion.
+            cost += self.request_cost + write.block_bytes - BLOCK;
+        }
+        if write.is_closed {
+            cost += METADATA_COST;
+        }
+        self.divert_from + cost.saturating_sub(WRITE_ONCE_FROM - BLOCK)
     }
 }

@@ -15,6 +15,7 @@ pub mod need;
 pub mod observer;
 pub mod sweeps;
 mod timeline;
+pub(crate) mod window;
 pub mod write_back;
 
 use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};

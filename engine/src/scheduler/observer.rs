@@ -5,7 +5,7 @@ const REPORT_INTERVAL_NS: u64 = 5_000_000;
 
 /// When an append was submitted, and whether background work was idle then. Judging that at arrival keeps slow appends
 /// from being blamed on work only because they last long enough to meet some.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival(u64);
 
 impl Arrival {
@@ -71,9 +71,8 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Returns how long the append took.
     #[inline]
-    pub fn note(&mut self, Arrival(arrival): Arrival, now_ns: u64) -> u64 {
+    pub fn note(&mut self, Arrival(arrival): Arrival, now_ns: u64) {
         let waited_ns = now_ns.saturating_sub(arrival >> 1);
         let tally = if arrival & 1 == 1 { &mut self.latency.quiet } else { &mut self.latency.disturbed };
         self.slowest_ns = self.slowest_ns.max(Some(waited_ns));
@@ -84,7 +83,6 @@ impl Observer {
         } else {
             tally.capped_ns += waited_ns.min(self.limits.cap_ns);
         }
-        waited_ns
     }
 
     /// Whether appends were acknowledged since the last call, and all in about the usual time.

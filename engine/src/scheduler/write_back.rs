@@ -13,6 +13,8 @@ const PIECE_BYTES_MIN: i64 = 64 << 10;
 #[derive(Default)]
 pub struct Pacer {
     credit: Cell<i64>,
+    /// Paced I/O gets one turn per commit, so a piece has to match what is journalled meanwhile.
+    piece_bytes: Cell<i64>,
     /// What the running jobs have yet to write.
     owed: Cell<i64>,
     waiting: RefCell<Vec<Waker>>,
@@ -22,9 +24,13 @@ pub struct Pacer {
 }
 
 impl Pacer {
+    pub fn set_piece_bytes(&self, bytes: usize) {
+        self.piece_bytes.set(bytes as i64);
+    }
+
     /// Adds credit. Little of it is saved up, so that no burst follows.
     pub fn grant(&self, bytes: i64) {
-        self.credit.set(self.credit.get().min(bytes) + bytes);
+        self.credit.set(self.credit.get().min(bytes.max(self.piece_bytes.get())) + bytes);
         if self.credit.get() > 0 {
             self.wake();
         }
@@ -72,6 +78,10 @@ impl Ticket {
         }
     }
 
+    pub fn is_hurried(&self) -> bool {
+        self.left.get() == 0
+    }
+
     /// Waits for the end of the commit in flight, after which the disk is idle until its producers come back.
     pub async fn after_commit(&self) {
         std::future::poll_fn(|context| {
@@ -86,7 +96,7 @@ impl Ticket {
 
     /// Waits for credit, and returns how many of `wanted` bytes to write now.
     pub async fn take(&self, wanted: usize) -> usize {
-        let Pacer { credit, owed, waiting, .. } = &*self.pacer;
+        let Pacer { credit, owed, waiting, piece_bytes, .. } = &*self.pacer;
         std::future::poll_fn(|context| {
             if self.left.get() == 0 {
                 return Poll::Ready(wanted);
@@ -95,7 +105,7 @@ impl Ticket {
                 waiting.borrow_mut().push(context.waker().clone());
                 return Poll::Pending;
             }
-            let piece = (credit.get().max(PIECE_BYTES_MIN) as usize).next_multiple_of(BLOCK);
+            let piece = (credit.get().max(piece_bytes.get()).max(PIECE_BYTES_MIN) as usize).next_multiple_of(BLOCK);
             let piece = if wanted <= piece + piece / 2 { wanted } else { piece };
             let cost = if self.left.get() - piece as i64 <= JOB_COST { self.left.get() } else { piece as i64 };
             [credit, owed, &self.left].into_iter().for_each(|account| account.update(|bytes| bytes - cost));

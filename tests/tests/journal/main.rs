@@ -11,6 +11,7 @@ mod fixture;
 mod flushes;
 mod full_disk;
 mod growth;
+mod latency;
 mod levels;
 mod limits;
 mod manifest;

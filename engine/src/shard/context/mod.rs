@@ -18,6 +18,7 @@ use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
+use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
 use crate::semaphore::Permit;
@@ -52,6 +53,7 @@ pub struct Env<D> {
     pub flushes: flushes::FlushReporter,
     pub cache: Rc<BlockCache>,
     pub(crate) read_limits: ReadLimits,
+    pub(crate) window: Rc<WriteWindow>,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
 }

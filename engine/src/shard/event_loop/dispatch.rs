@@ -79,7 +79,7 @@ impl<D: Disk> Shard<D> {
                 if let crate::log::AppendPosition::Epoch(epoch) = place
                     && let Err(error) = control.claim_epoch(parts, log, epoch)
                 {
-                    return self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
+                    return self.core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
                 }
                 self.writer.append(&mut self.core, log, batch, (level, place), ticket);
             }

@@ -50,7 +50,7 @@ impl<D: Disk> Shard<D> {
     }
 
     pub(super) fn gather(&mut self) {
-        let acknowledged = self.writer.take_acknowledged();
+        let acknowledged = self.writer.take_acknowledged(self.core.cx.now().boot_ns);
         if acknowledged.appends == 0 {
             return;
         }

@@ -109,7 +109,6 @@ impl<D: Disk> Shard<D> {
             return ShardState::Closed;
         }
         self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
-        self.writer.end_turn(&self.core);
         self.reap_logs();
         self.core.cx.publish();
         self.core.cx.flushes.report(&self.core.cx.disk);
@@ -125,13 +124,13 @@ impl<D: Disk> Shard<D> {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
             }
         }
-        while let Some(number) = self.writer.next_gathered(&self.core.cx) {
+        while let Some(number) = self.writer.next_gathered(&mut self.core) {
             let (control, parts) = self.control();
             if control.run_due(parts, number) {
-                self.writer.stage_now(&mut self.core, &mut self.segments, number);
+                self.writer.stage_now(&mut self.core, &mut self.segments, number, true);
             }
         }
-        self.writer.end_round(&self.core);
+        self.writer.end_round(&mut self.core);
         self.core.cx.publish();
     }
 

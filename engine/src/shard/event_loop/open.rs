@@ -8,6 +8,7 @@ use crate::id::{Life, LogId, StoreId};
 use crate::manifest::state::LogRecord;
 use crate::manifest::{Edits, Manifest};
 use crate::removal::pool::syncs::Syncs;
+use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
 use crate::segment::index;
 use crate::shard::catalog::Catalog;
@@ -84,7 +85,9 @@ pub async fn open_logs<D: Disk>(
     common.add_recovered_logs(recovered.len());
     let mut report = OpenReport { took: elapsed(&disk, started_ns), ..OpenReport::default() };
     let cx = context(disk, config, queue, (store, life, edits, common), entries_max);
-    let (reader, mut writer, mut segments) = (ShardReader::default(), Writer::new(&cx.config), Segments::default());
+    let reader = ShardReader::default();
+    let mut writer = Writer::new(&cx.config, cx.disk.block_bytes());
+    let mut segments = Segments::default();
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
     let mut findings = Vec::new();
@@ -152,6 +155,7 @@ fn context<D: Disk>(
         descriptors,
         flushes,
         read_limits,
+        window: WriteWindow::new(),
         cache,
         index_entries_max,
     })

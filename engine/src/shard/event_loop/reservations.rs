@@ -36,7 +36,7 @@ impl<D: Disk> Shard<D> {
             }
             (_, Command::Append { batch, ticket, .. }) => {
                 shared.note_refusal();
-                self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &AppendError::ShardGone);
+                self.core.cx.ledger().refuse(ticket, batch.payload().len(), &AppendError::ShardGone);
             }
             (_, Command::Operation { operation, .. }) => operation.refuse(OperationError::ShardGone),
             _ => unreachable!("only appends and operations get here"),

@@ -6,6 +6,7 @@
 use super::shrink::Shrink;
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
 use crate::error::OperationError;
+use crate::format::index::INDEX_ENTRY_BYTES;
 use crate::id::{SegmentId, Seq};
 use crate::layout;
 use crate::manifest::ManifestError;
@@ -209,11 +210,13 @@ async fn write_seal<D: Disk>(
     };
     let footer = closed.footer(&loaded, at_ms);
     let joins = closed.allocated >= closed.size && seal::is_nearly_full(closed.size, loaded.data_end);
+    let permit = env.window.admit(loaded.index.entries().len() * INDEX_ENTRY_BYTES, false).await;
     let written = if joins {
         seal::write_joined(&env.disk, &file, closed.size, &loaded.index, footer).await
     } else {
         seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await
     };
+    drop(permit);
     let is_filled = joins && written.is_ok();
     let shrink_to = match written {
         Ok(()) => seal::shrunk_size(closed.size, loaded.data_end, loaded.index.rebuilt_entries_max()),

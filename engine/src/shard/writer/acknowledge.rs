@@ -32,8 +32,6 @@ fn count(counter: &AtomicU64, more: u64) {
 pub struct Acknowledged {
     pub appends: usize,
     pub bytes: usize,
-    /// The sum of their latencies.
-    pub waited_ns: u64,
 }
 
 impl Acknowledged {
@@ -45,7 +43,7 @@ impl Acknowledged {
     #[inline]
     fn respond<D: Disk>(&mut self, cx: &Context<D>, observer: &mut Observer, staged: &Staged, level: Level) {
         let &Staged { receipt, arrival, payload_bytes, ticket } = staged;
-        self.waited_ns += observer.note(arrival, cx.now().boot_ns);
+        observer.note(arrival, cx.now().boot_ns);
         let mut ledger = cx.ledger();
         ledger.release(ticket, payload_bytes as usize);
         if let Some(ticket) = ticket {
@@ -65,7 +63,7 @@ impl Writer {
     fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool) {
         core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns).filter(|_| is_whole) {
-            self.meter.traffic.note_commit(ns);
+            self.meter.note_commit(started_ns, core.cx.now().boot_ns);
             self.gatherer.note_commit(ns);
         }
         self.io_unblocked |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);

@@ -14,8 +14,8 @@ use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
+use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch_bytes;
-use strandline_disk::{BLOCK, Disk};
 
 impl Writer {
     pub fn append<D: Disk>(
@@ -36,7 +36,7 @@ impl Writer {
                 log.shared.note_refusal();
                 core.cx.queue.faults.note_append(&log.shared, &error);
             }
-            return core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
+            return core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
         }
         let receipt = log.appends.next_receipt(batch.span, level, now.wall_ms);
         core.cx.ledger().prepare(ticket, &receipt);
@@ -45,9 +45,7 @@ impl Writer {
             Level::Accepted if !awaits_space => {
                 self.demand.immediate = true;
                 self.gatherer.note_accepted();
-                // Only its payload counts against the queue then, so its buffer must not be much larger.
-                core.cx.ledger().accept(ticket, batch.buffer.capacity() <= 4 * batch.payload().len() + BLOCK);
-                None
+                self.acceptor.accept(&core.cx, (number, receipt.first), &batch, ticket)
             }
             _ => Some(ticket),
         };
@@ -57,20 +55,15 @@ impl Writer {
             self.admitted += 1;
         }
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
+        core.cx.ledger().note_queued(batch.payload().len());
         prefetch_for_staging(log, batch.payload());
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
         // A delay from back-pressure must not be blamed on background I/O.
         let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
-        log.appends.enqueue(Queued {
-            batch,
-            receipt,
-            arrival,
-            start_ns,
-            awaits_space,
-            previous_store_time_ms,
-            repairs,
-            ticket,
-        });
+        log.appends.enqueue(
+            Queued { batch, receipt, arrival, start_ns, awaits_space, previous_store_time_ms, repairs, ticket },
+            now.boot_ns,
+        );
         core.logs.schedule(number);
     }
 

@@ -4,6 +4,7 @@ use super::WriterCompletion;
 use crate::config::{SyncMode, sabotaged};
 use crate::id::Offset;
 use crate::log::page::PageBytes;
+use crate::log::rate::Rate;
 use crate::log::{Flight, Level, Log};
 use crate::route::Destination;
 use crate::shard::context::{Context, Mailbox};
@@ -16,7 +17,9 @@ use strandline_disk::{BLOCK, Buffer, Disk, DiskError, File, Position, transfer};
 
 /// A log that waits for its turn may write only while fewer writes than this are in flight.
 const WRITES_MAX: usize = 64;
-/// The writes in flight must also use less than this fraction (1/n) of the arena.
+/// Their bytes must also be less than the drive writes in this time, between a minimum and a fraction (1/n) of the arena.
+const IN_FLIGHT_NS: u64 = 10_000_000;
+const BYTES_MIN: usize = 2 << 20;
 const ARENA_FRACTION: usize = 4;
 
 pub struct Write {
@@ -49,6 +52,7 @@ pub struct FlushDone {
 pub struct DirectPath {
     writes_in_flight: usize,
     bytes_in_flight: usize,
+    bytes_max: usize,
     flush_requests: Vec<LogNumber>,
 }
 
@@ -57,8 +61,14 @@ impl DirectPath {
         self.writes_in_flight > 0
     }
 
-    pub fn has_free_slot<D: Disk>(&self, cx: &Context<D>) -> bool {
-        self.writes_in_flight < WRITES_MAX && self.bytes_in_flight < cx.disk.pool().largest() / ARENA_FRACTION
+    /// Follows the rate at which payload is `written`, and the longest that a commit takes without a queue.
+    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, commit_ns: u64) {
+        let bytes = written.bytes_in(IN_FLIGHT_NS.max(commit_ns), cx.now().boot_ns);
+        self.bytes_max = bytes.max(BYTES_MIN).min(cx.disk.pool().largest() / ARENA_FRACTION);
+    }
+
+    pub fn has_free_slot(&self) -> bool {
+        self.writes_in_flight < WRITES_MAX && self.bytes_in_flight < self.bytes_max
     }
 
     pub fn has_flush_requests(&self) -> bool {
@@ -75,6 +85,9 @@ impl DirectPath {
         flight.durable = level == Level::Durable && uses_dsync(cx, log);
         if level == Level::Durable && !flight.durable {
             log.appends.flush_through(flight.end_offset);
+        }
+        if flight.durable && log.segments.active().is_some_and(|active| !active.prewritten) {
+            cx.queue.counters.writes.note_conversion();
         }
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);

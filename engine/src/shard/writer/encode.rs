@@ -1,6 +1,7 @@
 //! Encodes a log's queued batches into a registered buffer: the open journal frame, or a write of its own.
 
 use super::direct::Write;
+use super::route::Route;
 use super::{Writer, gather};
 use crate::batch::Batch;
 use crate::config::{SmallCommits, sabotaged};
@@ -9,7 +10,7 @@ use crate::format::journal::Entry;
 use crate::log::backlog::{Cursor, Image};
 use crate::log::page::Page;
 use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged, payloads};
-use crate::route::WRITE_ONCE_FROM;
+use crate::route::{Load, WRITE_ONCE_FROM};
 use crate::segment::active::Active;
 use crate::segment::tail::WriteBuffer;
 use crate::shard::context::Context;
@@ -22,7 +23,7 @@ pub const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// While bandwidth is short, any write is padded if that wastes at most this fraction (1/n). The next one then rewrites
-/// no block, which in a new file would be a request of its own.
+/// no block, which in a new file would be a request of its own. There, a congested drive pads twice as much.
 const PAD_FRACTION: usize = 8;
 /// An `Accepted` batch that has waited for this fraction (1/n) of the flush interval is flushed with its write.
 const GATHERED_FRACTION: u32 = 10;
@@ -54,23 +55,11 @@ impl Writer {
         }
         let (position, length) = (start.position, flight.end.since(start.position) as usize);
         self.write_back.push(cx, (log, number), start, &space[..length], count == 0);
-        self.note_gatherable(log, length);
         let level = flight.level().unwrap_or(Level::Durable);
         self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset }, level);
         log.appends.begin_write(Flight { entry: Some(start), durable: true, ..flight });
         if cx.descriptors.are_scarce() {
             log.drop_active_file();
-        }
-    }
-
-    /// Counts an entry if its log could have gathered a direct write. Its share of all backlogs is its share of the load.
-    #[inline]
-    fn note_gatherable(&mut self, log: &Log<Admitted>, length: usize) {
-        let missing = WRITE_ONCE_FROM.saturating_sub(length);
-        if log.backlog.resident_bytes() * self.gatherer.reach_bytes() >= missing * self.write_back.memory()
-            && log.active_file().is_some()
-        {
-            self.meter.traffic.gatherable_bytes += length as u64;
         }
     }
 
@@ -81,6 +70,7 @@ impl Writer {
         cx: &Context<D>,
         log: &mut Log<Admitted>,
         number: LogNumber,
+        route: Route,
     ) -> Option<()> {
         let active = log.segments.active().expect("space was reserved in an active segment");
         let file = active.file.clone().expect("a direct write reopens the file first");
@@ -88,13 +78,15 @@ impl Writer {
         let carried = (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(None));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
-        let (count, length) = self.end_near_block(cx, log, number, select_batches(log, bytes_max));
+        let is_gathered = route == Route::Diverted && !self.router.is_sole(number);
+        let selected = select_batches(log, bytes_max);
+        let (count, length) = if is_gathered { end_near_block(cx, log, selected) } else { selected };
         self.demand.pipelining |= are_large(count, length);
         // No backlog serves reads of these batches.
         let is_worth_caching = log.is_cached.get() || self.is_alone(number) || length >= CACHE_UNREAD_FROM_BYTES;
         let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
         // The backlog is dropped when this write completes, so it has to be durable by then.
-        let must_flush = carried.is_some() || self.has_gathered(cx, log, number);
+        let must_flush = carried.is_some() || is_gathered || has_waited(cx, log);
         // One write per batch keeps the pipeline just as deep only if all of them can start now.
         if prefix == 0
             && count <= cx.config.commit_depth.saturating_sub(log.appends.flights().len())
@@ -109,7 +101,7 @@ impl Writer {
             self.direct.write((cx, &self.mailbox), (log, number), write, flight);
             return (count == 1).then_some(());
         }
-        let mark_bytes = self.mark_bytes(cx, active, number, length);
+        let mark_bytes = self.mark_bytes(cx, active, (number, route), length);
         let WriteBuffer { mut buffer, at, kept } = match &carried {
             Some(image) => {
                 let mut buffer = cx.disk.pool().take((prefix + length + mark_bytes).next_multiple_of(BLOCK))?;
@@ -118,7 +110,6 @@ impl Writer {
             }
             None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
-        self.meter.traffic.direct_bytes += length as u64;
         let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
         let mut pages = SmallVec::<[Page; 4]>::new();
         let staged = self.spare_lists.pop().unwrap_or_default();
@@ -144,52 +135,19 @@ impl Writer {
         Some(())
     }
 
-    /// Leaves the newest of the `selected` batches to the next gathered write, if this one then needs less padding.
-    /// Only batches that nothing waits for stay behind, and only in the first half of their flush interval.
-    fn end_near_block<D: Disk>(
-        &self,
-        cx: &Context<D>,
-        log: &Log<Admitted>,
-        number: LogNumber,
-        selected: (usize, usize),
-    ) -> (usize, usize) {
-        let may_wait = self.router.gathers(number) && gather::may_wait(cx);
-        if !may_wait || log.appends.has_queued_caller() || gather::is_needed_now(log) {
-            return selected;
-        }
-        let active = log.segments.active().expect("space was reserved in an active segment");
-        let (mut count, mut length) = selected;
-        let mut best = selected;
-        while let Some(last) = log.appends.queued().get(count.wrapping_sub(1))
-            && cx.elapsed_since(last.start_ns) < cx.config.flush_interval / 2
-        {
-            count -= 1;
-            length -= total_length(last.batch.payload().len());
-            if length < WRITE_ONCE_FROM || selected.1 - length > BLOCK {
-                break;
-            }
-            if active.pad_bytes(length) < active.pad_bytes(best.1).min(length / PAD_FRACTION) {
-                best = (count, length);
-            }
-        }
-        best
-    }
-
     /// Whether the log's direct writes are the shard's only commits.
     fn is_alone(&self, number: LogNumber) -> bool {
         self.router.is_sole(number) || self.entry_bytes_max() == 0
     }
 
-    /// Whether the log's queued batches have used up their flush interval by waiting for their turn.
-    fn has_gathered<D: Disk>(&self, cx: &Context<D>, log: &Log<Admitted>, number: LogNumber) -> bool {
-        let has_waited = |first: &Queued| {
-            first.ticket.is_none() && cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION
-        };
-        self.router.gathers(number) || log.appends.queued().front().is_some_and(has_waited)
-    }
-
     /// The length of the durable marker that ends a direct write with `length` bytes of batches.
-    fn mark_bytes<D>(&self, cx: &Context<D>, active: &Active, number: LogNumber, length: usize) -> usize {
+    fn mark_bytes<D>(
+        &self,
+        cx: &Context<D>,
+        active: &Active,
+        (number, route): (LogNumber, Route),
+        length: usize,
+    ) -> usize {
         // A log that shares the shard is unlikely to fill a second write meanwhile.
         let pad_from = if self.is_alone(number) { PAD_FROM_BYTES } else { PIPELINE_BYTES };
         let pads = cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= pad_from);
@@ -198,8 +156,11 @@ impl Writer {
             0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
             0 => HEADER_BYTES,
             _ if pads => active.pad_bytes(length),
-            _ if self.router.plan.gathers => {
-                Some(active.pad_bytes(length)).filter(|pad| *pad <= length / PAD_FRACTION).unwrap_or(0)
+            _ if route == Route::Diverted => {
+                let needs_relief = !active.prewritten && self.router.plan.load != Load::Light;
+                let fraction = if needs_relief { PAD_FRACTION / 2 } else { PAD_FRACTION };
+                let pad_bytes = active.pad_bytes(length);
+                if pad_bytes <= length / fraction { pad_bytes } else { 0 }
             }
             _ => 0,
         }
@@ -224,11 +185,42 @@ impl Writer {
             encode_mark(cx, log, &mut buffer[header_index + length..], &mut flight);
         }
         active_of(&mut log.segments).end_write(&buffer[header_index..], at);
-        self.meter.traffic.direct_bytes += length as u64;
         let page = Page::of_payload(at, header, buffer, payload_start.into());
         let wrapped = cx.disk.pool().wrap(page.bytes.clone(), span);
         (page, wrapped, flight)
     }
+}
+
+/// Leaves the newest of the `selected` batches to the next gathered write, if this one then needs less padding.
+/// Only batches that nothing waits for stay behind, and only in the first half of their flush interval.
+fn end_near_block<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, selected: (usize, usize)) -> (usize, usize) {
+    if !gather::may_wait(cx) || log.appends.has_queued_caller() || gather::is_needed_now(log) {
+        return selected;
+    }
+    let active = log.segments.active().expect("space was reserved in an active segment");
+    let (mut count, mut length) = selected;
+    let mut best = selected;
+    while let Some(last) = log.appends.queued().get(count.wrapping_sub(1))
+        && cx.elapsed_since(last.start_ns) < cx.config.flush_interval / 2
+    {
+        count -= 1;
+        length -= total_length(last.batch.payload().len());
+        if length < WRITE_ONCE_FROM || selected.1 - length > BLOCK {
+            break;
+        }
+        if active.pad_bytes(length) < active.pad_bytes(best.1).min(length / PAD_FRACTION) {
+            best = (count, length);
+        }
+    }
+    best
+}
+
+/// Whether the log's queued batches have used up too much of their flush interval to get another.
+fn has_waited<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+    log.appends.queued().front().is_some_and(|first| {
+        first.receipt.level == Level::Accepted
+            && cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION
+    })
 }
 
 /// A write of one batch from its own buffer.

@@ -1,9 +1,8 @@
 //! While bandwidth is short, logs wait for their turn, and their batches gather into writes that are worth a request.
 //!
 //! Callers of a saturated drive wait anyway. Most of that queue is kept here instead of in the drive, and the log that
-//! has waited longest goes next.
+//! has waited longest goes next. A log waits for more batches only if its own rate is likely to bring them.
 
-use super::Acknowledged;
 use crate::config::CheckedConfig;
 use crate::log::Log;
 use crate::route::WINDOW_NS;
@@ -17,7 +16,7 @@ const WAITING_SHARE: f64 = 2.0 / 3.0;
 /// This fraction (1/n) of the queue stays free of waiting appends, so that it does not fill while the drive is idle.
 const SPARE_SLOTS_FRACTION: usize = 4;
 /// An append whose caller is waiting is delayed by at most this many mean commit durations, and at most `WAIT_MAX_NS`.
-const WAIT_COMMITS: u64 = 6;
+const WAIT_COMMITS: u64 = 2;
 const WAIT_MAX_NS: u64 = 50_000_000;
 /// The share of `flush_interval` for which an `Accepted` append waits. The rest is for its write.
 const ACCEPTED_WAIT_SHARE: f64 = 0.9;
@@ -41,8 +40,9 @@ pub fn is_needed_now(log: &Log<Admitted>) -> bool {
 struct Load {
     /// The most payload bytes that callers had outstanding.
     peak_bytes: usize,
-    /// The sum of each append's payload times its latency.
-    byte_ns: f64,
+    written_bytes: usize,
+    /// For how long in all logs were overdue when they got their turn.
+    overdue_ns: u64,
     commits: u64,
     commit_ns: u64,
     accepted: usize,
@@ -51,6 +51,8 @@ struct Load {
 #[derive(Clone, Copy)]
 struct Turn {
     due_ns: u64,
+    /// Whether it waits for more batches, and not only for a write slot.
+    gains: bool,
     appends: usize,
     bytes: usize,
 }
@@ -66,11 +68,21 @@ pub struct Gatherer {
     load_since_ns: u64,
     /// Derived from the last load.
     wait_ns: u64,
+    accepted_wait_ns: u64,
     extra_slots: usize,
-    reach_bytes: usize,
+    /// About how long a log can wait before enough is waiting behind it.
+    reach_ns: u64,
+}
+
+fn accepted_wait_max_ns(config: &CheckedConfig) -> u64 {
+    (ACCEPTED_WAIT_SHARE * config.flush_interval.as_nanos() as f64) as u64
 }
 
 impl Gatherer {
+    pub fn new(config: &CheckedConfig) -> Gatherer {
+        Gatherer { accepted_wait_ns: accepted_wait_max_ns(config), reach_ns: u64::MAX, ..Gatherer::default() }
+    }
+
     pub fn note_outstanding(&mut self, bytes: usize) {
         self.load.peak_bytes = self.load.peak_bytes.max(bytes);
     }
@@ -81,8 +93,8 @@ impl Gatherer {
     }
 
     #[inline]
-    pub fn note_written(&mut self, written: &Acknowledged) {
-        self.load.byte_ns += written.bytes as f64 * written.waited_ns as f64 / written.appends as f64;
+    pub fn note_written(&mut self, bytes: usize) {
+        self.load.written_bytes += bytes;
     }
 
     pub fn note_commit(&mut self, ns: u64) {
@@ -90,22 +102,32 @@ impl Gatherer {
         self.load.commit_ns += ns;
     }
 
-    /// Adapts the limits to the load, once per window.
+    /// Adapts the limits to the load, every other window.
     pub fn adapt(&mut self, config: &CheckedConfig, is_gathering: bool, now_ns: u64) {
         let elapsed_ns = now_ns.saturating_sub(self.load_since_ns) as f64;
-        if elapsed_ns < WINDOW_NS as f64 {
+        if elapsed_ns < 2.0 * WINDOW_NS as f64 {
             return;
         }
         let load = std::mem::take(&mut self.load);
-        self.wait_ns = WAIT_MAX_NS.min(WAIT_COMMITS * load.commit_ns / load.commits.max(1));
+        let commit_ns = load.commit_ns / load.commits.max(1);
+        // The shorter of two, so that one stall does not delay the appends after it.
+        let usual_ns = commit_ns.min(self.last_load.commit_ns / self.last_load.commits.max(1));
+        let longest_ns = accepted_wait_max_ns(config);
+        self.wait_ns = WAIT_MAX_NS.min(WAIT_COMMITS * usual_ns).min(longest_ns);
+        // The wait for a slot and the write come out of the flush interval too.
+        let left_ns = (config.flush_interval.as_nanos() as u64)
+            .saturating_sub(load.overdue_ns / load.commits.max(1) + 2 * usual_ns);
+        self.accepted_wait_ns = left_ns.clamp(self.wait_ns, longest_ns);
         // Writing once can double the rate of the journal.
         let expected = if is_gathering { (load.accepted + self.last_load.accepted) / 2 } else { 2 * load.accepted };
         let slots = ACCEPTED_QUEUE_SHARE * config.flush_interval.as_nanos() as f64 * expected as f64 / elapsed_ns;
         let slots = (slots as usize).clamp(config.outstanding_max, QUEUE_FACTOR_MAX * config.outstanding_max);
         self.extra_slots = slots - config.outstanding_max;
-        // The mean, since a single stall says nothing about the depth of the queue.
-        let outstanding_bytes = load.byte_ns / elapsed_ns * slots as f64 / config.outstanding_max as f64;
-        self.reach_bytes = (2.0 * WAITING_SHARE * outstanding_bytes) as usize;
+        let outstanding_bytes = load.peak_bytes as f64 * slots as f64 / config.outstanding_max as f64;
+        self.reach_ns = match load.written_bytes {
+            0 => u64::MAX,
+            written => (2.0 * WAITING_SHARE * elapsed_ns * outstanding_bytes / written as f64) as u64,
+        };
         self.last_load = Load { accepted: expected, ..load };
         self.load_since_ns = now_ns;
     }
@@ -115,34 +137,63 @@ impl Gatherer {
         self.extra_slots
     }
 
-    /// About how many bytes all logs together would gather between their turns.
-    pub fn reach_bytes(&self) -> usize {
-        self.reach_bytes
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    #[inline]
+    pub fn contains(&self, number: LogNumber) -> bool {
+        self.turn(number).is_some()
+    }
+
+    #[inline]
+    fn turn(&self, number: LogNumber) -> Option<Turn> {
+        if self.is_empty() { None } else { *self.turns.get(number.0)? }
+    }
+
+    /// Whether waiting is likely to take a write of `bytes` past `break_even`, or to save a whole write.
+    #[inline]
+    pub fn gains(
+        &self,
+        log: &Log<Admitted>,
+        number: LogNumber,
+        (bytes, break_even): (usize, usize),
+        now_ns: u64,
+    ) -> bool {
+        // Neither a replica nor an atomic write sends more before this is acknowledged.
+        if log.appends.queued().back().is_some_and(|last| last.repairs && last.awaits_write()) {
+            return false;
+        }
+        if let Some(turn) = self.turn(number) {
+            return turn.gains;
+        }
+        let wait_ns = if log.appends.has_queued_caller() { self.wait_ns } else { self.accepted_wait_ns };
+        let expected = log.appends.rate().bytes_in(wait_ns.min(self.reach_ns), now_ns);
+        bytes + expected >= break_even && expected >= bytes / 2
     }
 
     pub fn is_empty(&self) -> bool {
         self.by_due.is_empty()
     }
 
-    /// Makes a log with queued batches wait for its turn. With `is_full`, more of them would gain nothing.
-    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, is_full: bool) {
+    /// Makes a log with queued batches wait for its turn. Unless it `gains` by more of them, that is due now.
+    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, gains: bool) {
         let appends = &log.appends;
-        let accepted_wait_ns = (ACCEPTED_WAIT_SHARE * config.flush_interval.as_nanos() as f64) as u64;
-        let wait_ns = if is_full || is_needed_now(log) {
+        let wait_ns = if !gains || is_needed_now(log) {
             0
         } else if appends.has_queued_caller() {
-            self.wait_ns.min(accepted_wait_ns)
+            self.wait_ns
         } else if appends.queued_bytes() >= config.flush_bytes as usize {
             0
         } else {
-            accepted_wait_ns
+            self.accepted_wait_ns
         };
         let due_ns = appends.queued().front().map_or(0, |first| first.start_ns.saturating_add(wait_ns));
         let bytes = appends.queued_bytes();
         if self.turns.len() <= number.0 {
             self.turns.resize(number.0 + 1, None);
         }
-        let before = self.turns[number.0].replace(Turn { due_ns, appends: appends.queued().len(), bytes });
+        let before = self.turns[number.0].replace(Turn { due_ns, gains, appends: appends.queued().len(), bytes });
         self.waiting_appends = self.waiting_appends + appends.queued().len() - before.map_or(0, |turn| turn.appends);
         self.waiting_bytes = self.waiting_bytes + bytes - before.map_or(0, |turn| turn.bytes);
         if before.is_none_or(|turn| turn.due_ns != due_ns) {
@@ -160,17 +211,18 @@ impl Gatherer {
     }
 
     /// Takes the next log if its wait ends by `now_ns`, or if enough is waiting behind it, in bytes or in the `slots`
-    /// that the queue has now.
-    pub fn pop(&mut self, now_ns: u64, slots: usize) -> Option<LogNumber> {
+    /// that the queue has now. Returns it with the planned end of its wait.
+    pub fn pop(&mut self, now_ns: u64, may_wait: bool, slots: usize) -> Option<(LogNumber, u64)> {
         let &(due_ns, number) = self.by_due.first()?;
         let peak_bytes = self.load.peak_bytes.max(self.last_load.peak_bytes);
         let is_enough = self.waiting_bytes as f64 >= WAITING_SHARE * peak_bytes as f64
             || self.waiting_appends >= slots - slots / SPARE_SLOTS_FRACTION;
-        if due_ns > now_ns && !is_enough {
+        if may_wait && due_ns > now_ns && !is_enough {
             return None;
         }
         self.remove(number);
-        Some(number)
+        self.load.overdue_ns += now_ns.saturating_sub(due_ns);
+        Some((number, due_ns))
     }
 
     pub fn next_due_ns(&self) -> u64 {

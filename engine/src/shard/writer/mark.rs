@@ -2,6 +2,7 @@
 //! corruption from a torn write.
 
 use super::Writer;
+use super::route::Route;
 use crate::format::batch::HEADER_BYTES;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
@@ -23,7 +24,7 @@ impl Writer {
         }
         // The journal records the log's durable end meanwhile, without a request for each.
         let busy_delay = core.cx.config.idle_mark_after.saturating_mul(DELAY_WHILE_GATHERING);
-        if self.router.plan.gathers
+        if self.router.plan.saves_bandwidth()
             && self.entry_bytes_max() > 0
             && log.needs_mark()
             && let Some(left) = busy_delay.checked_sub(core.cx.elapsed_since(log.appends.last_commit_ns()))
@@ -67,7 +68,7 @@ impl Writer {
                 .then(|| self.encode_entry(&core.cx, &mut core.logs[number], number));
         }
         if may_be_direct {
-            return self.encode_direct(&core.cx, &mut core.logs[number], number);
+            return self.encode_direct(&core.cx, &mut core.logs[number], number, Route::Direct);
         }
         if log.backlog.is_empty() {
             // It is on the direct path from here on, or the file would be evicted again before the durable marker.

@@ -1,6 +1,7 @@
 //! Measures a shard's traffic for the store's [routing](crate::route), and fetches the plan.
 
-use crate::route::{Destination, Plan, Traffic};
+use super::write_back::WriteBack;
+use crate::route::{CommitTimer, Destination, Plan, Traffic};
 use crate::shard::context::Context;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -13,7 +14,7 @@ pub struct Meter {
     pub traffic: Traffic,
     shard: Option<usize>,
     report_ns: u64,
-    busy_since_ns: Option<u64>,
+    timer: CommitTimer,
     /// When the thread last woke up or reported, unless it is asleep.
     awake_since_ns: Option<u64>,
     /// The totals at the last report.
@@ -23,18 +24,20 @@ pub struct Meter {
 
 #[derive(Clone, Copy)]
 struct Totals {
-    writes: u64,
+    requests: u64,
     written_bytes: u64,
     spilled_bytes: u64,
     segment_waits: u64,
 }
 
 impl Meter {
-    /// Records at the end of a turn whether appends are outstanding.
-    #[inline]
-    pub fn note_busy(&mut self, is_busy: bool, now_ns: u64) {
-        let since_ns = std::mem::replace(&mut self.busy_since_ns, is_busy.then_some(now_ns));
-        self.traffic.busy_ns += since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+    pub fn note_commit(&mut self, started_ns: u64, now_ns: u64) {
+        self.timer.note(&mut self.traffic.time, started_ns, now_ns);
+    }
+
+    /// The longest that a commit takes without counting as queued.
+    pub fn commit_limit_ns(&self) -> u64 {
+        self.timer.limit_ns()
     }
 
     /// Records at the start of a turn that the thread is awake.
@@ -44,7 +47,7 @@ impl Meter {
     }
 
     pub fn note_sleep(&mut self, now_ns: u64) {
-        self.traffic.awake_ns += self.awake_since_ns.take().map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+        self.traffic.time.awake_ns += self.awake_since_ns.take().map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
     }
 
     #[inline]
@@ -52,22 +55,23 @@ impl Meter {
         now_ns >= self.report_ns
     }
 
-    /// Reports the traffic, given the bytes that wait for write-back now. Returns the plan to follow.
-    pub fn report<D: Disk>(&mut self, cx: &Context<D>, backlog_bytes: usize) -> Plan {
+    /// Reports the traffic, given the state of write-back. Returns the plan to follow.
+    pub fn report<D: Disk>(&mut self, cx: &Context<D>, write_back: &WriteBack) -> Plan {
         let now_ns = cx.now().boot_ns;
-        self.note_busy(self.busy_since_ns.is_some(), now_ns);
         self.note_sleep(now_ns);
         self.note_awake(now_ns);
         self.report_ns = now_ns + REPORT_INTERVAL_NS;
-        let (writes, written_bytes) = cx.queue.counters.writes.total();
+        let (requests, written_bytes) = cx.queue.counters.writes.total();
         let segment_waits = cx.queue.counters.rolls_waited.load(Ordering::Relaxed);
         let spilled_bytes = cx.queue.counters.writes.bytes(Destination::Spill);
-        let totals = Totals { writes, written_bytes, spilled_bytes, segment_waits };
+        let totals = Totals { requests, written_bytes, spilled_bytes, segment_waits };
         // The counters outlive a shard that is reopened.
         let last = self.totals.replace(totals).unwrap_or(totals);
+        let backlog_bytes = write_back.memory();
         let traffic = Traffic {
+            is_behind: write_back.is_behind(&cx.config),
             backlog_growth: backlog_bytes as i64 - std::mem::replace(&mut self.backlog_bytes, backlog_bytes) as i64,
-            writes: writes - last.writes,
+            requests: requests - last.requests,
             written_bytes: written_bytes - last.written_bytes,
             spilled_bytes: spilled_bytes - last.spilled_bytes,
             segment_waits: segment_waits - last.segment_waits,

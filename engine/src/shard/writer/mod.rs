@@ -1,6 +1,7 @@
 //! The append path: `admit` assigns offsets; `stage`, `gather`, `route` and `encode` put batches into a `journal` frame
 //! or a `direct` write; `acknowledge` publishes and responds. `write_back` later copies journalled batches to segments.
 
+mod accept;
 mod acknowledge;
 mod admit;
 mod direct;
@@ -20,8 +21,9 @@ pub use acknowledge::Acknowledged;
 pub use admit::refusal;
 
 use crate::config::CheckedConfig;
+use crate::log::rate::Rate;
 use crate::log::{Log, Staged};
-use crate::route::Plan;
+use crate::route::{Load, Plan};
 use crate::scheduler::observer::{Arrival, Observer};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
@@ -60,12 +62,15 @@ pub struct Demand {
 pub struct Writer {
     pub tailing_readers: tailing_readers::TailingReaders,
     throttle: throttle::Throttle,
+    acceptor: accept::Acceptor,
     meter: meter::Meter,
     gatherer: gather::Gatherer,
     router: Router,
     direct: DirectPath,
     journal: Journal,
     write_back: WriteBack,
+    /// The rate at which payload is written.
+    written: Rate,
     last_commit_ns: u64,
     /// When background work is due without any other event.
     deadline_ns: u64,
@@ -92,8 +97,9 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(config: &CheckedConfig) -> Writer {
-        let mut writer = Writer::default();
+    pub fn new(config: &CheckedConfig, block_bytes: usize) -> Writer {
+        let mut writer = Writer { gatherer: gather::Gatherer::new(config), ..Writer::default() };
+        writer.router.block_bytes = block_bytes;
         writer.write_back.pages = Pages::new(config);
         writer
     }
@@ -142,8 +148,8 @@ impl Writer {
     pub fn begin_turn<D: Disk>(&mut self, cx: &Context<D>) {
         self.meter.note_awake(cx.now().boot_ns);
         if self.meter.is_due(cx.now().boot_ns) {
-            let plan = self.meter.report(cx, self.write_back.memory());
-            self.gatherer.adapt(&cx.config, self.router.plan.gathers, cx.now().boot_ns);
+            let plan = self.meter.report(cx, &self.write_back);
+            self.gatherer.adapt(&cx.config, plan.saves_bandwidth(), cx.now().boot_ns);
             self.follow(cx, plan);
         }
         #[cfg(feature = "simulation")]
@@ -152,19 +158,25 @@ impl Writer {
         }
     }
 
-    fn follow<D>(&mut self, cx: &Context<D>, plan: Plan) {
+    fn follow<D: Disk>(&mut self, cx: &Context<D>, plan: Plan) {
         self.router.plan = plan;
-        self.write_back.set_spill_below(plan.spill_below);
-        cx.ledger().set_freed_early_max(if plan.gathers { self.gatherer.extra_slots() } else { 0 });
+        self.write_back.follow(plan, self.meter.commit_limit_ns());
+        self.direct.adapt(cx, self.written, self.meter.commit_limit_ns());
+        self.acceptor.adapt(cx, self.written, plan.load != Load::Light);
+        self.journal.set_congested(plan.load != Load::Light);
+        cx.ledger().set_freed_early_max(if plan.direct_share > 0.0 { self.gatherer.extra_slots() } else { 0 });
     }
 
     /// Forgets a deleted log.
     pub fn forget(&mut self, number: LogNumber) {
         self.gatherer.remove(number);
+        self.acceptor.forget(number);
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
-    pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+    pub fn end_round<D>(&mut self, core: &mut Core<D>) {
+        self.acceptor.resume(core);
+        let Core { logs, cx, .. } = core;
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
         self.write_back.pages.evict(logs, &mut self.spent);
@@ -189,13 +201,6 @@ impl Writer {
         let last_commit_ns = if self.direct.is_busy() { core.cx.now().boot_ns } else { self.last_commit_ns };
         self.deadline_ns =
             write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.backlogs(), last_commit_ns));
-    }
-
-    /// Precedes each wait.
-    #[inline]
-    pub fn end_turn<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
-        let is_busy = self.is_committing() || logs.scheduled() > 0 || !self.gatherer.is_empty();
-        self.meter.note_busy(is_busy, cx.now().boot_ns);
     }
 
     /// Precedes a wait that may block.
@@ -225,12 +230,12 @@ impl Writer {
 
     /// Whether logs wait for their turn.
     pub fn is_gathering(&self) -> bool {
-        self.router.plan.gathers
+        self.router.plan.saves_bandwidth()
     }
 
     pub fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
         // Without a free slot, the next completion gives the turn.
-        let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot(cx);
+        let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot();
         let turn_ns = if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns() };
         self.deadline_ns.min(if has_turn { turn_ns } else { u64::MAX })
     }
@@ -274,15 +279,13 @@ impl Writer {
     }
 
     /// What was acknowledged since the last call.
-    pub fn take_acknowledged(&mut self) -> Acknowledged {
+    pub fn take_acknowledged(&mut self, now_ns: u64) -> Acknowledged {
         if self.acknowledged.appends == 0 {
             return Acknowledged::default();
         }
-        self.gatherer.note_written(&self.acknowledged);
-        let traffic = &mut self.meter.traffic;
-        traffic.appends += self.acknowledged.appends as u64;
-        traffic.appended_bytes += self.acknowledged.bytes as u64;
-        traffic.waited_ns += self.acknowledged.waited_ns;
+        self.gatherer.note_written(self.acknowledged.bytes);
+        self.written.add(self.acknowledged.bytes, now_ns);
+        self.meter.traffic.appended_bytes += self.acknowledged.bytes as u64;
         std::mem::take(&mut self.acknowledged)
     }
 

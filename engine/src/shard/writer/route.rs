@@ -1,22 +1,28 @@
 //! Applies the store's plan to a log: the journal, or a write straight to the segment.
 
+use super::encode::PIPELINE_BYTES;
 use crate::format::batch::{HEADER_BYTES, total_length};
 use crate::log::{Level, Log};
-use crate::route::{Candidate, Plan};
+use crate::route::{Candidate, Load, Plan};
 use crate::shard::protocol::{Admitted, LogNumber};
 
 /// A log counts as the shard's sole writer after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
-/// The backlog that a direct write of any size may take along.
+/// The backlog that a direct write of any size may take along, or this fraction (1/n) of what callers have in flight.
 const CARRY_BYTES: usize = 64 << 10;
+const CARRY_FRACTION: usize = 16;
 /// A backlog can force a direct write into the journal. Once in this many such detours, it is written back instead.
 const DETOURS_MAX: u32 = 8;
+/// How far diverted writes may run ahead of the plan's share, or behind it.
+const CREDIT_BYTES_MAX: i64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Route {
     Journal,
     /// Straight to the segment, together with the log's backlog.
     Direct,
+    /// As `Direct`, to save bandwidth.
+    Diverted,
     /// As `Direct`, once the backlog is written back.
     AfterWriteBack,
 }
@@ -29,20 +35,59 @@ pub struct Router {
     detours: u32,
     /// The most payload bytes that callers lately had in flight.
     outstanding: usize,
+    /// The bytes that the plan's share allows to be diverted now.
+    credit: i64,
+    /// The file system's block size.
+    pub block_bytes: usize,
 }
 
 impl Router {
+    /// Whether a direct write can take the log's backlog along, without adding much to the queue that callers see.
+    pub fn may_carry(&self, log: &Log<Admitted>) -> bool {
+        let bytes_max = CARRY_BYTES.max(log.appends.queued_bytes()).max(self.outstanding / CARRY_FRACTION);
+        log.backlog.bytes() <= bytes_max || log.has_direct_writes()
+    }
+
+    /// Whether another log may be diverted, while `waiting_bytes` are about to be.
+    #[inline]
+    pub fn may_divert(&self, waiting_bytes: usize) -> bool {
+        let share = self.plan.direct_share;
+        share > 0.0 && self.credit >= ((1.0 - share) * waiting_bytes as f64) as i64
+    }
+
+    /// Balances the bytes that took each route against the plan's share.
+    #[inline]
+    pub fn charge(&mut self, route: Route, bytes: usize, waiting_bytes: usize) {
+        let share = self.plan.direct_share;
+        let earned = match route {
+            Route::Journal => share,
+            Route::Diverted => share - 1.0,
+            Route::Direct | Route::AfterWriteBack => 0.0,
+        };
+        let reserved = ((1.0 - share) * waiting_bytes as f64) as i64;
+        self.credit =
+            (self.credit + (earned * bytes as f64) as i64).clamp(-CREDIT_BYTES_MAX, reserved + CREDIT_BYTES_MAX);
+    }
+
+    #[inline]
+    pub fn candidate(&self, log: &Log<Admitted>) -> Candidate {
+        let active = log.segments.active();
+        Candidate {
+            bytes: log.appends.queued_bytes() + HEADER_BYTES * log.appends.queued().len(),
+            backlog: log.backlog.bytes(),
+            is_closed: active.is_some_and(|active| active.file.is_none()),
+            is_unwritten: active.is_none_or(|active| !active.prewritten),
+            outstanding: self.outstanding,
+            block_bytes: self.block_bytes,
+        }
+    }
+
     pub fn has_sole_log(&self) -> bool {
         self.writes_until_sole == 0
     }
 
     pub fn is_sole(&self, number: LogNumber) -> bool {
         self.has_sole_log() && self.last.is_none_or(|last| last == number)
-    }
-
-    /// Whether the log's batches wait for its turn among other logs.
-    pub fn gathers(&self, number: LogNumber) -> bool {
-        self.plan.gathers && !self.is_sole(number)
     }
 
     pub fn note_outstanding(&mut self, bytes: usize) {
@@ -66,33 +111,38 @@ impl Router {
         &mut self,
         log: &Log<Admitted>,
         number: LogNumber,
+        may_divert: bool,
         entry_max: usize,
         carry_max: impl FnOnce() -> usize,
     ) -> Route {
         let Some(first) = log.appends.queued().front() else { return Route::Direct };
-        let (length, queued, backlog) =
-            (total_length(first.batch.payload().len()), log.appends.queued_bytes(), log.backlog.bytes());
-        let active = log.segments.active();
+        let length = total_length(first.batch.payload().len());
+        let write = self.candidate(log);
         // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
-        let is_cheap = || first.receipt.level < Level::Durable || active.is_some_and(|active| active.prewritten);
-        let bypasses = self.plan.prefers_direct(Candidate {
-            bytes: queued + HEADER_BYTES * log.appends.queued().len(),
-            backlog,
-            is_closed: active.is_some_and(|active| active.file.is_none()),
-            is_unwritten: active.is_none_or(|active| !active.prewritten),
-            outstanding: self.outstanding,
-        }) || (self.is_sole(number) && self.plan.allows_direct() && is_cheap());
-        if length <= entry_max && !bypasses {
+        let is_cheap = || first.receipt.level < Level::Durable || !write.is_unwritten;
+        let bypasses = length > entry_max
+            || self.plan.prefers_direct(write)
+            || (self.is_sole(number) && self.plan.allows_direct() && is_cheap());
+        let is_diverted = may_divert && self.plan.direct_share > 0.0 && write.bytes >= self.plan.break_even(write);
+        if !bypasses && !is_diverted {
             return Route::Journal;
         }
-        let may_carry = self.plan.gathers || backlog <= CARRY_BYTES.max(queued);
-        if backlog == 0
+        if write.backlog == 0
             || log.has_direct_writes()
-            || (may_carry && log.active_file().is_some() && backlog + length <= carry_max())
+            || (self.may_carry(log) && log.active_file().is_some() && write.backlog + length <= carry_max())
         {
-            return Route::Direct;
+            return if is_diverted && (!bypasses || self.plan.saves_bandwidth()) {
+                Route::Diverted
+            } else {
+                Route::Direct
+            };
+        }
+        if !bypasses {
+            return Route::Journal;
         }
         self.detours = (self.detours + 1) % DETOURS_MAX;
-        if length > entry_max || self.detours == 0 { Route::AfterWriteBack } else { Route::Journal }
+        // A saturated drive would never catch up with a log whose detours keep adding to its backlog.
+        let is_stuck = self.plan.load == Load::Saturated && write.bytes >= PIPELINE_BYTES;
+        if length > entry_max || self.detours == 0 || is_stuck { Route::AfterWriteBack } else { Route::Journal }
     }
 }

@@ -6,46 +6,94 @@ use super::{Writer, gather, throttle};
 use crate::config::SmallCommits;
 use crate::error::AppendError;
 use crate::format::batch::total_length;
+use crate::log::Log;
+use crate::route::Load;
 use crate::segment::active::Active;
-use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
-use crate::shard::protocol::LogNumber;
+use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::Segments;
 use crate::shard::segments::roll::NoSpace;
 use strandline_disk::{BLOCK, Disk};
+
+/// When a log's queued batches are staged.
+enum Timing {
+    Now {
+        may_divert: bool,
+    },
+    /// Once a write slot is free, and after a wait for more batches if it `gains` by that.
+    InTurn {
+        gains: bool,
+    },
+}
 
 impl Writer {
     /// Stages a log's next write if it can. If not, a completion, a timer or this call schedules the log again.
     #[inline]
     pub fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
-        let log = &core.logs[number];
-        let plan = self.router.plan;
-        // Back-pressure has its own timer, and a shard's only log gathers while its last write is in flight.
-        if plan.gathers
-            && log.appends.queued().front().is_some_and(|first| first.start_ns <= core.cx.now().boot_ns)
-            && !(self.router.is_sole(number) && self.gatherer.is_empty())
-        {
-            let is_full = log.appends.queued_bytes() >= PIPELINE_BYTES.max(2 * plan.direct_from);
-            self.gatherer.enqueue(&core.cx.config, log, number, is_full);
-        } else {
-            self.stage_now(core, segments, number);
+        match self.timing(&mut core.logs[number], number, core.cx.now().boot_ns) {
+            Timing::Now { may_divert } => self.stage_now(core, segments, number, may_divert),
+            Timing::InTurn { gains } => self.gatherer.enqueue(&core.cx.config, &core.logs[number], number, gains),
         }
+    }
+
+    #[inline]
+    fn timing(&mut self, log: &mut Log<Admitted>, number: LogNumber, now_ns: u64) -> Timing {
+        let plan = &self.router.plan;
+        let is_waiting = self.gatherer.contains(number);
+        let may_divert = is_waiting || self.router.may_divert(self.gatherer.waiting_bytes());
+        let is_crowded = plan.load != Load::Light && !self.direct.has_free_slot();
+        if !may_divert && !is_crowded {
+            return Timing::Now { may_divert };
+        }
+        // Back-pressure has its own timer, and a shard's only log gathers while its last write is in flight.
+        let is_ready = log.appends.queued().front().is_some_and(|first| first.start_ns <= now_ns);
+        if !is_ready || (self.router.is_sole(number) && self.gatherer.is_empty()) {
+            return Timing::Now { may_divert };
+        }
+        let write = self.router.candidate(log);
+        let break_even = plan.break_even(write);
+        let is_full = write.bytes >= PIPELINE_BYTES.max(2 * break_even);
+        if is_full || !may_divert {
+            // The queue is kept here, where neither the journal nor a roll has to wait for it.
+            let queues = (is_full || plan.prefers_direct(write)) && (is_crowded || !self.gatherer.is_empty());
+            return if queues { Timing::InTurn { gains: false } } else { Timing::Now { may_divert } };
+        }
+        let gains = self.gatherer.gains(log, number, (write.bytes, break_even), now_ns);
+        if !is_waiting && !gains && write.bytes < break_even {
+            return Timing::Now { may_divert };
+        }
+        if !is_waiting && (!self.router.may_carry(log) || self.write_back.is_writing(number)) {
+            // It keeps to the journal until paced write-back has made way.
+            self.write_back.make_due(log, number);
+            return Timing::Now { may_divert };
+        }
+        Timing::InTurn { gains }
     }
 
     /// Takes the next log whose batches have gathered for long enough.
     #[inline]
-    pub fn next_gathered<D: Disk>(&mut self, cx: &Context<D>) -> Option<LogNumber> {
-        if self.gatherer.is_empty() || (self.router.plan.gathers && !self.direct.has_free_slot(cx)) {
+    pub fn next_gathered<D: Disk>(&mut self, Core { cx, logs, .. }: &mut Core<D>) -> Option<LogNumber> {
+        if self.gatherer.is_empty() || !self.direct.has_free_slot() {
             return None;
         }
-        let may_wait = self.router.plan.gathers && gather::may_wait(cx);
+        let now_ns = cx.now().boot_ns;
+        let may_wait = self.router.plan.direct_share > 0.0 && gather::may_wait(cx);
         let slots = cx.config.outstanding_max + cx.ledger().freed_early();
-        self.gatherer.pop(if may_wait { cx.now().boot_ns } else { u64::MAX }, slots)
+        let (number, due_ns) = self.gatherer.pop(now_ns, may_wait, slots)?;
+        // A deliberate wait is no part of the latency that background work is held to.
+        logs[number].appends.postpone_arrivals(cx.common.services.scheduler.arrival(due_ns.min(now_ns)));
+        Some(number)
     }
 
     /// As [`Writer::stage`], without waiting for the log's turn.
-    pub fn stage_now<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
+    pub fn stage_now<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        segments: &mut Segments,
+        number: LogNumber,
+        may_divert: bool,
+    ) {
         let log = &core.logs[number];
         if !log.appends.has_queued() {
             return;
@@ -59,20 +107,22 @@ impl Writer {
         if throttle::must_wait(core, number) || lingers(core, number) {
             return;
         }
-        let Some(route) = self.take_slot(core, number) else { return };
-        if route == Route::Direct && core.logs[number].segments.active().is_some_and(|active| active.file.is_none()) {
+        let Some(route) = self.take_slot(core, number, may_divert) else { return };
+        if route != Route::Journal && core.logs[number].segments.active().is_some_and(|active| active.file.is_none()) {
             core.logs[number].close_active_file();
             return segments.reopen(core, number);
         }
         match segments.reserve(core, number) {
             Ok(()) => {
                 let log = &mut core.logs[number];
+                let queued_bytes = log.appends.queued_bytes();
                 let is_left_over = if route == Route::Journal {
                     self.encode_entry(&core.cx, log, number);
                     log.appends.has_queued()
                 } else {
-                    self.encode_direct(&core.cx, log, number).is_none()
+                    self.encode_direct(&core.cx, log, number, route).is_none()
                 };
+                self.note_staged(route, queued_bytes - log.appends.queued_bytes());
                 // The frame is full, no buffer was free, or the next batch gets a write of its own.
                 if is_left_over {
                     core.logs.schedule(number);
@@ -93,8 +143,22 @@ impl Writer {
         }
     }
 
+    #[inline]
+    fn note_staged(&mut self, route: Route, bytes: usize) {
+        self.router.charge(route, bytes, self.gatherer.waiting_bytes());
+        let traffic = &mut self.meter.traffic;
+        if route == Route::Journal {
+            traffic.journalled_bytes += bytes as u64;
+        } else {
+            traffic.direct_bytes += bytes as u64;
+        }
+        if route == Route::Diverted {
+            traffic.diverted_bytes += bytes as u64;
+        }
+    }
+
     /// The route for a log's next write, if that may start beside what is in flight.
-    fn take_slot<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Option<Route> {
+    fn take_slot<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, may_divert: bool) -> Option<Route> {
         let (config, log) = (&core.cx.config, &core.logs[number]);
         let (in_flight, is_direct) = (log.appends.flights().len(), log.has_direct_writes());
         let is_worthwhile = log.appends.queued_bytes() >= PIPELINE_BYTES || config.small_commits == SmallCommits::Pad;
@@ -110,12 +174,12 @@ impl Writer {
                 config.commit_bytes_max as usize - 2 * BLOCK
             }
         };
-        match self.router.choose(log, number, self.entry_bytes_max(), carry_max) {
-            Route::Direct => {
+        match self.router.choose(log, number, may_divert, self.entry_bytes_max(), carry_max) {
+            route @ (Route::Direct | Route::Diverted) => {
                 let may_overlap = is_direct
                     && in_flight < config.commit_depth
                     && log.segments.active().is_some_and(Active::ends_on_a_block);
-                return (in_flight == 0 || may_overlap).then_some(Route::Direct);
+                return (in_flight == 0 || may_overlap).then_some(route);
             }
             Route::AfterWriteBack => {
                 self.request_write_back(log, number);

@@ -20,6 +20,7 @@ use maintain::Maintenance;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
@@ -27,6 +28,8 @@ const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
 /// Callers, encoding and the disk each need a frame's worth to work on.
 const PIPELINE_STAGES: usize = 3;
+/// How long a frame of `Accepted` appends may wait to fill up.
+const HOLD_MAX: Duration = Duration::from_millis(5);
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
 
@@ -71,6 +74,8 @@ struct OpenFrame {
     members: Vec<(LogNumber, Range<Position>)>,
     /// The strongest level that its batches wait for.
     level: Option<Level>,
+    /// Since when it has been held back.
+    held_since_ns: Option<u64>,
 }
 
 /// Logs whose durable end is still to be recorded. With that record, recovery reports lost batches as damage even if
@@ -104,6 +109,7 @@ pub struct Journal {
     outstanding: usize,
     /// A frame may be missing. Replay would stop there, so no frame is written until the tail has passed it.
     failure: Option<DiskError>,
+    is_congested: bool,
     maintenance: Maintenance,
     growth: grow::Growth,
 }
@@ -222,7 +228,21 @@ impl Journal {
             self.open.buffer = None;
             return false;
         }
-        (self.writing == 0 || self.open.builder.bytes() >= self.full_bytes()) && self.submit(core, mailbox)
+        let is_full = self.open.builder.bytes() >= self.full_bytes();
+        (is_full || (self.writing == 0 && !self.holds_back(&core.cx))) && self.submit(core, mailbox)
+    }
+
+    pub fn set_congested(&mut self, is_congested: bool) {
+        self.is_congested = is_congested;
+    }
+
+    /// Whether the open frame waits to fill up. That saves a congested drive requests, if no caller waits for it.
+    fn holds_back<D: Disk>(&mut self, cx: &Context<D>) -> bool {
+        if !self.is_congested || self.open.level != Some(Level::Accepted) || cx.is_closing() {
+            return false;
+        }
+        let since_ns = *self.open.held_since_ns.get_or_insert(cx.now().boot_ns);
+        cx.elapsed_since(since_ns) < HOLD_MAX.min(cx.config.flush_interval / 10)
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
@@ -243,6 +263,7 @@ impl Journal {
         let (plain, started_ns) = (is_plain.then(|| cx.common.failures.count()), cx.now().boot_ns);
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
+        self.open.held_since_ns = None;
         self.outstanding -= self.outstanding / 8;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
         self.head = end;

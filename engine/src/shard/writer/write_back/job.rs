@@ -25,6 +25,15 @@ async fn yield_to_commit<D: Disk>(env: &Env<D>, ticket: &Ticket, image: &Image) 
     }
 }
 
+/// The length of the write at `at`. Pieces are about equal, and end on the file system's blocks if they can.
+fn next_piece<D: Disk>(env: &Env<D>, image: &Image, at: Position) -> usize {
+    let left = image.span.end.block_ceiling(BLOCK).since(at) as usize;
+    let buffer_max = PIECE_BYTES_MAX.min((env.disk.pool().largest() / 32).next_multiple_of(BLOCK));
+    let piece_max = env.window.piece_bytes(image.bytes()).min(buffer_max);
+    let end = at.plus(left.div_ceil(left.div_ceil(piece_max))).block_ceiling(env.disk.block_bytes());
+    (end.since(at) as usize).min(left).min(buffer_max)
+}
+
 /// Returns false if the flush of another file failed meanwhile, which may have dropped these writes.
 pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticket: &Ticket) -> Result<bool, DiskError> {
     let (disk, seen) = (&env.disk, env.common.failures.count());
@@ -32,11 +41,8 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
     while at < end {
-        let length = ticket
-            .take(
-                (end.since(at) as usize).min(PIECE_BYTES_MAX).min((disk.pool().largest() / 32).next_multiple_of(BLOCK)),
-            )
-            .await;
+        let length = ticket.take(next_piece(env, image, at)).await;
+        let _permit = env.window.admit(length, ticket.is_hurried()).await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
         yield_to_commit(env, ticket, image).await;
@@ -69,10 +75,12 @@ pub async fn spill<D: Disk>(
         transfer::write(disk, &file, file::header_buffer(disk, &header).await, Position(0), true).await.1?;
         env.confirm_flushes_since(seen).await?;
     }
-    let mut unpaid: usize = members.iter().map(|member| member.entry.length).sum();
+    let bytes: usize = members.iter().map(|member| member.entry.length).sum();
+    let mut unpaid = bytes;
     while unpaid > 0 {
         unpaid -= ticket.take(unpaid).await;
     }
+    let _permit = env.window.admit(bytes, ticket.is_hurried()).await;
     let (mut buffer, mut builder) = (transfer::take_buffer(disk, header.frame_bytes).await, FrameBuilder::default());
     for Member { entry, image, .. } in members {
         image.copy_to(entry.position, &mut builder.space(&mut buffer)[..entry.length]);

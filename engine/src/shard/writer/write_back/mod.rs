@@ -15,7 +15,9 @@ use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
 use crate::log::Log;
 use crate::log::backlog::{Cursor, Image, NO_LSN};
+use crate::log::rate::Rate;
 use crate::log::spilled::Spilled;
+use crate::route::Plan;
 use crate::scheduler::write_back::{Pacer, Ticket};
 use crate::segment::source::SegmentSource;
 use crate::shard::context::{Context, Mailbox};
@@ -33,8 +35,9 @@ use std::rc::Rc;
 
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 
-/// A backlog of this size is written without waiting for its age or for memory pressure.
-const LARGE_BYTES: usize = 2 << 20;
+/// A backlog of this size is written without waiting for its age or for memory pressure. Larger ones would save
+/// little, and leave less of the buffer for a rise of the load.
+const LARGE_BYTES: usize = 384 << 10;
 /// Before a roll, which waits for the backlog, that size falls to this.
 const BEFORE_ROLL_BYTES: usize = 128 << 10;
 
@@ -82,6 +85,13 @@ pub struct WriteBack {
     /// The journal's byte count at the last grant, and when it was last busy.
     granted_for: u64,
     busy_ns: u64,
+    plan: Plan,
+    journalled: Rate,
+    commit_limit_ns: u64,
+    /// How full the buffer or the journal is.
+    usage: f64,
+    /// Then the oldest backlog goes before large ones, since only it frees the journal.
+    is_journal_fuller: bool,
 }
 
 impl WriteBack {
@@ -105,8 +115,16 @@ impl WriteBack {
         self.memory
     }
 
-    pub fn set_spill_below(&mut self, bytes: usize) {
-        self.spill.below_bytes = bytes;
+    /// Whether appends outrun write-back.
+    pub fn is_behind(&self, config: &CheckedConfig) -> bool {
+        !self.is_stalled && self.memory as f64 / self.capacity(config) as f64 > schedule::USAGE_BEHIND
+    }
+
+    /// Takes the plan, and the longest that a commit takes without counting as queued.
+    pub fn follow(&mut self, plan: Plan, commit_limit_ns: u64) {
+        self.plan = plan;
+        self.commit_limit_ns = commit_limit_ns;
+        self.spill.below_bytes = plan.spill_below;
     }
 
     pub fn is_full(&self, config: &CheckedConfig) -> bool {
@@ -175,11 +193,18 @@ impl WriteBack {
         let bytes = log.backlog.bytes();
         if bytes >= BEFORE_ROLL_BYTES && !log.backlog.is_large && bytes >= large_bytes(log) && !self.is_writing(number)
         {
-            log.backlog.is_large = true;
-            self.large.push_back(number);
+            self.make_due(log, number);
             if large_bytes(log) < LARGE_BYTES {
                 self.before_roll = LARGE_BYTES.min(self.before_roll + bytes);
             }
+        }
+    }
+
+    /// Queues a backlog for paced write-back, whatever its age.
+    pub fn make_due(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+        if !log.backlog.is_large && !self.is_writing(number) {
+            log.backlog.is_large = true;
+            self.large.push_back(number);
         }
     }
 
@@ -247,6 +272,7 @@ impl WriteBack {
         if self.is_stalled || !self.stranded.is_empty() {
             rescue_ns = self.rescue_stranded(core, mailbox, journal, last_commit_ns);
         }
+        self.limit_window(&core.cx, journal, last_commit_ns);
         if self.memory == 0 && !self.spill.has_file() {
             return rescue_ns;
         }
@@ -278,6 +304,9 @@ impl WriteBack {
         self.held.extend(self.waiting.remove_entry(&(lsn, number)).map(|(key, _)| key));
         let in_flight = log.appends.flights().front().and_then(|flight| flight.entry);
         let (mut image, file) = (log.backlog.image(in_flight), file_cache::open_active(&env, active));
+        if !active.prewritten {
+            env.queue.counters.writes.note_conversion();
+        }
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());

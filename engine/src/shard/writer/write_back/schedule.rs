@@ -13,8 +13,8 @@ use strandline_disk::Disk;
 
 /// Write-back starts at this usage of the buffer or the journal, and speeds up from there.
 const USAGE_LOW: f64 = 0.6;
-/// Backlogs move to the spill file in larger frames from this usage on.
-const USAGE_BEHIND: f64 = 0.8;
+/// From this usage on, the drive counts as congested, and backlogs move to the spill file in larger frames.
+pub(super) const USAGE_BEHIND: f64 = 0.8;
 const USAGE_HIGH: f64 = 0.95;
 /// Batches in the spill file wait this many times as long as those in memory.
 const SPILL_AGES: u64 = 20;
@@ -27,6 +27,8 @@ const IDLE_NS: u64 = 2_000_000;
 /// Jobs while idle, so that the next commit does not meet a burst.
 const IDLE_JOBS_MAX: usize = 2;
 const IDLE_GRANT_BYTES: i64 = 128 << 10;
+/// The limit on background writes is lifted after this long without a commit.
+const WINDOW_IDLE_NS: u64 = 20_000_000;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Pace {
@@ -36,6 +38,22 @@ enum Pace {
 }
 
 impl WriteBack {
+    /// Keeps as much background I/O in flight as is journalled during one commit, and more while write-back lags.
+    pub(super) fn limit_window<D: Disk>(&mut self, cx: &Context<D>, journal: &Journal, last_commit_ns: u64) {
+        let now_ns = cx.now().boot_ns;
+        let of_journal = self.oldest_lsn().map_or(0.0, |lsn| journal.usage(lsn));
+        let of_memory = self.memory as f64 / self.capacity(&cx.config) as f64;
+        self.usage = of_journal.max(of_memory);
+        self.is_journal_fuller = of_journal > of_memory;
+        let is_idle = now_ns > last_commit_ns + WINDOW_IDLE_NS && !journal.is_committing();
+        if is_idle || self.usage >= 1.0 || cx.is_closing() {
+            return cx.window.set_limit(usize::MAX);
+        }
+        let per_commit = self.journalled.bytes_in(self.commit_limit_ns, now_ns);
+        self.pacer.set_piece_bytes(per_commit / 4 * 3);
+        cx.window.set_limit(self.plan.background_bytes(per_commit, self.usage));
+    }
+
     /// Starts the jobs that nothing waits for, and returns when to call again.
     pub(super) fn start_due<D: Disk>(
         &mut self,
@@ -47,8 +65,7 @@ impl WriteBack {
         let (config, now_ns, completed) = (&core.cx.config, core.cx.now().boot_ns, journal.completed_lsn());
         let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
         let age_ns = config.erase_step().map_or(age, |step| age.min(step / 2)).as_nanos() as u64;
-        let of_journal = self.oldest_lsn().map_or(0.0, |lsn| journal.usage(lsn));
-        let usage = of_journal.max(self.memory as f64 / self.capacity(config) as f64);
+        let usage = self.usage;
         // A full spill file stalls nothing, since backlogs then go to their segments.
         let of_spill =
             self.oldest_spilled(core).next().map_or(0.0, |((lsn, _), _)| self.spill.usage(lsn).min(USAGE_HIGH));
@@ -76,7 +93,9 @@ impl WriteBack {
             if pace != Pace::Urgent && !self.pacer.has_spare_credit() {
                 break;
             }
-            let numbers = if let Some((lsn, number)) = self.pop_large(core) {
+            let numbers = if (oldest.is_none() || !self.is_journal_fuller)
+                && let Some((lsn, number)) = self.pop_large(core)
+            {
                 Vec::from_iter((lsn < completed && self.can_start(core, number)).then_some(number))
             } else if drain_ns <= now_ns && (oldest.is_none() || of_spill >= usage || retire_ns == 0) {
                 // Neighbours share their reads.
@@ -127,6 +146,7 @@ impl WriteBack {
     /// Lets the running jobs write in proportion to the appends since the last call.
     fn grant<D: Disk>(&mut self, cx: &Context<D>, journal: &Journal, usage: f64) -> Pace {
         let appended = journal.appended_bytes() - std::mem::replace(&mut self.granted_for, journal.appended_bytes());
+        self.journalled.add(appended as usize, cx.now().boot_ns);
         if journal.is_committing() {
             self.busy_ns = cx.now().boot_ns;
         }

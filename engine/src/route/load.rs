@@ -1,0 +1,73 @@
+//! Infers from the durations of a shard's commits whether the drive has a queue.
+
+/// A commit has queued if it takes this many times as long as the quickest.
+const QUEUED_FACTOR: u64 = 4;
+/// The quickest commit is forgotten over about this many commits on an otherwise idle shard.
+const MEMORY_COMMITS: u64 = 1_024;
+
+/// How hard a drive works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Load {
+    #[default]
+    Light,
+    /// Commits queue for half of the time.
+    Congested,
+    /// Write-back does not keep up, or the drive would be saturated if it did.
+    Behind,
+    /// Commits nearly always queue, so the drive delivers all that it can.
+    Saturated,
+}
+
+/// How a shard has spent some interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShardTime {
+    /// With a commit in flight for longer than an idle drive needs.
+    pub busy_ns: u64,
+    /// Waiting for a commit that had queued.
+    pub queued_ns: u64,
+    /// With its thread not asleep.
+    pub awake_ns: u64,
+}
+
+impl ShardTime {
+    pub(super) fn add(&mut self, other: ShardTime) {
+        self.busy_ns += other.busy_ns;
+        self.queued_ns += other.queued_ns;
+        self.awake_ns += other.awake_ns;
+    }
+
+    pub(super) fn scaled(self, factor: f64) -> ShardTime {
+        let scale = |ns: u64| (ns as f64 * factor) as u64;
+        ShardTime { busy_ns: scale(self.busy_ns), queued_ns: scale(self.queued_ns), awake_ns: scale(self.awake_ns) }
+    }
+}
+
+/// Weighs commits by time and not by number, because a token bucket makes most of them quick and a few very slow.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommitTimer {
+    quickest_ns: Option<u64>,
+    last_end_ns: u64,
+}
+
+impl CommitTimer {
+    /// The longest that a commit takes without counting as queued.
+    pub fn limit_ns(&self) -> u64 {
+        QUEUED_FACTOR * self.quickest_ns.unwrap_or(0)
+    }
+
+    /// Adds a commit that has just ended to `time`. Commits that overlap count once.
+    pub fn note(&mut self, time: &mut ShardTime, started_ns: u64, now_ns: u64) {
+        let ns = now_ns - started_ns;
+        let mut quickest_ns = self.quickest_ns.unwrap_or(ns);
+        if started_ns > self.last_end_ns + ns {
+            quickest_ns += quickest_ns / MEMORY_COMMITS;
+        }
+        quickest_ns = quickest_ns.min(ns);
+        self.quickest_ns = Some(quickest_ns);
+        time.busy_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns + quickest_ns));
+        if ns > self.limit_ns() {
+            time.queued_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns));
+        }
+        self.last_end_ns = now_ns;
+    }
+}
