@@ -14,7 +14,8 @@ use strandline_disk::Position;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// In memory, with offsets assigned. A process crash loses it, and a full disk may.
+    /// In memory, with offsets assigned. A process crash loses it, and a full disk may. An overloaded drive delays the
+    /// acknowledgement until the batch can be durable within `flush_interval`.
     Accepted,
     /// Its write has completed. A power failure may lose it.
     Written,

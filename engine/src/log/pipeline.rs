@@ -14,6 +14,8 @@ use strandline_disk::prefetch::prefetch;
 
 /// How far a store timestamp may be ahead of the clock, in ms.
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
+/// After this many batches in a row that overlapped no other, their producer is taken to wait for each.
+const SEQUENTIAL_BATCHES: u8 = 16;
 
 /// The points at which accepted batches were dropped. Earlier receipts are void from there on.
 #[derive(Clone, Default)]
@@ -68,6 +70,8 @@ pub struct Pipeline<A> {
     /// The bytes accepted since the log was opened, including batch headers.
     accepted_bytes: u64,
     rate: Rate,
+    /// How many batches in a row arrived after all earlier ones were written.
+    lone_batches: u8,
     queued: VecDeque<Queued>,
     queued_bytes: usize,
     /// Submitted writes, in offset order.
@@ -90,6 +94,7 @@ impl<A> Pipeline<A> {
             accepted_batches,
             accepted_bytes: 0,
             rate: Rate::default(),
+            lone_batches: 0,
             queued,
             queued_bytes,
             flights,
@@ -142,11 +147,19 @@ impl<A> Pipeline<A> {
         self.rate
     }
 
+    /// Whether no further batch will come before the queued ones are acknowledged, as from a replica, an atomic write
+    /// or a producer with one append in flight.
+    pub fn has_blocked_producer(&self) -> bool {
+        let is_sequential = self.lone_batches >= SEQUENTIAL_BATCHES;
+        self.queued.back().is_some_and(|last| last.awaits_write() && (last.repairs || is_sequential))
+    }
+
     /// Takes the ticket of the queued `Accepted` batch at this offset, if it only waited for a shorter queue.
     pub fn take_deferred(&mut self, first: Offset) -> Option<(&Batch, Ticket)> {
         let index = self.queued.binary_search_by_key(&first, |queued| queued.receipt.first).ok()?;
+        let may_be_rejected = self.queued[0].awaits_space;
         let queued = &mut self.queued[index];
-        if queued.awaits_write() {
+        if queued.awaits_write() || may_be_rejected {
             return None;
         }
         Some((&queued.batch, queued.ticket.take()?))
@@ -247,6 +260,8 @@ impl<A> Pipeline<A> {
 
     #[inline]
     pub fn enqueue(&mut self, queued: Queued, now_ns: u64) {
+        self.lone_batches =
+            if self.ends.written < self.ends.accepted { 0 } else { self.lone_batches.saturating_add(1) };
         self.rate.add(queued.batch.payload().len(), now_ns);
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
         if queued.awaits_write() {

@@ -55,17 +55,20 @@ impl CommitTimer {
         QUEUED_FACTOR * self.quickest_ns.unwrap_or(0)
     }
 
-    /// Adds a commit that has just ended to `time`. Commits that overlap count once.
-    pub fn note(&mut self, time: &mut ShardTime, started_ns: u64, now_ns: u64) {
+    /// Adds a commit that has just ended to `time`. Commits that overlap count once. One without `is_whole`
+    /// has failed, or is only a write or a flush, and so may be quicker than any real commit.
+    pub fn note(&mut self, time: &mut ShardTime, started_ns: u64, now_ns: u64, is_whole: bool) {
         let ns = now_ns - started_ns;
         let mut quickest_ns = self.quickest_ns.unwrap_or(ns);
         if started_ns > self.last_end_ns + ns {
             quickest_ns += quickest_ns / MEMORY_COMMITS;
         }
-        quickest_ns = quickest_ns.min(ns);
-        self.quickest_ns = Some(quickest_ns);
+        if is_whole {
+            quickest_ns = quickest_ns.min(ns);
+            self.quickest_ns = Some(quickest_ns);
+        }
         time.busy_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns + quickest_ns));
-        if ns > self.limit_ns() {
+        if ns > QUEUED_FACTOR * quickest_ns {
             time.queued_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns));
         }
         self.last_end_ns = now_ns;

@@ -182,7 +182,7 @@ impl Model {
                 }
                 Write::Direct(arrival) => std::slice::from_ref(arrival),
             };
-            self.timer.note(&mut self.traffic.time, request.started_ns, self.now_ns);
+            self.timer.note(&mut self.traffic.time, request.started_ns, self.now_ns, true);
             self.outstanding -= arrivals.len();
             self.traffic.appended_bytes += (arrivals.len() * load.batch) as u64;
             self.latencies_ns.extend(arrivals.iter().map(|arrival| self.now_ns - arrival));

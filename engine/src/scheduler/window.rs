@@ -14,8 +14,6 @@ pub struct WriteWindow {
     limit: Cell<usize>,
     in_flight: Cell<usize>,
     waiting_bytes: Cell<usize>,
-    /// How many waiters at the front are awaited by appends.
-    awaited: Cell<usize>,
     /// A waiter receives the permit itself, so if it is cancelled, dropping the permit passes it on.
     waiters: RefCell<VecDeque<(usize, oneshot::Sender<WritePermit>)>>,
 }
@@ -33,7 +31,6 @@ impl WriteWindow {
             limit: Cell::new(usize::MAX),
             in_flight: Cell::new(0),
             waiting_bytes: Cell::new(0),
-            awaited: Cell::new(0),
             waiters: RefCell::default(),
         })
     }
@@ -49,19 +46,14 @@ impl WriteWindow {
         self.limit.get().max(job_bytes / BEHIND_FRACTION)
     }
 
-    /// Waits until a write fits, or would be the only one. One that `is_awaited` by appends goes first.
-    pub async fn admit(self: &Rc<Self>, bytes: usize, is_awaited: bool) -> WritePermit {
+    /// Waits until a write fits, or would be the only one.
+    pub async fn admit(self: &Rc<Self>, bytes: usize) -> WritePermit {
         let bytes = bytes.max(REQUEST_BYTES);
         if self.fits(bytes) && self.waiters.borrow().is_empty() {
             return self.permit(bytes);
         }
         let (waiter, permit) = oneshot::channel();
-        if is_awaited {
-            self.waiters.borrow_mut().insert(self.awaited.get(), (bytes, waiter));
-            self.awaited.update(|count| count + 1);
-        } else {
-            self.waiters.borrow_mut().push_back((bytes, waiter));
-        }
+        self.waiters.borrow_mut().push_back((bytes, waiter));
         self.waiting_bytes.update(|waiting| waiting + bytes);
         self.admit_waiters();
         permit.await.expect("a waiter leaves the queue only with a permit")
@@ -81,7 +73,6 @@ impl WriteWindow {
             let next = self.waiters.borrow_mut().pop_front_if(|(bytes, _)| self.fits(*bytes));
             let Some((bytes, waiter)) = next else { return };
             self.waiting_bytes.update(|waiting| waiting - bytes);
-            self.awaited.update(|count| count.saturating_sub(1));
             if !waiter.is_canceled() {
                 drop(waiter.send(self.permit(bytes)));
             }
@@ -105,25 +96,22 @@ mod tests {
     const PIECE: usize = 128 << 10;
 
     #[test]
-    fn awaited_writes_go_first_and_cancelled_ones_keep_nothing() {
+    fn writes_go_in_order_and_cancelled_ones_keep_nothing() {
         let window = WriteWindow::new();
         window.set_limit(PIECE);
-        let [holder, mut paced, cancelled, first, mut second] =
-            [false, false, true, true, true].map(|is_awaited| Box::pin(begin(window.admit(PIECE, is_awaited))));
+        let [holder, cancelled, first, mut second] = [(); 4].map(|()| Box::pin(begin(window.admit(PIECE))));
         drop((cancelled, holder));
         assert!((&mut second).now_or_never().is_none());
         assert!(first.now_or_never().is_some());
-        assert!((&mut paced).now_or_never().is_none());
         assert!(second.now_or_never().is_some());
-        assert!(paced.now_or_never().is_some());
-        assert_eq!((window.in_flight.get(), window.waiting_bytes.get(), window.awaited.get()), (0, 0, 0));
+        assert_eq!((window.in_flight.get(), window.waiting_bytes.get()), (0, 0));
     }
 
     #[test]
     fn work_that_piles_up_exceeds_the_limit() {
         let window = WriteWindow::new();
         window.set_limit(PIECE);
-        let _writes = Vec::from_iter((0..90).map(|_| Box::pin(begin(window.admit(PIECE, false)))));
+        let _writes = Vec::from_iter((0..90).map(|_| Box::pin(begin(window.admit(PIECE)))));
         assert_eq!(window.in_flight.get(), 10 * PIECE);
         window.set_limit(usize::MAX);
         assert_eq!(window.in_flight.get(), 90 * PIECE);

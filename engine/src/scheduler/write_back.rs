@@ -54,7 +54,12 @@ impl Pacer {
     pub fn ticket(self: &Rc<Self>, bytes: usize) -> Rc<Ticket> {
         let left = bytes as i64 + JOB_COST;
         self.owed.update(|owed| owed + left);
-        Rc::new(Ticket { pacer: self.clone(), left: Cell::new(left) })
+        Rc::new(Ticket {
+            pacer: self.clone(),
+            left: Cell::new(left),
+            is_hurried: Cell::new(false),
+            on_hurry: Cell::new(None),
+        })
     }
 
     fn wake(&self) {
@@ -67,19 +72,33 @@ pub struct Ticket {
     pacer: Rc<Pacer>,
     /// 0 once the job is no longer paced.
     left: Cell<i64>,
+    is_hurried: Cell<bool>,
+    on_hurry: Cell<Option<Waker>>,
 }
 
 impl Ticket {
     /// Stops pacing the job.
     pub fn hurry(&self) {
+        self.is_hurried.set(true);
+        if let Some(waker) = self.on_hurry.take() {
+            waker.wake();
+        }
         if self.left.get() > 0 {
             self.pacer.owed.update(|owed| owed - self.left.take());
             self.pacer.wake();
         }
     }
 
-    pub fn is_hurried(&self) -> bool {
-        self.left.get() == 0
+    /// Waits until [`Ticket::hurry`] is called.
+    pub async fn hurried(&self) {
+        std::future::poll_fn(|context| {
+            if self.is_hurried.get() {
+                return Poll::Ready(());
+            }
+            self.on_hurry.set(Some(context.waker().clone()));
+            Poll::Pending
+        })
+        .await;
     }
 
     /// Waits for the end of the commit in flight, after which the disk is idle until its producers come back.

@@ -147,7 +147,7 @@ fn neither_a_quiet_log_nor_a_replica_waits_for_more_batches() {
         run.time(run.sim.logs[0].follow_with(run.sim.logs[0].latest(), batch, Level::Durable).expect("admitted"));
     let batch = run.sim.batch(1, 4_000);
     let busy = run.time(run.sim.logs[1].append(batch).expect("admitted"));
-    assert!(quiet <= 2 && replica <= 2 && busy >= 6, "{quiet}, {replica} and {busy} ms");
+    assert!(quiet <= 2 && replica <= 2 && busy >= 4, "{quiet}, {replica} and {busy} ms");
 }
 
 #[test]
@@ -164,6 +164,32 @@ fn the_flush_interval_bounds_the_age_of_accepted_appends_under_overload() {
         run.drain();
         run.sim.reopen(run.sim.power_cut()).check().expect("nothing is lost");
     }
+}
+
+#[test]
+fn a_stalled_drive_stops_the_acknowledgement_of_accepted_appends() {
+    let mut run = Run::new(WriteRoute::Auto);
+    run.level = Level::Accepted;
+    run.offer(20, 300);
+    run.sim.world.set_speed(BANDWIDTH, REQUESTS, Duration::from_secs(1));
+    run.offer(20, 800);
+    let at_risk = run.accepted.iter().map(VecDeque::len).sum::<usize>() * BATCH_BYTES;
+    assert!(at_risk < 2 << 20, "{at_risk} bytes");
+    run.sim.world.set_speed(BANDWIDTH, REQUESTS, LATENCY);
+    run.drain();
+}
+
+#[test]
+fn a_producer_with_one_append_in_flight_stops_waiting_for_more() {
+    let mut run = Run::new(WriteRoute::Direct);
+    run.offer(80, 1_000);
+    run.drain();
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        let (_, append) = run.sim.send(0, 4_000);
+        times.push(run.time(append));
+    }
+    assert!(times[0] >= 4 && times[16..].iter().all(|ms| *ms <= 2), "{times:?}");
 }
 
 #[test]

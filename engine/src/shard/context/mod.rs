@@ -53,7 +53,9 @@ pub struct Env<D> {
     pub flushes: flushes::FlushReporter,
     pub cache: Rc<BlockCache>,
     pub(crate) read_limits: ReadLimits,
+    /// For background writes. Those that appends wait for have their own, so that the others cannot hold them up.
     pub(crate) window: Rc<WriteWindow>,
+    pub(crate) urgent_window: Rc<WriteWindow>,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
 }

@@ -156,6 +156,7 @@ fn context<D: Disk>(
         flushes,
         read_limits,
         window: WriteWindow::new(),
+        urgent_window: WriteWindow::new(),
         cache,
         index_entries_max,
     })

@@ -12,6 +12,8 @@ use strandline_disk::{BLOCK, Disk};
 
 /// The appends ahead of an acknowledged one take at most this share of `flush_interval`.
 const AHEAD_SHARE: f64 = 0.75;
+/// All shards together may always have this much unwritten.
+const UNWRITTEN_BYTES_MIN: usize = 1 << 20;
 
 /// An append that is queued in its log and not acknowledged yet.
 struct Deferred {
@@ -23,15 +25,25 @@ struct Deferred {
 pub struct Acceptor {
     /// How many unwritten bytes the shard may have when it acknowledges an append, while the drive is congested.
     limit: Option<usize>,
+    /// Since when it has had more than that.
+    excess_since_ns: Option<u64>,
     deferred: VecDeque<Deferred>,
 }
 
 impl Acceptor {
-    /// Follows the drive's rate. One without a queue could take more than it gets, and so sets no limit.
+    /// Follows the drive's rate. One without a queue could take more than it gets, and so sets no limit,
+    /// unless it fails to clear a burst. That also covers a stall, in which no commit ends to show the queue.
     pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, is_congested: bool) {
         let ahead_ns = (AHEAD_SHARE * cx.config.flush_interval.as_nanos() as f64) as u64;
-        let bytes = written.bytes_in(ahead_ns, cx.now().boot_ns).max(cx.config.flush_bytes as usize);
-        self.limit = is_congested.then_some(bytes);
+        let bytes = written.bytes_in(ahead_ns, cx.now().boot_ns).max(UNWRITTEN_BYTES_MIN / cx.config.shards);
+        let mut is_lagging = false;
+        if cx.ledger().unwritten_bytes() > bytes {
+            let since_ns = *self.excess_since_ns.get_or_insert(cx.now().boot_ns);
+            is_lagging = self.limit.is_some() || cx.elapsed_since(since_ns) > cx.config.flush_interval / 4;
+        } else {
+            self.excess_since_ns = None;
+        }
+        self.limit = (is_congested || is_lagging).then_some(bytes);
     }
 
     /// Acknowledges an append, or returns its ticket if that has to wait.

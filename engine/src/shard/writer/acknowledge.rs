@@ -59,11 +59,11 @@ impl Acknowledged {
 }
 
 impl Writer {
-    /// A commit `is_whole` if it includes both its write and its flush.
+    /// A commit `is_whole` if both its write and its flush have succeeded.
     fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool) {
         core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
-        if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns).filter(|_| is_whole) {
-            self.meter.note_commit(started_ns, core.cx.now().boot_ns);
+        if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns) {
+            self.meter.note_commit(started_ns, core.cx.now().boot_ns, is_whole);
             self.gatherer.note_commit(ns);
         }
         self.io_unblocked |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
@@ -72,7 +72,8 @@ impl Writer {
     pub(super) fn complete_write<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
         self.direct.note_written(done.end.block_ceiling(BLOCK).since(done.at) as usize);
         let flights = core.logs[done.number].appends.flights();
-        self.note_commit(core, done.started_ns, flights.iter().any(|flight| flight.end == done.end && flight.durable));
+        let is_durable = flights.iter().any(|flight| flight.end == done.end && flight.durable);
+        self.note_commit(core, done.started_ns, is_durable && done.result.is_ok());
         let log = &mut core.logs[done.number];
         let carried_backlog = log.appends.flights().front().is_some_and(|first| first.end == done.end);
         if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
@@ -87,7 +88,7 @@ impl Writer {
             let started_ns = frame.started_ns;
             core.fail_on_flush_error(&result);
             if !frame.members.is_empty() {
-                self.note_commit(core, started_ns, true);
+                self.note_commit(core, started_ns, result.is_ok());
             }
             for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
                 if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {

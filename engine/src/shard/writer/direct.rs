@@ -64,7 +64,7 @@ impl DirectPath {
     /// Follows the rate at which payload is `written`, and the longest that a commit takes without a queue.
     pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, commit_ns: u64) {
         let bytes = written.bytes_in(IN_FLIGHT_NS.max(commit_ns), cx.now().boot_ns);
-        self.bytes_max = bytes.max(BYTES_MIN).min(cx.disk.pool().largest() / ARENA_FRACTION);
+        self.bytes_max = bytes.max(BYTES_MIN / cx.config.shards).min(cx.disk.pool().largest() / ARENA_FRACTION);
     }
 
     pub fn has_free_slot(&self) -> bool {

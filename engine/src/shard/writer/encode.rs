@@ -85,8 +85,9 @@ impl Writer {
         // No backlog serves reads of these batches.
         let is_worth_caching = log.is_cached.get() || self.is_alone(number) || length >= CACHE_UNREAD_FROM_BYTES;
         let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
+        let is_crowded = self.router.plan.load != Load::Light && !self.router.is_sole(number);
         // The backlog is dropped when this write completes, so it has to be durable by then.
-        let must_flush = carried.is_some() || is_gathered || has_waited(cx, log);
+        let must_flush = carried.is_some() || is_gathered || has_waited(cx, log, is_crowded);
         // One write per batch keeps the pipeline just as deep only if all of them can start now.
         if prefix == 0
             && count <= cx.config.commit_depth.saturating_sub(log.appends.flights().len())
@@ -215,12 +216,12 @@ fn end_near_block<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, selected: (usiz
     best
 }
 
-/// Whether the log's queued batches have used up too much of their flush interval to get another.
-fn has_waited<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
-    log.appends.queued().front().is_some_and(|first| {
-        first.receipt.level == Level::Accepted
-            && cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION
-    })
+/// Whether the log's queued batches have used up too much of their flush interval to get another, or will do so
+/// in the queue of a drive that `is_crowded`.
+fn has_waited<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, is_crowded: bool) -> bool {
+    let Some(first) = log.appends.queued().front() else { return false };
+    let is_old = cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION;
+    first.receipt.level == Level::Accepted && (is_old || is_crowded)
 }
 
 /// A write of one batch from its own buffer.

@@ -160,8 +160,7 @@ impl Gatherer {
         (bytes, break_even): (usize, usize),
         now_ns: u64,
     ) -> bool {
-        // Neither a replica nor an atomic write sends more before this is acknowledged.
-        if log.appends.queued().back().is_some_and(|last| last.repairs && last.awaits_write()) {
+        if log.appends.has_blocked_producer() {
             return false;
         }
         if let Some(turn) = self.turn(number) {

@@ -31,8 +31,8 @@ struct Totals {
 }
 
 impl Meter {
-    pub fn note_commit(&mut self, started_ns: u64, now_ns: u64) {
-        self.timer.note(&mut self.traffic.time, started_ns, now_ns);
+    pub fn note_commit(&mut self, started_ns: u64, now_ns: u64, is_whole: bool) {
+        self.timer.note(&mut self.traffic.time, started_ns, now_ns, is_whole);
     }
 
     /// The longest that a commit takes without counting as queued.

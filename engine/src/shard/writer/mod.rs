@@ -237,12 +237,14 @@ impl Writer {
         // Without a free slot, the next completion gives the turn.
         let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot();
         let turn_ns = if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns() };
-        self.deadline_ns.min(if has_turn { turn_ns } else { u64::MAX })
+        let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
+        self.deadline_ns.min(held_ns).min(if has_turn { turn_ns } else { u64::MAX })
     }
 
     /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
     /// scheduled afterwards.
     pub fn request_write_back(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
+        self.journal.hurry();
         self.write_back.request(log, number)
     }
 
@@ -258,6 +260,7 @@ impl Writer {
 
     /// Flushes what a log has written.
     pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
+        self.journal.hurry();
         self.direct.request_flush(logs, number);
     }
 
@@ -275,6 +278,8 @@ impl Writer {
     }
 
     pub fn take_demand(&mut self) -> Demand {
+        // No completion will wake the shard for the next append.
+        self.demand.pipelining |= self.journal.held_until_ns().is_some();
         std::mem::take(&mut self.demand)
     }
 

@@ -42,7 +42,7 @@ impl Writer {
         let plan = &self.router.plan;
         let is_waiting = self.gatherer.contains(number);
         let may_divert = is_waiting || self.router.may_divert(self.gatherer.waiting_bytes());
-        let is_crowded = plan.load != Load::Light && !self.direct.has_free_slot();
+        let is_crowded = (plan.load != Load::Light || !self.gatherer.is_empty()) && !self.direct.has_free_slot();
         if !may_divert && !is_crowded {
             return Timing::Now { may_divert };
         }

@@ -74,8 +74,8 @@ struct OpenFrame {
     members: Vec<(LogNumber, Range<Position>)>,
     /// The strongest level that its batches wait for.
     level: Option<Level>,
-    /// Since when it has been held back.
-    held_since_ns: Option<u64>,
+    /// Until when it is held back.
+    held_until_ns: Option<u64>,
 }
 
 /// Logs whose durable end is still to be recorded. With that record, recovery reports lost batches as damage even if
@@ -241,8 +241,18 @@ impl Journal {
         if !self.is_congested || self.open.level != Some(Level::Accepted) || cx.is_closing() {
             return false;
         }
-        let since_ns = *self.open.held_since_ns.get_or_insert(cx.now().boot_ns);
-        cx.elapsed_since(since_ns) < HOLD_MAX.min(cx.config.flush_interval / 10)
+        let hold_ns = HOLD_MAX.min(cx.config.flush_interval / 10).as_nanos() as u64;
+        cx.now().boot_ns < *self.open.held_until_ns.get_or_insert(cx.now().boot_ns + hold_ns)
+    }
+
+    /// When the open frame is due, if only that keeps it from being submitted.
+    pub fn held_until_ns(&self) -> Option<u64> {
+        if self.writing == 0 && !self.open.members.is_empty() { self.open.held_until_ns } else { None }
+    }
+
+    /// Stops the open frame from being held back.
+    pub fn hurry(&mut self) {
+        self.open.held_until_ns = Some(0);
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
@@ -263,7 +273,7 @@ impl Journal {
         let (plain, started_ns) = (is_plain.then(|| cx.common.failures.count()), cx.now().boot_ns);
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
-        self.open.held_since_ns = None;
+        self.open.held_until_ns = None;
         self.outstanding -= self.outstanding / 8;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
         self.head = end;

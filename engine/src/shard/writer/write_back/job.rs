@@ -9,10 +9,13 @@ use crate::journal::rescue::RescueWriter;
 use crate::log::backlog::Image;
 use crate::log::spilled::{Extent, Spilled};
 use crate::route::Destination;
+use crate::scheduler::window::WritePermit;
 use crate::scheduler::write_back::Ticket;
 use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
 use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use std::pin::pin;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name, Position, transfer};
 
 const PIECE_BYTES_MAX: usize = 1 << 20;
@@ -25,12 +28,22 @@ async fn yield_to_commit<D: Disk>(env: &Env<D>, ticket: &Ticket, image: &Image) 
     }
 }
 
-/// The length of the write at `at`. Pieces are about equal, and end on the file system's blocks if they can.
-fn next_piece<D: Disk>(env: &Env<D>, image: &Image, at: Position) -> usize {
+/// Waits for space in the window. A job that is hurried meanwhile moves to the urgent one.
+async fn admit<D>(env: &Env<D>, ticket: &Ticket, bytes: usize) -> WritePermit {
+    if let Either::Right((permit, _)) = select(pin!(ticket.hurried()), pin!(env.window.admit(bytes))).await {
+        return permit;
+    }
+    env.urgent_window.admit(bytes).await
+}
+
+/// Waits for credit, and returns the length of the write at `at`. Pieces are about equal, and
+/// end on the file system's blocks if they can.
+async fn next_piece<D: Disk>(env: &Env<D>, image: &Image, ticket: &Ticket, at: Position) -> usize {
     let left = image.span.end.block_ceiling(BLOCK).since(at) as usize;
     let buffer_max = PIECE_BYTES_MAX.min((env.disk.pool().largest() / 32).next_multiple_of(BLOCK));
     let piece_max = env.window.piece_bytes(image.bytes()).min(buffer_max);
-    let end = at.plus(left.div_ceil(left.div_ceil(piece_max))).block_ceiling(env.disk.block_bytes());
+    let granted = ticket.take(left.div_ceil(left.div_ceil(piece_max)).next_multiple_of(BLOCK)).await;
+    let end = at.plus(granted).block_ceiling(env.disk.block_bytes());
     (end.since(at) as usize).min(left).min(buffer_max)
 }
 
@@ -41,8 +54,8 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
     while at < end {
-        let length = ticket.take(next_piece(env, image, at)).await;
-        let _permit = env.window.admit(length, ticket.is_hurried()).await;
+        let length = next_piece(env, image, ticket, at).await;
+        let _permit = admit(env, ticket, length).await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
         yield_to_commit(env, ticket, image).await;
@@ -80,7 +93,7 @@ pub async fn spill<D: Disk>(
     while unpaid > 0 {
         unpaid -= ticket.take(unpaid).await;
     }
-    let _permit = env.window.admit(bytes, ticket.is_hurried()).await;
+    let _permit = admit(env, ticket, bytes).await;
     let (mut buffer, mut builder) = (transfer::take_buffer(disk, header.frame_bytes).await, FrameBuilder::default());
     for Member { entry, image, .. } in members {
         image.copy_to(entry.position, &mut builder.space(&mut buffer)[..entry.length]);

@@ -46,12 +46,12 @@ impl WriteBack {
         self.usage = of_journal.max(of_memory);
         self.is_journal_fuller = of_journal > of_memory;
         let is_idle = now_ns > last_commit_ns + WINDOW_IDLE_NS && !journal.is_committing();
-        if is_idle || self.usage >= 1.0 || cx.is_closing() {
-            return cx.window.set_limit(usize::MAX);
-        }
+        let is_unlimited = is_idle || self.usage >= 1.0 || cx.is_closing();
         let per_commit = self.journalled.bytes_in(self.commit_limit_ns, now_ns);
         self.pacer.set_piece_bytes(per_commit / 4 * 3);
-        cx.window.set_limit(self.plan.background_bytes(per_commit, self.usage));
+        let limit = if is_unlimited { usize::MAX } else { self.plan.background_bytes(per_commit, self.usage) };
+        cx.window.set_limit(limit);
+        cx.urgent_window.set_limit(limit);
     }
 
     /// Starts the jobs that nothing waits for, and returns when to call again.
