@@ -1,8 +1,9 @@
 //! The pure function that adjusts the plan.
 //!
 //! The journal has the lower latency, but writes every byte twice. So the share of small appends that bypass it grows
-//! while the drive is congested, and shrinks slowly while it is not. It never runs far ahead of the share that did
-//! bypass the journal, so a drive that is short of requests shows their [cost](super::cost) before they do harm.
+//! while the drive is congested, and shrinks slowly while it is not. Unless the write-back buffer is filling, it never
+//! runs far ahead of the share that did bypass the journal, so that a drive that is short of requests shows their
+//! [cost](super::cost) early.
 
 use super::cost::{COST_MAX, RequestCost, Sample};
 use super::plan::{PROBE_SHARE, Plan};
@@ -64,15 +65,17 @@ impl Policy {
         self.cost.measured()
     }
 
-    /// The share to allow after a window in which this one was `diverted`.
-    fn next_share(&self, load: Load, diverted: f64) -> f64 {
+    /// The share to allow after a window in which this one was `diverted`, and this one added to the `debt` of
+    /// write-back.
+    fn next_share(&self, load: Load, diverted: f64, debt: f64) -> f64 {
         let share = self.direct_share;
         let within_reach = 3.0 * diverted + PROBE_SHARE;
         // A queue alone may come from requests, so only overload leads away from the journal.
         let is_established = share > ESTABLISHED_SHARE;
         let is_needed = load >= if is_established { Load::Congested } else { Load::Behind };
         if is_needed && self.awake_share < CPU_BOUND_SHARE {
-            (share + STEP_UP).min(within_reach)
+            // Each window in the journal makes the move dearer, since a backlog has to be written first.
+            (share + STEP_UP).min(within_reach).max(diverted + debt)
         } else if is_needed || !is_established || (self.cost.proven() > 0 && share > within_reach) {
             share - PROBE_SHARE / 2.0
         } else {
@@ -117,11 +120,13 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     if was_checking {
         return policy;
     }
-    policy.plan_check(load == Load::Saturated && sample.route > STEP_UP);
+    let debt = window.backlog_growth as f64 / payload;
+    // A drive that still writes back what the journal left is saturated for that reason.
+    policy.plan_check(load == Load::Saturated && sample.route > STEP_UP && debt.abs() < PROBE_SHARE);
     policy.awake_share += (window.time.awake_ns as f64 / elapsed_ns as f64 - policy.awake_share) / 2.0;
     policy.congested_windows = if load == Load::Light { 0 } else { policy.congested_windows + 1 };
 
     let diverted = window.diverted_bytes as f64 / (window.diverted_bytes + window.journalled_bytes).max(1) as f64;
-    policy.direct_share = policy.next_share(load, diverted).clamp(0.0, 1.0);
+    policy.direct_share = policy.next_share(load, diverted, debt).clamp(0.0, 1.0);
     policy
 }

@@ -89,6 +89,10 @@ impl Ticket {
         }
     }
 
+    pub fn is_hurried(&self) -> bool {
+        self.is_hurried.get()
+    }
+
     /// Waits until [`Ticket::hurry`] is called.
     pub async fn hurried(&self) {
         std::future::poll_fn(|context| {

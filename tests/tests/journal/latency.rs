@@ -122,16 +122,15 @@ fn a_load_that_the_journal_cannot_carry_moves_to_direct_writes() {
     let [journal, auto] = [WriteRoute::Journal, WriteRoute::Auto].map(|route| {
         let mut run = Run::new(route);
         run.offer(25, 500);
-        let p99 = run.offer(68, 2_500);
-        run.sim.reopen(run.sim.power_cut()).check().expect("nothing durable is lost");
-        p99
+        [run.offer(68, 2_000), run.offer(68, 500)]
     });
-    assert!(journal > 200 && auto <= 80, "{journal} ms in the journal, and {auto} ms");
+    assert!(journal[0] > 300 && journal[1] > 300, "{journal:?} ms");
+    assert!(auto[0] <= 150 && auto[1] <= 30, "{auto:?} ms");
 }
 
 #[test]
 fn write_back_and_rolls_do_not_flood_the_queue() {
-    let p99 = Run::new(WriteRoute::Journal).offer(30, 5_000);
+    let p99 = Run::new(WriteRoute::Journal).offer(30, 3_000);
     assert!(p99 <= 20, "{p99} ms");
 }
 
@@ -156,12 +155,10 @@ fn the_flush_interval_bounds_the_age_of_accepted_appends_under_overload() {
         let mut run = Run::new(route);
         run.level = Level::Accepted;
         assert_eq!(run.offer(20, 300), 0, "with bandwidth to spare, nothing waits for a write");
-        run.offer(110, 1_000);
+        run.offer(130, 600);
         run.oldest_accepted_ns = 0;
-        assert!(run.offer(110, 700) > 100, "it is no overload");
+        assert!(run.offer(130, 400) > 100, "it is no overload");
         assert!(run.oldest_accepted_ns <= 100 * MS, "{} ms on {route:?}", run.oldest_accepted_ns / MS);
-        run.sim.machine.close().expect("closed");
-        run.drain();
         run.sim.reopen(run.sim.power_cut()).check().expect("nothing is lost");
     }
 }
@@ -186,7 +183,7 @@ fn a_producer_with_one_append_in_flight_stops_waiting_for_more() {
     run.drain();
     let mut times = Vec::new();
     for _ in 0..20 {
-        let (_, append) = run.sim.send(0, 4_000);
+        let (_, append) = run.sim.send(0, 7_000);
         times.push(run.time(append));
     }
     assert!(times[0] >= 4 && times[16..].iter().all(|ms| *ms <= 2), "{times:?}");

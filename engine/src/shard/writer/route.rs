@@ -44,7 +44,8 @@ pub struct Router {
 impl Router {
     /// Whether a direct write can take the log's backlog along, without adding much to the queue that callers see.
     pub fn may_carry(&self, log: &Log<Admitted>) -> bool {
-        let bytes_max = CARRY_BYTES.max(log.appends.queued_bytes()).max(self.outstanding / CARRY_FRACTION);
+        let least = if self.plan.saves_bandwidth() { 3 * CARRY_BYTES } else { CARRY_BYTES };
+        let bytes_max = least.max(log.appends.queued_bytes()).max(self.outstanding / CARRY_FRACTION);
         log.backlog.bytes() <= bytes_max || log.has_direct_writes()
     }
 

@@ -41,8 +41,9 @@ async fn admit<D>(env: &Env<D>, ticket: &Ticket, bytes: usize) -> WritePermit {
 async fn next_piece<D: Disk>(env: &Env<D>, image: &Image, ticket: &Ticket, at: Position) -> usize {
     let left = image.span.end.block_ceiling(BLOCK).since(at) as usize;
     let buffer_max = PIECE_BYTES_MAX.min((env.disk.pool().largest() / 32).next_multiple_of(BLOCK));
-    let piece_max = env.window.piece_bytes(image.bytes()).min(buffer_max);
-    let granted = ticket.take(left.div_ceil(left.div_ceil(piece_max)).next_multiple_of(BLOCK)).await;
+    let window = if ticket.is_hurried() { &env.urgent_window } else { &env.window };
+    let pieces = left.div_ceil(window.piece_bytes(image.bytes()));
+    let granted = ticket.take(left.div_ceil(pieces).next_multiple_of(BLOCK).min(buffer_max)).await;
     let end = at.plus(granted).block_ceiling(env.disk.block_bytes());
     (end.since(at) as usize).min(left).min(buffer_max)
 }

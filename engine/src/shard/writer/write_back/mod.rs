@@ -35,9 +35,11 @@ use std::rc::Rc;
 
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 
-/// A backlog of this size is written without waiting for its age or for memory pressure. Larger ones would save
-/// little, and leave less of the buffer for a rise of the load.
-const LARGE_BYTES: usize = 384 << 10;
+/// A backlog is written without waiting for its age or for memory pressure once it has its share of this fraction (1/n)
+/// of the buffer, within these bounds. That leaves the rest for a rise of the load.
+const LARGE_FRACTION: usize = 4;
+const LARGE_BYTES_MIN: usize = 384 << 10;
+const LARGE_BYTES_MAX: usize = 2 << 20;
 /// Before a roll, which waits for the backlog, that size falls to this.
 const BEFORE_ROLL_BYTES: usize = 128 << 10;
 
@@ -191,11 +193,15 @@ impl WriteBack {
         self.pages.pool.clock += tail.map_or(0, |_| entry.len() as u64);
         self.memory += log.backlog.push(start, entry, &mut self.pages.pool, tail);
         let bytes = log.backlog.bytes();
-        if bytes >= BEFORE_ROLL_BYTES && !log.backlog.is_large && bytes >= large_bytes(log) && !self.is_writing(number)
-        {
+        if bytes < BEFORE_ROLL_BYTES || log.backlog.is_large {
+            return;
+        }
+        let share = cx.config.write_back_bytes() / LARGE_FRACTION / self.waiting.len().max(1);
+        let rolls_soon = bytes >= bytes_until_roll(log) / 2;
+        if (rolls_soon || bytes >= share.clamp(LARGE_BYTES_MIN, LARGE_BYTES_MAX)) && !self.is_writing(number) {
             self.make_due(log, number);
-            if large_bytes(log) < LARGE_BYTES {
-                self.before_roll = LARGE_BYTES.min(self.before_roll + bytes);
+            if rolls_soon {
+                self.before_roll = LARGE_BYTES_MAX.min(self.before_roll + bytes);
             }
         }
     }
@@ -204,7 +210,12 @@ impl WriteBack {
     pub fn make_due(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         if !log.backlog.is_large && !self.is_writing(number) {
             log.backlog.is_large = true;
-            self.large.push_back(number);
+            // Small ones are due because a roll or a direct write is next, and make way soonest.
+            if log.backlog.bytes() < LARGE_BYTES_MIN {
+                self.large.push_front(number);
+            } else {
+                self.large.push_back(number);
+            }
         }
     }
 
@@ -380,8 +391,6 @@ impl WriteBack {
     }
 }
 
-/// The size from which a log's backlog is due.
-fn large_bytes(log: &Log<Admitted>) -> usize {
-    let until_roll = log.segments.active().map_or(0, |active| active.roll_bytes.saturating_sub(active.staged_end().0));
-    LARGE_BYTES.min(until_roll as usize / 2)
+fn bytes_until_roll(log: &Log<Admitted>) -> usize {
+    log.segments.active().map_or(0, |active| active.roll_bytes.saturating_sub(active.staged_end().0)) as usize
 }

@@ -51,7 +51,8 @@ impl WriteBack {
         self.pacer.set_piece_bytes(per_commit / 4 * 3);
         let limit = if is_unlimited { usize::MAX } else { self.plan.background_bytes(per_commit, self.usage) };
         cx.window.set_limit(limit);
-        cx.urgent_window.set_limit(limit);
+        // Appends that wait for write-back get their part of a drive that others queue for.
+        cx.urgent_window.set_limit(limit.max(cx.ledger().unwritten_bytes() / 2));
     }
 
     /// Starts the jobs that nothing waits for, and returns when to call again.
