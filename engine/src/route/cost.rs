@@ -4,6 +4,8 @@
 //! those before it, in which the bandwidth cancels out, and a Kalman filter weighs the results. So a drive that only
 //! slows down keeps its cost.
 
+use strandline_disk::BLOCK;
+
 /// No higher cost would change a route.
 pub(super) const COST_MAX: f64 = 96.0 * 1024.0;
 /// The standard deviation of a cost that was never measured.
@@ -87,9 +89,20 @@ impl RequestCost {
         (self.bytes + self.variance.sqrt()) as usize
     }
 
-    /// Lets the next windows outweigh all earlier ones.
-    pub fn doubt(&mut self) {
-        self.variance = self.variance.max(DEVIATION_UNKNOWN.powi(2));
+    /// Takes a window in which the journal stood in for direct writes. Returns whether the result is clear.
+    pub fn check(&mut self, sample: Sample) -> bool {
+        let Some(mean) = self.mean.filter(|mean| sample.route < mean.route / 2.0) else { return true };
+        let speedup = mean.ns / sample.ns;
+        // The journal writes everything twice, and a direct write wastes a block. A tie goes to the journal.
+        let needed = 2.0 / (1.0 + 2.0 * BLOCK as f64 * mean.requests).min(1.3);
+        if speedup < needed {
+            return speedup < needed.sqrt();
+        }
+        // Writes of that size do not pay, nor somewhat larger ones. This is in doubt again after about ten seconds.
+        self.bytes = self.bytes.max(3.0 / mean.requests).min(COST_MAX);
+        self.variance = (0.9 * self.bytes / CLEAR_FACTOR).powi(2);
+        self.mean = Some(sample);
+        true
     }
 
     /// Takes a window in which the drive was saturated.

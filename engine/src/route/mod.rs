@@ -29,7 +29,8 @@ pub struct Traffic {
     pub is_behind: bool,
     /// The change of the bytes that still have to be written back.
     pub backlog_growth: i64,
-    /// The payload of the appends that were written.
+    /// The appends that were written, and their payload.
+    pub appends: u64,
     pub appended_bytes: u64,
     /// The bytes of batches that went to the journal, and straight to their segments.
     pub journalled_bytes: u64,
@@ -66,6 +67,7 @@ impl Traffic {
         self.time.add(other.time);
         self.is_behind |= other.is_behind;
         self.backlog_growth += other.backlog_growth;
+        self.appends += other.appends;
         self.appended_bytes += other.appended_bytes;
         self.journalled_bytes += other.journalled_bytes;
         self.direct_bytes += other.direct_bytes;

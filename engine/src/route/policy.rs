@@ -8,6 +8,7 @@
 use super::cost::{COST_MAX, RequestCost, Sample};
 use super::plan::{PROBE_SHARE, Plan};
 use super::{Load, Traffic};
+use strandline_disk::BLOCK;
 
 /// The period in which cgroups and cloud volumes hand out their budget.
 pub const WINDOW_NS: u64 = 100_000_000;
@@ -38,7 +39,7 @@ pub(super) struct Policy {
     congested_windows: u64,
     /// Rises while direct writes leave the drive saturated, and falls otherwise.
     unrelieved_windows: f64,
-    /// How many checks that has caused, and whether this window is one.
+    /// How many checks had a clear result, and whether this window is one.
     checks: usize,
     is_checking: bool,
 }
@@ -67,13 +68,13 @@ impl Policy {
 
     /// The share to allow after a window in which this one was `diverted`, and this one added to the `debt` of
     /// write-back.
-    fn next_share(&self, load: Load, diverted: f64, debt: f64) -> f64 {
+    fn next_share(&self, load: Load, diverted: f64, debt: f64, lacks_cpu: bool) -> f64 {
         let share = self.direct_share;
         let within_reach = 3.0 * diverted + PROBE_SHARE;
         // A queue alone may come from requests, so only overload leads away from the journal.
         let is_established = share > ESTABLISHED_SHARE;
         let is_needed = load >= if is_established { Load::Congested } else { Load::Behind };
-        if is_needed && self.awake_share < CPU_BOUND_SHARE {
+        if is_needed && !lacks_cpu {
             // Each window in the journal makes the move dearer, since a backlog has to be written first.
             (share + STEP_UP).min(within_reach).max(diverted + debt)
         } else if is_needed || !is_established || (self.cost.proven() > 0 && share > within_reach) {
@@ -87,10 +88,9 @@ impl Policy {
         if self.cost.take_slowdown() || (self.direct_share <= PROBE_SHARE && !is_unrelieved) {
             self.checks = 0;
         }
-        self.unrelieved_windows = (self.unrelieved_windows + if is_unrelieved { 1.0 } else { -0.5 }).max(0.0);
+        self.unrelieved_windows = (self.unrelieved_windows + if is_unrelieved { 1.0 } else { -2.0 }).max(0.0);
         if is_unrelieved && self.unrelieved_windows >= CHECK_AFTER_WINDOWS[self.checks.min(2)] {
             self.unrelieved_windows = 0.0;
-            self.checks += 1;
             self.is_checking = true;
         }
     }
@@ -99,6 +99,8 @@ impl Policy {
 /// Returns the policy's next state after a `window` of traffic that lasted `elapsed_ns`.
 pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> Policy {
     let was_checking = std::mem::take(&mut policy.is_checking);
+    let awake_share = window.time.awake_ns as f64 / elapsed_ns as f64;
+    policy.awake_share += (awake_share - policy.awake_share) / 2.0;
     let payload = (window.direct_bytes + window.journalled_bytes) as f64;
     if payload == 0.0 || window.requests == 0 || window.segment_waits > window.requests / SEGMENT_WAIT_FRACTION {
         return policy;
@@ -110,23 +112,24 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
         route: (window.direct_bytes as f64 - window.spilled_bytes as f64) / payload,
     };
     if was_checking {
-        policy.cost.doubt();
+        policy.checks += usize::from(policy.cost.check(sample));
+        return policy;
     }
     if load == Load::Saturated {
         policy.cost.observe(sample);
     } else {
         policy.cost.observe_if_faster(sample);
     }
-    if was_checking {
-        return policy;
-    }
     let debt = window.backlog_growth as f64 / payload;
     // A drive that still writes back what the journal left is saturated for that reason.
     policy.plan_check(load == Load::Saturated && sample.route > STEP_UP && debt.abs() < PROBE_SHARE);
-    policy.awake_share += (window.time.awake_ns as f64 / elapsed_ns as f64 - policy.awake_share) / 2.0;
     policy.congested_windows = if load == Load::Light { 0 } else { policy.congested_windows + 1 };
 
     let diverted = window.diverted_bytes as f64 / (window.diverted_bytes + window.journalled_bytes).max(1) as f64;
-    policy.direct_share = policy.next_share(load, diverted, debt).clamp(0.0, 1.0);
+    // Write-back that a busy thread has put off may lack CPU time, and not bandwidth.
+    let debt = if awake_share < 0.5 { debt } else { 0.0 };
+    // A direct write costs more CPU time than the journal, unless it combines several small appends.
+    let lacks_cpu = policy.awake_share >= CPU_BOUND_SHARE && window.appended_bytes >= window.appends * BLOCK as u64 / 2;
+    policy.direct_share = policy.next_share(load, diverted, debt, lacks_cpu).clamp(0.0, 1.0);
     policy
 }

@@ -195,6 +195,24 @@ fn nothing_is_spilled_or_diverted_while_the_thread_is_the_limit() {
 }
 
 #[test]
+fn small_appends_are_diverted_even_if_the_thread_is_busy() {
+    let time = ShardTime { awake_ns: WINDOW_NS, ..congested().time };
+    assert!(
+        plan_after(&[Traffic { time, appends: 10_000, appended_bytes: 10 << 20, ..congested() }]).direct_share > 0.0
+    );
+}
+
+#[test]
+fn a_slow_start_does_not_hide_the_cost_of_requests() {
+    let warm = Drive { bytes: 600.0 * MIB, requests: 12_000.0, ..SMOOTH };
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, warm);
+        model.run(0.5, Drive { bytes: 240.0 * MIB, ..warm }, BATCHES);
+        assert_best_rate(&mut model, 3.0, warm, BATCHES);
+    }
+}
+
+#[test]
 fn creating_files_is_not_taken_for_the_drives_limit() {
     assert_eq!(plan_after(&[Traffic { segment_waits: 1_000, ..congested() }]).direct_share, 0.0);
 }

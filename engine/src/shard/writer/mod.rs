@@ -290,6 +290,7 @@ impl Writer {
         }
         self.gatherer.note_written(self.acknowledged.bytes);
         self.written.add(self.acknowledged.bytes, now_ns);
+        self.meter.traffic.appends += self.acknowledged.appends as u64;
         self.meter.traffic.appended_bytes += self.acknowledged.bytes as u64;
         std::mem::take(&mut self.acknowledged)
     }
