@@ -96,7 +96,9 @@ fn only_a_commit_of_the_usual_speed_leaves_a_gap() {
     let (scheduler, _) = busy(&Config::new("store"));
     let mut observer = Observer::default();
     let mut commit = |latencies_ms: &[u64]| {
-        latencies_ms.iter().for_each(|ms| _ = observer.note(Arrival::new((99 - ms) * MS, true), 99 * MS));
+        for ms in latencies_ms {
+            observer.note(Arrival::new((99 - ms) * MS, true), 99 * MS);
+        }
         scheduler.note_commit(&mut observer, 98 * MS, 99 * MS);
         observer.take_acks_were_prompt()
     };
