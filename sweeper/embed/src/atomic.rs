@@ -105,12 +105,7 @@ impl Strandline {
     pub async fn write_async(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
         let terms = write.logs().filter_map(|log| self.term_of(log).transpose()).collect::<Result<Vec<Arc<Term>>>>()?;
         let appends = write.appends.len();
-        let (sender, receiver) = oneshot::channel();
-        let waiting = Arc::new(());
-        let caller = Arc::downgrade(&waiting);
-        self.call(|node| async move { Ok(node.write_atomically(plan(&node, write, sender, caller).await?).await?) })
-            .await?;
-        let result = receiver.await.map_err(|_| Error::Closed)?.map_err(Error::from_write);
+        let result = self.submit(write).await?.map_err(Error::from_write);
         // After a conflict, the next read has to show its cause.
         if result.as_ref().map_or_else(Error::is_conflict, |_| true) {
             self.await_replicas(&terms).await?;
@@ -120,7 +115,32 @@ impl Strandline {
             offsets
         })
     }
+
+    /// Runs a write, and starts over if a correction of the consumer offsets begins while it is queued.
+    async fn submit(&self, mut write: AtomicWrite) -> Result<WriteResult> {
+        loop {
+            let retry = (!write.commits.is_empty()).then(|| write.clone());
+            let (sender, receiver) = oneshot::channel();
+            let waiting = Arc::new(());
+            let caller = Arc::downgrade(&waiting);
+            self.call(
+                |node| async move { Ok(node.write_atomically(plan(&node, write, sender, caller).await?).await?) },
+            )
+            .await?;
+            match receiver.await.map_err(|_| Error::Closed)? {
+                // Planning waits for the correction.
+                Err(WriteError::Check(error)) if error.is::<CorrectionPending>() => {
+                    write = retry.expect("only a commit waits for a correction");
+                }
+                result => return Ok(result),
+            }
+        }
+    }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the consumer offsets are being corrected")]
+struct CorrectionPending;
 
 impl Error {
     fn from_write(error: WriteError) -> Error {
@@ -191,7 +211,10 @@ async fn plan(
         replicated_logs.iter().for_each(strandline::Log::note_commit);
         _ = sender.send(result);
     };
-    let check = move || check(&expected_rows, &committed).map_err(CheckError::from);
+    let check = move || {
+        let is_ready = check(&expected_rows, &committed)?;
+        if is_ready { Ok(()) } else { Err(CheckError::from(CorrectionPending)) }
+    };
     Ok(Write {
         logs: logs.0,
         parts,
@@ -204,8 +227,9 @@ async fn plan(
     })
 }
 
-/// Runs while nothing else can change the tables or the offsets.
-fn check(expected_rows: &[Row], commits: &[(Drive, (strandline::Log, Option<Committed>))]) -> Result<()> {
+/// Runs while nothing else can change the tables or the offsets. Returns false if the offsets have to be corrected
+/// first.
+fn check(expected_rows: &[Row], commits: &[(Drive, (strandline::Log, Option<Committed>))]) -> Result<bool> {
     for (table, key, expected) in expected_rows {
         if block_on(table.latest(key))? != *expected {
             let topic = &table.log().id().topic;
@@ -215,8 +239,8 @@ fn check(expected_rows: &[Row], commits: &[(Drive, (strandline::Log, Option<Comm
     for (drive, change @ (log, _)) in commits {
         log.check_leader()?;
         if drive.offsets_log(std::slice::from_ref(change))?.is_none() {
-            return Err(Error::DriveOffline("the consumer offsets are being corrected: try again".to_owned()));
+            return Ok(false);
         }
     }
-    Ok(())
+    Ok(true)
 }
