@@ -178,7 +178,7 @@ pub struct Measurement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     #[test]
     fn metric_names_round_trip() {
@@ -218,6 +218,7 @@ mod tests {
         let mut helper = Window::new();
         helper.took(Duration::from_micros(7));
         (helper.records, helper.bytes) = (1, 1 << 20);
+        let started = Instant::now();
         for _ in 0..2 {
             let slept = window.timed(|window| {
                 std::thread::sleep(Duration::from_millis(5));
@@ -228,6 +229,7 @@ mod tests {
         }
         let figures = figures(&window);
         assert_eq!(window.records, 2);
-        assert!(figures[&Metric::MibPerSecond] <= 2.0 / 0.01 && figures[&Metric::MibPerSecond] > 1.0);
+        let rate_min = 2.0 / started.elapsed().as_secs_f64();
+        assert!(figures[&Metric::MibPerSecond] <= 2.0 / 0.01 && figures[&Metric::MibPerSecond] >= rate_min);
     }
 }

@@ -121,8 +121,8 @@ mod tests {
     async fn consumers_of_old_data_share_a_rate_while_producers_are_active() {
         let mut old = OldData::new(1 << 20);
         let begun = Instant::now();
-        old.throttle(1 << 20).await;
-        assert_eq!((old.piece_limit(), begun.elapsed().as_millis() < 500), (None, true), "no producer is active");
+        old.throttle(60 << 20).await; // A minute, if it were throttled.
+        assert_eq!((old.piece_limit(), begun.elapsed().as_secs() < 30), (None, true), "no producer is active");
         let begun = Instant::now();
         old.note_produced(10);
         assert_eq!(old.piece_limit(), Some(PIECE_BYTES));

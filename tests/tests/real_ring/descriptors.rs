@@ -213,6 +213,7 @@ fn write_back_without_descriptors_fails_no_log() {
     limit(0);
     // An open is retried for about 130 ms before it fails.
     std::thread::sleep(Duration::from_millis(700));
+    eventually("write-back is refused a descriptor", || store.counters().descriptors_refused > 0);
     limit(128);
     assert!(store.counters().descriptors_refused > 0);
     append_to_all(&logs, 1);

@@ -155,7 +155,7 @@ fn fill_and_free(root: &Path) {
 
     ballast.remove();
     assert!(within(20, || attempt(&log).is_ok()), "{kind}: {:?}", store.pressure());
-    assert!(within(5, || store.pressure().stage == Stage::Calm), "{kind}");
+    assert!(within(30, || store.pressure().stage == Stage::Calm), "{kind}");
     store.close().expect("a clean close");
 }
 

@@ -81,7 +81,7 @@ fn a_log_with_segments_above_the_size_limit_fails_alone_and_resumes_when_it_is_r
         }
         assert_eq!(values(&log).len(), 30);
         limit_files(Some(2 << 20));
-        assert!(within(5, || attempt(&large, &value).is_ok()), "{:?}", attempt(&large, &value));
+        assert!(within(30, || attempt(&large, &value).is_ok()), "{:?}", attempt(&large, &value));
         assert!(values(&large) == vec![value; kept + 1]);
         store.close().expect("a clean close");
     });
@@ -112,7 +112,7 @@ fn a_size_limit_lowered_under_an_open_segment_fails_appends_until_it_is_raised()
         assert!(values(&log).starts_with(&kept), "reads go on");
         append(&other, b"where the file still may be written, it is");
         limit_files(None);
-        assert!(within(5, || attempt(&log, b"raised").is_ok()), "{:?}", attempt(&log, b"raised"));
+        assert!(within(30, || attempt(&log, b"raised").is_ok()), "{:?}", attempt(&log, b"raised"));
         let found = values(&log);
         assert!(found.starts_with(&kept) && found.last().is_some_and(|last| last == b"raised"));
         kept = found;

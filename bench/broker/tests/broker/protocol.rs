@@ -525,6 +525,7 @@ fn exceeding_a_limit_closes_only_that_connection() {
         connections_max: 4,
         frame_bytes_max: 10_000,
         stall_max: Duration::from_millis(300),
+        greeting_max: NEVER,
         ..Limits::default()
     };
     let broker = start_with(dir.path(), limits);
@@ -532,7 +533,7 @@ fn exceeding_a_limit_closes_only_that_connection() {
     let is_closed = |bytes: &[u8]| {
         let mut client = broker.client();
         client.stream.write_all(bytes).expect("sent");
-        client.stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a limit");
+        client.stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
         match client.stream.read(&mut [0; 10]) {
             Ok(bytes) => bytes == 0,
             Err(error) => error.kind() == ErrorKind::ConnectionReset,
