@@ -20,7 +20,7 @@ use std::time::Duration;
 use strandline_disk::BLOCK;
 use strandline_measure::partitions::{ensure_fits, wait_for_writes};
 use strandline_measure::{Interrupt, describe, noise, workdir};
-use strandline_ops::settings::Settings;
+use strandline_settings::settings::Settings;
 
 /// The resources needed before the trials, each of which checks the space for its own payload.
 const NEEDS: Needs = Needs::mib(512, 200);

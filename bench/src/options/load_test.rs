@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline::{Bound, Policy};
-use strandline_ops::settings::Settings;
-use strandline_ops::text::count_within;
+use strandline_settings::settings::Settings;
+use strandline_settings::text::count_within;
 
 /// An upper bound on the framing bytes of one record in a batch.
 const RECORD_OVERHEAD_BYTES: u64 = 32;

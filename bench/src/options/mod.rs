@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_ops::text::count_within;
+use strandline_settings::text::count_within;
 
 const P99_DEFAULT: Duration = Duration::from_millis(10);
 

@@ -13,8 +13,6 @@ mod client;
 pub mod commands;
 pub mod dashboard;
 pub mod desk;
-pub mod error;
-mod files;
 pub mod http;
 #[cfg(doctest)]
 mod manual;
@@ -24,12 +22,12 @@ pub mod print;
 mod render;
 mod restoring;
 pub mod serve;
-pub mod settings;
 pub mod startup;
 mod store_handle;
-pub mod text;
 pub mod wire;
 
 #[doc(inline)]
 pub use strandline_kafka as kafka;
+#[doc(inline)]
+pub use strandline_settings::{error, settings, text};
 pub use strandline_sweeper::topic_text;

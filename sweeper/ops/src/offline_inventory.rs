@@ -3,7 +3,7 @@
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{Operation, state};
-use crate::error::{BAD_KEY, Exit, OpsError};
+use crate::error::{BAD_KEY, OpsError};
 use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
 use crate::wire;
@@ -13,16 +13,6 @@ use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::is_unfinished;
 use strandline_sweeper::tiering::TierStatus;
-
-impl From<ViewError> for OpsError {
-    fn from(error: ViewError) -> OpsError {
-        match &error {
-            ViewError::Disk(source) if source.is_about_key() => OpsError::new(Exit::Usage, BAD_KEY, source.to_string()),
-            ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error} (see --root)")),
-            _ => OpsError::new(Exit::Failed, "unreadable", error.to_string()),
-        }
-    }
-}
 
 /// Separates errors that affect one segment (the inner `Err`) from those that must abort the whole scan.
 pub(crate) fn per_segment<T>(result: Result<T, ViewError>) -> Result<Result<T, DiskError>, OpsError> {

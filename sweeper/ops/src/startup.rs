@@ -1,10 +1,11 @@
 //! Helpers for starting a server: they read small files and tokens, and find the process that holds the store lock.
 
 use crate::error::{Exit, OpsError};
-pub use crate::files::{decode_text, read_small, read_text};
 use crate::http::{Access, Budget};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+#[doc(inline)]
+pub use strandline_settings::files::{decode_text, read_small, read_text};
 
 const WRITABLE: &str = "the file is writable by other users, who could add tokens: run chmod go-w on it";
 

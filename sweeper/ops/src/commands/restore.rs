@@ -81,15 +81,6 @@ impl std::fmt::Display for RestoreReport {
     }
 }
 
-impl From<TierError> for OpsError {
-    fn from(error: TierError) -> OpsError {
-        match error {
-            TierError::Open(error) => error.into(),
-            error => OpsError::new(Exit::Failed, "remote", error.to_string()),
-        }
-    }
-}
-
 /// Selects the prefix below the node's URL that the snapshot's drive used.
 fn with_own_prefix(settings: Settings, snapshot: &Path) -> Settings {
     let Some(base) = settings.remote_url().map(|url| format!("{}/", url.trim_end_matches('/'))) else {

@@ -10,6 +10,7 @@ mod policies;
 mod snapshots;
 mod tiers;
 
+pub use crate::error::Refusal;
 pub use damage::{Damage, DamageKind, Repaired};
 pub use inventory::{Log, Segment, Topic, Topics};
 pub use orphans::{Orphan, Orphans};
@@ -23,15 +24,6 @@ pub(crate) use tiers::{RequiredSegments, Tiers, WithRemote};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// An error response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    /// Stable, machine-readable error code.
-    pub error: String,
-    /// Human-readable cause and remedy.
-    pub message: String,
-}
 
 /// Confirmation of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

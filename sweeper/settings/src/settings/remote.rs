@@ -6,7 +6,8 @@ use std::time::Duration;
 use strandline::remote::Bucket;
 
 /// The error code for these settings.
-pub(crate) const BAD_REMOTE: &str = "bad_remote";
+#[doc(hidden)]
+pub const BAD_REMOTE: &str = "bad_remote";
 
 #[derive(Clone, Debug)]
 pub(super) struct RemoteSettings {

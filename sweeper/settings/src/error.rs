@@ -1,11 +1,13 @@
 //! Errors and exit codes.
 
-use crate::wire::Refusal;
+use serde::{Deserialize, Serialize};
 use std::process::ExitCode;
 use strandline::policy::FieldError;
+use strandline::view::ViewError;
 use strandline::{AuditedRefusal, LogError, OpenError, OperationError, OrphanError, PolicyError, SnapshotError};
 use strandline_sweeper::node::NodeError;
 use strandline_sweeper::pass::Skip;
+use strandline_sweeper::tiering::TierError;
 
 /// Stable process exit codes, documented in docs/reference/cli.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,15 @@ impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
         ExitCode::from(exit as u8)
     }
+}
+
+/// An error response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// Stable, machine-readable error code.
+    pub error: String,
+    /// Human-readable cause and remedy.
+    pub message: String,
 }
 
 /// A rejected or failed operation.
@@ -66,7 +77,8 @@ impl OpsError {
 }
 
 /// Maps an error code, local or from the server, to the exit code.
-pub(crate) fn exit_of(code: &str) -> Exit {
+#[doc(hidden)]
+pub fn exit_of(code: &str) -> Exit {
     match code {
         _ if code.starts_with("bad_") => Exit::Usage,
         "disk" | "manifest" | "closed" | "shard_gone" | "latched" | "drive_offline" => Exit::Failed,
@@ -125,7 +137,8 @@ impl From<SnapshotError> for OpsError {
 }
 
 /// The error code for a key that is missing, wrong or unsafe.
-pub(crate) const BAD_KEY: &str = "bad_key";
+#[doc(hidden)]
+pub const BAD_KEY: &str = "bad_key";
 
 impl From<strandline::encryption::KeyError> for OpsError {
     fn from(error: strandline::encryption::KeyError) -> OpsError {
@@ -139,6 +152,25 @@ impl From<OpenError> for OpsError {
             return OpsError::new(Exit::Usage, BAD_KEY, error.to_string());
         }
         OpsError::new(Exit::Failed, "not_opened", error.to_string())
+    }
+}
+
+impl From<ViewError> for OpsError {
+    fn from(error: ViewError) -> OpsError {
+        match &error {
+            ViewError::Disk(source) if source.is_about_key() => OpsError::new(Exit::Usage, BAD_KEY, source.to_string()),
+            ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error} (see --root)")),
+            _ => OpsError::new(Exit::Failed, "unreadable", error.to_string()),
+        }
+    }
+}
+
+impl From<TierError> for OpsError {
+    fn from(error: TierError) -> OpsError {
+        match error {
+            TierError::Open(error) => error.into(),
+            error => OpsError::new(Exit::Failed, "remote", error.to_string()),
+        }
     }
 }
 

@@ -5,7 +5,8 @@ use serde::Serialize;
 use std::fmt;
 
 #[derive(Serialize, serde::Deserialize)]
-pub(crate) struct SettingRow {
+#[doc(hidden)]
+pub struct SettingRow {
     pub name: String,
     pub value: String,
     pub origin: String,
@@ -51,7 +52,8 @@ impl Settings {
     }
 
     /// Takes the values of an open store and its sweeper.
-    pub(crate) fn adopt(
+    #[doc(hidden)]
+    pub fn adopt(
         &mut self,
         config: &strandline::config::CheckedConfig,
         schedule: strandline_sweeper::schedule::Schedule,
@@ -73,7 +75,8 @@ impl Settings {
     }
 
     /// Every setting with its value and origin.
-    pub(crate) fn shown(&self) -> Vec<SettingRow> {
+    #[doc(hidden)]
+    pub fn shown(&self) -> Vec<SettingRow> {
         let defaults = Settings::new(&self.config.root);
         KNOBS
             .iter()
@@ -90,7 +93,8 @@ impl Settings {
     }
 
     /// Adopts the applied changes. Those that need a restart are reported again by the next reload.
-    pub(crate) fn apply_changes(&mut self, reloaded: &Reloaded, next: &Settings) {
+    #[doc(hidden)]
+    pub fn apply_changes(&mut self, reloaded: &Reloaded, next: &Settings) {
         for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|change| change.name == knob.name)) {
             (knob.copy)(self, next);
             self.origins.insert(knob.name, next.origin(knob).clone());

@@ -14,9 +14,11 @@ pub use knob::Knob;
 pub use knobs::KNOBS;
 /// The former name of [`ChangedSetting`].
 pub use reload::ChangedSetting as Turned;
-pub(crate) use reload::SettingRow;
+#[doc(hidden)]
+pub use reload::SettingRow;
 pub use reload::{ChangedSetting, Reloaded};
-pub(crate) use remote::BAD_REMOTE;
+#[doc(hidden)]
+pub use remote::BAD_REMOTE;
 
 use crate::error::{Exit, OpsError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,18 +92,18 @@ pub struct Settings {
     key_file: Option<PathBuf>,
     spread_by: Option<String>,
     /// Pass intervals and limits, including those of disabled passes. See [`Settings::schedule`].
-    pub(crate) passes: Passes,
+    passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
 }
 
 /// The schedule, with the settings of scrubbing and compaction kept even while they are disabled.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Passes {
-    pub(crate) schedule: Schedule,
-    pub(crate) scrub: Every<ScrubLimits>,
-    pub(crate) scrubs: bool,
-    pub(crate) compaction: Every<CompactLimits>,
-    pub(crate) compacts: bool,
+struct Passes {
+    schedule: Schedule,
+    scrub: Every<ScrubLimits>,
+    scrubs: bool,
+    compaction: Every<CompactLimits>,
+    compacts: bool,
 }
 
 impl Settings {
@@ -186,7 +188,8 @@ impl Settings {
         self
     }
 
-    pub(crate) fn remote_url(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn remote_url(&self) -> Option<&str> {
         self.remote.url.as_deref()
     }
 
@@ -212,7 +215,8 @@ impl Settings {
     }
 
     /// Uses the part of `remote.url` below `prefix` as the bucket, whichever drive the root is.
-    pub(crate) fn with_prefix(mut self, prefix: &str) -> Settings {
+    #[doc(hidden)]
+    pub fn with_prefix(mut self, prefix: &str) -> Settings {
         self.bucket = self.bucket.map(|bucket| strandline_sweeper::tiering::below(bucket, prefix));
         self.own_bucket = self.bucket.clone().into();
         self
