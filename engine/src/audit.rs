@@ -316,11 +316,13 @@ struct Content {
 
 impl Content {
     fn push(&mut self, piece: &[u8]) {
-        if let Some(last) = piece.iter().rposition(|byte| !matches!(*byte, 0 | FREE)) {
+        // Most pieces are free space, which a comparison of slices recognises much faster.
+        let is_free = piece.chunks(512).all(|part| [FREE; 512].starts_with(part));
+        if !is_free && let Some(last) = piece.iter().rposition(|byte| !matches!(*byte, 0 | FREE)) {
             self.text.resize(self.length, FREE);
             self.text.extend(piece.iter().take(last + 1).map(|&byte| if byte == 0 { FREE } else { byte }));
         }
-        self.has_zeros |= piece.contains(&0);
+        self.has_zeros |= !is_free && piece.contains(&0);
         self.length += piece.len();
     }
 }

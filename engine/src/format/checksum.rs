@@ -88,7 +88,7 @@ impl<'bytes> Sums<'bytes> {
         let (before, up_to) = (*prefixes.get(start / SUM_EVERY)?, *prefixes.get(end / SUM_EVERY)?);
         let sum = Checksum(up_to).with(whole.chunks_exact(SUM_EVERY).remainder());
         // crc(a + b) is crc(b) xor crc(a) shifted by the length of b.
-        Some(Checksum(sum.get() ^ crc32c::crc32c_combine(before, 0, length)))
+        Some(Checksum(sum.get() ^ shifted(before, length)))
     }
 
     fn prefixes(&self) -> &[u32] {
@@ -104,9 +104,44 @@ impl<'bytes> Sums<'bytes> {
     }
 }
 
+/// Multiplies a checksum by x^(8 * `bytes`). `crc32c_combine` gives the same, but builds matrices in every call.
+fn shifted(mut sum: u32, mut bytes: usize) -> u32 {
+    // The highest bit is x^0, so this is x^8.
+    let mut power = 0x0080_0000;
+    while bytes > 0 {
+        if bytes & 1 == 1 {
+            sum = multiply(sum, power);
+        }
+        power = multiply(power, power);
+        bytes >>= 1;
+    }
+    sum
+}
+
+/// Multiplies two polynomials modulo that of CRC32C.
+fn multiply(mut one: u32, mut other: u32) -> u32 {
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+    let mut product = 0;
+    while one != 0 {
+        if one >> 31 == 1 {
+            product ^= other;
+        }
+        one <<= 1;
+        other = if other & 1 == 1 { (other >> 1) ^ POLYNOMIAL } else { other >> 1 };
+    }
+    product
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_shift_agrees_with_the_library(sum: u32, bytes in 0..1_usize << 32) {
+            assert_eq!(shifted(sum, bytes), crc32c::crc32c_combine(sum, 0, bytes));
+        }
+    }
 
     #[test]
     fn the_checksum_of_any_range_is_correct() {
