@@ -2,6 +2,7 @@
 //!
 //! Exactly one value is delivered: dropping the sender delivers [`Unanswered::unanswered`].
 
+use crate::outlined;
 use crate::sync::{self, ArrayQueue, AtomicWaker, Mutex, Thread};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -89,6 +90,13 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 /// Like [`block_on`], or `None` once `deadline` has passed.
 #[doc(hidden)]
 pub fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
+    let mut future = std::pin::pin!(future);
+    let mut output = None;
+    poll_until(&mut |context| future.as_mut().poll(context).map(|ready| output = Some(ready)), deadline);
+    output
+}
+
+fn poll_until(poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>, deadline: Option<Instant>) {
     struct Thread(std::thread::Thread);
     impl Wake for Thread {
         fn wake(self: std::sync::Arc<Self>) {
@@ -96,17 +104,15 @@ pub fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F:
         }
     }
     let _call = BlockingCall::enter();
-    let (mut future, mut waker) = (std::pin::pin!(future), None);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
-            Poll::Ready(output) => return Some(output),
-            Poll::Pending if waker.is_none() => {
-                waker = Some(Waker::from(std::sync::Arc::new(Thread(std::thread::current()))))
-            }
-            Poll::Pending => match deadline {
-                Some(deadline) => std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?),
-                None => std::thread::park(),
-            },
+    if poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+        return;
+    }
+    let waker = Waker::from(Arc::new(Thread(std::thread::current())));
+    while poll(&mut Context::from_waker(&waker)).is_pending() {
+        match deadline.map(|deadline| deadline.checked_duration_since(Instant::now())) {
+            Some(Some(left)) => std::thread::park_timeout(left),
+            Some(None) => return,
+            None => std::thread::park(),
         }
     }
 }
@@ -120,7 +126,7 @@ pub fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
     let (sender, receiver) = futures_channel::oneshot::channel();
-    std::thread::spawn(move || drop(sender.send(call())));
+    outlined::spawn("strandline-call", Box::new(move || drop(sender.send(call())))).expect("a thread starts");
     async { receiver.await.expect("the call panicked") }
 }
 
@@ -154,6 +160,7 @@ impl<T: Unanswered> Answer<T> {
         self.channel.as_ref().is_some_and(|channel| sync::Arc::strong_count(channel) == 1)
     }
 
+    #[inline(never)] // Or the drop code of every type that holds an answer gets a copy.
     fn fill(&mut self, value: T) -> Option<Waker> {
         let channel = self.channel.take()?;
         // The push cannot fail, because only the sender fills the channel, and only once.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline::id::SegmentId;
+use strandline::outlined;
 use strandline::{OperationError, Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store};
 
 /// The name from earlier releases.
@@ -322,7 +323,7 @@ fn remaining(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     });
     let mut remaining: Vec<SegmentId> =
         segments.filter(|segment| !matches!(at, ScrubAt::Behind(read) if segment <= read)).collect();
-    remaining.sort_unstable();
+    outlined::sort(&mut remaining);
     Ok(remaining)
 }
 

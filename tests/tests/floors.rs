@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The layers of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
-    &["id", "layout", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
+    &["id", "layout", "outlined", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
     &["route", "scheduler"],
@@ -19,20 +19,7 @@ const ENGINE: [&[&str]; 10] = [
 
 /// The layers of the admin crate, lowest first.
 const OPS: [&[&str]; 5] = [
-    &[
-        "admin",
-        "advice",
-        "ask",
-        "backups",
-        "error",
-        "files",
-        "metadata",
-        "render",
-        "restoring",
-        "settings",
-        "text",
-        "wire",
-    ],
+    &["admin", "advice", "ask", "backups", "metadata", "render", "restoring", "wire"],
     &["desk"],
     &["dashboard", "http"],
     &["startup"],
@@ -324,6 +311,14 @@ fn only_the_controller_depends_on_the_number_of_drives() {
     let (inside, outside): (Vec<_>, Vec<_>) =
         all.filter(counts_drives).map(|source| source.path).partition(|path| path.contains("node/controller/"));
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:?}");
+}
+
+#[test]
+fn no_assertion_is_turned_off_by_the_test_profile() {
+    for source in ["engine/src", "sweeper/src", "tests/harness/src"].into_iter().flat_map(sources) {
+        let code = source.code().replace("any(debug_assertions, test", "");
+        assert!(!code.contains("debug_assert"), "{}: use assert!, or the engine's SLOW_CHECKS", source.path);
+    }
 }
 
 #[test]

@@ -3,16 +3,16 @@
 use crate::id::Topic;
 use crate::pending::{Answer, Unanswered, pair};
 use event_listener::Event;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Action {
     Open,
     Delete,
 }
 
-type Counts = BTreeMap<(Topic, Action), usize>;
+type Counts = HashMap<(Topic, Action), usize>;
 
 #[derive(Debug, Default)]
 pub struct TopicGate {

@@ -166,7 +166,9 @@ impl BatchHeader {
     /// of its header. `block` is a power of two, at most half of [`PAD_BYTES_MAX`].
     #[must_use]
     pub fn padded(self, at: Position, block: usize) -> BatchHeader {
-        debug_assert!(self.is_mark() && at.0.is_multiple_of(ALIGN as u64), "{self:?} at {at}");
+        if crate::SLOW_CHECKS {
+            assert!(self.is_mark() && at.0.is_multiple_of(ALIGN as u64), "{self:?} at {at}");
+        }
         let zeros_from = at.plus(HEADER_BYTES);
         let payload_bytes = zeros_from.block_ceiling(block).since(zeros_from) as u32;
         let (payload_crc, uncompressed_bytes) = (zeros_crc(payload_bytes), payload_bytes);
@@ -188,7 +190,9 @@ impl BatchHeader {
     /// Encodes the header for position `at` in file `uid`.
     #[must_use]
     pub fn encode(&self, uid: Uid, at: Position) -> [u8; HEADER_BYTES] {
-        debug_assert_eq!(self.check(self.payload_bytes), Ok(()), "{self:?}");
+        if crate::SLOW_CHECKS {
+            assert_eq!(self.check(self.payload_bytes), Ok(()), "{self:?}");
+        }
         let mut bytes = [0; HEADER_BYTES];
         let mut writer = Writer::new(&mut bytes);
         writer.bytes(&MAGIC);

@@ -118,7 +118,9 @@ pub fn encoded_bytes(record: &Record<'_>) -> u64 {
 #[inline]
 pub fn encode(payload: &mut Vec<u8>, delta: u32, record: &Record<'_>) {
     let bytes = encoded_bytes(record);
-    debug_assert!(bytes < u64::from(ABSENT), "a record of {bytes} bytes");
+    if crate::SLOW_CHECKS {
+        assert!(bytes < u64::from(ABSENT), "a record of {bytes} bytes");
+    }
     payload.reserve(bytes as usize);
     let mut fixed = [0; RECORD_HEADER_BYTES];
     let mut writer = Writer::new(&mut fixed);

@@ -65,7 +65,9 @@ impl SegmentHeader {
     /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
-        debug_assert_eq!(self.check(), Ok(()), "{self:?}");
+        if crate::SLOW_CHECKS {
+            assert_eq!(self.check(), Ok(()), "{self:?}");
+        }
         let topic = self.segment.log.topic.as_bytes();
         block::encode(Magic::SegmentHeader, |writer| {
             writer.u128(self.uid.0);
@@ -169,7 +171,9 @@ impl SegmentFooter {
     /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
-        debug_assert_eq!(self.check(), Ok(()), "{self:?}");
+        if crate::SLOW_CHECKS {
+            assert_eq!(self.check(), Ok(()), "{self:?}");
+        }
         block::encode(Magic::SegmentFooter, |writer| {
             writer.u128(self.uid.0);
             writer.u64(self.base.0);

@@ -1,5 +1,6 @@
 //! Reads scattered ranges of a journal file, neighbouring ones with one read.
 
+use crate::outlined::{self, boxed};
 use crate::segment::source::SegmentSource;
 use futures_util::{StreamExt, stream};
 use std::ops::Range;
@@ -16,7 +17,7 @@ pub async fn read_all<D: Disk>(
     ranges: &[Range<Position>],
 ) -> Vec<Result<Vec<u8>, DiskError>> {
     let mut sorted = Vec::from_iter(ranges.iter().cloned().enumerate());
-    sorted.sort_by_key(|(_, range)| range.start);
+    outlined::sort_by_key(&mut sorted, |(_, range)| range.start);
     let mut runs: Vec<(Range<Position>, Vec<_>)> = Vec::new();
     for (index, range) in sorted {
         match runs.last_mut() {
@@ -48,7 +49,7 @@ pub async fn read_all<D: Disk>(
         }
         parts
     });
-    let mut parts = stream::iter(reads).buffer_unordered(CONCURRENCY).concat().await;
-    parts.sort_by_key(|(index, _)| *index);
+    let mut parts = stream::iter(reads).map(boxed).buffer_unordered(CONCURRENCY).concat().await;
+    outlined::sort_by_key(&mut parts, |(index, _)| *index);
     parts.into_iter().map(|(_, part)| part).collect()
 }

@@ -6,6 +6,7 @@ use crate::format::scan::find_batches;
 use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{Epoch, SegmentId, Uid};
 use crate::manifest::state::{SegmentRecord, Stage, State};
+use crate::outlined::{self, boxed};
 use crate::segment::source::SegmentSource;
 use futures_util::future::join;
 use std::collections::BTreeMap;
@@ -27,9 +28,9 @@ pub fn targets(state: &State) -> BTreeMap<Uid, Target> {
     let segments =
         logs.flat_map(|(id, log)| log.segments.iter().map(|(seq, record)| (id.clone(), *seq, *record, log.epoch)));
     let unsealed = segments.filter(|(_, _, record, _)| matches!(record.stage, Stage::Prepared | Stage::Live(_)));
-    unsealed
-        .map(|(log, seq, record, epoch)| (record.uid, Target { id: SegmentId { log, seq }, record, epoch }))
-        .collect()
+    outlined::collect(
+        unsealed.map(|(log, seq, record, epoch)| (record.uid, Target { id: SegmentId { log, seq }, record, epoch })),
+    )
 }
 
 impl Target {
@@ -94,7 +95,8 @@ impl Patch {
         let source = SegmentSource::new(disk, file);
         for (at, bytes) in self.0 {
             let (start, end) = (at.block_floor(BLOCK), at.plus(bytes.len()));
-            let (before, after) = join(source.read(start..at), source.read(end..end.block_ceiling(BLOCK))).await;
+            let (before, after) =
+                join(boxed(source.read(start..at)), boxed(source.read(end..end.block_ceiling(BLOCK)))).await;
             let parts = [(start, &before?), (at, &bytes), (end, &after?)];
             for from in (start.0..end.0).step_by(piece_bytes).map(Position) {
                 let to = from.plus(piece_bytes).min(end.block_ceiling(BLOCK));

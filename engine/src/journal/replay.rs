@@ -8,10 +8,11 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::format::journal::Entry;
 use crate::id::{Offset, StoreId, Uid};
 use crate::manifest::state::State;
+use crate::outlined::{self, boxed};
 use crate::segment::checkpoint::Saved;
 use crate::segment::source::{SegmentSource, open_file};
 use futures_util::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline_disk::{Disk, DiskError, Name, OpenFile, OperationKind, Position, transfer};
 
 /// How many segments are written concurrently.
@@ -21,11 +22,11 @@ const CONCURRENCY: usize = 16;
 #[derive(Debug, Default)]
 pub struct Replayed {
     /// How far each segment is known to have been durable.
-    pub durable_ends: BTreeMap<Uid, Offset>,
+    pub durable_ends: HashMap<Uid, Offset>,
     /// Segments that may lack acknowledged batches. Their journals are kept for the next open.
     pub failed: BTreeMap<Uid, DiskError>,
     /// The checkpointed indexes of unsealed segments.
-    pub indexes: BTreeMap<Uid, Saved>,
+    pub indexes: HashMap<Uid, Saved>,
     /// Journals that the shards can reuse.
     pub reusable: Vec<Name>,
     /// Journals that were not fully replayed.
@@ -178,7 +179,7 @@ impl<D: Disk> Pass<'_, D> {
             (Vec::from_iter(pending.into_values()), SegmentSource::new(self.disk, &journal.file));
         // Sort by file position, so that reads merge: logs that are adjacent in one lap of a spill file's ring are
         // adjacent in every lap.
-        segments.sort_by_key(|entries| entries.last().map(|(at, _)| *at));
+        outlined::sort_by_key(&mut segments, |entries| entries.last().map(|(at, _)| *at));
         let mut entries = segments.into_iter().flatten().peekable();
         while entries.peek().is_some() {
             let mut space = self.config.write_back_bytes() / 2;
@@ -217,8 +218,13 @@ impl<D: Disk> Pass<'_, D> {
             write.await.err().map(|error| (uid, error))
         });
         let concurrency = CONCURRENCY.min(self.config.descriptors_of_a_shard() / 4);
-        for (uid, error) in
-            stream::iter(writes).buffer_unordered(concurrency).collect::<Vec<_>>().await.into_iter().flatten()
+        for (uid, error) in stream::iter(writes)
+            .map(boxed)
+            .buffer_unordered(concurrency)
+            .collect::<Vec<_>>()
+            .await
+            .into_iter()
+            .flatten()
         {
             if error.is_out_of_descriptors() {
                 return Err(error);

@@ -6,7 +6,7 @@ use super::rescue::RescueWriter;
 use super::scan::FrameScanner;
 use crate::id::{LogId, StoreId, Uid};
 use crate::manifest::state::State;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, OperationKind};
 
@@ -16,7 +16,7 @@ pub struct Retained(Mutex<Files>);
 #[derive(Debug, Default)]
 struct Files {
     /// The segments that still need these journals. This only shrinks.
-    needed: BTreeMap<Uid, LogId>,
+    needed: HashMap<Uid, LogId>,
     /// Each file, and how many segments needed it when it was last reduced.
     names: Vec<(Name, Option<usize>)>,
 }
@@ -45,7 +45,7 @@ impl Retained {
     pub async fn erase<D: Disk>(&self, disk: &D, store: StoreId) -> Result<(), DiskError> {
         let (needed, names) = {
             let files = self.lock();
-            (BTreeSet::from_iter(files.needed.keys().copied()), files.names.clone())
+            (HashSet::from_iter(files.needed.keys().copied()), files.names.clone())
         };
         let mut result = Ok(());
         for (name, _) in names.into_iter().filter(|(_, count)| *count != Some(needed.len())) {
@@ -59,7 +59,7 @@ impl Retained {
         disk: &D,
         store: StoreId,
         name: &Name,
-        needed: &BTreeSet<Uid>,
+        needed: &HashSet<Uid>,
     ) -> Result<(), DiskError> {
         let journal = match needed.is_empty() {
             true => None,

@@ -3,6 +3,7 @@
 use super::flush_watch::{FlushWatch, write_durably};
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
+use crate::outlined::boxed;
 use futures_util::future::join;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
@@ -73,7 +74,7 @@ impl Copies {
             // Without durable writes here an acknowledged edit could vanish, and with it the segment that it names.
             let write =
                 async |file| write_durably(disk, watch, file, transfer::buffer_of(disk, piece).await, at).await.1;
-            let (first, second) = join(write(&self.files[0]), write(&self.files[1])).await;
+            let (first, second) = join(boxed(write(&self.files[0])), boxed(write(&self.files[1]))).await;
             first.and(second)?;
         }
         Ok(())

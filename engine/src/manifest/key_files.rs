@@ -6,6 +6,7 @@ use crate::encryption::{Keyring, StoredKey};
 use crate::format::key::KeyRecord;
 use crate::id::StoreId;
 use crate::layout::{KEYS_DIRECTORY, SNAPSHOTS_DIRECTORY, plain};
+use crate::outlined::boxed;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_disk::{
     Access, BLOCK, Directory, Disk, DiskError, EntryKind, Errno, File, Name, OpenFile, Position, transfer,
@@ -71,7 +72,7 @@ async fn load_from<D: Disk>(disk: &D, directory: Directory, keyring: &Keyring) -
         Ok::<_, DiskError>(Some((file, suffix, bytes)))
     };
     let (mut files, mut others) =
-        (std::pin::pin!(stream::iter(ours).map(read).buffered(READ_AT_ONCE)), Others::default());
+        (std::pin::pin!(stream::iter(ours).map(read).map(boxed).buffered(READ_AT_ONCE)), Others::default());
     while let Some(read) = files.try_next().await? {
         let Some((file, suffix, bytes)) = read else { continue };
         let [first, second] = [0, BLOCK].map(|at| bytes.get(at..).and_then(KeyRecord::decode));

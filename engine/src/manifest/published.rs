@@ -7,7 +7,7 @@ use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
 use crate::policy::{Policies, PolicyName, RETENTION_HOLD};
 use arc_swap::ArcSwap;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,7 +16,7 @@ const RETIRED_MAX: usize = 3;
 /// An old snapshot that has missed more edits than this is dropped.
 const BEHIND_MAX: usize = 1_024;
 
-type Index = BTreeMap<PolicyName, BTreeSet<Topic>>;
+type Index = HashMap<PolicyName, BTreeSet<Topic>>;
 
 /// The durable policies, for readers on any thread.
 #[derive(Clone, Debug, Default)]
@@ -145,7 +145,9 @@ impl Publisher {
         {
             let (mut old, behind) = self.retired.remove(unused);
             behind.into_iter().for_each(|key| key.copy(policies, Arc::make_mut(&mut old)));
-            debug_assert!(old.bindings.len() > 64 || old == *policies, "an edit was not announced");
+            if crate::SLOW_CHECKS {
+                assert!(old.bindings.len() > 64 || old == *policies, "an edit was not announced");
+            }
             *policies = old;
         }
     }

@@ -36,23 +36,27 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
         call: F,
     ) -> impl Future<Output = T> + Send + 'static + use<THREADS, IDLE_MS, T, F> {
         let (sender, receiver) = futures_channel::oneshot::channel();
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.queue.push_back(Box::new(move || drop(sender.send(call()))));
-        if state.threads < THREADS {
-            let shared = self.0.clone();
-            std::thread::spawn(move || {
-                while let Some(call) = next(&shared, Duration::from_millis(IDLE_MS)) {
-                    // The caller learns of a panic from the dropped sender.
-                    drop(catch_unwind(AssertUnwindSafe(call)));
-                }
-            });
-            state.threads += 1;
-        }
-        drop(state);
-        if IDLE_MS > 0 {
-            self.0.queued.notify_one();
-        }
+        submit(&self.0, Box::new(move || drop(sender.send(call()))), THREADS, Duration::from_millis(IDLE_MS));
         async { receiver.await.expect("the call panicked") }
+    }
+}
+
+fn submit(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Duration) {
+    let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+    state.queue.push_back(call);
+    if state.threads < threads_max {
+        let shared = shared.clone();
+        std::thread::spawn(move || {
+            while let Some(call) = next(&shared, idle) {
+                // The caller learns of a panic from the dropped sender.
+                drop(catch_unwind(AssertUnwindSafe(call)));
+            }
+        });
+        state.threads += 1;
+    }
+    drop(state);
+    if !idle.is_zero() {
+        shared.queued.notify_one();
     }
 }
 

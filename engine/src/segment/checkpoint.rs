@@ -11,7 +11,7 @@ use crate::format::index::Index;
 use crate::id::{Epoch, Uid};
 use crate::layout;
 use crate::scheduler::{Class, Scheduler};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Name, OpenFile, Position, transfer};
 
@@ -84,8 +84,8 @@ pub async fn write<D: Disk>(
 }
 
 /// The most complete saved index of each segment that is still at the given epoch. Errors only cost scans.
-pub async fn load<D: Disk>(disk: &D, epochs: &BTreeMap<Uid, Epoch>, entries_max: usize) -> BTreeMap<Uid, Saved> {
-    let mut saved = BTreeMap::new();
+pub async fn load<D: Disk>(disk: &D, epochs: &HashMap<Uid, Epoch>, entries_max: usize) -> HashMap<Uid, Saved> {
+    let mut saved = HashMap::new();
     if epochs.is_empty() {
         return saved;
     }
@@ -111,9 +111,9 @@ pub async fn load<D: Disk>(disk: &D, epochs: &BTreeMap<Uid, Epoch>, entries_max:
 
 async fn read_records<D: Disk>(
     stream: &mut ByteStream<D>,
-    epochs: &BTreeMap<Uid, Epoch>,
+    epochs: &HashMap<Uid, Epoch>,
     entries_max: usize,
-    saved: &mut BTreeMap<Uid, Saved>,
+    saved: &mut HashMap<Uid, Saved>,
 ) -> Result<(), DiskError> {
     let mut at = Position(0);
     while let Some(header) = RecordHeader::decode(stream.slice(at..at.plus(RECORD_HEADER_BYTES)).await?) {

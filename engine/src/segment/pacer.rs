@@ -1,5 +1,6 @@
 //! Makes each transfer of a sequential job wait for the scheduler, however large its batches are.
 
+use crate::outlined::boxed;
 use crate::scheduler::{Class, Permit, Scheduler};
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
@@ -28,7 +29,7 @@ impl<D: Disk, F> JobPacer<D, F> {
 
 impl<D: Disk, F: Fn() -> bool> Pace for JobPacer<D, F> {
     fn next(&self, bytes: usize) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async move {
+        boxed(async move {
             self.permit.set(None);
             transfer::submit().await;
             self.permit.set(Some(self.scheduler.admit(&self.disk, self.class, bytes as u64, &self.is_urgent).await));

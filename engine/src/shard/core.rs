@@ -1,6 +1,7 @@
 //! The shard's four lowest components, bundled so that the components above can borrow them together.
 
 use crate::error::AppendError;
+use crate::outlined::boxed;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::failures;
 use crate::shard::failures::{Failures, FlushOutcome};
@@ -49,6 +50,6 @@ impl<D: Disk> Core<D> {
         task: impl Future<Output = T> + 'static,
     ) {
         self.logs[number].gate.begin_background();
-        self.cx.spawn_for(Some(number), mailbox, task);
+        self.cx.spawn_for(Some(number), mailbox, boxed(task));
     }
 }

@@ -7,7 +7,7 @@ use crate::error::{ManifestError, OperationError, OrphanError, SnapshotError};
 use crate::id::{LogId, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::pending::Pending;
-use crate::shard::protocol::{AuditRequest, Class, Command, PolicyAnswer};
+use crate::shard::protocol::{Admitted, AuditRequest, Class, Command, PolicyAnswer};
 use crate::shard::topic_text;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -169,8 +169,7 @@ impl Store {
         act: impl FnOnce() -> Result<T, E>,
         describe: impl FnOnce(Option<&T>, AuditRecord) -> AuditRecord,
     ) -> Result<Audited<T>, E> {
-        let queue = self.manifest_queue();
-        let permit = queue.try_admit(Class::Control)?;
+        let permit = self.manifest_queue().try_admit(Class::Control)?;
         let result = act();
         let outcome = match &result {
             Ok(_) => "done",
@@ -185,15 +184,20 @@ impl Store {
             reason: refused.map(|error| audit::text(&error.to_string())),
             ..AuditRecord::default()
         };
-        let record = Box::new(describe(result.as_ref().ok(), base));
+        let unaudited = self.write_audit_record(Box::new(describe(result.as_ref().ok(), base)), permit);
+        result.map(|done| Audited { done, unaudited })
+    }
+
+    /// Returns the error if the record may be missing.
+    fn write_audit_record(&self, record: Box<AuditRecord>, permit: Admitted) -> Option<DiskError> {
+        let queue = self.manifest_queue();
         let written: Pending<PolicyAnswer> =
             request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }));
         // Without a response, it is unknown whether the record was written.
         let no_response = |_| Some(DiskError::new(OperationKind::Write, "the audit log", Errno::CANCELED));
         let written =
             crate::pending::block_on(self.unless_offline(written)).unwrap_or(Err(crate::PolicyError::ShardGone));
-        let unaudited = written.map_or_else(no_response, |changed| changed.unaudited);
-        result.map(|done| Audited { done, unaudited })
+        written.map_or_else(no_response, |changed| changed.unaudited)
     }
 }
 

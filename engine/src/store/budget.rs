@@ -1,6 +1,7 @@
 //! Reports how background work fares against its latency budget.
 
 use super::Store;
+use crate::outlined;
 use crate::scheduler::Class;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ impl Store {
             usual_latency_us: budget.usual_ns() / 1_000,
             surplus: budget.surplus(),
             exceeded_by: budget.exceeded_by(now_ns).map(Class::name),
-            exceeded_seconds: Class::ALL.map(Class::name).into_iter().zip(budget.exceeded_seconds()).collect(),
+            exceeded_seconds: outlined::collect(Class::ALL.map(Class::name).into_iter().zip(budget.exceeded_seconds())),
         })
     }
 }

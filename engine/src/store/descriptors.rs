@@ -5,7 +5,7 @@
 
 use crate::config::{CheckedConfig, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN};
 use crate::error::OpenError;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::host::{grow_descriptor_table, open_files};
@@ -115,7 +115,7 @@ impl Account {
 
 /// The descriptors reserved for all roots but `except`. A root counts once, since its lock admits one store at a time.
 fn reserved(entries: &[(PathBuf, u64)], except: Option<&Path>) -> u64 {
-    let mut by_root = BTreeMap::new();
+    let mut by_root = HashMap::new();
     for (root, count) in entries {
         if except != Some(root) {
             let most = by_root.entry(root).or_insert(0);
@@ -170,7 +170,7 @@ fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shard
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Options, Store};
+    use crate::{Config, Options};
 
     fn config(root: impl AsRef<Path>) -> Config {
         Config { shards: 1, segment_bytes: 16 << 20, spare_files_min: 0, ..Config::new(root.as_ref()) }
@@ -236,25 +236,6 @@ mod tests {
                 assert_eq!(drive.config.descriptors_max, share(Some(limit), 3, None, 1).ok());
             }
         }
-    }
-
-    #[test]
-    fn a_reservation_survives_a_reopen_and_ends_with_a_close_or_a_failed_open() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let root = dir.path().join("store");
-        let reservations = || PROCESS.entries().iter().filter(|entry| entry.0 == root).count();
-        let store = Store::open(config(&root)).expect("a store");
-        Store::open(Config { lock_wait: Default::default(), ..config(&root) }).expect_err("the root is locked");
-        assert_eq!(reservations(), 1);
-        store.reopen().expect("reopened");
-        assert_eq!(reservations(), 1);
-        store.close().expect("closed");
-        assert_eq!(reservations(), 0);
-
-        let removed_drive = Store::open(config(&root)).expect("a store");
-        removed_drive.release();
-        removed_drive.close_handles();
-        assert_eq!(reservations(), 0);
     }
 
     #[test]

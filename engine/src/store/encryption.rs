@@ -9,6 +9,7 @@ use crate::format::batch::{ENCRYPTED, PAYLOAD_BYTES_MAX};
 use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
 use crate::id::Topic;
 use crate::log::AppendPosition;
+use crate::outlined;
 use crate::pending::{Pending, pair};
 use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::protocol::{Class, Command, KeyChange, OperationResult, Queue};
@@ -116,7 +117,7 @@ impl Log {
     /// On a leader: `first`, and the other keys of these batches.
     pub(super) fn wrapped_keys(&self, first: Option<WrappedKey>, batches: &[StoredBatch]) -> Vec<WrappedKey> {
         let Some(keyring) = self.keyring() else { return Vec::new() };
-        let used = BTreeSet::from_iter(batches.iter().filter_map(StoredBatch::key));
+        let used: BTreeSet<_> = outlined::collect(batches.iter().filter_map(StoredBatch::key));
         let all = keyring.of_topic(&self.id().topic).into_iter().map(|stored| stored.record.wrapped);
         let is_other =
             |wrapped: &WrappedKey| used.contains(&wrapped.id) && first.is_none_or(|first| first.id != wrapped.id);

@@ -2,10 +2,12 @@
 //! quarantines, restores and deletes orphans.
 
 use super::store::Store;
+use super::wait::wait_while;
 use crate::error::{OperationError, OrphanError};
 use crate::host::{Host, HostForgotten, HostStandings};
 use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
+use crate::outlined;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::removal::reclaim::evidence::{self, Evidence};
 use crate::shard::protocol::{
@@ -14,8 +16,6 @@ use crate::shard::protocol::{
 };
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
-use std::sync::mpsc;
-use std::time::Duration;
 use strandline_disk::cooperate::yield_every;
 use strandline_disk::host::RootReader;
 use strandline_disk::{DiskError, EntryKind, Name, Stat};
@@ -29,9 +29,6 @@ const PACED_BATCH: usize = 8;
 /// Orphans deleted per request, and requests in flight.
 const DELETE_BATCH: usize = 1_024;
 const DELETE_DEPTH: usize = 4;
-
-/// How often a caller that waits for a deletion checks for cancellation.
-const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An entry in the store's root directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,21 +228,21 @@ impl Store {
         keep_going: impl Fn() -> bool,
     ) -> (PurgeReport, Result<(), OrphanError>) {
         let mut deleted = PurgeReport::default();
-        let outcome = self.delete_orphans_while(now_ms, may_delete, keep_going, &mut deleted);
+        let outcome = self.delete_orphans_while(now_ms, &may_delete, &keep_going, &mut deleted);
         (deleted, outcome)
     }
 
     fn delete_orphans_while(
         &self,
         now_ms: u64,
-        may_delete: impl Fn(Uid) -> bool,
-        keep_going: impl Fn() -> bool,
+        may_delete: &dyn Fn(Uid) -> bool,
+        keep_going: &dyn Fn() -> bool,
         deleted: &mut PurgeReport,
     ) -> Result<(), OrphanError> {
         let mut due = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
         due.retain(|record| record.until_ms <= now_ms && may_delete(record.uid));
         // Consecutive segments tend to be adjacent on disk, so freeing them together needs fewer discards.
-        due.sort_by(|one, other| one.segment.cmp(&other.segment));
+        outlined::sort_by(&mut due, |one, other| one.segment.cmp(&other.segment));
         let (mut waiting, mut outcome) = (VecDeque::new(), Ok(()));
         let mut parts = due.chunks(if self.paces_orphans() { 8 * PACED_BATCH } else { DELETE_BATCH });
         while keep_going() {
@@ -256,21 +253,12 @@ impl Store {
             {
                 let uids = part.iter().map(|record| record.uid).collect();
                 match self.start_orphan_request(|answer| OrphanRequest::Purge { uids, now_ms, answer }) {
-                    Ok(pending) => {
-                        let (sender, receiver) = mpsc::channel();
-                        pending.on_ready(move |result| drop(sender.send(result)));
-                        waiting.push_back(receiver);
-                    }
+                    Ok(pending) => waiting.push_back(pending),
                     Err(error) => outcome = Err(error),
                 }
             }
-            let Some(first) = waiting.front() else { break };
-            let result = match first.recv_timeout(CANCEL_CHECK_INTERVAL) {
-                Err(mpsc::RecvTimeoutError::Timeout) => continue,
-                Err(mpsc::RecvTimeoutError::Disconnected) => Err(OperationError::Closed.into()),
-                Ok(result) => result,
-            };
-            waiting.pop_front();
+            let Some(first) = waiting.pop_front() else { break };
+            let Some(result) = wait_while(first, keep_going) else { break };
             match result {
                 Ok(PurgeReport { gone, kept }) => {
                     deleted.gone.extend(gone);

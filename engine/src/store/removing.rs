@@ -6,12 +6,15 @@ use crate::config::CheckedConfig;
 use crate::error::OpenError;
 use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};
+use crate::outlined::{self, boxed};
+use crate::pending::block_on;
 use crate::removal::workers::remover::Remover;
 use crate::removal::workers::settings::Settings;
 use crate::removal::workers::upkeep::{compute, upkeep};
 use crate::shard::CommonState;
+use futures_channel::oneshot;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline_disk::Disk;
@@ -60,15 +63,13 @@ impl BackgroundThread {
     /// Starts the thread and waits until its disk is open.
     pub(super) fn start(work: ThreadContext, job: Job) -> Result<BackgroundThread, OpenError> {
         let (common, configured) = (work.common.clone(), work.config.backend);
-        let (ready_tx, ready_rx) = mpsc::sync_channel(1);
+        let (ready_tx, ready_rx) = oneshot::channel();
         let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
-        let thread = std::thread::Builder::new().name(name.to_owned());
-        let thread = thread
-            .spawn(move || run_with_restarts(&work, job, &ready_tx))
+        let thread = outlined::spawn(name, Box::new(move || run_with_restarts(&work, job, ready_tx)))
             .map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
         let mut started = BackgroundThread { common, backend: configured, thread: Some(thread) };
-        match ready_rx.recv() {
+        match block_on(ready_rx) {
             Ok(Ok(backend)) => {
                 started.backend = backend;
                 Ok(started)
@@ -93,9 +94,9 @@ impl Drop for BackgroundThread {
     }
 }
 
-type ReadySender = mpsc::SyncSender<Result<Backend, OpenError>>;
+type ReadySender = oneshot::Sender<Result<Backend, OpenError>>;
 
-fn run_with_restarts(work: &ThreadContext, job: Job, ready_tx: &ReadySender) {
+fn run_with_restarts(work: &ThreadContext, job: Job, ready_tx: ReadySender) {
     let mut ready = Some(ready_tx);
     while !work.common.services.inbox.is_closed() {
         match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut ready))) {
@@ -120,7 +121,7 @@ fn run_with_restarts(work: &ThreadContext, job: Job, ready_tx: &ReadySender) {
 fn run(
     work: &ThreadContext,
     job: Job,
-    ready: &mut Option<&ReadySender>,
+    ready: &mut Option<ReadySender>,
 ) -> Result<Result<(), ManifestError>, OpenError> {
     let ThreadContext { config, lock, store, edits, common } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
@@ -150,7 +151,7 @@ fn run(
         disk.take_failed_flush().inspect(|error| common.note_failed_flush(error));
         flushes.report(&disk);
     };
-    drive_with(&disk, work, report_flushes, || common.services.wake_ns().filter(|_| job != Job::Compute))
+    drive_with(&disk, boxed(work), report_flushes, || common.services.wake_ns().filter(|_| job != Job::Compute))
         .map_err(OpenError::Disk)
 }
 

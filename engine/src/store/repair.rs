@@ -5,6 +5,7 @@ use super::store::Store;
 use crate::error::OperationError;
 use crate::format::object::Objects;
 use crate::id::SegmentId;
+use crate::outlined;
 use crate::policy::COMPACTION_LEVEL;
 use crate::segment::salvage::Predecessors;
 use crate::shard::protocol::{Loss, Operation, OperationResult, Repaired};
@@ -47,7 +48,7 @@ impl Store {
         let record = state.record(segment).filter(|record| !record.tier.location.is_uploaded());
         let mut all = Vec::from_iter(state.remote.deletions.values().map(|deletion| deletion.objects));
         all.retain(|objects| record.is_some_and(|record| objects.generation < record.generation));
-        all.sort_by_key(|objects| objects.generation); // A later upload may be incomplete.
+        outlined::sort_by_key(&mut all, |objects| objects.generation); // A later upload may be incomplete.
         Ok(all)
     }
 

@@ -8,9 +8,12 @@ use crate::config::{CheckedConfig, DirectIo};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
 use crate::manifest::Edits;
+use crate::outlined::{self, boxed};
+use crate::pending::block_on;
 use crate::shard::protocol::Queue;
 use crate::shard::protocol::shard_of;
 use crate::shard::{self, CommonState, OpenReport, Opened, ReopenState, Share, Woken};
+use futures_channel::oneshot;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::sync::{Arc, mpsc};
@@ -82,10 +85,9 @@ pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, Ope
     let mut others = Vec::new();
     let first = start.clone();
     for number in 1..start.config.shards {
-        let (share_tx, share_rx) = mpsc::sync_channel::<SendableShare>(1);
+        let (share_tx, share_rx) = oneshot::channel();
         let start = start.clone();
-        waiting
-            .push(spawn(&mut assign, number, move |ready_tx| open_other_shard(&start, number, &share_rx, ready_tx))?);
+        waiting.push(spawn(&mut assign, number, move |ready_tx| open_other_shard(&start, number, share_rx, ready_tx))?);
         others.push(share_tx);
     }
     waiting.insert(0, spawn(&mut assign, 0, move |ready_tx| open_first_shard(&start, others, ready_tx))?);
@@ -143,12 +145,13 @@ fn spawn(
         assign(starter);
         return Ok((ready_rx, ShardThread { exited, own: None.into() }));
     }
-    let thread = std::thread::Builder::new().name(format!("strandline-{index}")).spawn(move || {
+    let run = Box::new(move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| starter.run_alone())) {
             let panic = panic_text(&*panic);
             tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
         }
     });
+    let thread = outlined::spawn(&format!("strandline-{index}"), run);
     Ok((
         ready_rx,
         ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() },
@@ -224,7 +227,7 @@ pub(super) fn stop(shards: &[ShardHandle]) -> Vec<Result<(), crate::error::Close
 /// Opens the shard that owns the manifest.
 fn open_first_shard(
     start: &Start,
-    others: Vec<mpsc::SyncSender<SendableShare>>,
+    others: Vec<oneshot::Sender<SendableShare>>,
     ready_tx: &ReadySender,
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
@@ -241,7 +244,7 @@ fn open_first_shard(
     for log in logs {
         shares[shard_of(&log.0, config.shards)].push(log);
     }
-    for (share_tx, logs) in others.iter().zip(shares.drain(1..)) {
+    for (share_tx, logs) in others.into_iter().zip(shares.drain(1..)) {
         let (edits, common) = (edits.clone(), common.clone());
         // A failed shard reports its own error.
         let _ = share_tx.send(SendableShare { store, life, edits, common, logs });
@@ -261,12 +264,12 @@ fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
 fn open_other_shard(
     start: &Start,
     number: usize,
-    share_rx: &mpsc::Receiver<SendableShare>,
+    share_rx: oneshot::Receiver<SendableShare>,
     ready_tx: &ReadySender,
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let close_guard = attach(&start.queues[number], &disk);
-    let Ok(SendableShare { store, life, edits, common, logs }) = share_rx.recv() else {
+    let Ok(SendableShare { store, life, edits, common, logs }) = block_on(share_rx) else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return fail(ready_tx, gone);
     };
@@ -316,7 +319,7 @@ fn open_disk(start: &Start, ready_tx: &ReadySender) -> Option<RealDisk> {
 
 /// Polls a future on this thread, running the disk's event loop (`turn`) whenever it waits.
 pub(super) fn drive<D: Disk, F: Future>(disk: &D, future: F) -> Result<F::Output, DiskError> {
-    drive_with(disk, future, || drop(disk.take_failed_flush()), || None)
+    drive_with(disk, boxed(future), || drop(disk.take_failed_flush()), || None)
 }
 
 /// Like `drive`, but calls `report_flushes` before and after each turn, and also polls at `wake_ns`.

@@ -27,7 +27,7 @@ use crate::shard::protocol::{
     Class, Command, KeyChange, Loss, OpenedLog, Operation, OperationResult, Queue, Repaired, Sealed, Uploaded, shard_of,
 };
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -210,7 +210,7 @@ impl Tiers {
     pub async fn restore_keys(&self, catalog: &State) -> OperationResult<Vec<Topic>> {
         let destructions = self.common.services.keyring.destructions();
         let (_, state) = self.state().await?;
-        let present = BTreeSet::from_iter(state.keys.iter().map(|key| (&key.topic, key.wrapped.id)));
+        let present: HashSet<_> = HashSet::from_iter(state.keys.iter().map(|key| (&key.topic, key.wrapped.id)));
         let mut restored = Vec::new();
         for key in catalog.keys.iter().filter(|key| !present.contains(&(&key.topic, key.wrapped.id))) {
             let mut is_needed = state.shares_segment_with(catalog, &key.topic);
@@ -284,12 +284,20 @@ pub fn create_from_state<E: From<OpenError>>(
     config: &CheckedConfig,
     claim: impl FnOnce() -> Result<(StoreId, State), E>,
 ) -> Result<(), E> {
-    let disk = RealDisk::open(&config.root, &options(config)).map_err(|error| OpenError::Setup(Arc::new(error)))?;
-    drive(&disk, identity::prepare_root(&disk, config)).map_err(OpenError::from)??;
+    let disk = prepare_root(config)?;
     let (store, state) = claim()?;
+    Ok(write_state(&disk, config, store, &state)?)
+}
+
+fn prepare_root(config: &CheckedConfig) -> Result<RealDisk, OpenError> {
+    let disk = RealDisk::open(&config.root, &options(config)).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+    drive(&disk, identity::prepare_root(&disk, config))??;
+    Ok(disk)
+}
+
+fn write_state(disk: &RealDisk, config: &CheckedConfig, store: StoreId, state: &State) -> Result<(), OpenError> {
     let bytes = (2 * page::bytes_at_most(state.reserved_bytes())).next_power_of_two().max(config.manifest_bytes);
-    let made = drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, bytes)));
-    Ok(made.flatten().map_err(OpenError::from)?)
+    Ok(drive(disk, identity::make(disk, &disk.root(), layout::FORMAT_FILE, store, (state, bytes)))??)
 }
 
 /// Checks that the configured master keys, if any, open the topic keys of a catalog.

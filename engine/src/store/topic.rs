@@ -7,6 +7,7 @@ use crate::error::{LogError, OperationError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::{Answer, block_on};
 
+use crate::outlined;
 use crate::shard::protocol::{Admitted, Class, Command, LogInfo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,7 +86,7 @@ impl Store {
                 inventory.entry(log.id.topic.clone()).or_default().push(log);
             }
         }
-        inventory.values_mut().for_each(|logs| logs.sort_by_key(|log| log.id.range));
+        inventory.values_mut().for_each(|logs| outlined::sort_by_key(logs, |log| log.id.range));
         Ok(inventory)
     }
 
@@ -125,7 +126,7 @@ impl Store {
                 topics.entry(topic).or_default().push(range);
             }
         }
-        topics.values_mut().for_each(|ranges| ranges.sort_unstable());
+        topics.values_mut().for_each(|ranges| outlined::sort(ranges));
         Ok(topics)
     }
 

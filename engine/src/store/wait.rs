@@ -1,25 +1,16 @@
 //! A cancellable wait for a slow result.
 
-use crate::pending::{Pending, Unanswered};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use crate::pending::{Pending, block_until};
+use std::time::{Duration, Instant};
 
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits for the result, or returns `None` once `keep_going` returns false.
-pub(super) fn wait_while<T: Unanswered + Send + 'static>(
-    pending: Pending<T>,
-    keep_going: impl Fn() -> bool,
-) -> Option<T> {
-    let (sender, receiver) = mpsc::channel();
-    pending.on_ready(move |result| drop(sender.send(result)));
+pub(super) fn wait_while<T>(mut pending: Pending<T>, keep_going: impl Fn() -> bool) -> Option<T> {
     loop {
-        match receiver.recv_timeout(CANCEL_CHECK_INTERVAL) {
-            Ok(result) => return Some(result),
-            // The sender was dropped.
-            Err(RecvTimeoutError::Disconnected) => return Some(T::unanswered()),
-            Err(RecvTimeoutError::Timeout) if !keep_going() => return None,
-            Err(RecvTimeoutError::Timeout) => {}
+        let result = block_until(&mut pending, Some(Instant::now() + CANCEL_CHECK_INTERVAL));
+        if result.is_some() || !keep_going() {
+            return result;
         }
     }
 }

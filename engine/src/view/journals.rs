@@ -6,7 +6,7 @@ use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::patch::{Patch, Target};
 use crate::journal::scan::{FrameScanner, ScannedFrame};
 use crate::segment::source::SegmentSource;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use strandline_disk::reader::ReadDisk;
 use strandline_disk::{DiskError, Name, OpenFile, OperationKind, Position};
@@ -20,8 +20,8 @@ pub struct JournalIndex {
     files: Vec<JournalFile>,
     targets: Rc<BTreeMap<Uid, Target>>,
     /// Each segment's journal entries, with the index in `files` and the position in that file.
-    entries: BTreeMap<Uid, Vec<(usize, Position, Entry)>>,
-    durable_ends: BTreeMap<Uid, Cut>,
+    entries: HashMap<Uid, Vec<(usize, Position, Entry)>>,
+    durable_ends: HashMap<Uid, Cut>,
 }
 
 impl JournalIndex {

@@ -10,6 +10,7 @@ use crate::journal::patch;
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
+use crate::outlined::boxed;
 use crate::remote::Bucket;
 use crate::segment::remote::RemoteCache;
 use crate::segment::scan::{Expected, Scanned, scan};
@@ -119,7 +120,7 @@ impl View {
 
     /// Runs a read-only future to completion.
     pub(super) fn run<F: Future>(&self, future: F) -> F::Output {
-        let mut future = std::pin::pin!(future);
+        let mut future = boxed(future);
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 return output;

@@ -3,7 +3,7 @@
 use crate::replication::Term;
 use crate::{Batch, Error, Log, Result, Strandline, Table};
 use futures_channel::oneshot;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use strandline::pending::block_on;
@@ -97,6 +97,7 @@ impl Strandline {
     ///
     /// A reader can see one log's part a moment before another's. After [`Error::Unconfirmed`], a close or a cancellation,
     /// the write may still take effect, and an empty write waits until it has been tried. After any other error it never does.
+    #[inline]
     pub fn write(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
         block_on(self.write_async(write))
     }
@@ -157,7 +158,7 @@ impl Error {
 
 /// The distinct logs of a write, and a map from handle ID to index in that list.
 #[derive(Default)]
-struct Logs(Vec<strandline::Log>, BTreeMap<usize, usize>);
+struct Logs(Vec<strandline::Log>, HashMap<usize, usize>);
 
 impl Logs {
     fn index(&mut self, log: &strandline::Log) -> usize {

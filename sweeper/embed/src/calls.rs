@@ -2,8 +2,8 @@
 //! polls it again, which may be never.
 
 use crate::{Error, Result};
+use futures_util::future::BoxFuture;
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -17,9 +17,9 @@ pub(crate) struct Calls {
     running: Mutex<HashMap<u64, Cancel>>,
 }
 
-struct Call<F> {
+struct Call<T> {
     /// `None` once cancelled.
-    future: Option<Pin<Box<F>>>,
+    future: Option<BoxFuture<'static, Result<T>>>,
     waker: Waker,
 }
 
@@ -37,8 +37,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Calls {
     /// Runs `future`, or fails with [`Error::Closed`] if it is cancelled first.
-    pub async fn run<T>(&self, future: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-        let call = Arc::new(Mutex::new(Call { future: Some(Box::pin(future)), waker: Waker::noop().clone() }));
+    pub async fn run<T: 'static>(&self, future: BoxFuture<'static, Result<T>>) -> Result<T> {
+        let call = Arc::new(Mutex::new(Call { future: Some(future), waker: Waker::noop().clone() }));
         let (registration, cancelled) = (Registration(self, self.next.fetch_add(1, Ordering::Relaxed)), call.clone());
         let cancel = move || {
             let waker = {

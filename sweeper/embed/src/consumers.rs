@@ -37,6 +37,7 @@ impl Strandline {
     ///
     /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated since,
     /// the offset of the truncation is stored instead.
+    #[inline]
     pub fn commit(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
         block_on(self.commit_async(group, log, offset))
     }
@@ -60,6 +61,7 @@ impl Strandline {
 
     /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders. If it has
     /// no others, this fails with [`Error::NotLeader`].
+    #[inline]
     pub fn delete_consumer_group(&self, group: &str) -> Result<()> {
         block_on(self.delete_consumer_group_async(group))
     }

@@ -1,6 +1,7 @@
 //! The open store and its shutdown.
 
 use crate::calls::Calls;
+use strandline::outlined::boxed_send;
 use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
@@ -123,11 +124,11 @@ impl Strandline {
     }
 
     /// Runs a call that holds the store across an await, so that a close can cancel it.
-    pub(crate) async fn call<T, F>(&self, call: impl FnOnce(Node) -> F) -> Result<T>
+    pub(crate) async fn call<T: 'static, F>(&self, call: impl FnOnce(Node) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let future = call(self.node()?);
+        let future = boxed_send(call(self.node()?));
         self.0.calls.run(future).await
     }
 

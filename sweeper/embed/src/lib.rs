@@ -68,6 +68,8 @@ pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Follow, Records};
 pub use replication::Role;
+#[doc(hidden)]
+pub use replication::reencode_fetch_message;
 pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;

@@ -81,6 +81,7 @@ impl Log {
 
     /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`. Otherwise the error
     /// [`is_conflict`](crate::Error::is_conflict).
+    #[inline]
     pub fn append_at(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
         block_on(self.append_at_async(expected, batch))
     }
@@ -121,6 +122,7 @@ impl Log {
     }
 
     /// The offset of the first record that was appended at or after `time`, or else the log's end.
+    #[inline]
     pub fn offset_at(&self, time: SystemTime) -> Result<u64> {
         block_on(self.offset_at_async(time))
     }
@@ -132,6 +134,7 @@ impl Log {
     }
 
     /// Like [`Log::offset_at`], by the producer's [`Record::timestamp_ms`]. Records without one never match.
+    #[inline]
     pub fn offset_at_timestamp(&self, timestamp_ms: i64) -> Result<u64> {
         block_on(self.offset_at_timestamp_async(timestamp_ms))
     }
@@ -143,6 +146,7 @@ impl Log {
 
     /// Durably deletes the records before an offset, and returns the log's new start. Internal topics and Raft's are
     /// refused.
+    #[inline]
     pub fn trim(&self, before: u64) -> Result<u64> {
         block_on(self.trim_async(before))
     }

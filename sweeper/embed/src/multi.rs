@@ -11,6 +11,7 @@ impl Strandline {
     ///
     /// Batches for the same log keep their order. This is not a transaction: each batch succeeds or fails by itself,
     /// and after a crash each log has a prefix of its batches.
+    #[inline]
     pub fn append_many<'a>(&self, batches: impl IntoIterator<Item = (&'a Log, Batch)>) -> Vec<Result<Range<u64>>> {
         block_on(self.append_many_async(batches))
     }

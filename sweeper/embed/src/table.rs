@@ -36,6 +36,7 @@ impl Table {
     }
 
     /// The value of a key.
+    #[inline]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         block_on(self.get_async(key))
     }
@@ -47,6 +48,7 @@ impl Table {
     }
 
     /// A copy of all rows.
+    #[inline]
     pub fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         block_on(self.rows_async())
     }
@@ -58,6 +60,7 @@ impl Table {
     }
 
     /// Durably sets a key.
+    #[inline]
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.put_async(key, value))
     }
@@ -68,6 +71,7 @@ impl Table {
     }
 
     /// Durably deletes a key.
+    #[inline]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.delete_async(key))
     }
@@ -78,6 +82,7 @@ impl Table {
     }
 
     /// Durably replaces the value of a key if it is `expected`, and returns whether it was. `None` means absent.
+    #[inline]
     pub fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,

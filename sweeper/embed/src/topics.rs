@@ -18,6 +18,7 @@ pub(crate) fn range_of(partition: u32) -> Result<RangeNumber> {
 
 impl Strandline {
     /// Opens one partition of a topic, creating it durably if it is missing.
+    #[inline]
     pub fn log(&self, topic: &str, partition: u32) -> Result<Log> {
         block_on(self.log_async(topic, partition))
     }
@@ -29,6 +30,7 @@ impl Strandline {
     }
 
     /// Opens one partition of a topic, or fails with [`Error::NotFound`].
+    #[inline]
     pub fn existing_log(&self, topic: &str, partition: u32) -> Result<Log> {
         block_on(self.existing_log_async(topic, partition))
     }
@@ -58,6 +60,7 @@ impl Strandline {
 
     /// The topics, each with its partition numbers in order. Omits names that are not UTF-8, which only the engine can
     /// create.
+    #[inline]
     pub fn topics(&self) -> Result<BTreeMap<String, Vec<u32>>> {
         block_on(self.topics_async())
     }

@@ -5,7 +5,7 @@ use super::record::{self, Record, RoundId, StoredPart};
 use super::votes::Vote;
 use crate::internal::{self, ATOMIC_TOPIC};
 use crate::sync::lock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard};
@@ -47,7 +47,7 @@ impl Unfinished {
         let mut bytes = record::begin(id, self.is_committed, &self.peers);
         self.parts
             .iter()
-            .for_each(|part| record::add_part(&mut bytes, &part.log, part.history, part.first, &part.batch));
+            .for_each(|part| record::add_part(&mut bytes, part.log.id(), part.history, part.first, &part.batch));
         bytes
     }
 }
@@ -224,7 +224,7 @@ impl Storing {
 /// Opens the logs of a record, and keeps the parts that are not yet appended to them.
 pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, strandline::OperationError> {
     let mut round = Unfinished { is_committed: record.is_committed, peers: record.peers, parts: Vec::new() };
-    let mut logs = BTreeMap::new();
+    let mut logs = HashMap::new();
     for StoredPart { log, history, first, batch } in record.parts {
         if !logs.contains_key(&log) {
             logs.insert(log.clone(), store.find(&log.topic, log.range)?);

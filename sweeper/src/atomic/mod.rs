@@ -5,7 +5,7 @@
 //! are the parts appended. After a crash or a failure, recovery completes or abandons it.
 
 mod intents;
-mod record;
+pub mod record;
 mod round;
 mod settle;
 mod votes;
@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use strandline::outlined;
 use strandline::{AppendError, Batch, Log, Offset, Store};
 
 /// Writes are added to a round until it has this much payload.
@@ -158,8 +159,7 @@ impl Coordinator {
         }
         if thread.is_none() {
             let shared = self.shared.clone();
-            let started =
-                std::thread::Builder::new().name("strandline-atomic".to_owned()).spawn(move || shared.run(&drives))?;
+            let started = outlined::spawn("strandline-atomic", Box::new(move || shared.run(&drives)))?;
             *thread = Some((started, std::process::id()));
         }
         if inbox.writes.len() == inbox.writes.capacity() {

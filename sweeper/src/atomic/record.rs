@@ -1,12 +1,12 @@
 //! One drive's share of a round, as it is stored. `docs/reference/format.md` has the layout.
 
-use strandline::{Batch, Log, LogId, Offset, RangeNumber, Topic};
+use strandline::{Batch, LogId, Offset, RangeNumber, Topic};
 
 const VERSION: u8 = 1;
 
-pub(super) type RoundId = u128;
+pub type RoundId = u128;
 
-pub(super) struct Record {
+pub struct Record {
     pub id: RoundId,
     pub is_committed: bool,
     /// The numbers of the round's other drives.
@@ -14,16 +14,16 @@ pub(super) struct Record {
     pub parts: Vec<StoredPart>,
 }
 
-pub(super) struct StoredPart {
+pub struct StoredPart {
     pub log: LogId,
-    /// See [`Log::history`].
+    /// See [`strandline::Log::history`].
     pub history: [u64; 2],
     pub first: Offset,
     pub batch: Batch,
 }
 
 /// Starts a record. Its parts follow.
-pub(super) fn begin(id: RoundId, is_committed: bool, peers: &[usize]) -> Vec<u8> {
+pub fn begin(id: RoundId, is_committed: bool, peers: &[usize]) -> Vec<u8> {
     let mut bytes = vec![VERSION, is_committed.into()];
     bytes.extend(id.to_le_bytes());
     bytes.extend((peers.len() as u32).to_le_bytes());
@@ -31,11 +31,11 @@ pub(super) fn begin(id: RoundId, is_committed: bool, peers: &[usize]) -> Vec<u8>
     bytes
 }
 
-pub(super) fn add_part(bytes: &mut Vec<u8>, log: &Log, history: [u64; 2], first: Offset, batch: &Batch) {
-    let topic = log.id().topic.as_bytes();
+pub fn add_part(bytes: &mut Vec<u8>, log: &LogId, history: [u64; 2], first: Offset, batch: &Batch) {
+    let topic = log.topic.as_bytes();
     bytes.extend((topic.len() as u32).to_le_bytes());
     bytes.extend_from_slice(topic);
-    bytes.extend(log.id().range.get().to_le_bytes());
+    bytes.extend(log.range.get().to_le_bytes());
     bytes.extend_from_slice(history.map(u64::to_le_bytes).as_flattened());
     batch.encode_at(first, bytes);
 }
@@ -44,7 +44,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
-pub(super) fn decode(mut bytes: &[u8]) -> Option<Record> {
+pub fn decode(mut bytes: &[u8]) -> Option<Record> {
     let bytes = &mut bytes;
     let [VERSION, is_committed] = take(bytes)? else { return None };
     let id = RoundId::from_le_bytes(take(bytes)?);

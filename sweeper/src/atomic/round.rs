@@ -4,6 +4,7 @@ use super::intents::{NotStored, Part, Unfinished};
 use super::record::{self, RoundId};
 use super::{Drives, Participant, Write, WriteError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{AppendError, Log, Offset, Reservation};
 
@@ -47,7 +48,7 @@ pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Wri
     let storing = Vec::from_iter(
         records.iter().map(|(drive, record)| (*drive, drives[*drive].intents.append(std::slice::from_ref(record)))),
     );
-    let failures = BTreeMap::from_iter(storing.into_iter().filter_map(|(drive, storing)| {
+    let failures: BTreeMap<_, _> = outlined::collect(storing.into_iter().filter_map(|(drive, storing)| {
         let stored =
             storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(|storing| storing.wait());
         Some((drive, stored.err()?))
@@ -136,7 +137,7 @@ impl Round<'_> {
         for ((target, _), (_, batch)) in parts() {
             *sizes.entry(self.drive_of(*target)).or_default() += batch.payload().len() + 192;
         }
-        let mut records = BTreeMap::from_iter(sizes.iter().map(|(drive, size)| {
+        let mut records: BTreeMap<_, _> = outlined::collect(sizes.iter().map(|(drive, size)| {
             let mut record = record::begin(self.id, false, &self.peers(*drive, sizes.keys().copied()));
             record.reserve(*size);
             (*drive, record)
@@ -144,7 +145,7 @@ impl Round<'_> {
         for ((target, offsets), (_, batch)) in parts() {
             let record = records.get_mut(&self.drive_of(*target)).expect("it has a part");
             let Target { log, history, .. } = &self.targets[*target];
-            record::add_part(record, log, *history, Offset(offsets.start), batch);
+            record::add_part(record, log.id(), *history, Offset(offsets.start), batch);
         }
         records
     }
@@ -201,8 +202,8 @@ impl Round<'_> {
 
     /// Rolls the round back. Writes that need no failed drive are retried in a later round.
     fn abandon(&mut self, records: &BTreeMap<usize, Vec<u8>>, failures: &BTreeMap<usize, NotStored>) {
-        let written =
-            BTreeSet::from_iter(self.admitted.iter().flat_map(|admitted| &admitted.places).map(|(target, _)| *target));
+        let written: BTreeSet<_> =
+            outlined::collect(self.admitted.iter().flat_map(|admitted| &admitted.places).map(|(target, _)| *target));
         // One drive without the record is enough to keep a recovery from committing the round.
         let mut is_final = false;
         for &drive in records.keys() {

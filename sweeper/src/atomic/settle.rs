@@ -4,8 +4,9 @@ use super::intents::{State, Unfinished};
 use super::record::RoundId;
 use super::votes::{Outcome, Vote, decide};
 use super::{Drives, Participant};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::MutexGuard;
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{AppendError, Log, Reservation};
 
@@ -22,10 +23,10 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
             is_settled = false;
         }
     }
-    let mut loaded =
-        Loaded::from_iter(all.iter().filter_map(|drive| Some((drive.number, (drive, drive.intents.state()?)))));
-    let mut causes = BTreeMap::new();
-    let ids = BTreeSet::from_iter(loaded.values().flat_map(|(_, state)| state.unfinished.keys().copied()));
+    let mut loaded: Loaded<'_> =
+        outlined::collect(all.iter().filter_map(|drive| Some((drive.number, (drive, drive.intents.state()?)))));
+    let mut causes = HashMap::new();
+    let ids: BTreeSet<_> = outlined::collect(loaded.values().flat_map(|(_, state)| state.unfinished.keys().copied()));
     for id in ids {
         settle_round(id, &mut loaded, drives, &mut causes);
     }
@@ -38,7 +39,7 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
             causes.insert(*number, error.to_string());
         }
         unblock(drive, state, drives);
-        let waiting = BTreeSet::from_iter(state.blocked.iter().map(|log| log.id().to_string()));
+        let waiting: BTreeSet<_> = outlined::collect(state.blocked.iter().map(|log| log.id().to_string()));
         let waiting = Vec::from_iter(waiting.into_iter().take(5)).join(", ");
         drive.intents.set_problem(causes.remove(number).map(|cause| match waiting.is_empty() {
             true => cause,
@@ -50,7 +51,7 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
 }
 
 /// Completes or abandons one round. If it stays unfinished on a drive, the reason is added to `causes`.
-fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, causes: &mut BTreeMap<usize, String>) {
+fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, causes: &mut HashMap<usize, String>) {
     let mut members = BTreeSet::new();
     for (number, (drive, state)) in loaded.iter_mut() {
         if let Some(round) = state.unfinished.get_mut(&id) {

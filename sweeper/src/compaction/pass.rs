@@ -15,7 +15,7 @@ use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
 use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::scheduler::backlog::{Backlog, Work};
 use strandline::{LogId, Store};
@@ -90,7 +90,7 @@ impl CompactSweep {
         if std::mem::replace(&mut self.changes, changes) != changes || has_space_again {
             self.backoff.lock().clear(); // The cause of the backoff may be fixed.
         }
-        let by_id: BTreeMap<&LogId, &KeptLog> = kept.iter().map(|kept| (&kept.id, kept)).collect();
+        let by_id: HashMap<&LogId, &KeptLog> = kept.iter().map(|kept| (&kept.id, kept)).collect();
         self.backoff.lock().retain(|log| by_id.contains_key(log));
         let Choice { chosen, left } = decide::choose(&kept, &now, at.boot_ms, &self.backoff.lock());
         for (log, _) in left.iter().filter(|(_, why)| !limits.dry_run && *why == NotDue::Panicked) {

@@ -1,11 +1,11 @@
 //! Failed orphan removals.
 
 use super::entry::DirectoryName;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 /// Failed removals per directory. Directories with failures are tried last, so they cannot starve the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attempts(BTreeMap<DirectoryName, u32>);
+pub struct Attempts(HashMap<DirectoryName, u32>);
 
 impl Attempts {
     /// Records a failure.

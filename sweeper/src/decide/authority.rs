@@ -5,6 +5,7 @@ use super::entry::DirectoryName;
 use std::collections::{BTreeSet, HashMap};
 pub use strandline::Standing;
 use strandline::id::SegmentId;
+use strandline::outlined;
 
 /// A request to the [`Authority`](super::Authority) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +43,8 @@ impl LookupRequest {
     /// Collects the distinct segment IDs that the candidates' names can denote.
     #[must_use]
     pub fn new(candidates: &Candidates) -> LookupRequest {
-        let ids: BTreeSet<&SegmentId> = candidates.found.iter().flat_map(|candidate| &candidate.readings).collect();
+        let ids: BTreeSet<&SegmentId> =
+            outlined::collect(candidates.found.iter().flat_map(|candidate| &candidate.readings));
         let ids = ids.into_iter().cloned().collect();
         LookupRequest { candidates: candidates.found.clone(), directories: candidates.directories, ids }
     }

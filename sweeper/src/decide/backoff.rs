@@ -1,6 +1,6 @@
 //! Backoff for logs whose compaction failed or freed little.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use strandline::LogId;
 
 /// The backoff after the first failure. It doubles with each further one.
@@ -46,7 +46,7 @@ pub enum LogBackoff {
 
 /// Compaction backoff by log. It is not persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogBackoffs(BTreeMap<LogId, LogBackoff>);
+pub struct LogBackoffs(HashMap<LogId, LogBackoff>);
 
 impl LogBackoffs {
     /// A log's backoff, if any.

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, StoreId, Uid};
+use strandline::outlined;
 
 /// Default minimum age of an orphan candidate.
 pub const AGE_MIN_MS: u64 = 600_000;
@@ -147,7 +148,7 @@ pub fn candidates(
             Class::Candidate(candidate) => all.found.push(candidate),
         }
     }
-    all.reported.sort_by(|one, other| one.0.cmp(&other.0));
+    outlined::sort_by(&mut all.reported, |one, other| one.0.cmp(&other.0));
     sort_oldest_first(&mut all.found, attempts);
     if matches!(context.authority, Authority::Own { .. }) {
         all.left_out = all.found.len().saturating_sub(context.tracked_max);
@@ -159,7 +160,7 @@ pub fn candidates(
 /// Sorts oldest first, then by name. Directories whose removal has failed come last.
 pub(super) fn sort_oldest_first(candidates: &mut [Candidate], attempts: &Attempts) {
     let failures = |candidate: &Candidate| attempts.failures(&candidate.name);
-    candidates.sort_by(|one, other| {
+    outlined::sort_by(candidates, |one, other| {
         (failures(one), Reverse(one.age_ms), &one.name).cmp(&(failures(other), Reverse(other.age_ms), &other.name))
     });
 }

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::LogId;
+use strandline::outlined;
 use strandline::policy::Ratio;
 
 /// A log selected for compaction.
@@ -187,7 +188,9 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Cleanabl
             Err(not_due) => choice.left.push((id, not_due)),
         }
     }
-    choice.chosen.sort_by_cached_key(|chosen| (Reverse(share(&chosen.reach).thousandths()), chosen.log.clone()));
+    outlined::sort_by_key(&mut choice.chosen, |chosen| {
+        (Reverse(share(&chosen.reach).thousandths()), chosen.log.clone())
+    });
     choice
 }
 

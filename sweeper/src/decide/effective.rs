@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::Topic;
+use strandline::outlined;
 use strandline::policy::{Bound, Cleanup, Policy, PolicyName, Ratio};
 
 /// Policy definitions by name.
@@ -220,7 +221,7 @@ pub fn unresolved_policies<'a>(
 ) -> Vec<&'a Topic> {
     let undefined = bindings.into_iter().filter(|(_, name)| !policies.contains_key(*name));
     let mut topics: Vec<&Topic> = undefined.map(|(topic, _)| topic).collect();
-    topics.sort();
+    outlined::sort(&mut topics);
     topics
 }
 

@@ -5,6 +5,7 @@ use super::effective::{Effective, Origin, Setting};
 use super::segment::{Segment, State};
 use std::fmt;
 use strandline::id::Seq;
+use strandline::outlined;
 use strandline::policy::RetentionRules;
 
 /// A segment is too old.
@@ -101,7 +102,7 @@ pub(super) fn expired_under(
         return Vec::new();
     }
     let mut sealed: Vec<&Segment> = segments.iter().filter(|segment| segment.state == State::Sealed).collect();
-    sealed.sort_by_key(|segment| segment.seq);
+    outlined::sort_by_key(&mut sealed, |segment| segment.seq);
     // A `u128` cannot overflow for any number of segments that fits in memory.
     let mut left: u128 = sealed.iter().fold(0, |sum: u128, segment| sum.saturating_add(segment.byte_size.into()));
     let unsealed: u128 = segments

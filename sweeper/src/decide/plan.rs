@@ -8,6 +8,7 @@ use super::segment_decision::{Fate, fates_under};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
+use strandline::outlined;
 use strandline::policy::RetentionRules;
 use strandline::{LogId, Offset};
 
@@ -156,7 +157,7 @@ pub(crate) fn plan_under(
             queues.push(Queue { log, due, granted: 0 });
         }
     }
-    queues.sort_by_key(|queue| &queue.log.id);
+    outlined::sort_by(&mut queues, |one, other| one.log.id.cmp(&other.log.id));
     let next = queues.iter().position(|queue| Some(&queue.log.id) > plan.turn.served_last.as_ref());
     queues.rotate_left(next.unwrap_or_default());
     let last = grant(&mut queues, caps);

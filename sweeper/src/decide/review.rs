@@ -6,8 +6,9 @@ use super::authority::Unexplained;
 use super::candidates::{Candidate, TRACKED_MAX, sort_oldest_first};
 use super::entry::{DirectoryName, Evidence};
 use super::mode::Mode;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
+use strandline::outlined;
 
 /// The circuit breaker trips if more directories than this are due for removal.
 pub const READY_MAX: usize = 50;
@@ -36,7 +37,7 @@ impl Sighting {
 
 /// Sightings carried between passes. They are not persisted, and a skipped pass leaves them unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sightings(BTreeMap<DirectoryName, Sighting>);
+pub struct Sightings(HashMap<DirectoryName, Sighting>);
 
 impl Sightings {
     /// How many directories are tracked.
@@ -270,7 +271,7 @@ pub(crate) fn review_paced(
             }
         }
     }
-    ready.sort_by(|one, other| {
+    outlined::sort_by(&mut ready, |one, other| {
         let key = |ready: &Ready| (attempts.failures(&ready.candidate.name), ready.candidate.name.clone());
         key(one).cmp(&key(other))
     });

@@ -7,6 +7,7 @@ use super::segment::{KeptLog, Pin, Segment, State};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::Seq;
+use strandline::outlined;
 use strandline::policy::RetentionRules;
 
 /// The retention decision for a segment.
@@ -90,7 +91,7 @@ pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
 
 pub(super) fn fates_under<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
-    segments.sort_by_key(|segment| segment.seq);
+    outlined::sort_by_key(&mut segments, |segment| segment.seq);
     let due = expired_under(rules, &log.segments, now, &log.effective);
 
     let matches = |pair: &(&&Segment, &Expiry)| pair.0.seq == pair.1.seq;

@@ -2,10 +2,9 @@
 
 use crate::decide::{AuthorityError, Standing};
 use std::fmt::Display;
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Instant;
 use strandline::id::SegmentId;
-use strandline::pending::Pending;
+use strandline::pending::{Pending, block_until};
 use strandline::{Forgotten, Store};
 
 pub(crate) struct RegistryClient<'a> {
@@ -39,19 +38,12 @@ pub(crate) fn deregister(
     await_response(store.have_host_forget(page), deadline)
 }
 
-fn await_response<T: Send + 'static, E: Display + Send + 'static>(
+fn await_response<T, E: Display>(
     pending: Option<Pending<Result<Option<T>, E>>>,
     deadline: Instant,
 ) -> Result<Option<T>, AuthorityError> {
     let Some(pending) = pending else { return Ok(None) };
-    let (sender, receiver) = sync_channel(1);
-    // A late response is dropped.
-    pending.on_ready(move |response| drop(sender.try_send(response)));
-    let response =
-        receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(|error| match error {
-            RecvTimeoutError::Timeout => request_failed("timed out"),
-            RecvTimeoutError::Disconnected => request_failed("the request was dropped"),
-        })?;
+    let response = block_until(pending, Some(deadline)).ok_or_else(|| request_failed("timed out"))?;
     response.map_err(|failed| request_failed(failed.to_string()))
 }
 

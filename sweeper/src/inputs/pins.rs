@@ -4,7 +4,7 @@
 //! new pin; [`strandline::Log::pin`] takes effect immediately.
 
 use crate::decide::Pin;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::LogId;
 
@@ -13,7 +13,7 @@ pub const PIN_BYTES_MAX: u64 = 16 << 30;
 
 /// A store's named pins. Clones share the same set.
 #[derive(Clone, Debug, Default)]
-pub struct PinBoard(Arc<Mutex<BTreeMap<LogId, BTreeMap<String, Pin>>>>);
+pub struct PinBoard(Arc<Mutex<HashMap<LogId, BTreeMap<String, Pin>>>>);
 
 impl PinBoard {
     /// Sets a pin, replacing the holder's previous pin on that log.
@@ -39,7 +39,7 @@ impl PinBoard {
         self.pins().get(log).into_iter().flat_map(BTreeMap::values).map(bounded).collect()
     }
 
-    fn pins(&self) -> MutexGuard<'_, BTreeMap<LogId, BTreeMap<String, Pin>>> {
+    fn pins(&self) -> MutexGuard<'_, HashMap<LogId, BTreeMap<String, Pin>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

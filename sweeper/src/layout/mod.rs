@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
+use strandline::outlined;
 use strandline::{LogId, Policies, RangeNumber, Topic};
 
 /// The most deleted partitions that are remembered.
@@ -214,7 +215,9 @@ impl Layout {
         let plain = |drive: &DriveRecord| DriveRecord { seen: Number::default(), bucket_term: 0, ..drive.clone() };
         let base = Change {
             drives: self.drives.iter().map(plain).collect(),
-            topics: self.topics.iter().map(|(topic, record)| (Name(topic.clone()), Some(record.clone()))).collect(),
+            topics: outlined::collect(
+                self.topics.iter().map(|(topic, record)| (Name(topic.clone()), Some(record.clone()))),
+            ),
             policies: policies::difference(&Policies::default(), &self.policies),
             transition: None,
             lineage: 0,

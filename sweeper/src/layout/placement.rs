@@ -3,7 +3,7 @@
 
 use super::{Change, Layout};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use strandline::Topic;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub struct Placement<'a> {
     candidates: Vec<Candidate>,
     /// The partitions on each candidate, in all and by topic.
     totals: Vec<u128>,
-    by_topic: BTreeMap<Topic, Vec<u128>>,
+    by_topic: HashMap<Topic, Vec<u128>>,
 }
 
 impl<'a> Placement<'a> {
@@ -31,7 +31,7 @@ impl<'a> Placement<'a> {
             !record.is_cordoned && !record.is_retired && !record.pending.has_deletions()
         });
         let totals = candidates.iter().map(|candidate| layout.count_on(candidate.drive) as u128).collect();
-        Placement { layout, candidates, totals, by_topic: BTreeMap::new() }
+        Placement { layout, candidates, totals, by_topic: HashMap::new() }
     }
 
     /// Chooses the drive for one more partition, which already holds `bytes` of data.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serializer};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
+use strandline::outlined;
 use strandline::policy::{FORMAT_4_LEVEL, Levels};
 use strandline::{Policies, PolicyName, Topic};
 
@@ -76,7 +77,7 @@ pub fn difference(old: &Policies, new: &Policies) -> Vec<PolicyEdit> {
 /// Like [`difference`], for policies that differ at most in `keys`.
 pub fn difference_in(keys: BTreeSet<Key>, old: &Policies, new: &Policies) -> Vec<PolicyEdit> {
     let mut edits = Vec::from_iter(keys.into_iter().filter_map(|key| key.edit(old, new)).filter(is_shared));
-    edits.sort_by_key(|edit| matches!(edit, PolicyEdit::Deleted { .. }));
+    outlined::sort_by_key(&mut edits, |edit| matches!(edit, PolicyEdit::Deleted { .. }));
     edits
 }
 

@@ -4,6 +4,7 @@
 use super::{Change, DriveRecord, Layout, Number};
 use std::collections::BTreeSet;
 use strandline::format::manifest::PolicyEdit;
+use strandline::outlined;
 use strandline::policy::RETENTION_HOLD;
 use strandline::{Bound, Policy, PolicyName};
 
@@ -36,8 +37,9 @@ fn is_majority_of(members: &BTreeSet<usize>, present: &[usize]) -> bool {
 }
 
 fn is_majority(drives: &[DriveRecord], transition: Option<usize>, present: &[usize]) -> bool {
-    let members = BTreeSet::from_iter((0..drives.len()).filter(|number| !drives[*number].is_retired));
-    is_majority_of(&members, present) && is_majority_of(&(&members ^ &BTreeSet::from_iter(transition)), present)
+    let members: BTreeSet<_> = outlined::collect((0..drives.len()).filter(|number| !drives[*number].is_retired));
+    is_majority_of(&members, present)
+        && is_majority_of(&(&members ^ &outlined::collect::<BTreeSet<_>, _>(transition)), present)
 }
 
 impl Layout {

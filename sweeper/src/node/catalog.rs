@@ -6,6 +6,7 @@ use rpds::RedBlackTreeMapSync;
 use siphasher::sip128::SipHasher24;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline::outlined;
 use strandline::policy::DefaultRetention;
 use strandline::{Log, LogId, Policies, RangeNumber, Topic, TopicPolicy};
 
@@ -81,8 +82,8 @@ pub(super) fn only(policy: &TopicPolicy) -> Policies {
     let defined = policy.policy.iter().filter(|_| !policy.undefined);
     Policies {
         global: policy.global.clone(),
-        definitions: defined.map(|name| (name.clone(), policy.fields.clone())).collect(),
-        bindings: policy.policy.iter().map(|name| (policy.topic.clone(), name.clone())).collect(),
+        definitions: outlined::collect(defined.map(|name| (name.clone(), policy.fields.clone()))),
+        bindings: outlined::collect(policy.policy.iter().map(|name| (policy.topic.clone(), name.clone()))),
         ..Policies::default()
     }
 }
@@ -157,7 +158,7 @@ impl Catalog {
 
     /// The topics whose entries differ in a later catalog. They are among the `candidates`, if those are known.
     pub(super) fn changes_to(&self, new: &Catalog, candidates: Option<BTreeSet<Topic>>) -> BTreeSet<Topic> {
-        let all = || self.topics.keys().chain(new.topics.keys()).cloned().collect();
+        let all = || outlined::collect(self.topics.keys().chain(new.topics.keys()).cloned());
         let mut topics = candidates.filter(|_| self.defaults == new.defaults).unwrap_or_else(all);
         topics.retain(|topic| self.get(topic).map(Arc::as_ptr) != new.get(topic).map(Arc::as_ptr));
         topics

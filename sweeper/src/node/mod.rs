@@ -21,7 +21,7 @@ pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 pub use api::{Deleted, DriveInfo, DriveStatus, GroupOffset, Node, Table, TopicLimits};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 #[doc(hidden)]
-pub use controller::{Discovery, SavedLayout, create_empty};
+pub use controller::{Discovery, SavedLayout, create_empty, decode_layout, encode_layout};
 pub use drive::{Committed, Rolling};
 #[doc(hidden)]
 pub use drive::{Drive, is_unfinished};

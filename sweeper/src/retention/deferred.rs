@@ -7,6 +7,7 @@ use crate::decide::{Held, HeldBy, StampAhead};
 use std::collections::BTreeSet;
 use strandline::LogId;
 use strandline::id::SegmentId;
+use strandline::outlined;
 
 pub(super) fn is_capped(held: &Held) -> bool {
     matches!(held.by, HeldBy::LogCap(_) | HeldBy::PassCap(_))
@@ -28,7 +29,7 @@ impl Deferred {
     pub fn take_logs(&mut self, count: usize) -> BTreeSet<LogId> {
         let by_log = self.held.chunk_by(|one, next| one.segment.log == next.segment.log);
         let capped = by_log.filter(|of_log| of_log.iter().any(is_capped));
-        let logs = BTreeSet::from_iter(capped.take(count).map(|of_log| of_log[0].segment.log.clone()));
+        let logs: BTreeSet<_> = outlined::collect(capped.take(count).map(|of_log| of_log[0].segment.log.clone()));
         self.held.retain(|held| !logs.contains(&held.segment.log));
         self.stamps_ahead.retain(|(segment, _)| !logs.contains(&segment.log));
         logs

@@ -82,7 +82,11 @@ mod tests {
         skipped: u64,
         /// The number of passes that then leave work for the next.
         partial: u64,
+        /// Whether passes wait for `RELEASED`.
+        is_held: bool,
     }
+
+    static RELEASED: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
     impl Pass for ScriptedPass {
         const NAME: &'static str = "play";
@@ -94,6 +98,9 @@ mod tests {
         fn pass(&mut self, _: &Store, _: Reading, script: &Script) -> Result<(bool, bool), &'static str> {
             let number = self.started.fetch_add(1, Ordering::SeqCst);
             std::thread::sleep(self.takes);
+            if script.is_held {
+                drop(RELEASED.lock());
+            }
             self.ended.fetch_add(1, Ordering::SeqCst);
             let panics = script.fatal..script.fatal + script.panicking;
             let skips = panics.end..panics.end + script.skipped;
@@ -201,10 +208,13 @@ mod tests {
 
     #[test]
     fn requests_during_a_slow_pass_are_coalesced() {
-        let fixture = Fixture::new(Script::default(), RARELY, Duration::from_secs(3));
+        let held = RELEASED.lock();
+        let fixture = Fixture::new(Script { is_held: true, ..Script::default() }, RARELY, Duration::ZERO);
         fixture.until(|fixture| fixture.started() == 1);
-        assert!(fixture.worker.health().under_way_since_ms.is_some());
+        let health = fixture.worker.health();
         (0..100).for_each(|_| fixture.worker.nudge());
+        drop(held);
+        assert!(health.under_way_since_ms.is_some());
         fixture.until(|fixture| fixture.worker.health().passes == 2);
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(fixture.started(), 2, "the requests coalesce into one pass");

@@ -1,7 +1,8 @@
 //! A thread that is joined on drop.
 
 use std::io;
-use std::thread::{Builder, JoinHandle};
+use std::thread::JoinHandle;
+use strandline::outlined;
 
 /// The owner must signal the thread to stop before dropping this.
 #[derive(Debug)]
@@ -16,7 +17,7 @@ impl Thread {
     /// # Errors
     /// The OS could not create it.
     pub fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
-        let handle = Some(Builder::new().name(name.to_owned()).spawn(run)?);
+        let handle = Some(outlined::spawn(name, Box::new(run))?);
         Ok(Thread { handle, process: std::process::id() })
     }
 }

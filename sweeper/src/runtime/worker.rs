@@ -14,6 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline::Store;
+use strandline::outlined;
 
 /// Initial delay before restarting a dead worker.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -217,8 +218,8 @@ impl<P: Pass> Worker<P> {
 
     fn spawn(&self, state: &mut WorkerState<P>) -> std::io::Result<()> {
         let shared = self.0.clone();
-        let thread = std::thread::Builder::new().name(format!("strandline-{}", P::NAME));
-        state.thread = Some(thread.spawn(move || shared.work())?);
+        let name = format!("strandline-{}", P::NAME);
+        state.thread = Some(outlined::spawn(&name, Box::new(move || shared.work()))?);
         (state.ended, state.restart_at, state.health.is_alive) = (false, None, true);
         Ok(())
     }

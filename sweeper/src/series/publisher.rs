@@ -9,6 +9,7 @@ use crate::schedule::Sweeper;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
+use strandline::outlined;
 use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic, WriteRoute};
 
 /// Sends one store's metrics to the current recorder.
@@ -17,7 +18,7 @@ pub struct Publisher {
     pulse: Arc<Pulse>,
     labels: TopicLabels,
     /// Keyed by store ID.
-    workers: std::collections::BTreeMap<u128, Workers>,
+    workers: std::collections::HashMap<u128, Workers>,
     totals: Totals,
     described: bool,
 }
@@ -95,7 +96,7 @@ impl Publisher {
             })
         };
         let mut sized: Vec<(&Topic, [u64; 2])> = inventory.iter().map(|(topic, logs)| (topic, sizes(logs))).collect();
-        sized.sort_by_key(|(_, [_, file_bytes])| Reverse(*file_bytes));
+        outlined::sort_by_key(&mut sized, |(_, [_, file_bytes])| Reverse(*file_bytes));
         self.labels.retain(|topic| inventory.contains_key(topic));
         self.labels.assign(sized.iter().map(|(topic, _)| *topic));
         for (topic, [bytes, file_bytes]) in self.labels.sums(sized) {

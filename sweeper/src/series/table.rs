@@ -71,7 +71,7 @@ impl Series {
     }
 
     fn with(&self, values: &[&str]) -> Vec<Label> {
-        debug_assert_eq!(values.len(), self.labels.len(), "a value for each label of {}", self.name);
+        assert_eq!(values.len(), self.labels.len(), "a value for each label of {}", self.name);
         self.labels.iter().zip(values).map(|(name, value)| Label::new(*name, (*value).to_owned())).collect()
     }
 }

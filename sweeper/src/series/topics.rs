@@ -2,7 +2,7 @@
 //! label value.
 
 use crate::topic_text;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use strandline::Topic;
 
 /// Maximum topics with their own label value.
@@ -13,12 +13,12 @@ pub const OTHERS: &str = "(others)";
 
 /// The topics that have a label of their own. Each keeps it until it is deleted.
 #[derive(Debug, Default)]
-pub(super) struct TopicLabels(BTreeMap<Topic, String>);
+pub(super) struct TopicLabels(HashMap<Topic, String>);
 
 /// Counters per label. Past counts stay with the label that the topic had at the time, so no counter jumps.
 #[derive(Debug, Default)]
 pub(super) struct TopicCounts {
-    last: BTreeMap<Topic, [u64; 2]>,
+    last: HashMap<Topic, [u64; 2]>,
     sums: BTreeMap<String, [u64; 2]>,
 }
 

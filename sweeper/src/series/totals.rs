@@ -3,7 +3,7 @@
 use super::table::{self as s, Kind, Series};
 use metrics::Label;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 type Key = (&'static str, Vec<Label>);
 type Values = BTreeMap<Key, (Series, f64)>;
@@ -32,8 +32,8 @@ const LOWEST: [Series; 4] = [s::SURPLUS, s::PASS_DONE, s::WELL, s::SCRUB_NEXT];
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     /// The last value of each counter, by the ID of its store.
-    last: BTreeMap<u128, BTreeMap<Key, f64>>,
-    counted: BTreeMap<Key, f64>,
+    last: HashMap<u128, HashMap<Key, f64>>,
+    counted: HashMap<Key, f64>,
     round: Values,
 }
 

@@ -6,12 +6,12 @@ use super::topics::{TopicCounts, TopicLabels};
 use crate::runtime::metrics::Histogram;
 use crate::runtime::worker::{Pass, Worker};
 use crate::schedule::Sweeper;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 /// The values last published for one store's workers.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
-    durations: BTreeMap<&'static str, Histogram>,
+    durations: HashMap<&'static str, Histogram>,
     expired: TopicCounts,
     unresolved: TopicCounts,
 }

@@ -4,7 +4,7 @@
 //! those, so it keeps the previous copy until the new one is complete.
 
 use super::logs::ListedLog;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use strandline::id::Generation;
 use strandline::manifest::state::{LogRecord, State};
 use strandline::remote::Location;
@@ -22,7 +22,7 @@ struct Round {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Copies(BTreeMap<LogId, Round>);
+pub(super) struct Copies(HashMap<LogId, Round>);
 
 impl Copies {
     /// Lets the uploads of a compacted log start, or returns the boot time to wait for.

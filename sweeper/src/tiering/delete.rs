@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use strandline::format::remote_entry::RemoteEntry;
 use strandline::id::{StoreId, Uid};
 use strandline::manifest::state::State;
+use strandline::outlined;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Garbage {
@@ -83,16 +84,17 @@ impl Deleter {
         let segments =
             state.remote.deletions.keys().filter(|uid| publisher.can_delete(uid)).copied().map(Garbage::Segment);
         let all = segments.chain(publisher.superseded.iter().cloned().map(Garbage::Page));
-        self.waiting = all.map(|garbage| self.waiting.remove_entry(&garbage).unwrap_or((garbage, new))).collect();
+        self.waiting =
+            outlined::collect(all.map(|garbage| self.waiting.remove_entry(&garbage).unwrap_or((garbage, new))));
         let (mut due, later): (Vec<_>, Vec<_>) = self.waiting.iter().partition(|(_, (_, due_ms))| *due_ms <= boot_ms);
         later.iter().for_each(|(_, (_, due_ms))| report.note_due(*due_ms));
-        due.sort_by_key(|(_, order)| **order);
+        outlined::sort_by_key(&mut due, |(_, order)| **order);
         let (pages, segments): (Vec<_>, Vec<_>) =
             due.into_iter().map(|(garbage, _)| garbage).partition(|garbage| matches!(garbage, Garbage::Page(_)));
         let limit = input.limits.segments_per_pass;
         report.has_more |= pages.len().max(segments.len()) > limit;
         let mut chosen = Vec::from_iter(pages.into_iter().take(limit).chain(segments.into_iter().take(limit)).cloned());
-        chosen.sort_by_key(|garbage| self.waiting[garbage]);
+        outlined::sort_by_key(&mut chosen, |garbage| self.waiting[garbage]);
         chosen
     }
 }

@@ -6,10 +6,11 @@ use super::objects::{is_intact, is_present};
 use super::report::TierReport;
 use super::upload::{Uploader, upload_again};
 use futures_util::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use strandline::OperationError;
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
+use strandline::outlined;
 use strandline::remote::RemoteErrorKind;
 use strandline::shard::protocol::Uploaded;
 
@@ -26,7 +27,7 @@ pub(super) struct Due<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Evictor {
     /// When the check of a segment last failed, in ms since boot. Such segments come last.
-    failed_ms: BTreeMap<Uid, u64>,
+    failed_ms: HashMap<Uid, u64>,
 }
 
 impl Evictor {
@@ -52,7 +53,7 @@ impl Evictor {
             }));
         }
         self.failed_ms = due.iter().filter_map(|due| self.failed_ms.remove_entry(&due.record.uid)).collect();
-        due.sort_by_key(|due| self.failed_ms.get(&due.record.uid).copied());
+        outlined::sort_by_key(&mut due, |due| self.failed_ms.get(&due.record.uid).copied());
         let mut bytes = 0;
         let fits = |due: &&Due<'_>| {
             let is_within = bytes < input.limits.upload_bytes_per_pass;

@@ -2,12 +2,13 @@
 
 use crate::decide::Leftover;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use strandline::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX, verify_payload};
 use strandline::format::object::{PART_BYTES, SEGMENTS_DIRECTORY, parse_key};
 use strandline::format::segment::DATA_START;
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
+use strandline::outlined;
 use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
 
 /// The size of a download. It divides the size of a part.
@@ -16,7 +17,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// All objects that are named like a segment's.
 pub(super) struct Listing {
     /// The bytes found of each known segment, by uid and owner epoch (`term`).
-    sizes: BTreeMap<(Uid, u16), u64>,
+    sizes: HashMap<(Uid, u16), u64>,
     /// The objects of unknown segments, by directory.
     pub leftovers: BTreeMap<String, Leftover>,
 }
@@ -25,7 +26,7 @@ impl Listing {
     pub async fn of(bucket: &dyn Bucket, state: &State, catalog: &State) -> Result<Listing, RemoteError> {
         let listed = state.records().chain(catalog.records()).filter_map(|(_, record)| record.objects());
         let known = listed.chain(state.remote.deletions.values().map(|deletion| deletion.objects));
-        let mut sizes = BTreeMap::from_iter(known.map(|objects| ((objects.uid, objects.term), 0)));
+        let mut sizes: HashMap<_, _> = HashMap::from_iter(known.map(|objects| ((objects.uid, objects.term), 0)));
         let mut leftovers = BTreeMap::<String, Leftover>::new();
         let mut objects = bucket.list(SEGMENTS_DIRECTORY);
         while let Some(object) = objects.try_next().await? {
@@ -40,7 +41,7 @@ impl Listing {
                 leftover.keys.push(object.key);
             }
         }
-        leftovers.values_mut().for_each(|leftover| leftover.keys.sort_unstable());
+        leftovers.values_mut().for_each(|leftover| outlined::sort(&mut leftover.keys));
         Ok(Listing { sizes, leftovers })
     }
 
@@ -60,7 +61,7 @@ impl Listing {
 /// Whether the bucket has all of a segment's objects, at their sizes.
 pub(super) async fn is_present(bucket: &dyn Bucket, record: &SegmentRecord) -> Result<bool, RemoteError> {
     let Some(objects) = record.objects() else { return Ok(false) };
-    let listed: BTreeMap<_, _> =
+    let listed: HashMap<_, _> =
         bucket.list(&objects.directory()).map_ok(|object| (object.key, object.bytes)).try_collect().await?;
     let size = |part| objects.span(part).end - objects.span(part).start;
     Ok((0..objects.parts()).all(|part| listed.get(&objects.key(part)) == Some(&size(part))))

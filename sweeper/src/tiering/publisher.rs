@@ -5,13 +5,14 @@ use super::input::PassInput;
 use super::owner::{CATALOG_DIRECTORY, Owner, PAGES_AT_ONCE, invalid, is_page_key, page_prefix, random};
 use super::report::{TierError, TierReport};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use strandline::LogId;
 use strandline::Tiers;
 use strandline::format::remote_entry::{Claim, RemoteEntry};
 use strandline::id::{StoreId, Uid};
 use strandline::manifest::catalog;
 use strandline::manifest::state::State;
+use strandline::outlined;
 use strandline::policy::DefaultRetention;
 use strandline::policy::Policies;
 use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
@@ -135,7 +136,7 @@ impl CatalogPublisher {
         draft: State,
         previous: Option<&Owner>,
     ) -> Result<(), TierError> {
-        let uids = BTreeSet::from_iter(draft.uids());
+        let uids: BTreeSet<_> = outlined::collect(draft.uids());
         self.is_uncertain = true;
         self.needed.iter_mut().for_each(|needed| needed.extend(&uids));
         let mut keys = Vec::new();
@@ -151,7 +152,7 @@ impl CatalogPublisher {
                 let live = self.catalog.records().filter(|(segment, old)| {
                     is_merged(&segment.log) || draft.record(segment).is_some_and(|new| new.opening() == old.opening())
                 });
-                self.needed = Some(live.map(|(_, old)| old.uid).chain(uids).collect());
+                self.needed = Some(outlined::collect(live.map(|(_, old)| old.uid).chain(uids)));
                 self.superseded.extend(keys.into_iter().filter(|key| !self.keys.contains(key)));
                 self.is_full = true;
                 return Err(error.into());
@@ -161,7 +162,7 @@ impl CatalogPublisher {
         if !self.is_owner {
             owner.probe(bucket).await?;
         }
-        self.superseded = &self.pages - &BTreeSet::from_iter(owner.catalog.iter().cloned());
+        self.superseded = &self.pages - &outlined::collect::<BTreeSet<_>, _>(owner.catalog.iter().cloned());
         self.catalog = draft;
         self.keys = owner.catalog;
         self.damaged.clear();
@@ -182,7 +183,8 @@ impl CatalogPublisher {
         keys: &mut Vec<String>,
     ) -> Result<(), RemoteError> {
         let intact = previous.iter().flat_map(|owner| &owner.catalog).filter(|key| !self.damaged.contains(*key));
-        let reusable = BTreeMap::from_iter(intact.filter_map(|key| Some((key.split_inclusive('.').next()?, key))));
+        let reusable: HashMap<_, _> =
+            HashMap::from_iter(intact.filter_map(|key| Some((key.split_inclusive('.').next()?, key))));
         let writes = catalog::pages(store, draft).filter_map(|page| {
             let prefix = page_prefix(&page);
             let old = reusable.get(prefix.as_str()).map(|key| (*key).clone());

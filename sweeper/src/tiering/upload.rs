@@ -7,12 +7,13 @@ use super::report::TierReport;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::batch::ReadMemory;
 use strandline::format::object::{Objects, PART_BYTES};
 use strandline::format::remote_entry::{RemoteEntry, UploadState};
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
+use strandline::outlined;
 use strandline::remote::{Condition, Location};
 use strandline::scheduler::backlog::Work;
 use strandline::segment::export::Export;
@@ -36,7 +37,7 @@ const ENTRIES_MAX: usize = 1_024;
 pub(super) struct Uploader {
     /// The uploads that the manifest lists as in progress.
     uploads: BTreeMap<Uid, Upload>,
-    completed_ms: BTreeMap<Uid, u64>,
+    completed_ms: HashMap<Uid, u64>,
     /// How many parts may be in flight, minus one. It grows with each fast write and shrinks after slow or failed ones.
     window: usize,
     /// Counts failed requests, to number `Upload::failure`.
@@ -92,7 +93,7 @@ impl Uploader {
         let records =
             state.logs.values().flat_map(|log| log.segments.values().filter(|record| log.is_readable(record)));
         let started = records.filter(|record| record.tier.location == Location::Uploading);
-        self.uploads = started.filter_map(|record| self.uploads.remove_entry(&record.uid)).collect();
+        self.uploads = outlined::collect(started.filter_map(|record| self.uploads.remove_entry(&record.uid)));
         self.copies.retain(state);
         self.completed_ms.retain(|_, at_ms| boot_ms < *at_ms + FRESH_MS);
     }
@@ -140,7 +141,7 @@ impl Uploader {
                 wanted.push((failure, since_ms, SegmentId { log: id.clone(), seq }, segment.uid, tiered.bytes));
             }
         }
-        wanted.sort_unstable();
+        outlined::sort(&mut wanted);
         let all = wanted.len();
         let mut bytes = 0;
         let chosen = Vec::from_iter(wanted.into_iter().take(limit).map_while(|(.., segment, uid, size)| {

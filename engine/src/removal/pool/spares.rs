@@ -4,8 +4,9 @@
 //! its old batches are never mistaken for those of a segment.
 
 use crate::id::Uid;
-use std::collections::BTreeMap;
+use crate::outlined;
 use std::collections::VecDeque;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -32,7 +33,7 @@ struct PoolState {
     /// Files to remove: they expired, or were being removed when the process died.
     half_removed: Vec<Uid>,
     /// When a new segment last requested each size.
-    requested_ns: BTreeMap<u64, u64>,
+    requested_ns: HashMap<u64, u64>,
 }
 
 /// Files of a size that has not been requested for this long are evicted in favour of a size that is missing.
@@ -71,7 +72,7 @@ impl Spares {
                 .or_default()
                 .push_back((now_ns + max_age.saturating_sub(age).as_nanos() as u64, uid));
         }
-        state.files.values_mut().for_each(|files| files.make_contiguous().sort_unstable());
+        state.files.values_mut().for_each(|files| outlined::sort(files.make_contiguous()));
         let (bytes_max, max_age_ns) = (if max_age.is_zero() { 0 } else { bytes_max }, max_age.as_nanos() as u64);
         let spares = Spares { bytes_max, max_age_ns, state: Mutex::new(state), ..Spares::default() };
         spares.expire(now_ns);

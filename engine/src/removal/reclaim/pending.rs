@@ -5,7 +5,7 @@ use super::trash::{Orphan, Removed};
 use crate::format::manifest::ReleaseReason;
 use crate::id::{Generation, SegmentId, Uid};
 use crate::manifest::state::ReleasedRecord;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +14,7 @@ type Files = Vec<(Uid, Generation, ReleaseReason)>;
 /// A store's files that are pending removal.
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
-    files: Mutex<BTreeMap<SegmentId, Files>>,
+    files: Mutex<HashMap<SegmentId, Files>>,
     ended: AtomicBool,
 }
 
@@ -86,7 +86,7 @@ impl PendingRemovals {
         self.pending().values().flatten().any(|(uid, ..)| *uid != than)
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Files>> {
+    fn pending(&self) -> MutexGuard<'_, HashMap<SegmentId, Files>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,6 +11,7 @@ use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
+use crate::outlined::boxed;
 use crate::removal::pool::syncs::Syncs;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
@@ -175,7 +176,7 @@ pub async fn move_all_in<D: Disk, P>(
         Err(error) => return to_all(error),
     };
     let (root, into) = (&disk.root(), &trash);
-    let moved = join_all(directories.iter().map(|(name, uid, seen_ms)| async move {
+    let moves = directories.iter().map(|(name, uid, seen_ms)| async move {
         let target = layout::uid_directory_name(*uid);
         let _permit = admit().await;
         let is_same = disk.stat(root, name).is_ok_and(|stat| stat.ctime_ms == *seen_ms);
@@ -186,8 +187,8 @@ pub async fn move_all_in<D: Disk, P>(
             Err(error) if error.is_absent() => Ok(None),
             Err(error) => Err(error),
         }
-    }));
-    let moved = moved.await;
+    });
+    let moved = join_all(moves.map(boxed)).await;
     let _permit = admit().await;
     match sync_both(disk, &trash, syncs).await {
         Ok(()) => moved,

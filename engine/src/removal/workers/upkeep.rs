@@ -8,6 +8,7 @@ use super::settings::Settings;
 use crate::error::ManifestError;
 use crate::id::StoreId;
 use crate::manifest::Edits;
+use crate::outlined::boxed;
 use futures_util::future::{join, join4};
 use std::sync::Arc;
 use strandline_disk::Disk;
@@ -26,7 +27,7 @@ pub async fn upkeep<D: Disk>(
     let gate = FlushGate::new(disk.clone(), services.scheduler.clone());
     let remover = Remover::new(disk.clone(), store, edits.clone(), services.clone(), settings, alarm);
     // The remover closes the inboxes of the others when it ends.
-    join(compute_between_flushes(&gate, &disk, store, &edits, &services), gate.flushing(remover.run())).await.1
+    join(compute_between_flushes(&gate, &disk, store, &edits, &services), gate.flushing(boxed(remover.run()))).await.1
 }
 
 /// Compacts, erases, scrubs and verifies uploads, while a [`Remover`] runs on another thread.
@@ -42,9 +43,10 @@ async fn compute_between_flushes<D: Disk>(
     edits: &Edits,
     services: &Arc<StoreServices>,
 ) {
-    let [compactor, eraser] = [&services.compactions, &services.erasures]
-        .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), services.clone()).run(inbox)));
-    let scrubber = gate.computing(super::scrubber::run(disk.clone(), services.clone()));
-    let upload_reader = gate.computing(super::upload_reader::run(disk.clone(), services.clone()));
+    let [compactor, eraser] = [&services.compactions, &services.erasures].map(|inbox| {
+        gate.computing(boxed(Compactor::new(disk.clone(), (store, edits.clone()), services.clone()).run(inbox)))
+    });
+    let scrubber = gate.computing(boxed(super::scrubber::run(disk.clone(), services.clone())));
+    let upload_reader = gate.computing(boxed(super::upload_reader::run(disk.clone(), services.clone())));
     join4(compactor, eraser, scrubber, upload_reader).await;
 }

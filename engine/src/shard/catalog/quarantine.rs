@@ -9,6 +9,7 @@ use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::manifest::{Edits, ManifestError};
+use crate::outlined::boxed;
 use crate::pending::Answer;
 use crate::removal::reclaim::evidence;
 use crate::removal::reclaim::evidence::{Contents, Evidence};
@@ -109,7 +110,7 @@ impl<D: Disk> Catalog<D> {
                 let contents = inspect(&env.disk, &claimed.name, &seen, env.store).await?;
                 Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms, live: None }))
             });
-            let mut directories = stream::iter(inspections).buffered(INSPECTED_AT_ONCE).collect().await;
+            let mut directories = stream::iter(inspections).map(boxed).buffered(INSPECTED_AT_ONCE).collect().await;
             find_live_files(&env, &listed, &mut directories).await;
             CatalogCompletion::Inspected { directories, hold_until_ms, answer }
         });

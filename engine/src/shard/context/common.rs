@@ -11,7 +11,7 @@ use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash::CachedInspection;
 use crate::removal::workers::services::StoreServices;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_disk::DiskError;
@@ -53,10 +53,10 @@ pub struct CommonState {
 }
 
 #[derive(Debug, Default)]
-pub struct OrphanSet(Mutex<BTreeMap<Uid, Option<CachedInspection>>>);
+pub struct OrphanSet(Mutex<HashMap<Uid, Option<CachedInspection>>>);
 
 impl OrphanSet {
-    fn uids(&self) -> MutexGuard<'_, BTreeMap<Uid, Option<CachedInspection>>> {
+    fn uids(&self) -> MutexGuard<'_, HashMap<Uid, Option<CachedInspection>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

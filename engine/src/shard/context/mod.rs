@@ -17,6 +17,7 @@ use crate::id::{Life, SegmentId, StoreId};
 use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
+use crate::outlined::boxed;
 use crate::removal::pool::syncs::Syncs;
 use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
@@ -25,6 +26,7 @@ use crate::semaphore::Permit;
 use crate::shard::protocol::{LogNumber, Queue};
 use common::CommonState;
 use descriptors::Descriptors;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use read_limits::{ReadKind, ReadLimits};
@@ -234,7 +236,7 @@ impl<D: Disk> Context<D> {
     }
 
     pub fn spawn<T: 'static>(&self, mailbox: &Mailbox<T>, task: impl Future<Output = T> + 'static) {
-        self.spawn_for(None, mailbox, task);
+        self.spawn_for(None, mailbox, boxed(task));
     }
 
     /// As [`Context::spawn`]; [`Context::poll_tasks`] reports `log` when the task ends.
@@ -242,7 +244,7 @@ impl<D: Disk> Context<D> {
         &self,
         log: Option<LogNumber>,
         mailbox: &Mailbox<T>,
-        task: impl Future<Output = T> + 'static,
+        task: LocalBoxFuture<'static, T>,
     ) {
         let slot = mailbox.0.clone();
         self.tasks.push(Box::pin(task.map(move |result| {

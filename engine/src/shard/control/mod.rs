@@ -26,7 +26,7 @@ use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 pub(super) use replica::clamp_replicas;
 use runner::Runner;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError};
 
@@ -43,7 +43,7 @@ pub struct Parts<'a, D> {
 #[derive(Default)]
 pub struct Control {
     /// In the same order as the entries of each log's gate.
-    waiting: BTreeMap<LogNumber, VecDeque<(Operation, Admitted)>>,
+    waiting: HashMap<LogNumber, VecDeque<(Operation, Admitted)>>,
     /// Held by the one truncation that copies a sealed segment. Several could deadlock on the buffer pool.
     copy_lock: Rc<futures_util::lock::Mutex<()>>,
     mailbox: Mailbox<ControlCompletion>,

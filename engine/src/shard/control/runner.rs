@@ -12,6 +12,7 @@ use crate::format::entry::Entry;
 use crate::id::{Offset, Seq};
 use crate::log::Log;
 use crate::manifest::ManifestError;
+use crate::outlined::boxed;
 use crate::pending::Answer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, OperationResult, Uploaded, Verified};
@@ -82,7 +83,7 @@ impl<'a, D: Disk> Runner<'a, D> {
 
     pub fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {
         let number = self.number;
-        let task = futures_util::FutureExt::map(task, move |outcome| ControlCompletion {
+        let task = futures_util::FutureExt::map(boxed(task), move |outcome| ControlCompletion {
             number,
             blocked,
             outcome: Box::new(outcome),

@@ -2,6 +2,7 @@
 
 use super::{LogTable, Slot};
 use crate::log::Log;
+use crate::outlined;
 use crate::shard::protocol::handover::{Handover, Survivor};
 use crate::shard::protocol::{Admitted, LogNumber, Queue};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ impl LogTable {
             shared.forget_cache();
             (id.clone(), Survivor { number, shared: shared.clone(), options: *options, losses: appends.losses.clone() })
         });
-        let handover = Handover { numbers: self.slots.len(), logs: logs.collect(), is_adopted: false };
+        let handover = Handover { numbers: self.slots.len(), logs: outlined::collect(logs), is_adopted: false };
         *queue.handover() = handover;
         queue.suspend();
     }

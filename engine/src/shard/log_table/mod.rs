@@ -14,7 +14,7 @@ use crate::pending::Answer;
 use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::protocol::{Admitted, LogAnswer, LogNumber, OpenedLog};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -41,7 +41,7 @@ pub struct LogTable {
     slots: Vec<Slot>,
     placeholder: Box<Log<Admitted>>,
     numbers: BTreeMap<LogId, LogNumber>,
-    creating: BTreeMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
+    creating: HashMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
     /// Consecutive creations, and the time of the last.
     streak: (u32, u64),
     /// Deleted logs, with the state that callers' handles keep alive.

@@ -8,6 +8,7 @@ use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
 use crate::log::locate::{ReadStart, locate};
+use crate::outlined::boxed;
 use crate::pending::Answer;
 use crate::scheduler::LARGE_READ_BYTES;
 use crate::segment::active::Active;
@@ -278,7 +279,7 @@ pub(super) async fn read_closed<D: Disk>(
     permit: Option<Permit>,
 ) -> (Option<Rc<Loaded>>, RawAnswer) {
     // Boxed, so that a read that waits is small.
-    let (loaded, local) = Box::pin(read_copy(env, (closed, cached), cursor, range)).await;
+    let (loaded, local) = boxed(read_copy(env, (closed, cached), cursor, range)).await;
     drop(permit); // Local reads must not wait for the bucket.
     let Some(copy) = (closed.uploaded.is_some() && remote::is_damaged(&local)).then(|| closed.remote_copy()).flatten()
     else {
@@ -289,7 +290,7 @@ pub(super) async fn read_closed<D: Disk>(
         let _turn = remote::turn(&copy, range.bytes).await?;
         read_copy(env, (&copy, cached), None, range).await.1
     };
-    let result = match Box::pin(download).await {
+    let result = match boxed(download).await {
         // Not reported as corruption, which a consumer may skip.
         Err(ReadError::Disk { source, .. }) if !is_missing(&source) => Err(cannot_open(closed, source)),
         downloaded if remote::is_damaged(&downloaded) => local,

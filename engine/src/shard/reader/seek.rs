@@ -9,6 +9,7 @@ use crate::encryption::Decryptor;
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Uid};
 use crate::log::locate::{ReadStart, locate_time};
+use crate::outlined::boxed;
 use crate::pending::Answer;
 use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
@@ -233,7 +234,7 @@ async fn search_copies<D: Disk>(
     let was_damaged = closed.is_damaged();
     let permit = env.read_permit(ReadKind::Lookup, closed.evicted.is_none()).await;
     // Boxed, so that a lookup that waits is small.
-    let local = Box::pin(search_closed(env, (closed, key), target, discovered, admitted)).await;
+    let local = boxed(search_closed(env, (closed, key), target, discovered, admitted)).await;
     drop(permit);
     let Some(copy) = copy else { return local };
     let is_valid = match &local {
@@ -245,7 +246,7 @@ async fn search_copies<D: Disk>(
     }
     admitted.exchange(Class::Remote)?;
     let segment = copy.id.clone();
-    let searched = Box::pin(search_closed(env, (copy, key), target, &mut Discovered::default(), admitted)).await?;
+    let searched = boxed(search_closed(env, (copy, key), target, &mut Discovered::default(), admitted)).await?;
     if matches!(&local, Err(ReadError::Corrupt { .. })) || (local.is_ok() && !is_valid) {
         env.common.damaged_files.add(&segment);
     }

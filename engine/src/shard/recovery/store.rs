@@ -9,6 +9,7 @@ use crate::id::{Life, LogId, SegmentId, StoreId, Uid};
 use crate::journal::replay::replay;
 use crate::manifest::state::{self, LogRecord};
 use crate::manifest::{Edits, Manifest, ManifestError};
+use crate::outlined::{self, boxed};
 use crate::policy::JOURNAL_LEVEL;
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spares;
@@ -31,9 +32,8 @@ use crate::shard::context::reopen_state::ReopenState;
 use crate::{layout, manifest};
 use futures_util::stream;
 use futures_util::stream::{StreamExt, TryStreamExt};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -177,7 +177,7 @@ fn removable<D: Disk>(
     released
 }
 
-async fn load_indexes<D: Disk>(disk: &D, config: &CheckedConfig, state: &state::State) -> BTreeMap<Uid, Saved> {
+async fn load_indexes<D: Disk>(disk: &D, config: &CheckedConfig, state: &state::State) -> HashMap<Uid, Saved> {
     let live = state.logs.values().flat_map(|log| {
         let live = log.segments.iter().filter(|(_, record)| matches!(record.stage, state::Stage::Live(_)));
         live.map(|(_, record)| (record.uid, log.epoch))
@@ -225,8 +225,8 @@ pub async fn recover_all<D: Disk>(
         let durable = (!group.is_empty()).then(|| edits.submit(group));
         Ok::<_, OpenError>((order, recovered, durable))
     });
-    let mut recovered: Vec<_> = stream::iter(recoveries).buffer_unordered(at_once).try_collect().await?;
-    recovered.sort_unstable_by_key(|(order, ..)| *order);
+    let mut recovered: Vec<_> = stream::iter(recoveries).map(boxed).buffer_unordered(at_once).try_collect().await?;
+    outlined::sort_by_key(&mut recovered, |(order, ..)| *order);
     let mut done = Vec::with_capacity(recovered.len());
     for (_, mut log, durable) in recovered {
         // Adoptions and fences must be durable before the first append.
@@ -241,7 +241,7 @@ pub async fn recover_all<D: Disk>(
 
 /// Runs `work` while committing manifest edits, if this shard owns the manifest.
 pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut Manifest<D>>, work: F) -> F::Output {
-    let (mut work, mut output, mut commit) = (pin!(work), None, None);
+    let (mut work, mut output, mut commit) = (boxed(work), None, None);
     std::future::poll_fn(|context| {
         loop {
             if output.is_none()
@@ -252,7 +252,7 @@ pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut
             let Some(manifest) = manifest.as_deref_mut() else { break };
             if output.is_none() && commit.is_none() && manifest.is_busy() {
                 match manifest.stage() {
-                    Some(started) => commit = Some(Box::pin(started)),
+                    Some(started) => commit = Some(boxed(started)),
                     None => continue, // All queued edits were rejected, which woke their waiters.
                 }
             }
@@ -290,7 +290,7 @@ fn refused(error: ManifestError) -> OpenError {
 /// The directories that the manifest does not list, and the count of those it does.
 fn strays<D: Disk>(disk: &D, manifest: &Manifest<D>) -> Result<(Vec<String>, usize), OpenError> {
     let state = manifest.state();
-    let released: BTreeSet<&SegmentId> = state.released.values().map(|released| &released.segment).collect();
+    let released: HashSet<&SegmentId> = state.released.values().map(|released| &released.segment).collect();
     let is_known =
         |name: &String| layout::candidate_ids(name).iter().any(|id| state.lists(id) || released.contains(id));
     let entries = disk.list(&disk.root())?;

@@ -12,6 +12,7 @@ use crate::host::Refusal;
 use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::manifest::ManifestError;
+use crate::outlined::boxed;
 use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
 use crate::removal::space::pressure::Stage;
@@ -167,10 +168,12 @@ impl<D: Disk> Creator<D> {
         let names = async {
             match sabotaged!(config, SkipDirectorySync) {
                 true => (Ok(()), Ok(())),
-                false => join(transfer::sync_directory(disk, &directory), syncs.root.sync(disk, &root)).await,
+                false => {
+                    join(boxed(transfer::sync_directory(disk, &directory)), boxed(syncs.root.sync(disk, &root))).await
+                }
             }
         };
-        let (contents, (inner, outer)) = join(transfer::sync(disk, &file), names).await;
+        let (contents, (inner, outer)) = join(boxed(transfer::sync(disk, &file)), boxed(names)).await;
         contents.and(inner).and(outer)?;
         Ok(Some((header, file, false)))
     }

@@ -15,6 +15,7 @@ use crate::error::OperationError;
 use crate::format::manifest::Edit;
 use crate::id::{Seq, Uid};
 use crate::manifest::ManifestError;
+use crate::outlined::boxed;
 use crate::pending::Answer;
 use crate::segment::active::PreparedFile;
 use crate::shard::context::Mailbox;
@@ -31,7 +32,7 @@ use roll::schedule_age_check;
 use seal::{SealError, SealedAs};
 use shrink::Shrink;
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::time::Duration;
 use strandline_disk::{Disk, DiskError, File};
@@ -62,7 +63,7 @@ type SealWaiter = (u64, Answer<OperationResult<Sealed>>);
 
 #[derive(Default)]
 pub struct Segments {
-    seal_waiters: BTreeMap<(LogNumber, Seq), Vec<SealWaiter>>,
+    seal_waiters: HashMap<(LogNumber, Seq), Vec<SealWaiter>>,
     failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
     shrink_queue: VecDeque<Shrink>,
     shrinking: Option<Shrink>,
@@ -159,7 +160,11 @@ impl Segments {
         number: LogNumber,
         task: impl Future<Output = SegmentCompletion> + 'static,
     ) {
-        core.spawn_background(number, &self.mailbox, futures_util::FutureExt::map(task, move |done| (number, done)));
+        core.spawn_background(
+            number,
+            &self.mailbox,
+            futures_util::FutureExt::map(boxed(task), move |done| (number, done)),
+        );
     }
 
     fn record<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, edit: Edit) {

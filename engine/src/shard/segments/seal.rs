@@ -10,6 +10,7 @@ use crate::format::index::INDEX_ENTRY_BYTES;
 use crate::id::{SegmentId, Seq};
 use crate::layout;
 use crate::manifest::ManifestError;
+use crate::outlined;
 use crate::pending::Answer;
 use crate::segment::closed::Closed;
 use crate::segment::seal;
@@ -165,7 +166,7 @@ impl Segments {
 
     /// Retries all failed seals, since retention expires only sealed segments.
     pub fn unblock_retention<D: Disk>(&mut self, core: &mut Core<D>) {
-        let logs: BTreeSet<LogNumber> = self.failed_seals.keys().map(|(number, _)| *number).collect();
+        let logs: BTreeSet<LogNumber> = outlined::collect(self.failed_seals.keys().map(|(number, _)| *number));
         logs.into_iter().for_each(|number| self.retry_seals(core, number, true));
     }
 

@@ -38,6 +38,7 @@ impl Strandline {
     /// Returns the partitions that could not be copied, which later requests retry. [`Error::NotLeader`] is normal while
     /// roles change. After [`Error::Conflict`], the leader lacks records that the replica knows to be acknowledged, as when
     /// its topic was recreated. To accept that, delete the topic here and create it again.
+    #[inline]
     pub fn apply_fetch(&self, response: Vec<u8>) -> Result<Vec<(Log, Error)>> {
         block_on(self.apply_fetch_async(response))
     }

@@ -137,3 +137,18 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], magic: [u8; 8]) -> Resul
         Error::Invalid(format!("this is not a whole fetch {kind}: it is cut short, corrupt or something else"))
     })
 }
+
+/// Decodes a request or a response, and encodes its fields again. It exists for the fuzz target.
+#[doc(hidden)]
+#[inline]
+pub fn reencode_fetch_message(bytes: &[u8]) -> Result<Vec<u8>> {
+    if bytes.ends_with(&REQUEST) {
+        return Ok(finish(Vec::new(), &decode::<Request>(bytes, REQUEST)?, REQUEST));
+    }
+    let response: Response = decode(bytes, RESPONSE)?;
+    let updates = strandline::EncodedUpdates::new(bytes.to_vec());
+    for update in &response.updates {
+        _ = updates.decode(update.bytes.clone());
+    }
+    Ok(finish(Vec::new(), &response, RESPONSE))
+}

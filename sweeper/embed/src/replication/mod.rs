@@ -10,6 +10,7 @@ mod session;
 mod term;
 mod timers;
 
+pub use messages::reencode_fetch_message;
 pub use roles::Role;
 pub(crate) use term::Term;
 

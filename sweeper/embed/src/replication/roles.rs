@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{Offset, OperationError, StoredRole};
 
@@ -36,6 +37,7 @@ impl Log {
     ///
     /// Epochs start at 1, and each has one leader. Call this again with the same epoch to change the set, and after a
     /// restart. An earlier epoch than the log has seen fails with [`Error::NotLeader`].
+    #[inline]
     pub fn become_leader(&self, epoch: u64, in_sync: &[u64]) -> Result<()> {
         block_on(self.become_leader_async(epoch, in_sync))
     }
@@ -43,13 +45,14 @@ impl Log {
     /// The non-blocking form of [`Log::become_leader`]. After an error or a cancellation, call it again.
     pub async fn become_leader_async(&self, epoch: u64, in_sync: &[u64]) -> Result<()> {
         let (replication, partition) = self.prepare_role(epoch)?;
-        let in_sync = BTreeSet::from_iter(in_sync.iter().copied());
+        let in_sync: BTreeSet<_> = outlined::collect(in_sync.iter().copied());
         unless_offline(&self.inner, replication.lead(&partition, epoch, in_sync)).await
     }
 
     /// Durably makes it a read-only replica of the node `leader` in `epoch`. It then takes part in the
     /// [fetches](Strandline::fetch_request) from that node, which also remove the records that the leader lacks. Call
     /// this again after a restart. An earlier epoch than the log has seen fails with [`Error::NotLeader`].
+    #[inline]
     pub fn become_replica(&self, epoch: u64, leader: u64) -> Result<()> {
         block_on(self.become_replica_async(epoch, leader))
     }
@@ -69,6 +72,7 @@ impl Log {
     ///
     /// An empty batch appends nothing, and waits for all records and offsets so far. Use that to learn when a replica that
     /// was added to the set can be elected.
+    #[inline]
     pub fn append_replicated(&self, batch: Batch, timeout: Duration) -> Result<Range<u64>> {
         block_on(self.append_replicated_async(batch, timeout))
     }

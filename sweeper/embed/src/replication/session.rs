@@ -29,6 +29,7 @@ impl Strandline {
     ///
     /// The request also reports the replica's progress, which raises the high watermarks. A replica learns of its own new
     /// partitions only between two requests, so keep `max_wait` below a second.
+    #[inline]
     pub fn serve_fetch(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
         block_on(self.serve_fetch_async(request, max_bytes, max_wait))
     }

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use strandline::outlined;
 use strandline::{Log, Offset};
 
 /// How far a copy of a partition has got, in records and in consumer offset changes.
@@ -124,7 +125,9 @@ impl Term {
 
     pub(super) fn lag(&self) -> BTreeMap<u64, u64> {
         let end = self.log.latest().0;
-        lock(&self.state).progress.iter().map(|(replica, own)| (*replica, end.saturating_sub(own.end.0))).collect()
+        outlined::collect(
+            lock(&self.state).progress.iter().map(|(replica, own)| (*replica, end.saturating_sub(own.end.0))),
+        )
     }
 
     pub(super) fn is_confirmed(&self, wanted: Progress) -> bool {

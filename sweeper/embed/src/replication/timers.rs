@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
+use strandline::outlined;
 
 /// The thread wakes at least this often, and ends once it finds no deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -70,8 +71,7 @@ impl Timer<'_> {
             None => {
                 let shared = self.shared.clone();
                 // Without the thread, the call could only wait forever.
-                if std::thread::Builder::new().name("strandline-timers".to_owned()).spawn(move || shared.run()).is_err()
-                {
+                if outlined::spawn("strandline-timers", Box::new(move || shared.run())).is_err() {
                     return Poll::Ready(());
                 }
             }

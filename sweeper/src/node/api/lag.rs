@@ -7,6 +7,7 @@ use crate::series;
 use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use strandline::outlined;
 use strandline::{Log, LogId, Topic};
 
 /// How long expired, unread offsets are still reported after their group has moved past them.
@@ -88,7 +89,7 @@ impl Node {
             sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
         };
         let assigned = lock(&self.common.expired).assigned.clone();
-        let mut topics = BTreeSet::from_iter(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
+        let mut topics: BTreeSet<_> = outlined::collect(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
         topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));
         let catalog = topics.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
         let mut all = Vec::new();

@@ -7,7 +7,8 @@ use crate::node::rows::{RawRows, Row};
 use crate::node::topic::check_leader;
 use crate::sync::lock;
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use strandline::outlined;
 use strandline::{Log, LogId, RangeNumber, Topic};
 
 const GROUPS_MAX: usize = 10_000;
@@ -174,7 +175,7 @@ impl Node {
     pub fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
         let mut all = Vec::from_iter(self.controller.drives().iter().flat_map(|drive| drive.committed_by(group)));
         all.retain(|(log, _)| self.controller.serves(log));
-        all.sort_by(|(one, _), (other, _)| one.id().cmp(other.id()));
+        outlined::sort_by(&mut all, |(one, _), (other, _)| one.id().cmp(other.id()));
         all
     }
 
@@ -182,7 +183,7 @@ impl Node {
     #[must_use]
     pub fn groups(&self) -> Vec<String> {
         let drives = self.controller.drives();
-        Vec::from_iter(BTreeSet::from_iter(
+        Vec::from_iter(outlined::collect::<BTreeSet<_>, _>(
             drives.iter().flat_map(|drive| drive.groups(|log| self.controller.serves(log))),
         ))
     }
@@ -222,7 +223,7 @@ impl Node {
     /// corrupt or their key is lost, they are discarded.
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
         let states = self.on_each_drive(|drive| Ok((drive.number, drive.partition_states()?)));
-        let mut states = states.into_iter().collect::<Result<BTreeMap<_, _>>>()?;
+        let mut states = states.into_iter().collect::<Result<HashMap<_, _>>>()?;
         let controller = std::sync::Arc::downgrade(&self.controller);
         Ok(move |log: &LogId| {
             let placed = controller.upgrade().and_then(|controller| controller.drive_of(log).ok());

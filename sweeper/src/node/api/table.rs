@@ -6,7 +6,7 @@ use crate::node::materialized::Materialized;
 use crate::node::rows::{RawRows, batch_of, compacted};
 use crate::node::topic::{NewPolicy, no_such_topic};
 use crate::sync::lock;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use strandline::pending::{Pending, pair};
@@ -65,7 +65,7 @@ impl Rows for TableRows {
 
 /// The open tables. All handles of one share its rows.
 #[derive(Debug, Default)]
-pub(super) struct Tables(Mutex<BTreeMap<Topic, Weak<Materialized<TableRows>>>>);
+pub(super) struct Tables(Mutex<HashMap<Topic, Weak<Materialized<TableRows>>>>);
 
 /// A small durable map over partition 0 of a compacted topic. All rows are kept in memory, and clones share them.
 /// Reads see every acknowledged write. A cancelled write happens whole or not at all.

@@ -8,7 +8,7 @@ use crate::node::drive::{Author, Drive};
 use crate::node::error::{Reason, Result};
 use crate::node::problem::{listed, name};
 use crate::sync::lock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::Ordering::SeqCst;
 use strandline::pending::block_on;
@@ -54,7 +54,7 @@ impl Session<'_> {
         change.drives[source.number].is_cordoned = true;
         let layout = self.layout();
         let mut placement = self.placement(&layout, &change);
-        let mut planned_bytes = BTreeMap::<usize, u64>::new();
+        let mut planned_bytes = HashMap::<usize, u64>::new();
         let mut steps = BTreeMap::<_, Vec<_>>::new();
         for (id, bytes) in self.movable(source)? {
             let target = placement.next(&id.topic, bytes).ok_or_else(|| self.no_drive())?;
@@ -103,7 +103,7 @@ pub(in crate::node) fn copy_logs(source: &Drive, target: &Drive, logs: &[LogId])
     if let Some(id) = logs.iter().find(|id| !copies.log(id).zip(originals.log(id)).is_some_and(is_whole)) {
         return Err(io::Error::other(format!("the copy of {id} is incomplete: run `strandline verify`")).into());
     }
-    let copies = BTreeMap::from_iter(logs.iter().filter_map(|id| Some((id, copies.log(id)?))));
+    let copies: HashMap<_, _> = HashMap::from_iter(logs.iter().filter_map(|id| Some((id, copies.log(id)?))));
     source.require_offsets()?;
     for group in source.groups(|_| true) {
         let moved = |(log, committed): (Log, _)| Some((Log::clone(copies.get(log.id())?), Some(committed)));

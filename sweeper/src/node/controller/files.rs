@@ -33,6 +33,7 @@ fn checksum(previous: &str, json: &[u8]) -> String {
     format!("{:016x}", SipHasher24::new().hash(&[previous.as_bytes(), json].concat()))
 }
 
+/// The text of a layout file without appended changes.
 pub fn encode(layout: &Layout) -> io::Result<Checkpoint> {
     let [base, rest] = layout.checkpoint().map(|change| serde_json::to_string(&change));
     // The trailing space means that the checkpoint is incomplete without the next line.

@@ -7,9 +7,10 @@ use crate::node::drive::{Drive, Topics};
 use crate::node::error::Result;
 use crate::node::topic::no_such_topic;
 use crate::sync::lock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use strandline::id::StoreId;
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{Inventory, Log, LogId, LogInfo, OperationError, Policies, PolicyName, RangeNumber, Topic};
 
@@ -46,7 +47,7 @@ impl Controller {
             return drive.topics().await;
         }
         let numbers = |entry: &TopicEntry| entry.partitions.keys().copied().collect();
-        Ok(self.view().catalog.topics().map(|(topic, entry)| (topic.clone(), numbers(entry))).collect())
+        Ok(outlined::collect(self.view().catalog.topics().map(|(topic, entry)| (topic.clone(), numbers(entry)))))
     }
 
     pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
@@ -142,7 +143,7 @@ impl Controller {
 
     fn merged_inventory(&self, only: Option<&Topic>) -> Inventory {
         let catalog = self.view().catalog.clone();
-        let mut listed = BTreeMap::new();
+        let mut listed = HashMap::new();
         for drive in self.online() {
             let only = only.cloned();
             let own =
@@ -153,6 +154,8 @@ impl Controller {
         }
         let topics = catalog.topics().filter(|(topic, _)| only.is_none_or(|only| only == *topic));
         let mut info = |log: &Log| listed.remove(log.id()).unwrap_or_else(|| log.offline_info());
-        topics.map(|(topic, entry)| (topic.clone(), entry.partitions.values().map(&mut info).collect())).collect()
+        outlined::collect(
+            topics.map(|(topic, entry)| (topic.clone(), entry.partitions.values().map(&mut info).collect())),
+        )
     }
 }

@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use strandline::config::ConfigError;
 use strandline::id::StoreId;
+use strandline::outlined;
 use strandline::pending::{block_until, unblock};
 use strandline::policy::DefaultRetention;
 use strandline::{LogError, LogId, LogOptions, OpenError, Options, Store};
@@ -278,7 +279,7 @@ impl Session<'_> {
 
     fn replace_drive(&mut self, number: usize, new: Option<&Drive>) {
         let mut drives = Vec::from_iter(self.drives().iter().filter(|old| old.number != number).chain(new).cloned());
-        drives.sort_by_key(Drive::number);
+        outlined::sort_by_key(&mut drives, Drive::number);
         *lock(&self.drives) = drives.into();
         self.state.dirty = None;
     }

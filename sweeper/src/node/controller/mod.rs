@@ -24,6 +24,7 @@ mod view;
 pub use admin::create_empty;
 pub use discovery::Discovery;
 pub(super) use drain::copy_logs;
+pub use files::{decode as decode_layout, encode as encode_layout};
 pub(super) use members::{Owner, attach};
 pub(super) use open::open;
 pub use saved::SavedLayout;

@@ -7,7 +7,7 @@ use crate::node::drive::Drive;
 use crate::node::error::{Reason, Result};
 use crate::node::problem::{Problem, Problems, listed, name};
 use crate::sync::lock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use strandline::LogId;
 
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Controller {
     /// The problems that leave the node healthy. Does not block.
     pub fn warnings(&self) -> Vec<Problem> {
         let mut all = Problems::default();
-        let mut by_device = BTreeMap::new();
+        let mut by_device = HashMap::new();
         for (number, health) in &lock(&self.health).drives {
             all.add("drives_shared", health.device.and_then(|device| by_device.insert(device, *number)).map(|other| {
                 format!("Drives {other} and {number} are on one file system, so they fail and fill up together. Check that both are mounted, or drain and retire one.")

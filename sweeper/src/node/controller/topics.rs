@@ -10,6 +10,7 @@ use crate::node::error::{NodeError, Reason, Result};
 use crate::node::topic::{NewPolicy, own_policy};
 use std::collections::BTreeSet;
 use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::policy::{FieldError, Vocabulary};
 use strandline::{
@@ -269,8 +270,8 @@ impl Session<'_> {
         let starts = |topic: &Topic| after.cleanup(topic).compacts() && !layout.policies.cleanup(topic).compacts();
         let holders =
             layout.topics.iter().filter(|(topic, _)| starts(topic)).flat_map(|(_, record)| record.partitions.values());
-        for number in BTreeSet::from_iter(holders) {
-            let drive = self.drive(*number)?;
+        for number in outlined::collect::<BTreeSet<usize>, _>(holders) {
+            let drive = self.drive(number)?;
             let (_, mut state) = drive.call(|drive| Ok(drive.store.tiers().state().wait()?))?;
             earlier.iter().for_each(|edit| _ = state.apply(&Edit::Policy(edit.clone())));
             let pressure = drive.store.pressure();

@@ -6,9 +6,10 @@ use crate::layout::{Layout, Partition, Role, policies};
 use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::error::{Reason, Result};
 use crate::sync::lock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
+use strandline::outlined;
 use strandline::{Log, LogId, Topic};
 
 #[derive(Clone, Debug, Default)]
@@ -17,7 +18,7 @@ pub(super) struct View {
     /// The second part of its catalogs' versions. It exceeds all versions from when the node had one drive.
     pub base: u64,
     /// Every drive has its own internal topics. The catalog shows those of this drive.
-    pub internal: BTreeMap<Topic, usize>,
+    pub internal: HashMap<Topic, usize>,
     anomalies: BTreeMap<Topic, Vec<(Anomaly, usize, LogId)>>,
 }
 
@@ -80,7 +81,7 @@ impl Session<'_> {
         let dirty = dirty.unwrap_or_else(|| {
             let catalogs = self.state.drives.values().map(|progress| &progress.logs).chain([&old.catalog]);
             let listed = catalogs.flat_map(|catalog| catalog.topics()).map(|(topic, _)| topic);
-            listed.chain(self.layout().topics.keys()).chain(old.anomalies.keys()).cloned().collect()
+            outlined::collect(listed.chain(self.layout().topics.keys()).chain(old.anomalies.keys()).cloned())
         });
         let mut next = View::clone(&old);
         let mut catalog = Catalog::clone(&old.catalog);

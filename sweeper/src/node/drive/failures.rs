@@ -6,7 +6,7 @@ use crate::node::problem::{NAMES_MAX, Problem, Problems, listed, name};
 use crate::runtime::worker::{Pass, Worker};
 use crate::sync::lock;
 use crate::units::bytes;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
@@ -21,7 +21,7 @@ const PROBE_WAIT: Duration = Duration::from_millis(200);
 
 /// Failed reads that are being repeated.
 #[derive(Debug, Default)]
-pub(super) struct Probes(Mutex<BTreeMap<SegmentId, Reading>>);
+pub(super) struct Probes(Mutex<HashMap<SegmentId, Reading>>);
 
 impl Drive {
     /// The problems that make appends, reads or background work fail. Does not block.

@@ -7,6 +7,7 @@ use crate::sync::lock;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{Inventory, Log, LogId, OperationError, Policies, RangeNumber, Topic};
 
@@ -96,9 +97,9 @@ impl Drive {
                 let list = async |topic| self.partitions(&topic).await.map(|partitions| (topic, partitions));
                 block_on(stream::iter(changed).map(list).buffered(self.requests_at_once()).try_collect())?
             }
-            None => {
-                published.topics().map(|(old, _)| (old.clone(), Vec::new())).chain(block_on(self.topics())?).collect()
-            }
+            None => outlined::collect(
+                published.topics().map(|(old, _)| (old.clone(), Vec::new())).chain(block_on(self.topics())?),
+            ),
         };
         let mut next = Catalog::clone(&published);
         next.version = version;

@@ -28,9 +28,11 @@ use super::error::{NodeError, Reason, Result};
 use crate::atomic::IntentLog;
 use crate::schedule::Sweeper;
 use crate::sync::lock;
-use std::collections::BTreeMap;
+use std::any::Any;
+use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
+use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
 use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{Store, Topic};
@@ -67,7 +69,7 @@ pub(super) struct DriveState {
     /// Why the last backup of the offsets failed.
     backup_error: Mutex<Option<String>>,
     /// The segment sizes that policies have set.
-    segment_bytes: Mutex<BTreeMap<Topic, u64>>,
+    segment_bytes: Mutex<HashMap<Topic, u64>>,
     /// These calls stay in order even if their caller has stopped waiting.
     serial_calls: SerialThread,
     calls: Pool<4>,
@@ -118,7 +120,10 @@ impl Drive {
 
     /// Runs a blocking call, and stops waiting for it if the drive is taken offline.
     pub fn call<T: Send + 'static>(&self, call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Result<T> {
-        if self.can_go_offline() { block_on(self.run_on(&self.state.calls, call)) } else { call(self) }
+        if !self.can_go_offline() {
+            return call(self);
+        }
+        block_on(self.run_on(&self.state.calls, erase(call))).map(restore)
     }
 
     /// Like [`Drive::call`], but async, and runs after all calls that it queued earlier.
@@ -126,14 +131,14 @@ impl Drive {
         &self,
         call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.run_on(&self.state.serial_calls, call).await
+        boxed_send(self.run_on(&self.state.serial_calls, erase(call))).await.map(restore)
     }
 
-    async fn run_on<T: Send + 'static, const THREADS: usize, const IDLE: u64>(
+    async fn run_on<const THREADS: usize, const IDLE: u64>(
         &self,
         pool: &Pool<THREADS, IDLE>,
-        call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
+        call: Call,
+    ) -> Result<Output> {
         if !self.store.is_available() {
             return Err(self.offline());
         }
@@ -143,4 +148,16 @@ impl Drive {
         self.state.watched.calls.fetch_sub(1, SeqCst);
         result.unwrap_or_else(|| Err(self.offline()))
     }
+}
+
+/// A call without its types, so that [`Drive::run_on`] is not compiled for each.
+type Call = Box<dyn FnOnce(&Drive) -> Result<Output> + Send>;
+type Output = Box<dyn Any + Send>;
+
+fn erase<T: Send + 'static>(call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Call {
+    Box::new(|drive| Ok(Box::new(call(drive)?)))
+}
+
+fn restore<T: 'static>(output: Output) -> T {
+    *output.downcast().expect("the type that the call returns")
 }

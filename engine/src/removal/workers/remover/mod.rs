@@ -21,6 +21,7 @@ use super::services::StoreServices;
 use super::settings::Settings;
 use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};
+use crate::outlined::boxed;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::trash::Removed;
@@ -120,11 +121,11 @@ impl<D: Disk> Remover<D> {
     pub async fn run(self) -> Result<(), ManifestError> {
         let (to_commit, finished) = mpsc::unbounded();
         join5(
-            self.run_intake(),
-            self.run_leftovers(),
-            self.run_recycling(to_commit.clone()),
-            self.run_unlinking(to_commit),
-            self.run_commits(finished),
+            boxed(self.run_intake()),
+            boxed(self.run_leftovers()),
+            boxed(self.run_recycling(to_commit.clone())),
+            boxed(self.run_unlinking(to_commit)),
+            boxed(self.run_commits(finished)),
         )
         .await
         .4

@@ -1,6 +1,7 @@
 //! The stage that moves files into the spare pool.
 
 use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
+use crate::outlined::boxed;
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::release::{self, Inspection};
@@ -31,7 +32,7 @@ impl<D: Disk> Remover<D> {
             }
             let _permit = self.admit(Class::Removal, cost, || spares.count().0 < stocked).await;
             let results = match recycle::pool(&self.disk).await {
-                Ok(pool) => join_all(jobs.iter().map(|job| self.recycle(job, &pool))).await,
+                Ok(pool) => join_all(jobs.iter().map(|job| boxed(self.recycle(job, &pool)))).await,
                 Err(error) => vec![Err(error); jobs.len()],
             };
             for (job, result) in jobs.into_iter().zip(results) {

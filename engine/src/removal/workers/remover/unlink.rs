@@ -2,6 +2,7 @@
 
 use super::commit::COMMITTED_AT_ONCE;
 use super::{Finished, Job, Remover, ToCommit};
+use crate::outlined::boxed;
 use crate::removal::pool::recycle;
 use crate::removal::reclaim::release::{self, Inspection, Removable, Unlinked};
 use crate::removal::reclaim::trash::{self, Removed};
@@ -86,7 +87,7 @@ impl<D: Disk> Remover<D> {
             Some(orphan) => trash::examine(&self.disk, trash.as_ref(), job.file.release.uid, orphan).await,
             None => release::examine(&self.disk, self.store, &job.file.release).await,
         };
-        let found = join_all(jobs.iter().map(examine)).await;
+        let found = join_all(jobs.iter().map(examine).map(boxed)).await;
         let mut opened = Vec::new();
         for (job, found) in jobs.into_iter().zip(found) {
             match found {
@@ -137,7 +138,7 @@ impl<D: Disk> Remover<D> {
             Unlinked::File(directory) => transfer::sync_directory(&self.disk, &directory).await,
             Unlinked::Directory => Ok(()),
         };
-        let results = join_all(batch.iter_mut().map(|(_, removable)| unlink(removable))).await;
+        let results = join_all(batch.iter_mut().map(|(_, removable)| boxed(unlink(removable)))).await;
         for ((job, removable), result) in batch.into_iter().zip(results) {
             match result {
                 Ok(()) => {

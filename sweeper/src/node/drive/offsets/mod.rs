@@ -17,10 +17,12 @@ use crate::node::materialized::Materialized;
 use crate::node::rows::{Row, batch_of};
 use crate::node::topic::no_such_topic;
 use crate::sync::lock;
+use futures_util::future::BoxFuture;
 use repair::rewind;
 use rows::{Groups, encode};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
+use strandline::outlined::boxed_send;
 use strandline::pending::block_on;
 use strandline::{Appending, Log, LogId, Offset, Reservation};
 
@@ -216,18 +218,25 @@ impl Drive {
     }
 
     /// Durably commits all of the positions or none. While the drive is offline, it succeeds if none has changed.
-    pub(in crate::node) async fn commit(
+    pub(in crate::node) fn commit<'a>(
+        &'a self,
+        group: &'a str,
+        changes: &'a [(Log, Option<Committed>)],
+        author: Author,
+    ) -> BoxFuture<'a, Result<()>> {
+        let append = boxed_send(self.append_commit(group, changes, author));
+        if self.can_go_offline() { boxed_send(self.commit_unless_offline(group, changes, append)) } else { append }
+    }
+
+    async fn commit_unless_offline(
         &self,
         group: &str,
         changes: &[(Log, Option<Committed>)],
-        author: Author,
+        append: BoxFuture<'_, Result<()>>,
     ) -> Result<()> {
-        if !self.can_go_offline() {
-            return self.append_commit(group, changes, author).await;
-        }
         if changes.iter().all(|(log, _)| log.is_available()) {
             let mut attempt = Attempt { drive: self, group, changes, is_stored: false };
-            if let Some(result) = self.store.unless_offline(self.append_commit(group, changes, author)).await {
+            if let Some(result) = self.store.unless_offline(append).await {
                 attempt.is_stored = result.is_ok();
                 return result;
             }

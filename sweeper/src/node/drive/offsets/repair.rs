@@ -10,8 +10,9 @@ use crate::node::materialized::Materialized;
 use crate::node::rows::append_rows;
 use crate::sync::lock;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
@@ -164,9 +165,9 @@ impl Exclusive<'_> {
         let is_replica = !policies.is_internal(&crate::internal::topic(OFFSETS_TOPIC));
         let is_own =
             |row: &Committed| !is_replica && state.table.as_ref().is_some_and(|table| !row.is_copy(&table.log));
-        for (id, is_own) in
-            state.with_groups(|groups| BTreeMap::from_iter(groups.iter().map(|(_, id, row)| (id.clone(), is_own(row)))))
-        {
+        for (id, is_own) in state.with_groups(|groups| {
+            HashMap::<_, _>::from_iter(groups.iter().map(|(_, id, row)| (id.clone(), is_own(row))))
+        }) {
             let log = self.store.find(&id.topic, id.range)?.filter(|_| !intent::was_deleted(&policies, &id.topic));
             // A replica may not have the log yet.
             if log.is_some() || is_own {
@@ -193,7 +194,7 @@ impl Exclusive<'_> {
                 state.resolved = None;
                 return Ok(());
             }
-            let mut gone = BTreeSet::from_iter(state.gone().cloned());
+            let mut gone: BTreeSet<_> = outlined::collect(state.gone().cloned());
             for (topic, _) in intent::all(&policies).filter(|(_, intent)| *intent == intent::Intent::Delete) {
                 let first = LogId { topic, range: RangeNumber::default() };
                 state.with_groups(|groups| {

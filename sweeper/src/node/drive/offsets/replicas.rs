@@ -7,6 +7,7 @@ use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::Log;
+use strandline::outlined;
 
 #[doc(hidden)]
 impl Drive {
@@ -27,7 +28,7 @@ impl Drive {
     /// Durably makes a replica's positions equal to these.
     pub async fn replace_offsets(&self, log: &Log, mut new: BTreeMap<String, Committed>) -> Result<()> {
         let old = self.offsets_of(log).await?;
-        let groups = BTreeSet::from_iter(old.keys().chain(new.keys()).cloned());
+        let groups: BTreeSet<_> = outlined::collect(old.keys().chain(new.keys()).cloned());
         let content = |row: &Committed| (row.offset, row.leader_epoch, row.metadata.clone());
         let changes = Vec::from_iter(groups.into_iter().filter_map(|group| {
             let position = new.remove(&group);
