@@ -142,6 +142,15 @@ fn a_case_without_space_is_reported_up_front_and_fails_only_with_enforce() {
 }
 
 #[test]
+fn a_first_figure_is_printed_before_any_scenario_ends() {
+    let run = Run::start("--smoke --scenario idle --rounds 10");
+    kill_process(run.job("Idle"), Signal::STOP).expect("it is running");
+    run.signal(Signal::TERM);
+    let output = run.wait().output;
+    assert!(output.contains("first figure: a durable append of 1 KiB takes"), "{output}");
+}
+
+#[test]
 fn a_job_that_dies_fails_the_run_and_the_others_go_on() {
     let run = Run::start("--smoke --scenario read-tail --scenario idle --rounds 10");
     kill_process(run.job("ReadTail"), Signal::KILL).expect("it is running");
