@@ -246,7 +246,7 @@ fn run(count: u64) {
 
 #[test]
 fn cp_06_compaction_preserves_the_replayed_table_and_converges() {
-    run(4_000);
+    run(if strandline_testkit::is_whole() { 4_000 } else { 800 });
 }
 
 /// `cargo test --release -p strandline-sweeper --test sweeper -- --ignored campaign_of_compacted_histories`.

@@ -9,11 +9,10 @@ mod operator;
 use node::Fault;
 use operator::run;
 
-/// `STRANDLINE_SEEDS` sets the number of seeds.
 #[test]
 fn a_node_keeps_what_it_has_acknowledged_whatever_its_drives_do() {
-    let seeds = std::env::var("STRANDLINE_SEEDS").map_or(500, |seeds| seeds.parse().expect("a number"));
-    let failed = Vec::from_iter((0..seeds).filter_map(|seed| Some((seed, run(seed, None).err()?))).take(10));
+    let failed =
+        Vec::from_iter(strandline_testkit::seeds(500).filter_map(|seed| Some((seed, run(seed, None).err()?))).take(10));
     assert!(failed.is_empty(), "{failed:#?}");
 }
 

@@ -13,7 +13,9 @@ pub mod oracle;
 pub mod process;
 mod random;
 pub mod seccomp;
+mod seeds;
 mod skip;
 
 pub use random::Random;
+pub use seeds::{Sample, fresh_seed, is_whole, seeds};
 pub use skip::{has_io_uring, is_root, skipped};

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use strandline::Offset;
 use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Batch, Error, Log, Policy, Record, Strandline};
-use strandline_testkit::Random;
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
 use strandline_testkit::process::ChildGuard;
+use strandline_testkit::{Random, seeds};
 use transfers::{Acknowledged, Transfers, WRITERS, disturb};
 
 pub fn batch(log: &Log, value: impl AsRef<[u8]>) -> Batch {
@@ -27,10 +27,6 @@ fn append_to_each(logs: &[Log], value: &str) -> AtomicWrite {
     let mut write = AtomicWrite::default();
     logs.iter().for_each(|log| _ = write.append(log, batch(log, value)));
     write
-}
-
-pub fn seeds(default: u64) -> std::ops::Range<u64> {
-    0..std::env::var("STRANDLINE_SEEDS").map_or(default, |count| count.parse().expect("a count"))
 }
 
 #[test]
@@ -131,17 +127,49 @@ fn conditions_hold_against_other_writers_under_overload() {
 }
 
 #[test]
+fn a_write_waits_for_a_correction_of_the_offsets() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let truncated = node.log("truncated", 0).expect("created");
+    let logs = node.create_topic("t", 8, &Policy::default()).expect("created");
+    // The node corrects the offsets of truncated logs once a second.
+    let end = Instant::now() + Duration::from_millis(3_500);
+    std::thread::scope(|scope| {
+        for log in &logs {
+            scope.spawn(|| {
+                let mut writes = 0;
+                while Instant::now() < end {
+                    writes += 1;
+                    let mut write = AtomicWrite::default();
+                    write.append(log, batch(log, "v")).commit("g", log, writes);
+                    node.write(write).expect("written");
+                    assert_eq!(log.offsets().end, writes);
+                    assert_eq!(node.committed("g", log).expect("read"), Some(writes));
+                }
+            });
+        }
+        while Instant::now() < end {
+            truncated.append("v").expect("stored");
+            node.commit("g", &truncated, 1).expect("committed");
+            truncated.engine().truncate_to(Offset(0)).wait().expect("truncated");
+            std::thread::sleep(Duration::from_millis(300));
+        }
+    });
+}
+
+#[test]
 fn a_cancelled_write_is_whole_or_absent_and_an_empty_one_waits_for_it() {
     let host = Host::new();
     let node = host.open(ALL);
     let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
-    for wait_us in (0..40).map(|step| step * step * 20) {
+    // However slow the machine is, the last write completes.
+    for wait_us in (0..40).map(|step| Some(step * step * 20)).chain([None]) {
         let mut write = append_to_each(&logs, "v");
         write.commit("g", &logs[0], logs[0].offsets().end + 1);
-        block_until(node.write_async(write), Some(Instant::now() + Duration::from_micros(wait_us)));
+        block_until(node.write_async(write), wait_us.map(|us| Instant::now() + Duration::from_micros(us)));
         node.write(AtomicWrite::default()).expect("nothing to write");
         let committed = node.committed("g", &logs[0]).expect("read").unwrap_or(0);
-        assert!(logs.iter().all(|log| log.offsets().end == committed), "after {wait_us} us");
+        assert!(logs.iter().all(|log| log.offsets().end == committed), "after {wait_us:?} us");
     }
     assert!(logs[0].offsets().end > 0);
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use strandline::Offset;
 use strandline_embed::{AtomicWrite, Log, Strandline, Table};
 use strandline_sweeper::tiering::RestoreMode;
-use strandline_testkit::Random;
+use strandline_testkit::{Random, is_whole, seeds};
 
 const TOPICS: [&str; 2] = ["a", "b"];
 
@@ -148,7 +148,7 @@ impl Model {
 #[test]
 fn a_group_skips_nothing_and_a_table_equals_its_log_across_leader_changes() {
     const LOGS: [&str; 3] = ["a", "table", "__consumer_offsets"];
-    for seed in seeds() {
+    for seed in seeds(if is_whole() { 3 } else { 1 }) {
         let mut random = Random::new(seed);
         let mut nodes = [Model::new(), Model::new()];
         // Keep the two nodes' values distinct.
@@ -184,13 +184,9 @@ fn a_group_skips_nothing_and_a_table_equals_its_log_across_leader_changes() {
     }
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("STRANDLINE_SEEDS").map_or(3, |count| count.parse().expect("a count"))
-}
-
 #[test]
 fn a_group_skips_nothing_and_a_table_equals_its_log() {
-    for seed in seeds() {
+    for seed in seeds(if is_whole() { 3 } else { 1 }) {
         let mut model = Model::new();
         let mut random = Random::new(seed);
         for step in 0..80 {

@@ -1,13 +1,13 @@
 //! Leader and replica roles, replica fetches and `acks=all`, between nodes in one process. A node's ID is its index.
 
-use crate::atomic::{batch, seeds};
+use crate::atomic::batch;
 use crate::host::{ALL, Host, values};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Error, Log, Policy, Result, Role, Strandline};
-use strandline_testkit::Random;
+use strandline_testkit::{Random, seeds};
 
 const LONG: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_millis(50);
