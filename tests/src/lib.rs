@@ -3,6 +3,7 @@
 //! This crate is internal to Strandline's tests. Its interface can change in any release.
 #![forbid(unsafe_code)]
 
+pub mod fuzzing;
 pub mod record;
 
-pub use strandline_harness::{bucket, fuzzing, harness, real, tiers};
+pub use strandline_harness::{bucket, harness, real, tiers};

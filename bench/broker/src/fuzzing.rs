@@ -13,7 +13,7 @@ use kafka_protocol::protocol::Request;
 /// Longer inputs are truncated.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
-/// Decodes the bytes both as a Kafka request and as an admin request.
+/// Decodes the bytes as a Kafka request, an admin request, the state of a group and a file of users.
 #[inline]
 pub fn check(bytes: &[u8]) {
     let bytes = bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes);
@@ -21,6 +21,8 @@ pub fn check(bytes: &[u8]) {
         assert!(frame.body.len() + 8 <= bytes.len(), "a request lies in its frame");
         check_kafka_request(&frame);
     }
+    crate::groups::decode_any(bytes);
+    _ = crate::users::Users::parse(bytes);
     let mut reader = Reader(bytes);
     if let (Ok(key), Ok(_)) = (reader.u16(), reader.u32()) {
         // Any result is acceptable, as long as it does not panic.

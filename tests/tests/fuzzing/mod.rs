@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use strandline_testkit::memory;
 use strandline_testkit::mutation::mutated;
-use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target, journal};
+use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target, atomic, checkpoint, fetch, journal, layout};
 use strandline_tests::harness::Random;
 use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::seeds::seeds;
@@ -24,7 +24,7 @@ static MEMORY: memory::Counting = memory::Counting;
 const MUTATIONS: usize = 400;
 
 /// Limits for the combined corpus of all targets.
-const CORPUS_FILES_MAX: usize = 90;
+const CORPUS_FILES_MAX: usize = 100;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
 fn folder(target: &str) -> PathBuf {
@@ -94,6 +94,16 @@ fn the_journal_corpus_reaches_replay() {
     ] {
         let (segment, damage) = journal::replayed(&corpus[name]);
         assert_eq!((walk(&segment, seeds::UID).len(), !damage.is_empty()), (batches, is_damaged), "{name}: {damage:?}");
+    }
+}
+
+#[test]
+fn the_seeds_of_the_nodes_formats_are_valid() {
+    assert_eq!(atomic::read(&corpus("atomic")["two-parts"]).expect("a record").parts.len(), 2);
+    assert_eq!(checkpoint::read(&corpus("checkpoint")["two-records"]).expect("an index").index.entries().len(), 3);
+    assert_eq!(layout::read(&layout::signed(&corpus("layout")["two-drives"])).expect("a layout").drives.len(), 2);
+    for name in ["request-0", "response-0", "request-1", "response-1"] {
+        assert!(fetch::read(&corpus("fetch")[name]), "{name}");
     }
 }
 

@@ -27,7 +27,60 @@ fn seeds_are_written_into_the_corpus() {
     policies();
     audit();
     keys_and_objects();
+    checkpoint();
+    node();
     found();
+}
+
+fn checkpoint() {
+    use strandline::format::checkpoint::RecordHeader;
+    let index = golden("index");
+    let mut file = Vec::new();
+    for (entries, end) in [(&index[..32], None), (&index[..], Some(Position(1 << 30)))] {
+        file.extend(RecordHeader::new(UID, Epoch(0), end, entries).encode());
+        file.extend(entries);
+    }
+    save("checkpoint", "two-records", &file);
+}
+
+/// Takes a layout, the record of an atomic write and fetch messages from two real nodes.
+fn node() {
+    use std::time::Duration;
+    use strandline_embed::{Policy, Record, Strandline};
+    use strandline_sweeper::atomic::record;
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name| directory.path().join(name);
+    let leader = Strandline::builder(path("a")).drive(path("b")).open().expect("opened");
+    let replica = Strandline::builder(path("replica")).open().expect("opened");
+    let logs = leader.create_topic("t", 2, &Policy::default()).expect("created");
+
+    let file = std::fs::read(path("a/strandline.drives.0")).expect("a layout");
+    let mut layout = strandline_sweeper::node::decode_layout(&file).expect("valid").expect("whole");
+    for drive in &mut layout.drives {
+        drive.path = "/data".into();
+    }
+    let lines = layout.checkpoint().map(|change| serde_json::to_string(&change).expect("JSON"));
+    save("layout", "two-drives", lines.join("\n").as_bytes());
+
+    let mut bytes = record::begin(7, false, &[1]);
+    for log in &logs {
+        let mut batch = log.engine().batch();
+        batch.push(&Record { value: Some(b"value"), ..Record::default() }).expect("it fits");
+        record::add_part(&mut bytes, log.engine().id(), [1, 0], Offset(5), &batch.build().expect("a batch"));
+    }
+    save("atomic", "two-parts", &bytes);
+
+    logs[0].become_leader(1, &[]).expect("promoted");
+    replica.log("t", 0).expect("created").become_replica(1, 0).expect("demoted");
+    for round in 0..2 {
+        logs[0].append("value").expect("stored");
+        leader.commit("g", &logs[0], round).expect("committed");
+        let request = replica.fetch_request(1, 0).expect("open");
+        let response = leader.serve_fetch(&request, 1 << 20, Duration::from_secs(1)).expect("served");
+        save("fetch", &format!("request-{round}"), &request);
+        save("fetch", &format!("response-{round}"), &response);
+        replica.apply_fetch(response).expect("applied");
+    }
 }
 
 fn keys_and_objects() {

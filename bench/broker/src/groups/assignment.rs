@@ -53,7 +53,7 @@ pub(super) fn withhold(group: &Group, assignment: &mut Bytes, is_withheld: impl 
 type Assigned<'a> = (Topic, &'a [[u8; 4]]);
 
 /// Returns the assigned partitions and the remaining bytes. The generated decoder would allocate for any claimed count.
-fn parse(mut rest: &[u8]) -> (Vec<Assigned<'_>>, &[u8]) {
+pub(super) fn parse(mut rest: &[u8]) -> (Vec<Assigned<'_>>, &[u8]) {
     let count = rest.try_get_i16().and_then(|_version| rest.try_get_i32()).unwrap_or(0);
     let topics = Vec::from_iter((0..count).map_while(|_| {
         let length = usize::from(rest.try_get_u16().ok()?);

@@ -127,7 +127,7 @@ fn take_text(rest: &mut &[u8]) -> Option<String> {
     String::from_utf8(take_bytes(rest)?.into()).ok()
 }
 
-fn decode(mut state: &[u8]) -> Option<Loaded> {
+pub(super) fn decode(mut state: &[u8]) -> Option<Loaded> {
     let rest = &mut state;
     let at_ms = rest.try_get_u64().ok()?;
     if rest.is_empty() {

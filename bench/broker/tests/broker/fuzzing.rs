@@ -53,8 +53,7 @@ fn every_saved_frame_passes_the_fuzz_target() {
 
 #[test]
 fn mutations_of_saved_frames_pass_the_fuzz_target() {
-    let seed = std::process::id().into();
-    eprintln!("seed {seed}");
+    let seed = strandline_testkit::fresh_seed();
     let (mut random, inputs) = (Random::new(seed), saved());
     for change in 0..MUTATIONS {
         let (input, other) = (random.below(inputs.len()), random.below(inputs.len()));
@@ -71,6 +70,16 @@ fn seeds_are_written_into_the_corpus() {
     save_group_requests();
     batches();
     save_admin_requests();
+    save_group();
+}
+
+/// Saves a group with one member, as the broker stores it.
+fn save_group() {
+    let text: &[u8] = b"\0\0\0\x01a";
+    let one: &[u8] = &1_u32.to_be_bytes();
+    let time: &[u8] = &10_000_u64.to_be_bytes();
+    let member = [&[1, 0], text, text, text, text, time, time, text, one, text, text].concat();
+    save("saved-group", &[time, one, text, text, text, &member].concat());
 }
 
 fn save(name: &str, frame: &[u8]) {

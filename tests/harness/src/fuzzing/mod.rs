@@ -4,12 +4,15 @@
 //! The targets depend on no fuzzer. `cargo test` runs them over the saved corpus and random mutations of it
 //! (`tests/tests/fuzzing`), and the crate in `fuzz` runs them for any length of time.
 
+pub mod atomic;
 pub mod audit;
 pub mod batch;
+pub mod checkpoint;
 pub mod frame;
 pub mod index;
 pub mod journal;
 pub mod keys;
+pub mod layout;
 pub mod manifest;
 pub mod marker;
 pub mod names;
@@ -28,45 +31,12 @@ const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
 const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 const AT: Position = Position(0x1_0000_1008);
 
-/// A fuzz target.
-#[derive(Clone, Copy, Debug)]
-pub struct Target {
-    /// The name of its corpus and of its binary.
-    pub name: &'static str,
-    /// Checks one input, and panics if an invariant is violated.
-    pub check: fn(&[u8]),
-    /// The most bytes that it may allocate at once, in addition to [`BYTES_PER_BYTE`] for each input byte.
-    pub bytes_max: usize,
-}
-
-/// The memory allowed per input byte. An empty edit of five bytes decodes to about two hundred.
-pub const BYTES_PER_BYTE: usize = 64;
-
 /// Longer inputs are truncated to this many bytes.
 pub const INPUT_BYTES_MAX: usize = 128 << 10;
 
-/// All fuzz targets.
-pub const TARGETS: [Target; 14] = [
-    // The largest uncompressed payload.
-    Target { name: "batch", check: batch::check, bytes_max: 64 << 20 },
-    Target { name: "scan", check: scan::check, bytes_max: 64 << 10 },
-    // The simulated disk has a pool of this size.
-    Target { name: "recovery", check: recovery::check, bytes_max: 2 << 20 },
-    Target { name: "journal", check: journal::check, bytes_max: 2 << 20 },
-    Target { name: "index", check: index::check, bytes_max: 64 << 10 },
-    Target { name: "segment", check: segment::check, bytes_max: 64 << 10 },
-    Target { name: "frame", check: frame::check, bytes_max: 64 << 10 },
-    Target { name: "manifest", check: manifest::check, bytes_max: 256 << 10 },
-    Target { name: "marker", check: marker::check, bytes_max: 64 << 10 },
-    Target { name: "names", check: names::check, bytes_max: 64 << 10 },
-    Target { name: "policies", check: policies::check, bytes_max: 64 << 10 },
-    Target { name: "keys", check: keys::check, bytes_max: 64 << 10 },
-    Target { name: "objects", check: objects::check, bytes_max: 256 << 10 },
-    Target { name: "audit", check: audit::check, bytes_max: 2 << 20 },
-];
-
 /// Truncates an input to [`INPUT_BYTES_MAX`].
-fn cut(bytes: &[u8]) -> &[u8] {
+#[must_use]
+pub fn cut(bytes: &[u8]) -> &[u8] {
     bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes)
 }
 

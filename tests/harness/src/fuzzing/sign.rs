@@ -74,6 +74,15 @@ pub fn batches(bytes: &mut [u8], uid: Uid, start: Position, skip_payload: impl F
     }
 }
 
+/// Signs the batches of a message, which can start at any byte. `position` maps that byte to the position to sign.
+pub fn unaligned_batches(bytes: &mut [u8], uid: Uid, position: fn(usize) -> Position) {
+    for start in 0..bytes.len() {
+        if bytes[start..].starts_with(b"SLB1") {
+            batch(&mut bytes[start..], uid, position(start));
+        }
+    }
+}
+
 /// Signs the first frame in `bytes` for this position. Returns the length that the frame claims.
 pub fn frame(bytes: &mut [u8], place: FramePlace) -> usize {
     put(bytes, 0, b"SLMF");
