@@ -117,7 +117,7 @@ pub(crate) fn is_old(batch: &StoredBatch) -> bool {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn consumers_of_old_data_share_a_rate_while_producers_are_active() {
         let mut old = OldData::new(1 << 20);
         let begun = Instant::now();

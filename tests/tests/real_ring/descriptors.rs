@@ -204,21 +204,51 @@ fn compete_for_descriptors(root: &Path, sync: SyncMode) {
 }
 
 #[test]
+fn a_reservation_survives_a_reopen_and_ends_with_a_close_or_a_failed_open() {
+    let Some(root) = child_root("a_reservation_survives_a_reopen_and_ends_with_a_close_or_a_failed_open") else {
+        return;
+    };
+    limit(1_024);
+    std::fs::create_dir_all(&root).expect("a directory");
+    let budget_of_another = || {
+        let other = Store::open(config(&root.join("other"))).expect("a store");
+        other.config().descriptors_max.expect("a budget")
+    };
+    let alone = budget_of_another();
+    let store = Store::open(config(&root.join("store"))).expect("a store");
+    Store::open(Config { lock_wait: Duration::ZERO, ..config(&root.join("store")) }).expect_err("the root is locked");
+    assert!(budget_of_another() < alone);
+    store.reopen().expect("reopened");
+    assert!(budget_of_another() < alone);
+    store.close().expect("closed");
+    assert_eq!(budget_of_another(), alone);
+
+    let removed_drive = Store::open(config(&root.join("removed"))).expect("a store");
+    removed_drive.release();
+    removed_drive.close_handles();
+    assert_eq!(budget_of_another(), alone);
+}
+
+#[test]
 fn write_back_without_descriptors_fails_no_log() {
     let Some(root) = child_root("write_back_without_descriptors_fails_no_log") else { return };
     limit(128);
     let store = Store::open(early_write_back(&root)).expect("an open store");
     let logs = logs(&store, 120);
-    append_to_all(&logs, 0);
-    limit(0);
-    // An open is retried for about 130 ms before it fails.
-    std::thread::sleep(Duration::from_millis(700));
-    eventually("write-back is refused a descriptor", || store.counters().descriptors_refused > 0);
-    limit(128);
-    assert!(store.counters().descriptors_refused > 0);
-    append_to_all(&logs, 1);
+    let mut rounds = 0;
+    // Write-back may finish before the limit falls.
+    while rounds == 0 || store.counters().descriptors_refused == 0 {
+        assert!(rounds < 20, "write-back is never refused a descriptor");
+        append_to_all(&logs, rounds);
+        rounds += 1;
+        limit(0);
+        // An open is retried for about 130 ms before it fails.
+        std::thread::sleep(Duration::from_millis(700));
+        limit(128);
+    }
+    append_to_all(&logs, rounds);
     store.close().expect("a clean close");
-    check_all(&self::logs(&Store::open(config(&root)).expect("an open store"), 120), 2);
+    check_all(&self::logs(&Store::open(config(&root)).expect("an open store"), 120), rounds + 1);
 }
 
 /// The failed log pins the journal, so the others must reopen their files to write their durable markers.
@@ -264,12 +294,22 @@ fn sc_04_too_low_a_limit_is_rejected_and_the_reported_minimum_works() {
 fn sc_04_idle_logs_have_no_file_open() {
     let test = "sc_04_idle_logs_have_no_file_open";
     let Some(root) = child_root(test) else { return };
-    let idle_close_after = Some(Duration::from_millis(300));
-    let store = Store::open(Config { idle_close_after, ..config(&root) }).expect("an open store");
-    let none = open_now();
-    let logs = logs(&store, 100);
-    append_to_all(&logs, 0);
-    assert!(open_now() >= none + 90, "each has its active segment open");
+    // On a slow machine, files close before they are counted.
+    let attempt = |idle_ms: u64| {
+        let idle_close_after = Some(Duration::from_millis(idle_ms));
+        let store = Store::open(Config { idle_close_after, ..config(&root) }).expect("an open store");
+        let none = open_now();
+        let logs = logs(&store, 100);
+        append_to_all(&logs, 0);
+        if open_now() >= none + 90 {
+            return Some((store, logs, none));
+        }
+        store.close().expect("a clean close");
+        std::fs::remove_dir_all(&root).expect("removed");
+        None
+    };
+    let (_store, logs, none) =
+        [300, 2_000, 10_000].into_iter().find_map(attempt).expect("each has its active segment open");
     eventually("idle logs close their files", || open_now() <= none + 2);
     check_all(&logs, 1);
     append_to_all(&logs, 1);
