@@ -1,6 +1,6 @@
 //! A SIGKILL campaign that is small enough for every test run.
 //!
-//! `STRANDLINE_KILLS` sets the number of kills (default 300), and `STRANDLINE_SEED` repeats a run.
+//! `STRANDLINE_KILLS` sets the number of kills (100, or 300 in a whole run), and `STRANDLINE_SEED` repeats a run.
 
 use std::process::Command;
 use std::time::Instant;
@@ -26,7 +26,8 @@ fn command() -> Command {
 /// Uses several directories in parallel, since a cycle mostly waits.
 #[test]
 fn acknowledged_records_survive_every_kill() {
-    let cycles: u64 = std::env::var("STRANDLINE_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);
+    let default = if strandline_testkit::is_whole() { 300 } else { 100 };
+    let cycles: u64 = std::env::var("STRANDLINE_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(default);
     let (seed, started) = (seed("kill -9"), Instant::now());
     let run_cycles = |directory: u64| {
         let mut kills = Kills::new(seed.wrapping_add(directory), command);

@@ -9,8 +9,9 @@ use strandline::manifest::state::Stage;
 use strandline::{LogOptions, Offset};
 use strandline_disk::BLOCK;
 use strandline_disk::sim::{Loss, SECTOR, SimWorld};
+use strandline_testkit::Sample;
 use strandline_tests::harness::edits;
-use strandline_tests::harness::images::{check_power_failure, crash_at_every_turn};
+use strandline_tests::harness::images::{check_power_failure, crash_at_every_turn, crash_at_sampled_turns};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::step::{At, LogOp};
@@ -26,7 +27,7 @@ fn crash_everywhere(seed: u64, before: &[Step], script: &[Step]) -> [SimWorld; 2
         machine.open()?;
         machine.run(before)?;
         from = machine.world.snapshot();
-        machine.observer = Some(crash_at_every_turn(machine.config.clone(), 2, count.clone()));
+        machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 2, count.clone()));
         machine.run(script)
     });
     if let Err(text) = run {
@@ -131,9 +132,10 @@ fn a_roll_may_be_torn_at_any_sector() {
     let before = [Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 2_000), Step::Answer];
     machine.open().and_then(|()| machine.run(&before)).expect("a fault-free run");
     let (config, mut turn) = (machine.config.clone(), 0);
+    let sample = Sample::one_in(7);
     machine.observer = Some(Box::new(move |world, model| {
         turn += 1;
-        for k in 0..world.loose_changes().min(64) {
+        for k in (0..world.loose_changes().min(64)).filter(|k| sample.has(turn + *k as u64)) {
             let losses = [Loss::Only(k), Loss::AllBut(k), Loss::First(k), Loss::Subset(u64::MAX << k)];
             losses.iter().try_for_each(|loss| check_power_failure(world, model, &config, turn, *loss))?;
         }
@@ -199,7 +201,8 @@ fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
 
 #[test]
 fn random_histories_keep_every_invariant() {
-    for_each_seed(80, |seed| workload::run(seed, 120, &Variation::default()));
+    let count = if strandline_testkit::is_whole() { 80 } else { 20 };
+    for_each_seed(count, |seed| workload::run(seed, 120, &Variation::default()));
 }
 
 #[test]

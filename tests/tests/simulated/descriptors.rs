@@ -12,7 +12,7 @@ use strandline::pending::pair;
 use strandline::{AppendError, Offset, OperationError, ReadError};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_disk::{Disk, Errno, OperationKind};
-use strandline_tests::harness::images::crash_at_every_turn;
+use strandline_tests::harness::images::crash_at_sampled_turns;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{At, Checked, LogOp, Machine, Random, Step};
@@ -170,7 +170,7 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
         let run = outcome(|| {
             let config = Config { idle_close_after, idle_clean_after, ..few_descriptors() };
             let mut machine = store_with_logs(seed, config, 14)?;
-            machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
+            machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 1, count.clone()));
             for log in 0..14 {
                 machine.run(&[append(log, 1, 5_500), Step::Turn(2), read((log + 7) % 14)])?;
             }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use strandline::{AppendError, Offset, ReadError};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
+use strandline_testkit::Sample;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Machine, Step};
@@ -22,8 +23,7 @@ fn begin(seed: u64) -> strandline_tests::harness::Checked<Machine> {
     faults::begin(seed, Setup::Chosen, None)
 }
 
-/// Fails every other I/O of each script in the selected ways, once and permanently. The process ID picks the half.
-/// A campaign covers all of them, and the other setups.
+/// Fails a sample of the I/O of each script in the selected ways, once and permanently. A campaign covers the other setups.
 fn every_operation_fails(is_wanted: impl Fn(&FaultEffect) -> bool) {
     every_operation_fails_in(Setup::Chosen, is_wanted);
 }
@@ -32,14 +32,14 @@ fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&FaultEffect) -> bo
     let failure_modes: Vec<FailureMode> = failure_modes().into_iter().filter(|mode| is_wanted(&mode.what)).collect();
     assert!(!failure_modes.is_empty());
     let plan = Plan::new(failure_modes, &[setup], None).expect("a fault-free run");
-    let (mut fault_count, first) = (0, u64::from(std::process::id() % 2));
-    for case in (first..plan.cases()).step_by(2) {
+    let mut fault_count = 0;
+    for case in Sample::one_in(37).of(0..plan.cases()) {
         let tally = std::cell::Cell::new(0);
         let run = outcome(|| plan.run(case).map(|run| tally.set(run.faults)));
         run.unwrap_or_else(|text| panic!("case {case}: {text}"));
         fault_count += tally.get();
     }
-    eprintln!("every other of {} cases from {first} on, {fault_count} operations failed", plan.cases());
+    eprintln!("a sample of {} cases, {fault_count} operations failed", plan.cases());
     assert!(fault_count > 0);
 }
 

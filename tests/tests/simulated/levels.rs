@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use strandline::Level;
 use strandline::config::{Config, SmallCommits, SyncMode};
-use strandline_tests::harness::images::crash_at_every_turn;
+use strandline_tests::harness::images::crash_at_sampled_turns;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{Machine, Step};
@@ -39,7 +39,7 @@ fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_acknow
             let run = outcome(|| {
                 machine.open()?;
                 machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle])?;
-                machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
+                machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 1, count.clone()));
                 machine.run(&[
                     append(0, 3, 60_000, Level::Durable),
                     append(0, 3, 60_000, Level::Written),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use strandline::config::Config;
 use strandline_disk::sim::Loss;
-use strandline_tests::harness::images::crash_at_every_turn;
+use strandline_tests::harness::images::crash_at_sampled_turns;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{At, LogOp, Machine, Step};
@@ -19,7 +19,7 @@ fn crash_everywhere_with(config: Config, seed: u64, before: &[Step], script: &[S
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Idle])?;
         machine.run(before)?;
-        machine.observer = Some(crash_at_every_turn(machine.config.clone(), 2, count.clone()));
+        machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 2, count.clone()));
         machine.run(script)?;
         machine.observer = None;
         machine.run(&[Step::Answer, Step::PowerFailure { loss: Loss::DropAll, again_after: None }])

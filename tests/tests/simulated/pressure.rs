@@ -9,8 +9,9 @@ use strandline::shard::protocol::{AppendAnswer, AppendPosition};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
+use strandline_testkit::{Sample, is_whole};
 use strandline_tests::harness::files::Disk;
-use strandline_tests::harness::images::crash_at_every_turn;
+use strandline_tests::harness::images::{crash_at_every_turn, crash_at_sampled_turns};
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
@@ -447,7 +448,7 @@ fn a_crash_at_any_turn_of_resuming_after_a_full_disk_keeps_what_was_acknowledged
         let Some(mut machine) = hit_full_disk(seed) else { continue };
         machine.world.set_capacity(u64::MAX);
         let run = outcome(|| {
-            machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
+            machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 1, count.clone()));
             let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
             for _ in 0..4 {
                 machine.run(&[append, Step::Answer, Step::Turn(30)])?;
@@ -472,8 +473,9 @@ fn any_operation_may_fail_while_resuming_after_a_full_disk() {
         FaultEffect::Short,
     ];
     let (mut fault_count, mut runs) = (0, 0);
+    let sample = Sample::one_in(5);
     for (number, what) in whats.iter().enumerate() {
-        for k in 1..60 {
+        for k in sample.of(1..60) {
             for seed in [2 * k, 2 * k + 1] {
                 let Some(mut machine) = hit_full_disk(seed) else { continue };
                 machine.world.set_capacity(u64::MAX);
@@ -496,7 +498,7 @@ fn any_operation_may_fail_while_resuming_after_a_full_disk() {
             }
         }
     }
-    assert!(fault_count > 100, "{fault_count} faults struck in {runs} runs");
+    assert!(fault_count > if is_whole() { 100 } else { 10 }, "{fault_count} faults struck in {runs} runs");
 }
 
 #[test]

@@ -43,8 +43,9 @@ fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
 #[test]
 fn random_histories_with_one_off_faults_lose_nothing() {
     let mut fired = 0;
+    let count = if strandline_testkit::is_whole() { 80 } else { 20 };
     // Only the fixed seeds: the model does not know every outcome that a fault allows.
-    for seed in seeds(80).into_iter().take_while(|seed| *seed < 1_000_000) {
+    for seed in seeds(count).into_iter().take_while(|seed| *seed < 1_000_000) {
         let (mut machine, mut random) = workload::prepare(seed, &variation_of(seed)).expect("an open store");
         outcome(|| run(seed, &mut machine, &mut random))
             .unwrap_or_else(|violation| panic!("STRANDLINE_SEED={seed}: {violation}"));

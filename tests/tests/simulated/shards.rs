@@ -7,7 +7,7 @@ use strandline::Level;
 use strandline::config::Config;
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
-use strandline_tests::harness::images::crash_at_every_turn;
+use strandline_tests::harness::images::crash_at_sampled_turns;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::running::shard_of;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
@@ -48,7 +48,7 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
     for (seed, shards) in [(2, 2), (3, 3)] {
         let mut machine = opened(seed, shards);
         let count = Rc::new(Cell::new(0));
-        machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
+        machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 1, count.clone()));
         let mut script = append(3, 5_500);
         script.extend([
             Step::Turn(2),
@@ -69,7 +69,8 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
 
 #[test]
 fn the_number_of_shards_may_change_between_opens() {
-    for_each_seed(40, |seed| {
+    let count = if strandline_testkit::is_whole() { 40 } else { 12 };
+    for_each_seed(count, |seed| {
         workload::run(seed, 120, &Variation { shards: Some(1 + seed as usize % 4), ..Variation::default() })
     });
 }

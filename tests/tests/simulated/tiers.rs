@@ -1,5 +1,6 @@
 //! Runs a sample of each campaign tier, small enough for every test run. Random samples print their seed.
 
+use strandline_testkit::{Sample, is_whole};
 use strandline_tests::harness::Random;
 use strandline_tests::harness::seeds::{for_each_seed, outcome, seeds};
 use strandline_tests::tiers::corruption::Stores;
@@ -8,12 +9,13 @@ use strandline_tests::tiers::histories::{self, FULL};
 
 #[test]
 fn histories_of_a_thousand_operations_keep_every_invariant() {
-    for_each_seed(100, |seed| histories::run(seed, FULL, &histories::variation_of(seed)).map(drop));
+    let count = if is_whole() { 100 } else { 16 };
+    for_each_seed(count, |seed| histories::run(seed, FULL, &histories::variation_of(seed)).map(drop));
 }
 
 #[test]
 fn long_histories_are_deterministic() {
-    for seed in 0..6 {
+    for seed in Sample::one_in(3).of(0..6) {
         histories::run_twice(seed, FULL, &histories::variation_of(seed)).expect("a fault-free run");
     }
 }
@@ -26,7 +28,8 @@ fn short_sequences_keep_every_invariant_at_sampled_crash_points() {
     eprintln!("STRANDLINE_SEED={seed}");
     let mut random = Random::new(seed);
     let mut crashes = 0;
-    for _ in 0..24 {
+    let sequences = if is_whole() { 24 } else { 8 };
+    for _ in 0..sequences {
         let number = random.below(exhaustive::cases() as usize) as u64;
         let run = outcome(|| {
             crashes += exhaustive::run(number, coverage, None)?.crashes;
@@ -56,7 +59,8 @@ fn what_is_intact_can_be_read_whatever_is_damaged() {
     let seed = *seeds(4).last().expect("a seed");
     eprintln!("STRANDLINE_SEED={seed}, of {} cases", stores.cases());
     let mut random = Random::new(seed);
-    for index in 0..3_000 {
+    let cases = if is_whole() { 3_000 } else { 600 };
+    for index in 0..cases {
         let limit = if index % 3 == 0 { stores.cases() } else { stores.non_manifest_cases() };
         let number = random.below(limit as usize) as u64;
         outcome(|| stores.run(number).map(drop)).unwrap_or_else(|text| panic!("STRANDLINE_SEED={seed}: {text}"));

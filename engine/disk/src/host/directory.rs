@@ -33,8 +33,9 @@ pub fn pregrow_directory(path: &Path, prefix: &Name, entries: usize) -> std::io:
 /// Grows the directory to hold `entries`, but at least [`ENTRIES`], using temporary names that start with `prefix`.
 pub(super) fn pregrow(directory: BorrowedFd<'_>, prefix: &Name, entries: usize) -> Result<(), Errno> {
     let names = (entries.saturating_mul(NAMES) / ENTRIES).clamp(NAMES, NAMES_MAX);
-    let width = NAME_BYTES_MAX.saturating_sub(prefix.as_str().len());
-    let name = |index: usize| format!("{}{index:0width$}", prefix.as_str());
+    // Five digits hold every index. Padding each name by itself is slow.
+    let padded = format!("{:0<width$}", prefix.as_str(), width = NAME_BYTES_MAX - 5);
+    let name = |index: usize| format!("{padded}{index:05}");
     let (first, flags) = (name(0), OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC);
     drop(openat(directory, &first, flags, Mode::RUSR | Mode::WUSR)?);
     let mut created = 1;

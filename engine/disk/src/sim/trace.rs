@@ -35,13 +35,15 @@ impl Trace {
 /// Hashes the bytes of a write for the trace. Four independent lanes let the multiplications overlap.
 pub(super) fn digest(bytes: &[u8]) -> u64 {
     let add = |lane: u64, word: u64| (lane ^ word).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(29);
-    let (rows, rest) = bytes.as_chunks::<32>();
+    // Split once: a test build checks each split, which would take a third of a simulation's time.
+    let (rows, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
+    let rest = &bytes[rows.len() * 32..];
     let mut lanes = [bytes.len() as u64, 1, 2, 3];
-    for row in rows {
-        let (words, _) = row.as_chunks::<8>();
-        for (lane, word) in lanes.iter_mut().zip(words) {
-            *lane = add(*lane, u64::from_le_bytes(*word));
-        }
+    for [first, second, third, fourth] in rows {
+        lanes[0] = add(lanes[0], u64::from_le_bytes(*first));
+        lanes[1] = add(lanes[1], u64::from_le_bytes(*second));
+        lanes[2] = add(lanes[2], u64::from_le_bytes(*third));
+        lanes[3] = add(lanes[3], u64::from_le_bytes(*fourth));
     }
     let hash = lanes.into_iter().fold(0, |hash, lane| mix(hash ^ lane));
     mix(rest.iter().fold(hash, |hash, byte| add(hash, u64::from(*byte))))

@@ -15,6 +15,7 @@ use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
 use strandline_disk::{Disk, Errno, OperationKind};
 use strandline_openraft::{Group, Groups, TrimThresholds};
+use strandline_testkit::Sample;
 
 /// Low thresholds, so that a short script triggers trims.
 const THRESHOLDS: TrimThresholds = TrimThresholds { every: 8, span_min: 16 };
@@ -241,9 +242,9 @@ fn cut_power(after: usize, loss: Loss, faults: FaultPlan) -> Result<usize, Strin
 fn acknowledged_state_survives_a_power_cut_at_any_turn() {
     let whole = cut_power(usize::MAX, Loss::DropAll, FaultPlan::default()).expect("nothing is wrong at the end");
     assert!(whole > 50, "the script took only {whole} turns");
-    for after in 0..whole {
+    for after in Sample::one_in(3).of(0..whole as u64) {
         for loss in [Loss::DropAll, Loss::KeepAll, Loss::Random] {
-            cut_power(after, loss, FaultPlan::default()).unwrap_or_else(|wrong| panic!("{wrong}"));
+            cut_power(after as usize, loss, FaultPlan::default()).unwrap_or_else(|wrong| panic!("{wrong}"));
         }
     }
 }
@@ -251,7 +252,8 @@ fn acknowledged_state_survives_a_power_cut_at_any_turn() {
 /// All groups share the index, so after a rejected write none may trim the records that it was meant to replace.
 #[test]
 fn acknowledged_state_survives_a_disk_that_fills_at_any_turn() {
-    for turns in 0..100 {
+    let sample = Sample::one_in(3);
+    for turns in (0..100).filter(|turns| sample.has(*turns as u64)) {
         for after in [turns + 30, turns + 400] {
             let faults = FaultPlan { full_after: Some(turns), ..FaultPlan::default() };
             cut_power(after, Loss::DropAll, faults).unwrap_or_else(|wrong| panic!("{wrong}"));

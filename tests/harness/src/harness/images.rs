@@ -9,6 +9,7 @@ use std::rc::Rc;
 use strandline::config::CheckedConfig;
 use strandline_disk::sim::{Loss, SimWorld};
 use strandline_testkit::Random;
+use strandline_testkit::Sample;
 
 /// The kinds of data loss that power failures cycle through.
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];
@@ -17,6 +18,16 @@ const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Pre
 /// Randomized crashes use `seeds` seeds each. `count` counts the images.
 #[must_use]
 pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
+    crash_at(Sample::ALL, config, seeds, count)
+}
+
+/// Like [`crash_at_every_turn`], for a long script: it takes the first turn and a [`Sample`] of the others.
+#[must_use]
+pub fn crash_at_sampled_turns(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
+    crash_at(Sample::one_in(7), config, seeds, count)
+}
+
+fn crash_at(turns: Sample, config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
     let (mut turn, mut last, mut repeats) = (0, None, 0);
     Box::new(move |world, model| {
         let unflushed = world.loose_changes();
@@ -29,6 +40,9 @@ pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usi
             return Ok(());
         }
         turn += 1;
+        if turn > 1 && !turns.has(turn) {
+            return Ok(());
+        }
         for seed in 0..seeds {
             let seed = seed * 1_000_003 + turn;
             check_killed(world, model, &config, seed)?;

@@ -272,7 +272,9 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
         By::Sequence(sequence) => {
             let numbers = (0..exhaustive::cases()).filter(|number| exhaustive::case(*number).sequence == sequence);
             detect(control, numbers, |number, is_baseline| {
-                exhaustive::run(number, SEQUENCE, sabotage.filter(|_| !is_baseline)).map(drop)
+                // The `t1b` campaign has every crash point of the baseline.
+                let one_in = if is_baseline && !strandline_testkit::is_whole() { 7 } else { 1 };
+                exhaustive::run(number, Coverage { one_in, ..SEQUENCE }, sabotage.filter(|_| !is_baseline)).map(drop)
             })
         }
         By::Kills => {
