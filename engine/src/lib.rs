@@ -103,7 +103,3 @@ pub use error::VerbError;
 pub use segment::filter::{CompactionFilter as Sieve, SharedFilter as SharedSieve};
 pub use shard::protocol::{ObservedDirectory as Sighted, PurgeReport as LetGo, QuarantineOutcome as GivenUp};
 pub use store::{AuditEvent as Deed, PendingOperation as Asked, PolicyAdmin as PolicyDesk};
-
-/// Whether to make the checks that are too slow for a release. `debug_assert!` would not do: the workspace's test
-/// profile turns it off for this crate, together with the standard library's checks of unsafe code.
-const SLOW_CHECKS: bool = cfg!(any(debug_assertions, test, feature = "simulation"));

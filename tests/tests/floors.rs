@@ -316,8 +316,11 @@ fn only_the_controller_depends_on_the_number_of_drives() {
 #[test]
 fn no_assertion_is_turned_off_by_the_test_profile() {
     for source in ["engine/src", "sweeper/src", "tests/harness/src"].into_iter().flat_map(sources) {
-        let code = source.code().replace("any(debug_assertions, test", "");
-        assert!(!code.contains("debug_assert"), "{}: use assert!, or the engine's SLOW_CHECKS", source.path);
+        assert!(
+            !source.code().contains("debug_assert"),
+            "{}: use assert!, or strandline_disk::DEBUG_CHECKS",
+            source.path
+        );
     }
 }
 

@@ -56,3 +56,8 @@ pub mod cooperate;
 pub mod crc;
 #[doc(hidden)]
 pub mod prefetch;
+
+/// Whether this is a debug build. The crates above use it in place of `debug_assert!`, which the workspace's test profile
+/// turns off for them, together with the standard library's slow checks of unsafe code.
+#[doc(hidden)]
+pub const DEBUG_CHECKS: bool = cfg!(debug_assertions);

@@ -166,7 +166,7 @@ impl BatchHeader {
     /// of its header. `block` is a power of two, at most half of [`PAD_BYTES_MAX`].
     #[must_use]
     pub fn padded(self, at: Position, block: usize) -> BatchHeader {
-        if crate::SLOW_CHECKS {
+        if strandline_disk::DEBUG_CHECKS {
             assert!(self.is_mark() && at.0.is_multiple_of(ALIGN as u64), "{self:?} at {at}");
         }
         let zeros_from = at.plus(HEADER_BYTES);
@@ -190,7 +190,7 @@ impl BatchHeader {
     /// Encodes the header for position `at` in file `uid`.
     #[must_use]
     pub fn encode(&self, uid: Uid, at: Position) -> [u8; HEADER_BYTES] {
-        if crate::SLOW_CHECKS {
+        if strandline_disk::DEBUG_CHECKS {
             assert_eq!(self.check(self.payload_bytes), Ok(()), "{self:?}");
         }
         let mut bytes = [0; HEADER_BYTES];

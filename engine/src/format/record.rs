@@ -118,7 +118,7 @@ pub fn encoded_bytes(record: &Record<'_>) -> u64 {
 #[inline]
 pub fn encode(payload: &mut Vec<u8>, delta: u32, record: &Record<'_>) {
     let bytes = encoded_bytes(record);
-    if crate::SLOW_CHECKS {
+    if strandline_disk::DEBUG_CHECKS {
         assert!(bytes < u64::from(ABSENT), "a record of {bytes} bytes");
     }
     payload.reserve(bytes as usize);

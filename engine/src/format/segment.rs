@@ -65,7 +65,7 @@ impl SegmentHeader {
     /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
-        if crate::SLOW_CHECKS {
+        if strandline_disk::DEBUG_CHECKS {
             assert_eq!(self.check(), Ok(()), "{self:?}");
         }
         let topic = self.segment.log.topic.as_bytes();
@@ -171,7 +171,7 @@ impl SegmentFooter {
     /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
-        if crate::SLOW_CHECKS {
+        if strandline_disk::DEBUG_CHECKS {
             assert_eq!(self.check(), Ok(()), "{self:?}");
         }
         block::encode(Magic::SegmentFooter, |writer| {

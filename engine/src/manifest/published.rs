@@ -145,7 +145,7 @@ impl Publisher {
         {
             let (mut old, behind) = self.retired.remove(unused);
             behind.into_iter().for_each(|key| key.copy(policies, Arc::make_mut(&mut old)));
-            if crate::SLOW_CHECKS {
+            if strandline_disk::DEBUG_CHECKS {
                 assert!(old.bindings.len() > 64 || old == *policies, "an edit was not announced");
             }
             *policies = old;

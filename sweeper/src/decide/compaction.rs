@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::LogId;
-use strandline::outlined;
 use strandline::policy::Ratio;
 
 /// A log selected for compaction.
@@ -188,9 +187,7 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Cleanabl
             Err(not_due) => choice.left.push((id, not_due)),
         }
     }
-    outlined::sort_by_key(&mut choice.chosen, |chosen| {
-        (Reverse(share(&chosen.reach).thousandths()), chosen.log.clone())
-    });
+    choice.chosen.sort_by_cached_key(|chosen| (Reverse(share(&chosen.reach).thousandths()), chosen.log.clone()));
     choice
 }
 

@@ -71,7 +71,9 @@ impl Series {
     }
 
     fn with(&self, values: &[&str]) -> Vec<Label> {
-        assert_eq!(values.len(), self.labels.len(), "a value for each label of {}", self.name);
+        if strandline_disk::DEBUG_CHECKS {
+            assert_eq!(values.len(), self.labels.len(), "a value for each label of {}", self.name);
+        }
         self.labels.iter().zip(values).map(|(name, value)| Label::new(*name, (*value).to_owned())).collect()
     }
 }

@@ -3,7 +3,8 @@
 use strandline::Level;
 use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
-use strandline_tests::harness::seeds::{outcome, seeds};
+use strandline_testkit::seeds;
+use strandline_tests::harness::seeds::outcome;
 use strandline_tests::harness::{Checked, Machine, Random, Step, workload};
 use strandline_tests::tiers::histories::variation_of;
 
@@ -45,7 +46,7 @@ fn random_histories_with_one_off_faults_lose_nothing() {
     let mut fired = 0;
     let count = if strandline_testkit::is_whole() { 80 } else { 20 };
     // Only the fixed seeds: the model does not know every outcome that a fault allows.
-    for seed in seeds(count).into_iter().take_while(|seed| *seed < 1_000_000) {
+    for seed in seeds(count).map(|seed| if seed < 1_000_000 { seed } else { 0 }) {
         let (mut machine, mut random) = workload::prepare(seed, &variation_of(seed)).expect("an open store");
         outcome(|| run(seed, &mut machine, &mut random))
             .unwrap_or_else(|violation| panic!("STRANDLINE_SEED={seed}: {violation}"));

@@ -29,7 +29,10 @@ fn short_sequences_keep_every_invariant_at_sampled_crash_points() {
     let mut random = Random::new(seed);
     let mut crashes = 0;
     let sequences = if is_whole() { 24 } else { 8 };
-    for _ in 0..sequences {
+    for index in 0..24 {
+        if index >= sequences && crashes > 100 {
+            break;
+        }
         let number = random.below(exhaustive::cases() as usize) as u64;
         let run = outcome(|| {
             crashes += exhaustive::run(number, coverage, None)?.crashes;
