@@ -130,8 +130,9 @@ fn calls_that_race_with_a_close_succeed_or_report_it() -> Test {
 fn a_topic_deletion_delays_only_the_creation_of_the_same_name() -> Test {
     for drives in [1, 2] {
         let directory = tempfile::tempdir()?;
-        // With so few requests at once, the logs are deleted one by one.
-        let mut builder = builder(&directory.path().join("0")).configure(|config| config.outstanding_max = 4);
+        // With so few requests at once, the logs are deleted one by one. The deletion and the creation take two each,
+        // and background work the rest.
+        let mut builder = builder(&directory.path().join("0")).configure(|config| config.outstanding_max = 7);
         for drive in 1..drives {
             builder = builder.drive(directory.path().join(drive.to_string()));
         }

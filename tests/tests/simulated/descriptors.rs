@@ -185,7 +185,8 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
     }
     eprintln!("{} crash images", count.get());
-    assert!(count.get() > 200);
+    let least = if strandline_testkit::is_whole() { 200 } else { 20 };
+    assert!(count.get() > least);
 }
 
 /// The workload that runs while opens fail.

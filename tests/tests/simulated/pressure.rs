@@ -11,7 +11,7 @@ use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Tim
 use strandline_disk::{Errno, OperationKind};
 use strandline_testkit::{Sample, is_whole};
 use strandline_tests::harness::files::Disk;
-use strandline_tests::harness::images::{crash_at_every_turn, crash_at_sampled_turns};
+use strandline_tests::harness::images::crash_at_every_turn;
 use strandline_tests::harness::machine::{batch_of, small};
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{At, Checked, LogOp, Machine, Step};
@@ -448,7 +448,7 @@ fn a_crash_at_any_turn_of_resuming_after_a_full_disk_keeps_what_was_acknowledged
         let Some(mut machine) = hit_full_disk(seed) else { continue };
         machine.world.set_capacity(u64::MAX);
         let run = outcome(|| {
-            machine.observer = Some(crash_at_sampled_turns(machine.config.clone(), 1, count.clone()));
+            machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
             let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
             for _ in 0..4 {
                 machine.run(&[append, Step::Answer, Step::Turn(30)])?;
