@@ -124,13 +124,22 @@ impl Plan {
         margin >= conversion.max(write.backlog.min(HYSTERESIS_BYTES))
     }
 
+    /// Whether a write is too small only because of its unwritten extents, while the journal cannot carry the load.
+    #[inline]
+    pub fn must_grow(&self, write: Candidate) -> bool {
+        write.is_unwritten
+            && self.saves_bandwidth()
+            && write.bytes >= self.divert_from
+            && write.bytes < self.break_even(write)
+    }
+
     /// The size from which a write of its own costs the drive less than writing the batches twice.
     #[inline]
     pub fn break_even(&self, write: Candidate) -> usize {
         let mut cost = self.request_cost;
         if write.is_unwritten {
-            // The file system zeroes the rest of its block, and records the conversion.
-            cost += self.request_cost + write.block_bytes - BLOCK;
+            // The file system records the conversion, and zeroes the rest of its block, which is half on average.
+            cost += self.request_cost + (write.block_bytes - BLOCK) / 2;
         }
         if write.is_closed {
             cost += METADATA_COST;

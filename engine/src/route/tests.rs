@@ -233,7 +233,18 @@ fn unwritten_extents_and_large_blocks_raise_the_break_even() {
     assert_eq!(plan.break_even(recycled), 12 * KIB);
     assert_eq!(plan.break_even(unwritten), 20 * KIB);
     assert_eq!(plan.break_even(Candidate { block_bytes: 64 * KIB, ..recycled }), 12 * KIB);
-    assert_eq!(plan.break_even(Candidate { block_bytes: 64 * KIB, ..unwritten }), 80 * KIB);
+    assert_eq!(plan.break_even(Candidate { block_bytes: 64 * KIB, ..unwritten }), 50 * KIB);
+}
+
+#[test]
+fn only_a_write_that_unwritten_extents_keep_in_an_overloaded_journal_has_to_grow() {
+    let plan = Plan::new(1.0, 8 * KIB, None);
+    let unwritten = |bytes| Candidate { is_unwritten: true, ..candidate(bytes) };
+    assert!(plan.must_grow(unwritten(16 * KIB)));
+    assert!(!plan.must_grow(unwritten(20 * KIB)));
+    assert!(!plan.must_grow(unwritten(KIB)));
+    assert!(!plan.must_grow(candidate(8 * KIB)));
+    assert!(!Plan::new(0.05, 8 * KIB, None).must_grow(unwritten(16 * KIB)), "a probe must not show in p99");
 }
 
 #[test]

@@ -48,6 +48,16 @@ struct Load {
     accepted: usize,
 }
 
+/// What a log waits for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Wait {
+    Slot,
+    /// The batches that arrive within a few commits.
+    Batches,
+    /// Enough batches for a direct write. That takes longer, but not as long as an overloaded journal would.
+    BreakEven,
+}
+
 #[derive(Clone, Copy)]
 struct Turn {
     due_ns: u64,
@@ -157,6 +167,7 @@ impl Gatherer {
         &self,
         log: &Log<Admitted>,
         number: LogNumber,
+        wait: Wait,
         (bytes, break_even): (usize, usize),
         now_ns: u64,
     ) -> bool {
@@ -166,22 +177,27 @@ impl Gatherer {
         if let Some(turn) = self.turn(number) {
             return turn.gains;
         }
-        let wait_ns = if log.appends.has_queued_caller() { self.wait_ns } else { self.accepted_wait_ns };
+        let wait_ns = if log.appends.has_queued_caller() { self.caller_wait_ns(wait) } else { self.accepted_wait_ns };
         let expected = log.appends.rate().bytes_in(wait_ns.min(self.reach_ns), now_ns);
         bytes + expected >= break_even && expected >= bytes / 2
+    }
+
+    fn caller_wait_ns(&self, wait: Wait) -> u64 {
+        if wait == Wait::BreakEven { WAIT_MAX_NS.min(self.accepted_wait_ns) } else { self.wait_ns }
     }
 
     pub fn is_empty(&self) -> bool {
         self.by_due.is_empty()
     }
 
-    /// Makes a log with queued batches wait for its turn. Unless it `gains` by more of them, that is due now.
-    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, gains: bool) {
+    /// Makes a log with queued batches wait for its turn.
+    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, wait: Wait) {
+        let gains = wait != Wait::Slot;
         let appends = &log.appends;
         let wait_ns = if !gains || is_needed_now(log) {
             0
         } else if appends.has_queued_caller() {
-            self.wait_ns
+            self.caller_wait_ns(wait)
         } else if appends.queued_bytes() >= config.flush_bytes as usize {
             0
         } else {

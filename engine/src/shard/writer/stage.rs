@@ -1,6 +1,7 @@
 //! Decides when a log's next write starts.
 
 use super::encode::PIPELINE_BYTES;
+use super::gather::Wait;
 use super::route::Route;
 use super::{Writer, gather, throttle};
 use crate::config::SmallCommits;
@@ -21,10 +22,8 @@ enum Timing {
     Now {
         may_divert: bool,
     },
-    /// Once a write slot is free, and after a wait for more batches if it `gains` by that.
-    InTurn {
-        gains: bool,
-    },
+    /// Once a write slot is free, and after a wait for more batches if it gains by that.
+    InTurn(Wait),
 }
 
 impl Writer {
@@ -33,7 +32,7 @@ impl Writer {
     pub fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         match self.timing(&mut core.logs[number], number, core.cx.now().boot_ns) {
             Timing::Now { may_divert } => self.stage_now(core, segments, number, may_divert),
-            Timing::InTurn { gains } => self.gatherer.enqueue(&core.cx.config, &core.logs[number], number, gains),
+            Timing::InTurn(wait) => self.gatherer.enqueue(&core.cx.config, &core.logs[number], number, wait),
         }
     }
 
@@ -57,9 +56,10 @@ impl Writer {
         if is_full || !may_divert {
             // The queue is kept here, where neither the journal nor a roll has to wait for it.
             let queues = (is_full || plan.prefers_direct(write)) && (is_crowded || !self.gatherer.is_empty());
-            return if queues { Timing::InTurn { gains: false } } else { Timing::Now { may_divert } };
+            return if queues { Timing::InTurn(Wait::Slot) } else { Timing::Now { may_divert } };
         }
-        let gains = self.gatherer.gains(log, number, (write.bytes, break_even), now_ns);
+        let wait = if plan.must_grow(write) { Wait::BreakEven } else { Wait::Batches };
+        let gains = self.gatherer.gains(log, number, wait, (write.bytes, break_even), now_ns);
         if !is_waiting && !gains && write.bytes < break_even {
             return Timing::Now { may_divert };
         }
@@ -68,7 +68,7 @@ impl Writer {
             self.write_back.make_due(log, number);
             return Timing::Now { may_divert };
         }
-        Timing::InTurn { gains }
+        Timing::InTurn(if gains { wait } else { Wait::Slot })
     }
 
     /// Takes the next log whose batches have gathered for long enough.
