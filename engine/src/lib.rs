@@ -81,14 +81,14 @@ pub use shard::protocol::{
     Changed, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadAnswer, Repaired, Restamped,
     Rot, Scrubbed, Sealed, SegmentInfo, SegmentState, Truncated, Verified,
 };
+#[doc(hidden)]
+pub use store::{ATOMIC_TOPIC, EncodedUpdates, LogWatch, Stamp, TombstoneHold};
 pub use store::{
     Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, PendingOperation, Pin, PolicyAdmin, ReadOptions, Reading,
     ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter,
     Snapshot, Store, Subscription, Table, WaitingOrphan, WriteStatus,
 };
-#[doc(hidden)]
-pub use store::{EncodedUpdates, LogWatch, Stamp};
 #[doc(hidden)]
 pub use store::{Tiers, check_master_keys, create_from_state};
 #[doc(hidden)]

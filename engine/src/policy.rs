@@ -22,8 +22,8 @@ pub use internal::DELETION_MARKER;
 pub(crate) use internal::has_internal_name;
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL,
-    Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError,
-    RETENTION_HOLD, TopicPolicy,
+    FORMAT_6_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName,
+    PolicyNameError, RETENTION_HOLD, TopicPolicy,
 };
 pub use ratio::{RATIO_MAX, Ratio};
 pub use rules::{RULES_FIELD, RetentionRules};

@@ -1,5 +1,6 @@
 //! The names of the topics and policies in which a node keeps its own state.
 
+pub use strandline::ATOMIC_TOPIC;
 use strandline::policy::DELETION_MARKER;
 use strandline::{PolicyName, Topic};
 
@@ -9,8 +10,6 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const STATE_TOPIC: &str = "__producer_state";
 /// The topic whose copies of the committed offsets go to the bucket. Kafka clients can neither see nor use its name.
 pub const BACKUP_TOPIC: &str = "strandline:offsets";
-/// The topic with the records of atomic writes that may be unfinished.
-pub const ATOMIC_TOPIC: &str = "strandline:atomic";
 
 pub(crate) fn topic(name: &'static str) -> Topic {
     Topic::new(name).expect("a short name")

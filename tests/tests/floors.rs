@@ -97,6 +97,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 5] = [
             &["catalog", "error", "problem", "root", "ticker"],
             &["materialized", "rows", "topic"],
             &["drive"],
+            &["replication"],
             &["controller"],
             &["api"],
         ],

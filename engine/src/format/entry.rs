@@ -4,6 +4,7 @@ use super::edit::{Edit, EditError};
 use super::edit_bytes::{EDIT_HEADER_BYTES, read_log, read_offset, read_until, write_log};
 use super::field::{Reader, Writer};
 use super::key::KeyRecord;
+use super::provenance::Provenance;
 use super::remote_entry::RemoteEntry;
 use crate::id::{LogId, Offset};
 use std::num::NonZeroU64;
@@ -12,6 +13,7 @@ const LEADER_EPOCH: u8 = 30;
 const HIGH_WATERMARK: u8 = 31;
 const KEY: u8 = 36;
 const INCARNATION: u8 = 37;
+const PROVENANCE: u8 = 38;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
@@ -32,6 +34,10 @@ pub enum Entry {
     Incarnation {
         log: LogId,
         id: NonZeroU64,
+    },
+    Provenance {
+        log: LogId,
+        provenance: Provenance,
     },
 }
 
@@ -54,6 +60,9 @@ impl Entry {
             Entry::LeaderEpoch { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 16),
             Entry::HighWatermark { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 9),
             Entry::Incarnation { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 8),
+            Entry::Provenance { log, .. } => {
+                log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + Provenance::BYTES)
+            }
             Entry::Key(record) => record.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
             Entry::Remote(entry) => entry.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
         }
@@ -83,6 +92,11 @@ impl Entry {
                 write_log(writer, log);
                 writer.u64(id.get());
             }
+            Entry::Provenance { log, provenance } => {
+                begin(PROVENANCE);
+                write_log(writer, log);
+                provenance.write(writer);
+            }
             Entry::Key(record) => {
                 begin(KEY);
                 record.write_fields(writer);
@@ -95,7 +109,7 @@ impl Entry {
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Entry, EditError> {
-        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=INCARNATION).contains(kind)) {
+        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=PROVENANCE).contains(kind)) {
             return Edit::read(reader).map(Entry::Edit);
         }
         let (kind, length) = reader.u8().zip(reader.length()).ok_or(EditError::Short)?;
@@ -112,6 +126,7 @@ impl Entry {
                 log: read_log(fields)?,
                 id: NonZeroU64::new(fields.u64().ok_or(EditError::Short)?).ok_or(EditError::Field("incarnation"))?,
             },
+            PROVENANCE => Entry::Provenance { log: read_log(fields)?, provenance: Provenance::read(fields)? },
             KEY => Entry::Key(Box::new(KeyRecord::read_fields(fields).ok_or(EditError::Field("key"))?)),
             _ => Entry::Remote(RemoteEntry::read_fields(kind, fields)?),
         };

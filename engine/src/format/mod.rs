@@ -35,6 +35,8 @@ pub mod manifest;
 pub mod object;
 mod policy_edit;
 mod policy_text;
+#[doc(hidden)]
+pub mod provenance;
 pub mod record;
 #[doc(hidden)]
 pub mod remote_entry;

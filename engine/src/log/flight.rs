@@ -35,7 +35,14 @@ pub enum AppendPosition {
     /// At this offset, assigned by another replica.
     At(Offset),
     /// Both `At` and `Behind`, so that the rest of an update cannot follow a part that was rejected.
-    AtBehind(Offset, u64),
+    Copy {
+        /// Its first offset.
+        offset: Offset,
+        /// The low bits of the rejection count, which keeps commands small.
+        refusals: u32,
+        /// The leader's append time, or 0 for a gap.
+        store_time_ms: u64,
+    },
     /// Like `Next`, but only in this leader epoch.
     Epoch(u64),
     /// Like `Next`, but only if the log ends at this offset.
@@ -50,7 +57,7 @@ impl AppendPosition {
     /// The offset that another replica or an atomic write has assigned.
     pub(crate) fn offset(self) -> Option<Offset> {
         match self {
-            AppendPosition::At(offset) | AppendPosition::AtBehind(offset, _) | AppendPosition::Reserved(offset) => {
+            AppendPosition::At(offset) | AppendPosition::Copy { offset, .. } | AppendPosition::Reserved(offset) => {
                 Some(offset)
             }
             _ => None,

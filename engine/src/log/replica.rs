@@ -2,7 +2,7 @@
 
 use crate::id::Offset;
 use crate::manifest::replica::ReplicaRecord;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 #[derive(Debug, Default)]
@@ -12,6 +12,10 @@ pub struct Replica {
     watermark: AtomicU64,
     epoch: AtomicU64,
     record: Mutex<ReplicaRecord>,
+    /// Whether the shard has yet to save the high watermark, and knows that.
+    pub is_save_due: AtomicBool,
+    /// How many replicas need compaction to keep the tombstones.
+    pub tombstone_holds: AtomicU32,
 }
 
 impl Replica {

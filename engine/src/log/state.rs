@@ -255,6 +255,7 @@ impl<A> Log<A> {
         recovered.lineage.origin().inspect(|origin| shared.lineage.begin(*origin, recovered.lineage.epoch()));
         shared.eviction.truncate(end);
         shared.eviction.note_evicted(recovered.eviction.evicted_end());
+        shared.replica.is_save_due.store(false, Ordering::Release);
         shared.replica.with(|replica| {
             // The manifest's high watermark lags.
             let known = replica.high_watermark.unwrap_or_default().min(end);

@@ -2,6 +2,7 @@
 
 use super::state::{LogRecord, State};
 use crate::format::entry::Entry;
+use crate::format::provenance::Provenance;
 use crate::id::{LogId, Offset};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,9 +10,19 @@ pub struct ReplicaRecord {
     /// Each epoch and its first offset, both ascending. Earlier offsets count as epoch 0.
     epochs: Vec<(u64, Offset)>,
     pub high_watermark: Option<Offset>,
+    /// Boxed, since most logs have none.
+    provenance: Option<Box<Provenance>>,
 }
 
 impl ReplicaRecord {
+    pub fn provenance(&self) -> Provenance {
+        self.provenance.as_deref().copied().unwrap_or_default()
+    }
+
+    pub fn set_provenance(&mut self, provenance: Provenance) {
+        self.provenance = Some(Box::new(provenance));
+    }
+
     pub fn latest_epoch(&self) -> u64 {
         self.epochs.last().map_or(0, |(epoch, _)| *epoch)
     }
@@ -51,7 +62,11 @@ impl ReplicaRecord {
 
     fn entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
         let epochs = self.epochs.iter().map(|&(epoch, start)| Entry::LeaderEpoch { log: id.clone(), epoch, start });
-        epochs.chain(self.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) }))
+        let watermark =
+            self.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) });
+        let provenance =
+            self.provenance.as_deref().map(|&provenance| Entry::Provenance { log: id.clone(), provenance });
+        epochs.chain(watermark).chain(provenance)
     }
 }
 
@@ -71,6 +86,7 @@ impl State {
             Entry::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
             Entry::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
             Entry::Incarnation { log, id } => self.log(log)?.incarnation = Some(*id),
+            Entry::Provenance { log, provenance } => self.log(log)?.replica.set_provenance(*provenance),
             Entry::Remote(entry) => self.apply_remote(entry),
             Entry::Key(record) => self.keys.push((**record).clone()),
         }
@@ -83,6 +99,9 @@ impl State {
             Entry::HighWatermark { log, .. }
                 if self.logs.get(log).is_some_and(|log| log.replica.high_watermark.is_some()) =>
             {
+                0
+            }
+            Entry::Provenance { log, .. } if self.logs.get(log).is_some_and(|log| log.replica.provenance.is_some()) => {
                 0
             }
             Entry::Remote(remote) if !self.remote_grows(remote) => 0,

@@ -29,8 +29,12 @@ pub const FORMAT_4_LEVEL: u32 = 5;
 /// to drives).
 #[doc(hidden)]
 pub const FORMAT_5_LEVEL: u32 = 6;
+/// The lowest field level of format 6, in which replicas store their partition's ID and the links between the parts of
+/// atomic writes.
+#[doc(hidden)]
+pub const FORMAT_6_LEVEL: u32 = 7;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 6;
+pub const FIELD_LEVEL: u32 = 7;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

@@ -85,6 +85,19 @@ impl Compacting<'_> {
         keep_going: impl Fn() -> bool,
         before_swap: impl FnOnce(&[SegmentId]) -> bool,
     ) -> Result<Rewritten, OperationError> {
+        self.rewrite_if(segments, filter, merge, keep_going, |merged| merged.is_empty() || before_swap(merged))
+    }
+
+    /// Like [`Compacting::rewrite_while`], but calls `before_swap` even if no segment is merged away.
+    #[doc(hidden)]
+    pub fn rewrite_if(
+        &self,
+        segments: &[Seq],
+        filter: &SharedFilter,
+        merge: Merge,
+        keep_going: impl Fn() -> bool,
+        before_swap: impl FnOnce(&[SegmentId]) -> bool,
+    ) -> Result<Rewritten, OperationError> {
         let Some(group) = self.group(segments.get(..INPUTS_MAX).unwrap_or(segments))? else {
             return Ok(Rewritten::Changed);
         };
@@ -100,7 +113,7 @@ impl Compacting<'_> {
         };
         let inputs = group.inputs.iter().take(written.inputs);
         let merged: Vec<SegmentId> = inputs.skip(1).map(|input| input.segment.clone()).collect();
-        let may_swap = merged.is_empty() || before_swap(&merged);
+        let may_swap = before_swap(&merged);
         let swapped = if may_swap { self.swap(group, written) } else { Ok(Rewritten::Changed) };
         if !matches!(swapped, Ok(Rewritten::Done { .. })) {
             for segment in &merged {

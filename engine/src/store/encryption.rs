@@ -55,7 +55,7 @@ impl Log {
     #[inline]
     pub(super) fn prepare(&self, batch: &mut Batch, place: AppendPosition) -> Option<AppendError> {
         self.check(batch, place).or_else(|| match self.keyring() {
-            Some(_) if matches!(place, AppendPosition::AtBehind(..)) => self.exceeds_format(batch.payload().len()),
+            Some(_) if matches!(place, AppendPosition::Copy { .. }) => self.exceeds_format(batch.payload().len()),
             Some(keyring) => self.encrypt(keyring, batch).err(),
             None => None,
         })

@@ -45,6 +45,8 @@ pub struct Log {
     pub(super) number: LogNumber,
     pub(super) limits: BatchLimits,
     stored_bytes_max: u32,
+    /// Whether it is named as the log in which a node records its atomic writes.
+    is_intent_log: bool,
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,
     pub(super) queue: Arc<Queue>,
@@ -73,6 +75,7 @@ impl Log {
         let OpenedLog { number, shared } = opened;
         let limits = BatchLimits { records_max: config.batch_records_max, bytes_max: config.batch_bytes_max };
         Log {
+            is_intent_log: id.topic.as_bytes() == super::node::ATOMIC_TOPIC.as_bytes(),
             id,
             number,
             limits,
@@ -233,6 +236,10 @@ impl Log {
     /// The checks that can reject a batch before it reaches the shard.
     #[inline]
     pub(super) fn check(&self, batch: &Batch, place: AppendPosition) -> Option<AppendError> {
+        if self.is_intent_log && self.queue.has_node.load(std::sync::atomic::Ordering::Relaxed) {
+            let reason = "the topic is internal, and holds only the records of atomic writes".to_owned();
+            return Some(AppendError::Host { log: self.id.clone(), reason });
+        }
         self.too_large(batch).or_else(|| {
             let needs_keys = batch.flags().has_keyless && place.offset().is_none();
             let cleanup = needs_keys.then(|| self.key_rule.compaction(&self.id.topic))??;

@@ -1,9 +1,9 @@
 //! What the sweeper's `Node` needs from a store beyond its public API.
 
-use super::{Log, Store};
+use super::{Audited, Log, Snapshot, Store};
 use crate::audit::{self, AuditRecord};
 use crate::config::LogOptions;
-use crate::error::{AppendError, LogError, OperationError, ReadError};
+use crate::error::{AppendError, LogError, OperationError, ReadError, SnapshotError};
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{Epoch, LogId, Offset, SegmentId, Topic};
@@ -22,11 +22,19 @@ pub(super) const ENTRIES_PER_COMMIT: usize = 64;
 /// Checks with the node whether a store may open or create a log. `None` allows it at once.
 type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
 
+/// The topic with the records of atomic writes that may be unfinished.
+#[doc(hidden)]
+pub const ATOMIC_TOPIC: &str = "strandline:atomic";
+
+/// Takes a snapshot with this name and actor, between two atomic writes. `None` leaves it to the store.
+type TakeSnapshot = fn(&Store, &str, &str) -> Option<Result<Audited<Snapshot>, SnapshotError>>;
+
 /// What a node has attached to its store.
 #[derive(Default)]
 pub(super) struct NodeHooks {
     state: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub claim: OnceLock<Claim>,
+    pub snapshot: OnceLock<TakeSnapshot>,
     /// The policies to enforce while the manifest cannot take them.
     pub unstored_policies: ArcSwapOption<Policies>,
 }
@@ -39,6 +47,14 @@ impl std::fmt::Debug for NodeHooks {
 
 #[doc(hidden)]
 impl Store {
+    /// Keeps callers from tearing the node's atomic writes with a snapshot, and from appending to their log.
+    pub fn protect_atomic_writes(&self, snapshot: TakeSnapshot) {
+        self.node.snapshot.get_or_init(|| snapshot);
+        for queue in self.queues() {
+            queue.has_node.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Makes every log open wait for `claim`, which keeps two stores of a node from having the same log.
     pub fn set_claim(&self, claim: Claim) {
         self.node.claim.get_or_init(|| claim);

@@ -52,6 +52,8 @@ pub struct ReplicaUpdate {
     pub(super) batches: Vec<StoredBatch>,
     /// The topic keys of the encrypted batches. If there are any, they are encoded after the batches, with a checksum.
     pub(super) keys: Vec<WrappedKey>,
+    /// The leader epoch of the record before [`ReplicaUpdate::first`], if the replica knows it. It is not encoded.
+    pub(super) prior_epoch: Option<u64>,
 }
 
 impl ReplicaUpdate {
@@ -81,6 +83,29 @@ impl ReplicaUpdate {
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// The offset from which the replica continues if it keeps none of its records, or else has no truncation to make.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first(&self) -> Offset {
+        let from = self.matched().unwrap_or_default().max(self.leader_start);
+        // The leader's start may be inside its first batch, which is copied whole.
+        self.batches.first().map_or(from, |first| first.first().min(from))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_start(&self) -> Offset {
+        self.leader_start
+    }
+
+    /// Adds what the leader of a role has sent beside the update. A leader without a high watermark has acknowledged all
+    /// of its records.
+    #[doc(hidden)]
+    pub fn complete(&mut self, high_watermark: Option<Offset>, prior_epoch: Option<u64>) {
+        self.high_watermark = high_watermark.or(self.high_watermark).or(Some(self.end));
+        self.prior_epoch = prior_epoch;
     }
 
     /// Adds the result of [`ReplicaUpdate::to_bytes`] to `bytes`.
@@ -188,6 +213,7 @@ fn decode(buffer: &Arc<ReadBytes>, range: Range<usize>) -> Option<ReplicaUpdate>
     let proof = keys.first().copied().filter(|_| flags & HAS_PROOF != 0);
     Some(ReplicaUpdate {
         keys,
+        prior_epoch: None,
         position: ReplicaPosition { end: Offset(position), last_epoch: (flags & HAS_EPOCH != 0).then_some(last_epoch) },
         has_diverged: flags & HAS_DIVERGED != 0,
         epoch,

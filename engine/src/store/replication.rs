@@ -1,13 +1,17 @@
-//! Leader epochs, the high watermark, and copying a log to a replica.
+//! Leader epochs, the high watermark, and reading the updates for a replica.
 
 use super::{Appending, Log, PendingOperation, ReadOptions, ReplicaPosition, ReplicaUpdate};
 use crate::batch::Batch;
 use crate::error::{Overloaded, ReadError, ReplicationError};
-use crate::format::batch::BatchHeader;
-use crate::id::Offset;
+use crate::id::{Offset, SegmentId};
 use crate::log::{AppendPosition, Level};
 use crate::pending::{Pending, pair};
-use crate::shard::protocol::{Operation, ReplicaChange, Truncated};
+use crate::shard::protocol::{Command, Operation, ReplicaChange, Truncated};
+use std::sync::atomic::Ordering;
+use strandline_disk::{DiskError, Errno, OperationKind, Position};
+
+pub(super) const OFFSETS_OF_ONE_DRIVE: &str =
+    "a copy of one drive's consumer offsets, which lacks those of the other drives (replicate through roles instead)";
 
 impl Log {
     /// Like [`Log::append_with`], as the leader of `epoch`. A new epoch is recorded durably before its first batch.
@@ -54,7 +58,7 @@ impl Log {
 
     /// Raises the high watermark, at most to the durable end, and returns it. Does nothing if none is set.
     ///
-    /// This does no I/O. The value is saved with each retention pass and at close, so a crash may lower it.
+    /// This does not wait for I/O. The value is saved within about a second, so a crash may lower it.
     pub fn advance_high_watermark(&self, offset: Offset) -> Option<Offset> {
         self.raise_high_watermark(offset);
         self.shared.wake_tailing_readers();
@@ -64,17 +68,26 @@ impl Log {
     /// Like [`Log::advance_high_watermark`], without waking readers. Returns whether the watermark moved.
     #[doc(hidden)]
     pub fn raise_high_watermark(&self, offset: Offset) -> bool {
-        self.shared.replica.with(|replica| {
+        let has_moved = self.shared.replica.with(|replica| {
             let old = replica.high_watermark;
             replica.high_watermark = old.map(|old| old.max(offset.min(self.latest())));
             replica.high_watermark != old
-        })
+        });
+        if has_moved && !self.shared.replica.is_save_due.swap(true, Ordering::AcqRel) {
+            self.queue.push(Command::WatermarkRaised { log: self.number });
+        }
+        has_moved
     }
 
     /// Atomically drops all records and leader epochs, and makes the log start and end at `start`.
     pub fn reset(&self, start: Offset) -> PendingOperation<Truncated> {
+        self.reset_in_epoch(start, 0)
+    }
+
+    /// Like [`Log::reset`], but keeps `epoch` as that of the record before `start`.
+    pub(super) fn reset_in_epoch(&self, start: Offset, epoch: u64) -> PendingOperation<Truncated> {
         self.queue.faults.forget_unverified(self.id());
-        self.request(|answer| Operation::Reset { start, answer })
+        self.request(|answer| Operation::Reset { start, epoch, answer })
     }
 
     /// On a replica: the request for its leader's [`Log::fetch_for_replica`].
@@ -91,21 +104,32 @@ impl Log {
     /// # Errors
     /// As [`Log::read`].
     pub async fn fetch_for_replica(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
-        self.fetch_update(position, bytes, false).await
+        if self.is_offsets_of_one_drive() {
+            let segment = SegmentId { log: self.id().clone(), seq: Default::default() };
+            let source = DiskError::new(OperationKind::Open, OFFSETS_OF_ONE_DRIVE, Errno::NOTSUP);
+            return Err(ReadError::Disk { segment, position: Position(0), source });
+        }
+        self.fetch_update(position, bytes, Offset(u64::MAX), false).await
     }
 
-    /// Like [`Log::fetch_for_replica`]. A replica that `is_verified` has had its records compared, and gets no
-    /// fingerprint.
+    /// Whether it holds the consumer offsets of one of several drives.
+    pub(super) fn is_offsets_of_one_drive(&self) -> bool {
+        self.queue.may_hang() && self.id().topic.as_bytes() == b"__consumer_offsets"
+    }
+
+    /// Like [`Log::fetch_for_replica`], for the records below `limit`. A replica that `is_verified` has had its records
+    /// compared, and gets no fingerprint.
     #[doc(hidden)]
     pub async fn fetch_update(
         &self,
         position: ReplicaPosition,
         bytes: usize,
+        limit: Offset,
         is_verified: bool,
     ) -> Result<ReplicaUpdate, ReadError> {
         loop {
             let (truncations, start) = (self.shared.cuts(), self.earliest());
-            let update = self.read_update(position, bytes, is_verified).await;
+            let update = self.read_update(position, bytes, limit, is_verified).await;
             if truncations == self.shared.cuts() && (update.is_ok() || start == self.earliest()) {
                 return update;
             }
@@ -116,6 +140,7 @@ impl Log {
         &self,
         position: ReplicaPosition,
         bytes: usize,
+        limit: Offset,
         is_verified: bool,
     ) -> Result<ReplicaUpdate, ReadError> {
         let leader_start = self.earliest();
@@ -134,9 +159,10 @@ impl Log {
             return Ok(ReplicaUpdate { has_diverged: true, epoch, end, ..update });
         }
         let compares = position.end > leader_start && !is_verified;
-        let fingerprint = if compares { self.fingerprint(position.end).await? } else { None };
+        let fingerprint = if compares { Box::pin(self.fingerprint(position.end)).await? } else { None };
         // The end is read first: the epochs below it are final.
-        let (from, durable_end) = (position.end.max(leader_start), self.latest());
+        let from = position.end.max(leader_start);
+        let durable_end = self.latest().min(limit.max(from));
         let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
         let mut read = self.read_stored(from, ReadOptions { bytes, past_durable: true }).await?;
         read.cut(from, end);
@@ -150,97 +176,6 @@ impl Log {
         })
     }
 
-    /// On a replica: durably applies the leader's update, and adopts its start offset and high watermark. Records that
-    /// the leader does not have are truncated. Nothing else may append meanwhile.
-    ///
-    /// ```no_run
-    /// # async fn copy(leader: &strandline::Log, replica: &strandline::Log) -> Result<(), Box<dyn std::error::Error>> {
-    /// loop {
-    ///     let update = leader.fetch_for_replica(replica.replica_position(), 1 << 20).await?;
-    ///     replica.replicate(&update).await?;
-    ///     if update.is_caught_up() {
-    ///         return Ok(());
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`ReplicationError`]. After an error, a crash or cancellation, a part may be applied: fetch again. Only
-    /// [`ReplicationError::Diverged`] needs a decision, such as [`Log::reset`].
-    pub async fn replicate(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
-        // A cancelled update, or an append from when this log was the leader, may still be in flight.
-        self.flush().await?;
-        self.apply_update(update).await
-    }
-
-    /// Like [`Log::replicate`], if nothing is in flight.
-    #[doc(hidden)]
-    pub async fn apply_update(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
-        let refusals = self.refusals();
-        if update.position != self.replica_position() {
-            return Err(ReplicationError::StaleUpdate { end: self.latest() });
-        }
-        if update.leader_epoch < self.leader_epoch() {
-            return Err(ReplicationError::StaleEpoch { epoch: update.leader_epoch, current: self.leader_epoch() });
-        }
-        self.set_replica(true);
-        if let Some(end) = self.truncation_by(update) {
-            let keeps_nothing = end < self.earliest().max(update.leader_start);
-            if keeps_nothing { self.reset(update.leader_start) } else { self.truncate_to(end) }.await?;
-            return Ok(());
-        }
-        if let Some(fingerprint) = update.fingerprint
-            && self.contradicts(update.position.end, fingerprint).await?
-        {
-            return Err(ReplicationError::Diverged { end: update.position.end });
-        }
-        // The leader's start may be inside its first batch, which is copied whole.
-        let from = update.position.end.max(update.leader_start);
-        let from = update.batches.first().map_or(from, |first| first.first().min(from));
-        let (copies, log) = (batches_with_gaps(update, from), self.for_stored_records());
-        if let Some((_, copy)) = copies.iter().find(|(_, copy)| log.too_large(copy).is_some()) {
-            // The error names the configured limit, which is the one to raise.
-            self.too_large(copy).map_or(Ok(()), Err)?;
-        }
-        self.import_keys(&update.keys, &update.batches).await?;
-        if update.high_watermark.is_some() != self.high_watermark().is_some() {
-            self.set_high_watermark(update.high_watermark.map(|_| Offset(0))).await?;
-        }
-        if from < update.position.end && from >= self.earliest() {
-            // The replica has a gap that ends inside the leader's batch.
-            self.truncate_to(from).await?;
-            return Ok(());
-        }
-        // Records below the leader's start cannot be compared, so they are dropped before any append.
-        if from != update.position.end || (from <= update.leader_start && from > self.earliest()) {
-            self.reset(from).await?;
-        }
-        if update.epoch != self.leader_epoch() || copies.iter().any(|(_, copy)| copy.span != copy.record_count) {
-            self.change_replica(ReplicaChange::Copy(update.epoch, from)).await?; // This also checks the format.
-        }
-        let mut appends = Vec::with_capacity(copies.len());
-        for (first, copy) in copies {
-            appends.push(log.submit_when_room(copy, AppendPosition::AtBehind(first, refusals)).await);
-        }
-        for append in appends {
-            append.await?;
-        }
-        if update.leader_start > self.earliest() {
-            self.trim(update.leader_start).await?;
-        }
-        self.advance_high_watermark(update.high_watermark.unwrap_or_default());
-        Ok(())
-    }
-
-    /// On a replica: where its records start to differ from the leader's, if the update says so.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn truncation_by(&self, update: &ReplicaUpdate) -> Option<Offset> {
-        let own_end = || self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1;
-        update.has_diverged.then(|| update.end.min(own_end()))
-    }
-
     /// The leader epoch of the record at `offset`.
     #[doc(hidden)]
     #[must_use]
@@ -248,24 +183,16 @@ impl Log {
         self.shared.replica.with(|replica| replica.epoch_at(offset))
     }
 
-    fn change_replica(&self, change: ReplicaChange) -> Pending<Result<Offset, ReplicationError>> {
+    /// The leader epoch of the record before `end`, even if that was the last to be trimmed. 0 if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn epoch_before(&self, end: Offset) -> u64 {
+        end.0.checked_sub(1).map_or(0, |last| self.epoch_at(Offset(last)))
+    }
+
+    pub(super) fn change_replica(&self, change: ReplicaChange) -> Pending<Result<Offset, ReplicationError>> {
         let (answer, pending) = pair();
         self.submit_operation(Operation::Replica { change, answer });
         pending
     }
-}
-
-/// The batches of an update, and an empty batch for each gap in their offsets. Each comes with its first offset.
-fn batches_with_gaps(update: &ReplicaUpdate, mut next: Offset) -> Vec<(Offset, Batch)> {
-    let mut copies = Vec::new();
-    for batch in update.batches.iter().map(Some).chain([None]) {
-        let first = batch.map_or(update.end, |batch| batch.first());
-        let gap = BatchHeader { first: next, end: first.min(next.plus(u32::MAX.into())), ..BatchHeader::default() };
-        copies.extend((gap.end > next).then(|| (next, Batch::copy(&gap, &[]))));
-        // The next update continues a longer gap.
-        let Some(batch) = batch.filter(|_| gap.end == first) else { break };
-        copies.push((first, Batch::copy(batch.header(), batch.payload())));
-        next = batch.end();
-    }
-    copies
 }

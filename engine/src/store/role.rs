@@ -1,11 +1,14 @@
 //! The engine's part of leader and replica roles: whether a log accepts appends, and watching it for changes.
 
 use super::Log;
-use crate::error::AppendError;
+use crate::error::{AppendError, ReplicationError};
+use crate::format::provenance::{Provenance, ProvenanceChange};
 use crate::id::Offset;
 use crate::log::SharedLog;
 use crate::log::waiters::{Waiter, WaiterKey};
+use crate::policy::FORMAT_6_LEVEL;
 use crate::role::StoredRole;
+use crate::shard::protocol::ReplicaChange;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::Waker;
@@ -16,6 +19,36 @@ impl Log {
     /// not block.
     pub fn fence_limit(&self) -> Option<Offset> {
         self.shared.access.fence()
+    }
+
+    pub fn stored_role(&self) -> Option<StoredRole> {
+        self.fence_limit().and_then(StoredRole::from_fence)
+    }
+
+    pub fn has_format_6(&self) -> bool {
+        self.key_rule.field_level() >= FORMAT_6_LEVEL
+    }
+
+    pub fn provenance(&self) -> Provenance {
+        self.shared.replica.with(|replica| replica.provenance())
+    }
+
+    /// Durably makes a change, unless it has no effect or the store's format cannot hold it.
+    pub async fn change_provenance(&self, change: ProvenanceChange) -> Result<(), ReplicationError> {
+        let old = self.provenance();
+        if old.changed(change, self.latest()) != old && self.has_format_6() {
+            self.change_replica(ReplicaChange::Provenance(change)).await?;
+        }
+        Ok(())
+    }
+
+    pub fn hold_tombstones(&self) -> TombstoneHold {
+        self.shared.replica.tombstone_holds.fetch_add(1, SeqCst);
+        TombstoneHold(self.shared.clone())
+    }
+
+    pub fn holds_tombstones(&self) -> bool {
+        self.shared.replica.tombstone_holds.load(SeqCst) > 0
     }
 
     /// Lets appends pass the fence of a leader's role, until the store is closed.
@@ -51,6 +84,17 @@ impl Log {
 
     pub fn wake_watchers(&self) {
         self.shared.wake_tailing_readers();
+    }
+}
+
+/// Keeps compaction from dropping a log's tombstones.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct TombstoneHold(Arc<SharedLog>);
+
+impl Drop for TombstoneHold {
+    fn drop(&mut self) {
+        self.0.replica.tombstone_holds.fetch_sub(1, SeqCst);
     }
 }
 

@@ -51,6 +51,13 @@ impl Store {
     /// # Errors
     /// [`SnapshotError`]. A partial snapshot may remain, without its marker file.
     pub fn snapshot(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
+        let by_node = self.node.snapshot.get().and_then(|take| take(self, name, actor));
+        by_node.unwrap_or_else(|| self.snapshot_now(name, actor))
+    }
+
+    /// Like [`Store::snapshot`], for a node that has paused its atomic writes.
+    #[doc(hidden)]
+    pub fn snapshot_now(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
         self.audited(actor, || self.take_snapshot(name), |_| AuditEvent::SnapshotTaken { name: name.to_owned() })
     }
 

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use strandline_embed::{AtomicWrite, Batch, Log, Policy, Record, Result, Strandline, Subscription};
 
 const LOGS: usize = 100;
+/// The fetches that a replica has in flight.
+const LANES: usize = 2;
 const IDLE_PARTITIONS: u32 = 10_000;
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -105,9 +107,9 @@ async fn consume(logs: Vec<Log>, case: &str) -> Result<()> {
     }
 }
 
-async fn replicate(leader: Strandline, replica: Strandline) -> Result<()> {
+async fn replicate(leader: Strandline, replica: Strandline, lane: usize) -> Result<()> {
     loop {
-        let request = replica.fetch_request(2, 1)?;
+        let request = replica.pipelined_fetch_request(2, 1, lane)?;
         let response = leader.serve_fetch_async(&request, 4 << 20, Duration::from_millis(500)).await?;
         replica.apply_fetch_async(response).await?;
     }
@@ -131,7 +133,9 @@ async fn measure(case: Case, tasks: u64, time: Duration) -> Result<f64> {
     if case.load == Load::Replicated {
         let (replica, _, copies) = open(&directory.path().join("replica"), case.has_idle)?;
         assign_roles(&all, &copies).await?;
-        running.spawn_local(replicate(store.clone(), replica.clone()));
+        for lane in 0..LANES {
+            running.spawn_local(replicate(store.clone(), replica.clone(), lane));
+        }
         stores.push(replica);
         for log in &all {
             log.append_replicated_async(log.batch(), Duration::from_secs(60)).await?;

@@ -126,7 +126,8 @@ fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
     first.store.close()?;
     assert!(network.join().is_ok_and(|ended| ended.is_err_and(|error| error.is_closed())));
 
-    second.partitions().try_for_each(|log| log.become_leader(2, &[]))?;
+    let inherited = Vec::from_iter(second.partitions());
+    second.store.become_leader_of(&Vec::from_iter(inherited.iter().map(|log| (log, 2, &[][..]))))?;
     work(&second, usize::MAX)?;
     let distinct = std::collections::BTreeSet::from_iter(&done).len();
     assert_eq!((done.len(), distinct, second.leases.rows()?.len()), (20, 20, 0));

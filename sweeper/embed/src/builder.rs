@@ -6,7 +6,6 @@ use crate::admin::{Admin, Sources};
 use strandline_sweeper::node::{Node, Rolling};
 
 use crate::handle::{Services, Strandline};
-use crate::replication::OpenReplication;
 use crate::root::Root;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -207,6 +206,7 @@ struct Plan {
 impl Plan {
     fn start(self) -> Result<Services> {
         let node = Node::open_drives(self.options, &self.drives)?.start(self.schedule, self.pins)?;
+        node.replication().set_timeout(self.replica_timeout);
         #[cfg(feature = "ops")]
         let admin = {
             let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;
@@ -223,7 +223,6 @@ impl Plan {
             #[cfg(feature = "ops")]
             admin,
             exporters: Default::default(),
-            replication: OpenReplication::new(self.replica_timeout),
             node,
         })
     }

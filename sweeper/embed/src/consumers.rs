@@ -22,11 +22,10 @@ pub struct Lag {
 }
 
 impl Log {
-    /// The change that commits `offset`.
-    pub(crate) fn position(&self, offset: u64) -> Result<(strandline::Log, Option<Committed>)> {
+    /// The offset to store for a commit of `offset`.
+    pub(crate) fn position(&self, offset: u64) -> Result<i64> {
         let offset = self.cursors.correct(&self.inner, offset);
-        let offset = offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))?;
-        Ok((self.inner.clone(), Some(Committed::new(offset))))
+        offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))
     }
 }
 
@@ -44,11 +43,12 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::commit`]. Concurrent commits share their disk writes.
     pub async fn commit_async(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
-        let term = self.term_of(&log.inner)?;
-        let change = log.position(offset)?;
+        let confirmation = self.confirmation(&log.inner)?;
+        let change = (log.inner.clone(), Some(Committed::new(log.position(offset)?)));
         let group = group.to_owned();
         self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await?;
-        self.await_replicas(term.as_slice()).await
+        let Some(confirmation) = confirmation else { return Ok(()) };
+        Ok(confirmation.of_commits().wait().await?)
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
@@ -69,10 +69,8 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::delete_consumer_group`].
     pub async fn delete_consumer_group_async(&self, group: &str) -> Result<()> {
         let group = group.to_owned();
-        let committed = self.node()?.committed_by(&group);
-        let terms = Vec::from_iter(committed.iter().filter_map(|(log, _)| self.term_of(log).ok()?));
-        self.call(|node| async move { Ok(node.delete_group(&group).await?) }).await?;
-        self.await_replicas(&terms).await
+        let confirmation = self.call(|node| async move { Ok(node.delete_replicated_group(&group).await?) }).await?;
+        Ok(confirmation.wait().await?)
     }
 
     /// Reports the next offset that a consumer group will read, for [`Strandline::consumer_lag`], the metrics and the

@@ -1,8 +1,8 @@
 //! One error type for all calls.
 
 use strandline::error::ManifestError;
-use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError, ReplicationError, StoredRole};
-use strandline_sweeper::node::NodeError;
+use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError, StoredRole};
+use strandline_sweeper::node::{NodeError, Reason};
 
 /// A result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
@@ -78,6 +78,9 @@ pub enum Error {
     /// A directory, thread or socket could not be created.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+    /// A new leader does not know yet which of its records are acknowledged. The scan can be repeated.
+    #[error("{0}")]
+    NotReadable(String),
 }
 
 impl From<AppendError> for Error {
@@ -103,24 +106,16 @@ impl From<NodeError> for Error {
             NodeError::Append(error) => error.into(),
             NodeError::Read(error) => error.into(),
             NodeError::Io(error) => error.into(),
-            NodeError::Refused(strandline_sweeper::node::Reason::DriveOffline, why) => Error::DriveOffline(why),
-            NodeError::Refused(strandline_sweeper::node::Reason::NotLeader, why) => Error::NotLeader(why),
+            NodeError::Refused(Reason::DriveOffline, why) => Error::DriveOffline(why),
+            NodeError::Refused(Reason::NotLeader, why) => Error::NotLeader(why),
+            NodeError::Refused(Reason::Conflict, why) => Error::Conflict(why),
+            NodeError::Refused(Reason::Unconfirmed, why) => Error::Unconfirmed(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }
 }
 
 impl Error {
-    pub(crate) fn from_replication(error: ReplicationError) -> Error {
-        match error {
-            ReplicationError::Read(error) => error.into(),
-            ReplicationError::Append(error) => error.into(),
-            ReplicationError::Operation(error) => error.into(),
-            ReplicationError::StaleEpoch { .. } => Error::NotLeader(error.to_string()),
-            error => Error::Invalid(error.to_string()),
-        }
-    }
-
     /// Whether [`Log::append_at`](crate::Log::append_at) found the log at another offset, or this is [`Error::Conflict`].
     #[must_use]
     pub fn is_conflict(&self) -> bool {
@@ -172,6 +167,7 @@ impl Error {
                 ManifestError::Disk(source) | ManifestError::Latched(source),
             )) => is_device(source),
             Error::DriveOffline(_)
+            | Error::NotReadable(_)
             | Error::Append(AppendError::ShardGone)
             | Error::Log(LogError::ShardGone)
             | Error::Policy(PolicyError::ShardGone)

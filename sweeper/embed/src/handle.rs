@@ -5,7 +5,6 @@ use strandline::outlined::boxed_send;
 use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
-use crate::replication::OpenReplication;
 use crate::root::Claim;
 use crate::{Error, Result};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +19,6 @@ pub(crate) struct Services {
     #[cfg(feature = "ops")]
     pub admin: crate::admin::Admin,
     pub exporters: Exporters,
-    pub replication: OpenReplication,
     pub node: Node,
 }
 

@@ -46,13 +46,14 @@ mod cursors;
 mod drives;
 mod entry;
 mod error;
+mod fetch;
 mod handle;
 mod log;
 mod monitoring;
 mod multi;
 mod policies;
 mod records;
-mod replication;
+mod roles;
 mod root;
 mod subscription;
 mod table;
@@ -67,9 +68,7 @@ pub use error::{Error, Result};
 pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Follow, Records};
-pub use replication::Role;
-#[doc(hidden)]
-pub use replication::reencode_fetch_message;
+pub use roles::Role;
 pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;
@@ -82,6 +81,8 @@ pub use strandline_ops::settings::Reloaded;
 #[cfg(feature = "remote")]
 pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;
-pub use strandline_sweeper::node::{DriveInfo, DriveStatus};
+#[doc(hidden)]
+pub use strandline_sweeper::node::reencode_fetch_message;
+pub use strandline_sweeper::node::{DriveInfo, DriveStatus, PartitionRole, ReplicaStatus, ReplicationStatus};
 pub use subscription::Subscription;
 pub use table::Table;

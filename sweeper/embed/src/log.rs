@@ -98,14 +98,15 @@ impl Log {
     }
 
     /// The records from exactly `from` to the log's current end. The iterator blocks on reads. If the store
-    /// closes first, it ends with an error, so that a partial scan is never taken for a complete one.
+    /// closes first, it ends with an error, so that a partial scan is never taken for a complete one. A new leader
+    /// first waits for its replicas, and fails with [`Error::NotReadable`](crate::Error::NotReadable) if they take too long.
     pub fn records(&self, from: u64) -> Records {
         Records(self.records_async(from))
     }
 
     /// The non-blocking form of [`Log::records`].
     pub fn records_async(&self, from: u64) -> Follow {
-        Follow::new(self, from, Some(self.offsets().end))
+        Follow::scan(self, from)
     }
 
     /// A stream of the records from exactly `from` on, which waits for new ones until the store closes.

@@ -1,7 +1,9 @@
 //! Reads records one at a time, without copying them.
 
 use crate::cursors::{Cursor, Read};
-use crate::{Entries, Entry, Log, Result, Strandline};
+use crate::roles::not_readable;
+use crate::{Entries, Entry, Error, Log, Result, Strandline};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use std::future::poll_fn;
 use std::ops::Range;
@@ -16,6 +18,8 @@ enum Source {
     Tail(Follower),
     /// Each read comes with the log's count of truncations at that time.
     Scan(BoxStream<'static, std::result::Result<(ReadBatches, u64), ReadError>>),
+    /// A scan of a new leader, whose end is not known yet.
+    Unreadable(BoxFuture<'static, bool>),
     Ended,
 }
 
@@ -54,6 +58,16 @@ pub struct Follow {
 }
 
 impl Follow {
+    /// Reads to the log's current end.
+    pub(crate) fn scan(log: &Log, from: u64) -> Follow {
+        let readable = log._store.as_ref().and_then(|store| store.until_readable(&log.inner));
+        let mut scan = Follow::new(log, from, Some(log.offsets().end));
+        if let Some(readable) = readable {
+            scan.source = Source::Unreadable(Box::pin(async { readable.wait().await.is_ok() }));
+        }
+        scan
+    }
+
     pub(crate) fn new(log: &Log, from: u64, end: Option<u64>) -> Follow {
         let follower = log.inner.follower(Offset(from));
         let source = match end {
@@ -132,6 +146,14 @@ impl Follow {
                     read.map(|read| Ok((read?, follower.cuts())))
                 }
                 Source::Scan(reads) => ready!(reads.poll_next_unpin(context)),
+                Source::Unreadable(readable) => {
+                    if !ready!(readable.as_mut().poll(context)) {
+                        return Poll::Ready(Err(Error::NotReadable(not_readable(&self.log))));
+                    }
+                    self.offsets.end = self.log.high_watermark().unwrap_or(self.log.latest()).0;
+                    self.source = scan(self.log.follower(Offset(self.offsets.start)), self.offsets.end);
+                    continue;
+                }
                 Source::Ended => None,
             };
             let Some(read) = read else { break };

@@ -1,8 +1,9 @@
 //! A small durable map.
 
 use crate::policies::ACTOR;
+use crate::roles::not_readable;
 use crate::topics::topic_of;
-use crate::{AtomicWrite, Log, Result, Strandline};
+use crate::{AtomicWrite, Error, Log, Result, Strandline};
 use std::collections::BTreeMap;
 use strandline::pending::block_on;
 
@@ -43,7 +44,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::get`].
     pub async fn get_async(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.store.await_readable(self.inner.log()).await?;
+        self.await_readable().await?;
         Ok(self.inner.get(key.as_ref()).await?)
     }
 
@@ -55,7 +56,7 @@ impl Table {
 
     /// The non-blocking form of [`Table::rows`].
     pub async fn rows_async(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-        self.store.await_readable(self.inner.log()).await?;
+        self.await_readable().await?;
         Ok(self.inner.rows().await?)
     }
 
@@ -100,7 +101,7 @@ impl Table {
         value: Option<&[u8]>,
     ) -> Result<bool> {
         let key = key.as_ref();
-        if self.store.term_of(self.inner.log())?.is_none() {
+        if self.inner.log().stored_role().is_none() {
             return Ok(self.inner.compare_and_set(key, expected, value).await?);
         }
         // The rows in memory lack the writes that await their replicas.
@@ -117,8 +118,14 @@ impl Table {
     }
 
     async fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let term = self.store.term_of(self.inner.log())?;
+        let confirmation = self.store.confirmation(self.inner.log())?;
         self.inner.set(key, value).await?;
-        self.store.await_replicas(term.as_slice()).await
+        let Some(confirmation) = confirmation else { return Ok(()) };
+        Ok(confirmation.of_records().wait().await?)
+    }
+
+    async fn await_readable(&self) -> Result<()> {
+        let Some(readable) = self.store.until_readable(self.inner.log()) else { return Ok(()) };
+        readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log())))
     }
 }

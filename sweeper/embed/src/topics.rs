@@ -78,7 +78,7 @@ impl Strandline {
     /// completes after a cancellation or a crash too. Internal topics and Raft's are refused.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
         match self.node()?.delete_topic(&topic_of(topic)?, ACTOR) {
-            Ok(_) | Err(NodeError::Refused(Reason::NoSuchTopic, _)) => self.end_deleted_terms(),
+            Ok(_) | Err(NodeError::Refused(Reason::NoSuchTopic, _)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

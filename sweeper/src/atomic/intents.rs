@@ -15,6 +15,7 @@ use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, Ran
 /// A record is stored in chunks, each a batch of its own. Its key has these flags.
 const FIRST_CHUNK: u8 = 1;
 const LAST_CHUNK: u8 = 2;
+const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
 /// A batch that a round has yet to append.
@@ -107,7 +108,7 @@ impl IntentLog {
 
     /// Sets the underlying log, once its topic exists.
     pub fn set_log(&self, log: &Log) {
-        *lock(&self.log) = Some(log.for_stored_records());
+        *lock(&self.log) = Some(log.clone());
     }
 
     /// Why some of the drive's logs reject appends, or why a round is still unfinished. Does not block.
@@ -162,7 +163,10 @@ impl IntentLog {
     /// Starts to append records. Nothing else may be in flight.
     pub(super) fn append(&self, records: &[Vec<u8>]) -> Result<Storing, AppendError> {
         let log = self.log()?;
-        let chunk_bytes = CHUNK_BYTES_MAX.min(log.batch_bytes_max() / 2);
+        // Any segment fits a batch of the configured limit, and one of the least size.
+        let fitting_bytes = (log.batch_bytes_max() / 2).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
+        let log = log.for_stored_records();
+        let chunk_bytes = fitting_bytes.min(log.batch_bytes_max() / 2);
         let end = log.latest();
         let mut batches = Vec::new();
         for record in records {

@@ -32,8 +32,20 @@ pub type CheckError = Box<dyn std::error::Error + Send + Sync>;
 /// The offsets of each part.
 pub type WriteResult = Result<Vec<Range<u64>>, WriteError>;
 
-#[derive(Debug)]
+/// What a write's check adds to it, for one round.
+#[derive(Default)]
+pub struct Addition {
+    pub parts: Vec<(usize, Batch)>,
+    /// Learns whether all parts were stored. If not, the logs that may yet get theirs are blocked by then.
+    pub on_end: Option<Box<dyn FnOnce(bool)>>,
+}
+
+/// Gets the offsets that the write would have in each of its logs. `None` returns the write to its caller.
+pub type Check = dyn Fn(&[Range<u64>]) -> Result<Option<Addition>, CheckError> + Send;
+
 pub enum WriteError {
+    /// Its check cannot run yet. It can be submitted again, with a new `done`.
+    NotReady(Box<Write>),
     /// Nothing was written, and nothing will be.
     Refused(AppendError),
     /// The caller's check failed, so nothing was written.
@@ -53,7 +65,7 @@ pub struct Write {
     pub read_keys: Vec<(usize, Vec<u8>)>,
     pub changed_keys: Vec<(usize, Vec<u8>)>,
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
-    pub check: Box<dyn Fn() -> Result<(), CheckError> + Send>,
+    pub check: Box<Check>,
     pub done: Box<dyn FnOnce(WriteResult) + Send>,
     /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
     pub caller: Weak<()>,

@@ -2,7 +2,7 @@
 
 use super::intents::{NotStored, Part, Unfinished};
 use super::record::{self, RoundId};
-use super::{Drives, Participant, Write, WriteError};
+use super::{Addition, Drives, Participant, Write, WriteError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use strandline::outlined;
 use strandline::pending::block_on;
@@ -24,6 +24,9 @@ struct Admitted {
     write: Write,
     /// For each part: its target, and its offsets.
     places: Vec<(usize, std::ops::Range<u64>)>,
+    /// How many of the parts are the write's own. Its check has added the rest.
+    own_parts: usize,
+    on_end: Option<Box<dyn FnOnce(bool)>>,
 }
 
 struct Round<'a> {
@@ -86,7 +89,7 @@ impl Round<'_> {
     }
 
     /// Checks a write's conditions, and assigns its offsets.
-    fn admit(&mut self, write: Write) {
+    fn admit(&mut self, mut write: Write) {
         let own = Vec::from_iter(write.logs.iter().map(|log| self.indexes[&log.handle_id()]));
         if let Some(error) = own.iter().find_map(|target| self.targets[*target].drive.clone().err()) {
             return (write.done)(Err(WriteError::Refused(error)));
@@ -110,16 +113,28 @@ impl Round<'_> {
                 return (write.done)(Err(WriteError::Refused(error)));
             }
         }
-        if let Err(error) = (write.check)() {
-            return (write.done)(Err(WriteError::Check(error)));
+        let mut spans =
+            Vec::from_iter(own.iter().map(|target| self.targets[*target].end.0..self.targets[*target].end.0));
+        for (log, batch) in &write.parts {
+            spans[*log].end += u64::from(batch.record_count());
         }
+        let Addition { parts, on_end } = match (write.check)(&spans) {
+            Ok(Some(addition)) => addition,
+            Ok(None) => {
+                let done = std::mem::replace(&mut write.done, Box::new(drop));
+                return done(Err(WriteError::NotReady(Box::new(write))));
+            }
+            Err(error) => return (write.done)(Err(WriteError::Check(error))),
+        };
+        let own_parts = write.parts.len();
+        write.parts.extend(parts);
         self.changed_keys.extend(write.changed_keys.iter().map(|(log, key)| (own[*log], key.clone())));
         let places = Vec::from_iter(write.parts.iter().map(|(log, batch)| {
             let end = &mut self.targets[own[*log]].end;
             let first = std::mem::replace(end, end.plus(batch.record_count().into()));
             (own[*log], first.0..end.0)
         }));
-        self.admitted.push(Admitted { write, places });
+        self.admitted.push(Admitted { write, places, own_parts, on_end });
     }
 
     fn drive_of(&self, target: usize) -> usize {
@@ -153,7 +168,7 @@ impl Round<'_> {
     /// Appends the parts. Those that fail are retried later, and block their logs until then.
     fn commit(&mut self, records: &BTreeMap<usize, Vec<u8>>, all: &impl Drives) {
         let mut batches = Vec::new();
-        for Admitted { write, places } in &mut self.admitted {
+        for Admitted { write, places, .. } in &mut self.admitted {
             for ((target, offsets), (_, batch)) in places.iter().zip(write.parts.drain(..)) {
                 batches.push((&self.targets[*target].log, Offset(offsets.start), batch));
             }
@@ -161,8 +176,11 @@ impl Round<'_> {
         let mut appends = Log::append_reserved(batches).into_iter();
         let mut errors = Vec::new();
         for Admitted { places, .. } in &self.admitted {
-            let outcomes = places.iter().zip(&mut appends).map(|((target, _), mut append)| {
-                append.try_take().unwrap_or_else(|| block_on(self.targets[*target].log.outcome(append)))
+            let outcomes = places.iter().zip(&mut appends).map(|((target, offsets), mut append)| {
+                let outcome = append.try_take().unwrap_or_else(|| block_on(self.targets[*target].log.outcome(append)));
+                outcome.inspect(|receipt| {
+                    assert_eq!(receipt.first.0..receipt.end.0, *offsets, "a part has its reserved offsets")
+                })
             });
             errors.push(outcomes.fold(None, |first, outcome| first.or(outcome.err())));
         }
@@ -176,7 +194,12 @@ impl Round<'_> {
         if !is_complete {
             self.release();
         }
-        for (Admitted { write, places }, error) in std::mem::take(&mut self.admitted).into_iter().zip(errors) {
+        for (Admitted { write, places, on_end, .. }, error) in
+            std::mem::take(&mut self.admitted).into_iter().zip(errors)
+        {
+            if let Some(on_end) = on_end {
+                on_end(error.is_none());
+            }
             let offsets = || places.into_iter().map(|(_, offsets)| offsets).collect();
             (write.done)(error.map_or_else(|| Ok(offsets()), |error| Err(WriteError::InDoubt(error))));
         }
@@ -220,7 +243,11 @@ impl Round<'_> {
         }
         self.release();
         let mut repeated = Vec::new();
-        for Admitted { write, places } in std::mem::take(&mut self.admitted) {
+        for Admitted { mut write, places, own_parts, on_end } in std::mem::take(&mut self.admitted) {
+            write.parts.truncate(own_parts);
+            if let Some(on_end) = on_end {
+                on_end(false);
+            }
             let own = places.iter().find_map(|(target, _)| failures.get(&self.drive_of(*target)));
             match own.or(failures.values().next().filter(|_| !is_final && !places.is_empty())) {
                 Some(failure) if is_final => (write.done)(Err(WriteError::Refused(failure.error.clone()))),

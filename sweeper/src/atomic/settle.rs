@@ -73,6 +73,7 @@ fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, caus
         let Some(round) = state.unfinished.get_mut(&id) else { continue };
         match outcome {
             Some(Outcome::Abandon) => {
+                assert!(!round.is_committed, "a round with a stored part is never abandoned");
                 let logs = Vec::from_iter(round.parts.drain(..).map(|part| part.log));
                 state.abandoned.extend(logs);
             }
@@ -88,7 +89,8 @@ fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, caus
         match awaited.filter(|_| outcome != Some(Outcome::Abandon)) {
             Some(awaited) => _ = causes.entry(*number).or_insert(format!("it waits for drive {awaited}")),
             None => {
-                state.unfinished.remove(&id);
+                let round = state.unfinished.remove(&id);
+                assert!(round.is_some_and(|round| round.parts.is_empty()), "a record stays until its parts are stored");
                 state.needs_trim = true;
             }
         }

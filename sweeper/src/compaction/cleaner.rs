@@ -3,7 +3,7 @@
 //! The first phase maps each key in the dirty part to its latest offset. The second rewrites segments oldest first, so
 //! a tombstone is never removed before the values it deletes. An interrupted compaction keeps its progress.
 
-use super::filters::{MapFilter, RetainFilter};
+use super::filters::{MapFilter, RetainFilter, Tombstones};
 use crate::decide::{Group, GroupLimits, KeyMap, Mapping, Prediction, Segment, State, Survivors, Terms, first_group};
 use crate::runtime::stopping::Stopping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -93,27 +93,27 @@ pub struct Outcome {
 
 /// Compacts as much of a log as fits the key map. Polls `stopping` and reports progress to it.
 pub fn clean(storage: &mut impl CleanerStorage, task: &Task, stopping: &Stopping) -> Outcome {
-    clean_keeping(storage, task, stopping, None)
+    clean_keeping(storage, task, stopping, Tombstones::default())
 }
 
-/// Like [`clean`], but keeps the record just before `kept_end`, even if it is an expired tombstone.
+/// Like [`clean`], but can keep the last tombstone, and reports those that it drops.
 pub(crate) fn clean_keeping(
     storage: &mut impl CleanerStorage,
     task: &Task,
     stopping: &Stopping,
-    kept_end: Option<Offset>,
+    tombstones: Tombstones,
 ) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
     let mut cleaner =
-        Cleaner { storage, kept_end, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
+        Cleaner { storage, tombstones, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
     let ended = cleaner.map().and_then(|survivors| cleaner.write(survivors));
     Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaner.outcome }
 }
 
 struct Cleaner<'a, G> {
     storage: &'a mut G,
-    kept_end: Option<Offset>,
+    tombstones: Tombstones,
     task: &'a Task,
     stopping: &'a Stopping,
     begun: Instant,
@@ -178,7 +178,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
     /// Rewrites the segments group by group. Each replacement is durable before the next starts.
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
-        let filter = Arc::new(Mutex::new(RetainFilter::new(survivors, self.kept_end, self.stopping.clone())));
+        let filter = Arc::new(Mutex::new(RetainFilter::new(survivors, self.tombstones.clone(), self.stopping.clone())));
         let segments = &self.task.segments[..];
         let mut left = &segments[..segments.partition_point(|segment| segment.base < end || segment.end <= end)];
         while let Some(first) = left.first() {

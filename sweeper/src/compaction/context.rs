@@ -1,6 +1,7 @@
 //! The limits and state of one compaction pass, from which each log's task is built.
 
 use super::cleaner::{Ended, Outcome, Task, clean_keeping};
+use super::filters::Tombstones;
 use super::storage::LogStorage;
 use crate::decide::{self, CleanablePrefix, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reading, Terms};
 use crate::inputs::authority;
@@ -103,10 +104,15 @@ impl<'a> PassContext<'a> {
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
         let Some(handle) = self.store.find(&kept.id.topic, kept.id.range)? else { return Ok(None) };
-        let task = self.task(&log, reach, handle.segment_bytes().wait()?);
+        let mut task = self.task(&log, reach, handle.segment_bytes().wait()?);
+        if handle.holds_tombstones() {
+            task.terms.delete_retention_ms = None;
+        }
+        let mut tombstones = Tombstones::default();
         let mut storage = LogStorage {
             store: self.store,
-            log: &kept.id,
+            log: &handle,
+            dropped_end: tombstones.dropped_end.clone(),
             compacting: &compacting,
             stopping: self.stopping,
             dry,
@@ -114,7 +120,8 @@ impl<'a> PassContext<'a> {
         };
         // Some Kafka clients never reach the end of a log whose last offset has no record.
         let keeps_last = defaults.rolls_within_a_minute && self.store.config().erase_within().is_none();
-        let mut outcome = clean_keeping(&mut storage, &task, self.stopping, keeps_last.then_some(info.bounds.end));
+        tombstones.kept_end = keeps_last.then_some(info.bounds.end);
+        let mut outcome = clean_keeping(&mut storage, &task, self.stopping, tombstones);
         // Opaque batches stay dirty, unless the key map filled up and must first advance past them.
         if let Ended::Through(cleaned) = &mut outcome.ended
             && outcome.tally.opaque > 0

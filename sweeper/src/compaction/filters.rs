@@ -2,6 +2,8 @@
 
 use crate::decide::{BatchSpan, Mapping, Survivors, Verdict};
 use crate::runtime::stopping::Stopping;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use strandline::format::batch::BatchHeader;
 use strandline::{CompactionFilter, Offset, StoredRecord};
 
@@ -70,11 +72,19 @@ impl CompactionFilter for MapFilter {
     }
 }
 
+/// What a log needs of its tombstones, beyond their retention.
+#[derive(Clone, Default)]
+pub(crate) struct Tombstones {
+    /// The record just before this offset is never removed.
+    pub(crate) kept_end: Option<Offset>,
+    /// Receives the offset after the last tombstone that the filter has dropped.
+    pub(crate) dropped_end: Arc<AtomicU64>,
+}
+
 /// Selects the records to keep.
 pub(crate) struct RetainFilter {
     pub(crate) survivors: Survivors,
-    /// The record just before this offset is never removed.
-    kept_end: Option<Offset>,
+    tombstones: Tombstones,
     progress: Stopping,
     batch: BatchSpan,
     /// Whether this batch keeps a tombstone. A record without a key never counts as one.
@@ -84,10 +94,10 @@ pub(crate) struct RetainFilter {
 }
 
 impl RetainFilter {
-    pub(crate) fn new(survivors: Survivors, kept_end: Option<Offset>, progress: Stopping) -> RetainFilter {
+    pub(crate) fn new(survivors: Survivors, tombstones: Tombstones, progress: Stopping) -> RetainFilter {
         RetainFilter {
             survivors,
-            kept_end,
+            tombstones,
             progress,
             batch: BatchSpan::default(),
             has_tombstones: false,
@@ -123,7 +133,7 @@ impl CompactionFilter for RetainFilter {
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
         let StoredRecord { offset, key, value, .. } = *record;
         let verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
-        if verdict == Verdict::TombstoneExpired && self.kept_end == Some(offset.plus(1)) {
+        if verdict == Verdict::TombstoneExpired && self.tombstones.kept_end == Some(offset.plus(1)) {
             // Do not count it as a pending tombstone, or its log would be due in every pass.
             self.tally.kept += 1;
             return true;
@@ -131,7 +141,10 @@ impl CompactionFilter for RetainFilter {
         match verdict {
             Verdict::Stays => self.tally.kept += 1,
             Verdict::Superseded => self.tally.superseded += 1,
-            Verdict::TombstoneExpired => self.tally.tombstones += 1,
+            Verdict::TombstoneExpired => {
+                self.tally.tombstones += 1;
+                self.tombstones.dropped_end.fetch_max(offset.0 + 1, Ordering::Relaxed);
+            }
         }
         self.tally.keyless += u64::from(key.is_none());
         match verdict {

@@ -5,13 +5,21 @@ use crate::inputs::approval::Approval;
 use crate::inputs::deregistration::Deregistration;
 use crate::inputs::reply::Refused;
 use crate::runtime::stopping::Stopping;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use strandline::format::provenance::ProvenanceChange;
 use strandline::id::{SegmentId, Seq};
-use strandline::{Compacting, LogId, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted, Store};
+use strandline::pending::block_on;
+use strandline::{
+    Compacting, Log, Merge, Offset, OperationError, ReplicationError, Rewritten, SharedFilter, Sifted, Store,
+};
 
 pub(crate) struct LogStorage<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) log: &'a LogId,
+    pub(crate) log: &'a Log,
+    /// The offset after the last tombstone that a rewrite has dropped.
+    pub(crate) dropped_end: Arc<AtomicU64>,
     pub(crate) compacting: &'a Compacting<'a>,
     pub(crate) stopping: &'a Stopping,
     /// Nothing is written.
@@ -23,14 +31,32 @@ pub(crate) struct LogStorage<'a> {
 impl LogStorage<'_> {
     /// The registry must report each segment as known, or as unknown after an interrupted merge.
     fn check_registry(&self, segments: &[Seq], timeout: Duration) -> Result<(), OperationError> {
-        let ids: Vec<SegmentId> = segments.iter().map(|seq| SegmentId { log: self.log.clone(), seq: *seq }).collect();
+        let ids: Vec<SegmentId> =
+            segments.iter().map(|seq| SegmentId { log: self.log.id().clone(), seq: *seq }).collect();
         let approval = Approval::request(self.store, &ids, Instant::now() + timeout);
         check_all(&ids, |segment| approval.check(segment))
+    }
+
+    /// Precedes the swap, so that no replica can copy the log without a tombstone and not be told.
+    fn record_dropped_tombstones(&self) -> Result<(), OperationError> {
+        if self.log.stored_role().is_none() {
+            return Ok(());
+        }
+        let floor = Offset(self.dropped_end.load(Ordering::Relaxed));
+        block_on(self.log.change_provenance(ProvenanceChange::RaiseTombstoneFloor(floor))).map_err(
+            |error| match error {
+                ReplicationError::Operation(error) => error,
+                error => unreachable!("only the commit can fail: {error}"),
+            },
+        )
     }
 
     /// Deregisters the merged segments. The merge is abandoned unless all succeed.
     fn deregister(&self, merged: &[SegmentId]) -> Result<(), OperationError> {
         let Some(timeout) = self.registry_timeout else { return Ok(()) };
+        if merged.is_empty() {
+            return Ok(());
+        }
         let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + timeout);
         check_all(merged, |segment| deregistration.check(segment))
     }
@@ -52,13 +78,13 @@ impl CleanerStorage for LogStorage<'_> {
         let should_continue = || !self.stopping.is_asked();
         if !self.dry {
             self.registry_timeout.map_or(Ok(()), |timeout| self.check_registry(segments, timeout))?;
-            let mut deregistered = Ok(());
-            let may_merge = |merged: &[SegmentId]| {
-                deregistered = self.deregister(merged);
-                deregistered.is_ok()
+            let mut prepared = Ok(());
+            let may_swap = |merged: &[SegmentId]| {
+                prepared = self.record_dropped_tombstones().and_then(|()| self.deregister(merged));
+                prepared.is_ok()
             };
-            let rewritten = self.compacting.rewrite_while(segments, filter, merge, should_continue, may_merge);
-            return deregistered.and(rewritten);
+            let rewritten = self.compacting.rewrite_if(segments, filter, merge, should_continue, may_swap);
+            return prepared.and(rewritten);
         }
         let sifted = self.compacting.sift_while(segments, Offset(0), filter, should_continue)?;
         let ended = if should_continue() { Rewritten::Changed } else { Rewritten::Stopped };
@@ -66,7 +92,7 @@ impl CleanerStorage for LogStorage<'_> {
     }
 
     fn start(&mut self) -> Option<Offset> {
-        let found = self.store.find(&self.log.topic, self.log.range).ok()?;
+        let found = self.store.find(&self.log.id().topic, self.log.id().range).ok()?;
         found.map(|log| log.bounds().start)
     }
 }

@@ -78,6 +78,12 @@ pub enum Reason {
     BadDrive,
     /// The partition is a replica, or its replicas do not allow the request yet.
     NotLeader,
+    /// A role, an epoch or a fetch message is invalid.
+    BadReplication,
+    /// A condition of an atomic write does not hold, or a replica contradicts its leader.
+    Conflict,
+    /// The replicas have not confirmed a write in time. Unlike after other refusals, it may still take effect.
+    Unconfirmed,
 }
 
 impl Reason {
@@ -104,6 +110,9 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
             NodeError::Refused(Reason::BadDrive, _) => "drive_refused",
             NodeError::Refused(Reason::NotLeader, _) => "not_leader",
+            NodeError::Refused(Reason::BadReplication, _) => "replication_refused",
+            NodeError::Refused(Reason::Conflict, _) => "conflict",
+            NodeError::Refused(Reason::Unconfirmed, _) => "unconfirmed",
             NodeError::Operation(error) => error.code(),
             NodeError::Policy(error) => error.code(),
             NodeError::Log(_) => "no_log",

@@ -1,7 +1,7 @@
-//! [`Node`]: the one owner of a store's topics, consumer offsets and health.
+//! [`Node`]: the one owner of a store's topics, consumer offsets, replication and health.
 //!
-//! A `drive` has everything that is about one store. The `controller` has the list of drives, and changes topics. The
-//! `api` adds the checks and audit events that all front ends share.
+//! A `drive` has everything that is about one store. The `controller` has the list of drives, and changes topics.
+//! `replication` has the roles of the partitions. The `api` adds the checks and audit events that all front ends share.
 
 mod api;
 mod catalog;
@@ -10,6 +10,7 @@ mod drive;
 mod error;
 mod materialized;
 mod problem;
+mod replication;
 mod root;
 mod rows;
 mod ticker;
@@ -18,6 +19,8 @@ mod topic;
 #[doc(hidden)]
 pub use crate::internal::{ATOMIC_TOPIC, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+#[doc(hidden)]
+pub use api::AtomicChanges;
 pub use api::{Deleted, DriveInfo, DriveStatus, GroupOffset, Node, Table, TopicLimits};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 #[doc(hidden)]
@@ -27,6 +30,9 @@ pub use drive::{Committed, Rolling};
 pub use drive::{Drive, is_unfinished};
 pub use error::{NodeError, Reason, Result};
 pub use problem::Problem;
+#[doc(hidden)]
+pub use replication::{Confirmation, Defect, Promotion, Replication, reencode_fetch_message};
+pub use replication::{PartitionRole, ReplicaStatus, ReplicationStatus};
 #[doc(hidden)]
 pub use root::create_directories;
 #[doc(hidden)]

@@ -2,10 +2,12 @@
 
 use super::error::{NodeError, Result};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use strandline::{AppendError, Batch, Cleanup, Log, Policy, Record};
 
 /// A batch of this size fits the smallest segment.
 const BATCH_BYTES: usize = 16 << 10;
+const ROW_OVERHEAD_BYTES: usize = 32;
 
 /// A key with its new value, or with `None` to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -22,6 +24,27 @@ pub(super) fn batch_of(log: &Log, rows: &[Row]) -> Result<Batch> {
         batch.push(&Record { key: Some(key), value: value.as_deref(), ..Record::default() })?;
     }
     Ok(batch.build()?)
+}
+
+/// Divides rows into batches that fit any segment, unless a single row does not.
+pub(super) fn batch_ranges(rows: &[Row]) -> Vec<Range<usize>> {
+    let mut ranges = Vec::<Range<usize>>::new();
+    let mut bytes = 0;
+    for (index, (key, value)) in rows.iter().enumerate() {
+        let own = ROW_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Vec::len);
+        bytes += own;
+        if let Some(last) = ranges.last_mut().filter(|_| bytes <= BATCH_BYTES) {
+            last.end += 1;
+        } else {
+            ranges.push(index..index + 1);
+            bytes = own;
+        }
+    }
+    ranges
+}
+
+pub(super) fn batches_of(log: &Log, rows: &[Row]) -> Result<Vec<Batch>> {
+    batch_ranges(rows).into_iter().map(|range| batch_of(log, &rows[range])).collect()
 }
 
 /// Durably appends any number of rows, in order and in as many batches as they need.

@@ -25,6 +25,10 @@ impl Thread {
 impl Drop for Thread {
     fn drop(&mut self) {
         let Some(handle) = self.handle.take() else { return };
+        if handle.thread().id() == std::thread::current().id() {
+            // A waker that the thread has called has dropped the last handle of its owner.
+            return;
+        }
         if std::process::id() == self.process {
             // The panic hook has already reported any panic.
             let _ = handle.join();

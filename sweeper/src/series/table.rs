@@ -61,7 +61,7 @@ impl Series {
     }
 
     /// Sets a gauge to a fractional value.
-    pub(super) fn set_f64(&self, value: f64, labels: &[&str]) {
+    pub(crate) fn set_f64(&self, value: f64, labels: &[&str]) {
         super::totals::set(self, value, self.with(labels));
     }
 
@@ -105,6 +105,14 @@ series! {
     EXPIRED_UNREAD: Counter "strandline_consumer_expired_offsets_total" [] "Offsets that were deleted before a group had committed them.";
     GROUPS: Gauge "strandline_consumer_groups" [] "Groups with committed offsets.";
     GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit from which new groups cannot commit.";
+    ROLE: Gauge "strandline_partition_role" ["topic", "partition"] "1 on the leader, 2 on a replica, and 0 until the role is given again after a restart.";
+    EPOCH: Gauge "strandline_partition_leader_epoch" ["topic", "partition"] "The leader epoch of the partition's role.";
+    WATERMARK: Gauge "strandline_partition_high_watermark" ["topic", "partition"] "The end of the records that all in-sync replicas have.";
+    IN_SYNC: Gauge "strandline_replica_in_sync" ["topic", "partition", "replica"] "1 if the leader's writes wait for this replica.";
+    REPLICA_LAG: Gauge "strandline_replica_lag" ["topic", "partition", "replica"] "Offsets that a replica of this leader lacks.";
+    REPLICA_LAG_TIME: Gauge "strandline_replica_lag_seconds" ["topic", "partition", "replica"] "For how long that replica has been behind.";
+    CONFLICTS: Gauge "strandline_replication_conflicts" [] "Partitions in which a replica refuses to follow its leader.";
+    STALLED: Gauge "strandline_replication_stalled" [] "Partitions whose replication has been held up for ten seconds.";
     ROLLS: Counter "strandline_rolls_total" [] "Segment rolls.";
     ROLLS_WAITED: Counter "strandline_rolls_waited_total" [] "Rolls that waited for the next segment to be prepared.";
     ENTERS: Counter "strandline_ring_enters_total" [] "System calls that submitted or waited for I/O.";

@@ -23,6 +23,8 @@ pub enum Timer {
     Erase,
     /// Stage appends that back-pressure has delayed.
     Throttle,
+    /// Save the high watermark.
+    Watermark,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +60,7 @@ impl Timers {
             Timer::Retry,
             Timer::Erase,
             Timer::Throttle,
+            Timer::Watermark,
         ] {
             self.clear(log, timer);
         }

@@ -61,7 +61,8 @@ impl Control {
         admitted: Admitted,
     ) {
         let needs_write_back = operation.needs_active_segment() && !core.logs[number].backlog.is_empty();
-        if (operation.truncates() || needs_write_back) && core.logs[number].health.is_resumable() {
+        let changes_role = matches!(operation, Operation::Replica { .. } | Operation::Fence { .. });
+        if (operation.truncates() || needs_write_back || changes_role) && core.logs[number].health.is_resumable() {
             writer.try_resume(core, number);
         }
         if operation.truncates() || matches!(operation, Operation::Trim { .. }) {

@@ -6,10 +6,15 @@ use crate::error::{AppendError, OperationError, ReplicationError};
 use crate::format::entry::Entry;
 use crate::id::Offset;
 use crate::pending::{Answer, pair};
+use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Class, LogNumber, Operation, OperationResult, ReplicaChange};
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
+
+/// The high watermarks that rise within such an interval are saved together at its end.
+const SAVE_INTERVAL_NS: u64 = 1_000_000_000;
+const WATERMARKS_PER_COMMIT: usize = 256;
 
 pub type ReplicaReply = Answer<Result<Offset, ReplicationError>>;
 
@@ -62,6 +67,10 @@ impl<D: Disk> Runner<'_, D> {
                 return answer.give(Ok(end));
             }
             ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) => Entry::LeaderEpoch { log, epoch, start: end },
+            ReplicaChange::Provenance(change) => {
+                let old = self.log().shared.replica.with(|replica| replica.provenance());
+                Entry::Provenance { log, provenance: old.changed(change, end) }
+            }
             ReplicaChange::HighWatermark(offset) => {
                 Entry::HighWatermark { log, offset: offset.map(|offset| offset.min(end).max(self.log().meta.start())) }
             }
@@ -83,6 +92,9 @@ impl<D: Disk> Runner<'_, D> {
                 log.meta.saved_watermark = offset;
                 log.shared.wake_tailing_readers();
             }
+            Ok(Entry::Provenance { provenance, .. }) => {
+                log.shared.replica.with(|replica| replica.set_provenance(provenance))
+            }
             Ok(_) => {}
             Err(error) => {
                 self.core.fail_on_flush_error(&error);
@@ -101,22 +113,44 @@ impl<D: Disk> Runner<'_, D> {
     }
 }
 
-/// Saves the high watermarks that have moved. Losing this only makes a log restart with a lower one.
-pub fn checkpoint_watermarks<D: Disk>(Core { logs, cx, .. }: &mut Core<D>) {
-    let entries: Vec<_> = logs
-        .numbers()
-        .filter_map(|number| {
-            let log = &mut logs[number];
-            // A running operation may be deleting or truncating the log.
-            let offset =
-                log.shared.replica.high_watermark().filter(|_| !log.gate.is_exclusive() && !log.meta.is_deleted())?;
-            (log.meta.saved_watermark.replace(offset) != Some(offset))
-                .then(|| Entry::HighWatermark { log: log.id.clone(), offset: Some(offset) })
-        })
-        .collect();
-    if !entries.is_empty() {
-        let durable = cx.edits.submit_entries(entries);
-        cx.spawn_detached(async move { drop(durable.await) });
+/// Sets the timer for a high watermark that has risen. The first rise is saved at once: until then, a crash leaves a log
+/// that seems to have no acknowledged record.
+pub fn schedule_watermark<D: Disk>(Core { logs, cx, .. }: &mut Core<D>, number: LogNumber) {
+    let log = &logs[number];
+    let now_ns = cx.now().boot_ns;
+    let is_first = log.meta.saved_watermark == Some(Offset(0)) && !log.gate.is_exclusive();
+    let due_ns = if is_first { now_ns } else { (now_ns + 1).next_multiple_of(SAVE_INTERVAL_NS) };
+    if !log.meta.is_deleted() {
+        cx.timers().set(number, Timer::Watermark, due_ns);
+    }
+}
+
+pub fn checkpoint_watermarks<D: Disk>(core: &mut Core<D>) {
+    let replicated = core.logs.numbers().filter(|number| core.logs[*number].shared.replica.high_watermark().is_some());
+    save_watermarks(core, replicated.collect());
+}
+
+/// Saves those of the logs' high watermarks that have moved. Losing this only makes a log restart with a lower one.
+pub fn save_watermarks<D: Disk>(core: &mut Core<D>, numbers: Vec<LogNumber>) {
+    let mut entries = Vec::new();
+    for number in numbers {
+        let log = &mut core.logs[number];
+        // A running operation may be deleting or truncating the log.
+        if log.gate.is_exclusive() || log.meta.is_deleted() {
+            schedule_watermark(core, number);
+            continue;
+        }
+        // Cleared first, so that a later rise asks again.
+        log.shared.replica.is_save_due.swap(false, Ordering::AcqRel);
+        let offset = log.shared.replica.high_watermark();
+        if offset.is_some() && log.meta.saved_watermark != offset {
+            log.meta.saved_watermark = offset;
+            entries.push(Entry::HighWatermark { log: log.id.clone(), offset });
+        }
+    }
+    for some in entries.chunks(WATERMARKS_PER_COMMIT) {
+        let durable = core.cx.edits.submit_entries(some.to_vec());
+        core.cx.spawn_detached(async move { drop(durable.await) });
     }
 }
 

@@ -117,7 +117,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Seal { at: None, answer } => self.segments.seal_newest(self.core, self.number, 0, answer),
             Operation::Seal { at: Some(end), answer } => self.truncate(end, AfterTruncation::Seal(answer)),
             Operation::Truncate { end, answer } => self.truncate(end, AfterTruncation::Respond(answer)),
-            Operation::Reset { start, answer } => self.reset(start, answer),
+            Operation::Reset { start, epoch, answer } => self.reset(start, epoch, answer),
             Operation::Replica { change, answer } => self.change_replica(change, answer),
             Operation::Trim { start, answer } => self.trim(start, answer),
             Operation::Shorten { start, answer } => self.shorten(start, answer),

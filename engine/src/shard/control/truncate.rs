@@ -47,8 +47,8 @@ enum Straddling {
 /// What is left of that segment.
 enum Remainder {
     None,
-    /// Nothing is left, and the log starts at the truncation point.
-    Reset,
+    /// Nothing is left, and the log starts at the truncation point, after a record of this leader epoch.
+    Reset(u64),
     /// The shortened active segment, with the result of clearing the dropped bytes.
     Active(Active, Result<(), DiskError>),
     Rewritten(Closed),
@@ -91,8 +91,9 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    /// Drops all records and leader epochs, and moves the log to `start`, in one commit.
-    pub fn reset(&mut self, start: Offset, answer: Reply<Truncated>) {
+    /// Drops all records and leader epochs, and moves the log to `start`, in one commit. It keeps `epoch` as
+    /// that of the record before `start`.
+    pub fn reset(&mut self, start: Offset, epoch: u64, answer: Reply<Truncated>) {
         let (log, id) = (self.log(), || self.log().id.clone());
         if start > OFFSET_MAX {
             return answer.give(Err(OperationError::OutOfRange {
@@ -110,11 +111,13 @@ impl<D: Disk> Runner<'_, D> {
         let edits = edits.into_iter().chain(released.iter().map(|file| file.expired_edit(&log.id))).map(Entry::Edit);
         let cleared =
             (log.shared.replica.epoch() > 0).then(|| Entry::LeaderEpoch { log: id(), epoch: 0, start: Offset(0) });
-        let (durable, then) =
-            (self.core.cx.edits.submit_entries(edits.chain(cleared).collect()), AfterTruncation::Respond(answer));
+        let last = Offset(start.0.saturating_sub(1));
+        let kept = (epoch > 0).then(|| Entry::LeaderEpoch { log: id(), epoch, start: last });
+        let durable = self.core.cx.edits.submit_entries(edits.chain(cleared).chain(kept).collect());
+        let then = AfterTruncation::Respond(answer);
         self.log_mut().gate.set_truncating(true);
         self.spawn(Blocks::AppendsAndOperations, async move {
-            let result = durable.await.map(|()| (cut, Remainder::Reset)).map_err(OperationError::from);
+            let result = durable.await.map(|()| (cut, Remainder::Reset(epoch))).map_err(OperationError::from);
             Outcome::Truncated(TruncationDone { result, released, submitted: true, then })
         });
     }
@@ -146,12 +149,15 @@ impl<D: Disk> Runner<'_, D> {
     ) -> OperationResult<Truncated> {
         let (log, mut cleared) = (self.log_mut(), Ok(()));
         let dropped =
-            log.appends.end().since(if matches!(remainder, Remainder::Reset) { log.meta.start() } else { cut.end });
+            log.appends.end().since(if matches!(remainder, Remainder::Reset(_)) { log.meta.start() } else { cut.end });
         match remainder {
             Remainder::None => {}
-            Remainder::Reset => {
+            Remainder::Reset(epoch) => {
                 log.meta.reset_start(cut.end);
-                log.shared.replica.with(|replica| replica.begin_epoch(0, Offset(0)));
+                log.shared.replica.with(|replica| {
+                    replica.begin_epoch(0, Offset(0));
+                    replica.begin_epoch(epoch, Offset(cut.end.0.saturating_sub(1)));
+                });
             }
             Remainder::Active(active, result) => {
                 log.segments.activate(active);

@@ -10,7 +10,7 @@ use crate::shard::control::Parts;
 use crate::shard::control::evict::note_upload;
 use crate::shard::control::inspect::scrub_target;
 use crate::shard::control::inventory::{list_some, timestamps};
-use crate::shard::control::replica::checkpoint_watermarks;
+use crate::shard::control::replica::{checkpoint_watermarks, save_watermarks, schedule_watermark};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation, OperationResult};
@@ -119,6 +119,7 @@ impl<D: Disk> Shard<D> {
             Command::Keys { change, answer, admitted } => keys::start(&core.cx, change, answer, admitted),
             Command::Uploading { log, segment } => note_upload(core, &log, segment),
             Command::Sleep { duration, answer } => respond_after(core, duration, answer),
+            Command::WatermarkRaised { log } => schedule_watermark(core, log),
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);
@@ -152,6 +153,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn fire_timers(&mut self) {
         let Shard { core, segments, writer, control, .. } = self;
         let now_ns = core.cx.now().boot_ns;
+        let mut raised = Vec::new();
         while let Some((timer, number)) = core.cx.timers().pop(now_ns) {
             match timer {
                 Timer::Mark => writer.check_mark(core, segments, number),
@@ -175,7 +177,11 @@ impl<D: Disk> Shard<D> {
                 }
                 Timer::Erase => control.erase_trimmed(core, segments, number),
                 Timer::Retry => segments.retry(core, number),
+                Timer::Watermark => raised.push(number),
             }
+        }
+        if !raised.is_empty() {
+            save_watermarks(core, raised);
         }
     }
 

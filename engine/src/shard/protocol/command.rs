@@ -176,6 +176,9 @@ pub enum Command {
         admitted: Admitted,
     },
     Note(AuditRequest),
+    WatermarkRaised {
+        log: LogNumber,
+    },
     Unpinned {
         log: LogNumber,
         admitted: Admitted,

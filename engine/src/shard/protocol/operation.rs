@@ -218,6 +218,7 @@ pub enum ReplicaChange {
     /// Starts the epoch of copied records if the log ends at this offset. It may be lower than an epoch without records.
     Copy(u64, Offset),
     HighWatermark(Option<Offset>),
+    Provenance(crate::format::provenance::ProvenanceChange),
 }
 
 /// A segment that the manifest records as uploaded.
@@ -247,6 +248,8 @@ pub enum Operation {
     },
     Reset {
         start: Offset,
+        /// The leader epoch of the record before `start`, or 0.
+        epoch: u64,
         answer: Answer<OperationResult<Truncated>>,
     },
     Replica {

@@ -99,6 +99,8 @@ pub struct Queue {
     pub(crate) faults: Arc<crate::log::faults::Faults>,
     /// Whether a log of this shard has copied from a leader.
     pub(crate) has_replicas: std::sync::atomic::AtomicBool,
+    /// Whether a node is attached to the store.
+    pub(crate) has_node: std::sync::atomic::AtomicBool,
     /// Whether a log of this shard was ever reserved for an atomic write.
     pub(crate) has_reservations: std::sync::atomic::AtomicBool,
 }
@@ -252,6 +254,7 @@ impl Queue {
             keyring: Default::default(),
             faults: Default::default(),
             has_replicas: Default::default(),
+            has_node: Default::default(),
             has_reservations: Default::default(),
             counters: ShardCounters::default(),
         })

@@ -43,8 +43,10 @@ impl Segments {
         let logs = core.logs.len();
         let (cx, log) = (&core.cx, &mut core.logs[number]);
         let Some(first) = log.appends.queued().front() else { return Ok(()) };
-        let (length, opened_at_ms, rolls) =
-            (total_length(first.batch.payload().len()), first.receipt.store_time_ms, first.rolls());
+        let length = total_length(first.batch.payload().len());
+        let rolls = first.rolls();
+        // A late copy has old times, and would otherwise roll by age with every write.
+        let opened_at_ms = first.receipt.store_time_ms.max(if first.repairs { cx.now().wall_ms } else { 0 });
         if !size_limit::is_reached(cx, log, length, logs)
             && let Some(active) = log.segments.active()
         {

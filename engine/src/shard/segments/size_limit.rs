@@ -62,6 +62,12 @@ pub fn largest_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     let fits = |payload_bytes| DATA_START.plus(total_length(payload_bytes)) <= batch_limit(size);
     match log.appends.queued().front() {
         Some(first) if !fits(first.batch.payload().len()) && fits(first.batch.plaintext_bytes()) => 2 * size,
+        // A part of a committed atomic write cannot be refused.
+        Some(first)
+            if !fits(first.batch.payload().len()) && log.shared.access.reservation() != crate::Reservation::None =>
+        {
+            (2 * total_length(first.batch.payload().len()) as u64).next_multiple_of(size)
+        }
         _ => size,
     }
 }

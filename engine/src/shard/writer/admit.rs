@@ -7,7 +7,7 @@ use crate::error::AppendError;
 use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
 use crate::log::payloads::PREFETCH_BYTES;
-use crate::log::{AppendPosition, Level, Log, Queued, Waiting};
+use crate::log::{AppendPosition, Level, Log, Queued, STAMP_AHEAD_MAX_MS, Waiting};
 use crate::removal::space::pressure::Stage;
 use crate::scheduler::observer::Arrival;
 use crate::shard::context::Context;
@@ -38,7 +38,7 @@ impl Writer {
             }
             return core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
         }
-        let receipt = log.appends.next_receipt(batch.span, level, now.wall_ms);
+        let receipt = log.appends.next_receipt(batch.span, level, append_time_ms(log, place, now.wall_ms));
         core.cx.ledger().prepare(ticket, &receipt);
         let ticket = match level {
             // One that may yet be rejected is acknowledged with its write.
@@ -86,6 +86,16 @@ impl Writer {
     }
 }
 
+/// A copy keeps its leader's time, unless that is far ahead. A gap without a time takes that of the batch before it.
+#[inline]
+fn append_time_ms(log: &Log<Admitted>, place: AppendPosition, wall_ms: u64) -> u64 {
+    match place {
+        AppendPosition::Copy { store_time_ms: 0, .. } => log.appends.last_store_time_ms().max(1),
+        AppendPosition::Copy { store_time_ms, .. } if store_time_ms <= wall_ms + STAMP_AHEAD_MAX_MS => store_time_ms,
+        _ => wall_ms,
+    }
+}
+
 /// Prefetches the payload, which another core wrote, and its destination in the backlog, which has left the CPU cache.
 #[inline]
 fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
@@ -125,16 +135,18 @@ fn rejection<D: Disk>(
             AppendPosition::At(expected)
             | AppendPosition::Reserved(expected)
             | AppendPosition::Expected(expected)
-            | AppendPosition::AtBehind(expected, _)
+            | AppendPosition::Copy { offset: expected, .. }
             | AppendPosition::ExpectedBehind(expected, _),
             _,
         ) if expected != end => AppendError::OutOfSync { log: id(), expected, end },
-        (
-            AppendPosition::Behind(refusals)
-            | AppendPosition::AtBehind(_, refusals)
-            | AppendPosition::ExpectedBehind(_, refusals),
-            _,
-        ) if refusals != log.shared.refusals() => AppendError::Overtaking { log: id() },
+        (AppendPosition::Behind(refusals) | AppendPosition::ExpectedBehind(_, refusals), _)
+            if refusals != log.shared.refusals() =>
+        {
+            AppendError::Overtaking { log: id() }
+        }
+        (AppendPosition::Copy { refusals, .. }, _) if refusals != log.shared.refusals() as u32 => {
+            AppendError::Overtaking { log: id() }
+        }
         _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),
         _ => return None,
     })

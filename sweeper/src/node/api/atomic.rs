@@ -1,18 +1,84 @@
-//! What a front end needs to build an atomic write.
+//! Plans an atomic write, runs it, and says what its replicas have to confirm.
 
-use super::Node;
 use super::offsets::Change;
-use crate::atomic::Write;
-use crate::node::drive::{Author, Drive};
-use crate::node::error::{Reason, Result};
-use crate::node::rows::Row;
-use strandline::Log;
+use super::{Node, Table};
+use crate::atomic::{Addition, CheckError, Write, WriteError, WriteResult};
+use crate::node::drive::{Author, Committed, Drive};
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::replication::{Confirmation, Linker, Member, Replication};
+use crate::node::rows::{Row, batch_of, batches_of};
+use crate::node::topic::check_leader;
+use futures_channel::oneshot;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline::pending::block_on;
 use strandline::policy::FORMAT_5_LEVEL;
+use strandline::{AppendError, Batch, Log, Offset};
+
+const RETRY_DELAY: Duration = Duration::from_millis(2);
+
+/// A group, a partition and the offset that it must have there.
+type ExpectedCommit = (String, Log, Option<u64>);
+
+/// The changes and conditions of an atomic write. A row without a value is absent.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct AtomicChanges {
+    pub appends: Vec<(Log, Batch)>,
+    pub rows: Vec<(Table, Row)>,
+    pub commits: Vec<(String, Log, i64)>,
+    pub expected_ends: Vec<(Log, u64)>,
+    pub expected_rows: Vec<(Table, Row)>,
+    pub expected_commits: Vec<ExpectedCommit>,
+}
+
+/// The offsets of the appends or a conflict. Either holds only once the replicas have confirmed it.
+pub type Written = (Result<Vec<Range<u64>>>, Confirmation);
+
+/// Distinct logs, each with an index.
+#[derive(Default)]
+struct Logs {
+    all: Vec<Log>,
+    indexes: HashMap<usize, usize>,
+}
+
+impl Logs {
+    fn index(&mut self, log: &Log) -> usize {
+        *self.indexes.entry(log.handle_id()).or_insert_with(|| {
+            self.all.push(log.clone());
+            self.all.len() - 1
+        })
+    }
+}
+
+#[derive(Default)]
+struct Plan {
+    /// The logs to reserve, and the partitions that have a role.
+    logs: Logs,
+    replicated: Logs,
+    parts: Vec<(usize, Batch)>,
+    read_keys: Vec<(usize, Vec<u8>)>,
+    changed_keys: Vec<(usize, Vec<u8>)>,
+    /// The partitions whose offsets or links it reads or changes.
+    offsets: Vec<(Drive, Change)>,
+    /// One for each replicated partition, if the write needs links.
+    members: Vec<Member>,
+}
+
+/// What is checked while nothing else can change the tables or the offsets.
+struct Conditions {
+    replication: Arc<Replication>,
+    offsets: Vec<(Drive, Change)>,
+    rows: Vec<(Table, Row)>,
+    commits: Vec<(Drive, ExpectedCommit)>,
+}
 
 #[doc(hidden)]
 impl Node {
     /// The drive of a log, which must be of this node and have format 5.
-    pub fn drive_in_format_5(&self, log: &Log) -> Result<Drive> {
+    pub(super) fn drive_in_format_5(&self, log: &Log) -> Result<Drive> {
         let drive = self.controller.drives().iter().find(|drive| drive.store.owns(log)).cloned();
         let drive = drive.ok_or_else(|| match log.is_available() {
             true => Reason::NoSuchTopic.because(format!("partition {} is not of this store: open it again", log.id())),
@@ -28,23 +94,160 @@ impl Node {
         Ok(drive)
     }
 
-    /// Checks a commit. Returns its drive, that drive's log of offsets, and the row to append there.
-    pub async fn prepare_commit(&self, group: &str, change: &Change) -> Result<(Drive, Log, Row)> {
-        let changes = std::slice::from_ref(change);
-        let (_, (drive, _)) = self.check_commit(group, changes)?.pop_first().expect("one change has one drive");
-        loop {
-            if let Some(log) = drive.offsets_log(changes)? {
-                let row = drive.offset_row(group, change, Author::Consumer);
-                return Ok((drive, log, row));
+    /// Durably makes all changes or none. The batches are built and encrypted on the caller's thread.
+    pub async fn write(&self, mut changes: AtomicChanges) -> Result<Written> {
+        let appends = changes.appends.len();
+        let mut plan = plan_records(&mut changes)?;
+        let mut confirmation = self.replication().confirmation();
+        for log in &plan.replicated.all {
+            confirmation.add(log)?;
+        }
+        let has_one_part = plan.has_one_replicated_part(&changes);
+        if !has_one_part {
+            self.plan_links(&mut plan, &changes).await?;
+        }
+        self.plan_commits(&mut plan, &changes).await?;
+        let members = std::mem::take(&mut plan.members);
+        let linker = if members.is_empty() { None } else { Some(Linker::new(self.replication().clone(), members)?) };
+        match self.run_write(plan, changes, linker.clone()).await {
+            Ok(mut offsets) => {
+                offsets.truncate(appends);
+                let confirmation = match linker {
+                    Some(linker) => linker.confirmation(),
+                    None if has_one_part => confirmation.of_records(),
+                    None => confirmation.of_everything(),
+                };
+                Ok((Ok(offsets), confirmation))
             }
-            drive.store.unless_offline(drive.prepare_offsets_async()).await.ok_or_else(|| drive.offline())??;
+            // The next read has to show the cause of a conflict.
+            conflict @ Err(NodeError::Refused(Reason::Conflict, _)) => Ok((conflict, confirmation.of_everything())),
+            Err(error) => Err(error),
         }
     }
 
-    /// Queues a write. The first write on a drive creates that drive's intent log.
-    pub async fn write_atomically(&self, write: Write) -> Result<()> {
+    async fn plan_links(&self, plan: &mut Plan, changes: &AtomicChanges) -> Result<()> {
+        let has_changes = !plan.parts.is_empty() || !changes.commits.is_empty();
+        if !has_changes || !plan.replicated.all.iter().all(Log::has_format_6) {
+            return Ok(());
+        }
+        for log in plan.replicated.all.clone() {
+            let Some(term) = self.replication().term_of(&log)? else { continue };
+            let drive = self.drive_in_format_5(&log)?;
+            let offsets = plan.add_offsets_of(&drive, &log).await?;
+            let index = plan.logs.indexes.get(&log.handle_id()).copied();
+            plan.members.push(Member {
+                term,
+                drive,
+                index,
+                offsets: (offsets, plan.logs.all[offsets].clone()),
+                groups: Vec::new(),
+            });
+        }
+        Ok(())
+    }
+
+    async fn plan_commits(&self, plan: &mut Plan, changes: &AtomicChanges) -> Result<()> {
+        let commits = changes.commits.iter().map(|(group, log, offset)| (group, log, Some(*offset)));
+        let reads = changes.expected_commits.iter().map(|(group, log, _)| (group, log, None));
+        let mut rows = HashMap::<usize, Vec<Row>>::new();
+        for (group, log, offset) in Vec::from_iter(reads.chain(commits)) {
+            let change = (log.clone(), offset.map(Committed::new));
+            let (_, (drive, _)) =
+                self.check_commit(group, std::slice::from_ref(&change))?.pop_first().expect("one change has one drive");
+            let index = plan.add_offsets_of(&drive, log).await?;
+            let row = drive.offset_row(group, &change, Author::Consumer);
+            let keys = if offset.is_some() { &mut plan.changed_keys } else { &mut plan.read_keys };
+            keys.push((index, row.0.clone()));
+            let member = plan.replicated.indexes.get(&log.handle_id()).and_then(|index| plan.members.get_mut(*index));
+            if let Some(member) = member {
+                member.groups.push((group.clone(), change.1.map(|new| drive.corrected(group, log, new).offset)));
+            } else if offset.is_some() {
+                rows.entry(index).or_default().push(row);
+            }
+        }
+        for (index, rows) in rows {
+            let log = &plan.logs.all[index];
+            for batch in batches_of(log, &rows)? {
+                plan.parts.push((index, log.prepare_reserved(batch)?));
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_write(
+        &self,
+        mut plan: Plan,
+        changes: AtomicChanges,
+        linker: Option<Arc<Linker>>,
+    ) -> Result<Vec<Range<u64>>> {
+        let expected_ends =
+            changes.expected_ends.iter().map(|(log, end)| (plan.logs.index(log), Offset(*end))).collect();
+        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, .. } = plan;
+        self.open_intent_logs(&logs.all).await?;
+        let mut commits = Vec::new();
+        for expected in changes.expected_commits {
+            commits.push((self.controller.drive_of(expected.1.id())?, expected));
+        }
+        let notified = if linker.is_none() && !changes.commits.is_empty() { replicated.all } else { Vec::new() };
+        let conditions = Arc::new(Conditions {
+            replication: self.replication().clone(),
+            offsets,
+            rows: changes.expected_rows,
+            commits,
+        });
+        let own = conditions.clone();
+        let check = move |spans: &[Range<u64>]| -> std::result::Result<_, CheckError> {
+            if !own.check()? {
+                return Ok(None);
+            }
+            Ok(linker.as_ref().map_or(Ok(Some(Addition::default())), |linker| linker.link(spans))?)
+        };
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        let mut write = Write {
+            logs: logs.all,
+            parts,
+            expected_ends,
+            read_keys,
+            changed_keys,
+            check: Box::new(check),
+            done: Box::new(drop),
+            caller,
+        };
+        loop {
+            let (sender, receiver) = oneshot::channel::<WriteResult>();
+            let notified = notified.clone();
+            write.done = Box::new(move |result| {
+                for log in notified {
+                    log.note_commit();
+                }
+                _ = sender.send(result);
+            });
+            self.controller.write_atomically(write)?;
+            write = match receiver.await.map_err(|_| AppendError::Closed)? {
+                Ok(offsets) => return Ok(offsets),
+                Err(WriteError::NotReady(write)) => *write,
+                Err(WriteError::Refused(AppendError::OutOfSync { log, expected, end })) => {
+                    return Err(Reason::Conflict.because(format!("log {log} ends at {end}, not at {expected}")));
+                }
+                Err(WriteError::Refused(error)) => return Err(error.into()),
+                Err(WriteError::Check(error)) => return Err(*error.downcast().expect("the check's own error")),
+                Err(WriteError::InDoubt(error)) => {
+                    return Err(Reason::Unconfirmed.because(format!("an atomic write was interrupted ({error})")));
+                }
+            };
+            // An ordinary commit of its group goes first, or a correction of the offsets has begun.
+            self.replication().sleep(RETRY_DELAY).await;
+            for (drive, change) in &conditions.offsets {
+                offsets_log(drive, change).await?;
+            }
+        }
+    }
+
+    /// The first write on a drive creates that drive's intent log.
+    async fn open_intent_logs(&self, logs: &[Log]) -> Result<()> {
         let mut checked: Vec<Drive> = Vec::new();
-        for log in &write.logs {
+        for log in logs {
             if !checked.iter().any(|drive| drive.store.owns(log)) {
                 checked.push(self.drive_in_format_5(log)?);
             }
@@ -52,6 +255,94 @@ impl Node {
         for drive in checked.iter().filter(|drive| !drive.intents().is_open()) {
             drive.call_in_order(Drive::create_intent_log).await?;
         }
-        self.controller.write_atomically(write)
+        Ok(())
+    }
+}
+
+/// Plans everything but the commits.
+fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
+    let mut plan = Plan::default();
+    for (log, batch) in changes.appends.drain(..) {
+        plan.parts.push((plan.logs.index(&log), log.prepare_reserved(batch)?));
+    }
+    let mut rows = HashMap::<usize, Vec<Row>>::new();
+    for (table, row) in changes.rows.drain(..) {
+        let index = plan.logs.index(table.log());
+        plan.changed_keys.push((index, row.0.clone()));
+        rows.entry(index).or_default().push(row);
+    }
+    // The rows of one table are one batch, so that they appear together.
+    for (index, rows) in rows {
+        let log = &plan.logs.all[index];
+        plan.parts.push((index, log.prepare_reserved(batch_of(log, &rows)?)?));
+    }
+    for (table, (key, _)) in &changes.expected_rows {
+        plan.read_keys.push((plan.logs.index(table.log()), key.clone()));
+    }
+    for (log, _) in &changes.expected_ends {
+        plan.logs.index(log);
+    }
+    let inputs =
+        changes.commits.iter().map(|(_, log, _)| log).chain(changes.expected_commits.iter().map(|(_, log, _)| log));
+    for log in plan.logs.all.iter().chain(inputs).filter(|log| log.stored_role().is_some()) {
+        plan.replicated.index(log);
+    }
+    Ok(plan)
+}
+
+impl Plan {
+    /// Whether the replicas get a single batch of it, which is whole or absent by itself.
+    fn has_one_replicated_part(&self, changes: &AtomicChanges) -> bool {
+        let [only] = &self.replicated.all[..] else { return false };
+        let parts = self.parts.iter().filter(|(index, _)| self.logs.all[*index].is_same(only));
+        parts.count() == 1 && changes.commits.is_empty() && changes.expected_commits.is_empty()
+    }
+
+    /// Returns the index of the log that holds a partition's offsets.
+    async fn add_offsets_of(&mut self, drive: &Drive, log: &Log) -> Result<usize> {
+        let change = (log.clone(), None);
+        let index = self.logs.index(&offsets_log(drive, &change).await?);
+        self.offsets.push((drive.clone(), change));
+        Ok(index)
+    }
+}
+
+/// A drive's log of offsets, once it can take a change.
+async fn offsets_log(drive: &Drive, change: &Change) -> Result<Log> {
+    loop {
+        if let Some(log) = drive.offsets_log(std::slice::from_ref(change))? {
+            return Ok(log);
+        }
+        drive.store.unless_offline(drive.prepare_offsets_async()).await.ok_or_else(|| drive.offline())??;
+    }
+}
+
+impl Conditions {
+    /// Returns false if the offsets have to be corrected first.
+    fn check(&self) -> Result<bool> {
+        for (table, (key, expected)) in &self.rows {
+            if block_on(table.latest(key))? != *expected {
+                let topic = &table.log().id().topic;
+                return Err(Reason::Conflict
+                    .because(format!("key \"{}\" of table {topic} has another value", key.escape_ascii())));
+            }
+        }
+        for (drive, change @ (log, _)) in &self.offsets {
+            check_leader(log)?;
+            if drive.offsets_log(std::slice::from_ref(change))?.is_none() {
+                return Ok(false);
+            }
+        }
+        for (drive, (group, log, expected)) in &self.commits {
+            // In this order, a commit that takes effect meanwhile is seen.
+            let pending = self.replication.last_commit(log, group);
+            drive.offsets_position()?;
+            let offset = pending.or_else(|| drive.committed(group, log.id()).map(|row| row.offset));
+            if offset.and_then(|offset| u64::try_from(offset).ok()) != *expected {
+                return Err(Reason::Conflict
+                    .because(format!("group {group:?} has committed another offset in log {}", log.id())));
+            }
+        }
+        Ok(true)
     }
 }

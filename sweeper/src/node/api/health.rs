@@ -18,7 +18,7 @@ impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
-        self.controller.problems(Drive::failures)
+        [self.controller.problems(Drive::failures), self.replication().problems()].concat()
     }
 
     /// Everything that an operator must act on, the most urgent first. Each stays listed until it is resolved.
@@ -45,6 +45,7 @@ impl Node {
     fn merge_problems(&self, known: impl Fn(&Drive) -> Option<Vec<Problem>>) -> Vec<Problem> {
         let list = |drive: &Drive| drive.call(|drive| Ok(drive.problems())).unwrap_or_else(|_| drive.failures());
         let mut all = Problems(self.controller.problems(|drive| known(drive).unwrap_or_else(|| list(drive))));
+        all.0.extend(self.replication().problems());
         all.add("consumers", self.consumer_warnings());
         all.0.extend(self.controller.warnings());
         all.0
@@ -57,6 +58,7 @@ impl Node {
             let mut failures = BTreeSet::new();
             let mut others = BTreeSet::new();
             for tick in ticks {
+                self.replication().expire_holds();
                 self.controller.check_saved_layout();
                 log_changes(&mut failures, [self.failures(), self.controller.warnings()].concat());
                 if tick.is_multiple_of(LISTING_TICKS) {

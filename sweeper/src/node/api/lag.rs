@@ -130,6 +130,7 @@ impl Node {
     pub fn publish_metrics(&self) {
         self.count_all_expired();
         series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
+        self.publish_replication();
         series::GROUPS.set(self.groups().len() as u64, &[]);
         series::GROUPS_MAX.set(self.groups_max() as u64, &[]);
     }

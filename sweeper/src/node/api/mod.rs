@@ -5,10 +5,12 @@ mod drives;
 mod health;
 mod lag;
 mod offsets;
+mod replication;
 mod settings;
 mod table;
 mod topics;
 
+pub use atomic::AtomicChanges;
 pub use drives::{DriveInfo, DriveStatus};
 pub use offsets::GroupOffset;
 pub use table::Table;

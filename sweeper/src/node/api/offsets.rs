@@ -3,6 +3,7 @@
 use super::Node;
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
+use crate::node::replication::{Confirmation, is_reserved_group};
 use crate::node::rows::{RawRows, Row};
 use crate::node::topic::check_leader;
 use crate::sync::lock;
@@ -91,6 +92,10 @@ impl Node {
     /// the positions on each. Those on an offline drive succeed if they are unchanged.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
+        let mut turns = Vec::new();
+        for (log, new) in changes {
+            turns.extend(self.replication().order_commit(log, group, new.as_ref().map_or(-1, |new| new.offset)).await?);
+        }
         let commits =
             Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes, Author::Consumer)));
         join_all(commits).await.into_iter().collect()
@@ -104,6 +109,9 @@ impl Node {
     ) -> Result<BTreeMap<usize, (Drive, Vec<Change>)>> {
         if group.len() > GROUP_BYTES_MAX {
             return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
+        }
+        if is_reserved_group(group) {
+            return Err(Reason::BadGroup.because(format!("the group name {group:?} is reserved")));
         }
         let limit = self.groups_max();
         let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
@@ -127,6 +135,12 @@ impl Node {
     /// Durably deletes all committed offsets of a group, except in the partitions that another node leads. It fails if
     /// another node leads all of them.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
+        self.delete_replicated_group(group).await.map(drop)
+    }
+
+    /// Like [`Node::delete_group`], and returns what the replicas have to confirm.
+    #[doc(hidden)]
+    pub async fn delete_replicated_group(&self, group: &str) -> Result<Confirmation> {
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| drive.can_go_offline() && !drive.store.is_available()) {
             return Err(drive.offline());
@@ -134,13 +148,19 @@ impl Node {
         if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
             self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
         }
+        self.replication().after_all_commits(group).wait().await?;
         for drive in self.controller.drives().iter() {
             drive.await_commits().await?;
         }
         let all = self.committed_by(group).into_iter().map(|(log, _)| (log, None));
         let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
         copies.first().filter(|_| changes.is_empty()).map_or(Ok(()), |(log, _)| check_leader(log))?;
-        let (mut rest, mut count) = (&changes[..], 256);
+        let mut confirmation = self.replication().confirmation();
+        for (log, _) in &changes {
+            confirmation.add(log)?;
+        }
+        let mut rest = &changes[..];
+        let mut count = 256;
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(count.min(rest.len()));
             match self.commit(group, chunk).await {
@@ -148,19 +168,15 @@ impl Node {
                 result => rest = result.map(|()| later)?,
             }
         }
-        Ok(())
-    }
-
-    /// Waits for the commits in flight on a partition's drive.
-    #[doc(hidden)]
-    pub async fn await_commits(&self, log: &Log) -> Result<()> {
-        self.controller.drive_of(log.id())?.await_commits().await
+        Ok(confirmation.of_commits())
     }
 
     /// A group's position in a partition. Does not block.
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
-        self.controller.drive_of(log).ok()?.committed(group, log)
+        let drive = self.controller.drive_of(log).ok()?;
+        let pending = self.replication().pending_commit(&drive, log, group);
+        pending.map(Committed::new).or_else(|| drive.committed(group, log))
     }
 
     /// Whether committing this position would change nothing. Does not block.
@@ -184,7 +200,10 @@ impl Node {
     pub fn groups(&self) -> Vec<String> {
         let drives = self.controller.drives();
         Vec::from_iter(outlined::collect::<BTreeSet<_>, _>(
-            drives.iter().flat_map(|drive| drive.groups(|log| self.controller.serves(log))),
+            drives
+                .iter()
+                .flat_map(|drive| drive.groups(|log| self.controller.serves(log)))
+                .filter(|group| !is_reserved_group(group)),
         ))
     }
 

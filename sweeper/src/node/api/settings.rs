@@ -1,7 +1,7 @@
 //! Reads and changes the policies and settings of topics.
 
 use super::Node;
-use crate::internal::ATOMIC_TOPIC;
+use crate::internal::{self, ATOMIC_TOPIC};
 use crate::node::catalog::{TopicSettings, only};
 use crate::node::controller::Session;
 use crate::node::error::{Reason, Result};
@@ -54,6 +54,7 @@ impl Node {
 
     /// Checks that a topic can have this policy.
     pub fn check_policy(&self, topic: &Topic, policy: &NewPolicy) -> Result<()> {
+        self.check_configurable(topic)?;
         let policies = self.stored_policies();
         match policy {
             NewPolicy::Inherited => Ok(()),
@@ -99,10 +100,6 @@ impl Node {
         if session.partitions(topic)?.is_empty() {
             return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
         }
-        // A limit could delete the records of unfinished writes.
-        if show(topic) == ATOMIC_TOPIC {
-            self.check_unprotected(topic)?;
-        }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
         session.bind_own(topic, fields, actor)
@@ -134,6 +131,19 @@ impl Node {
 
     /// Makes a change to the policies, on every drive.
     pub fn change_policy(&self, change: PolicyChange, actor: &str) -> Result<Changed> {
+        let intents = internal::topic(ATOMIC_TOPIC);
+        match &change {
+            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => self.check_configurable(topic)?,
+            PolicyChange::Define { name, .. } | PolicyChange::Delete { name, .. } if *name == own_policy(&intents) => {
+                self.check_configurable(&intents)?
+            }
+            _ => {}
+        }
         self.controller.session().change_policy(change, actor)
+    }
+
+    /// A limit could delete the records of unfinished atomic writes.
+    fn check_configurable(&self, topic: &Topic) -> Result<()> {
+        if topic.as_bytes() == ATOMIC_TOPIC.as_bytes() { self.check_unprotected(topic) } else { Ok(()) }
     }
 }

@@ -12,9 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline::audit::AuditRecord;
 use strandline::pending::block_on;
-use strandline::{
-    Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, OperationError, RangeNumber, StoredRole, Topic,
-};
+use strandline::{Audited, Inventory, Log, LogError, LogId, LogInfo, Offset, OperationError, RangeNumber, Topic};
 
 /// Limits on new topics, besides the store's `logs_max`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -255,7 +253,7 @@ impl Node {
     /// Like [`Node::check_trim`], but also refuses a replica, and records that replicas lack. Does not block.
     #[doc(hidden)]
     pub fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
-        match (log.fence_limit().and_then(StoredRole::from_fence), log.high_watermark()) {
+        match (log.stored_role(), log.high_watermark()) {
             (Some(role), _) if role.is_replica => check_leader(log),
             (Some(_), Some(end)) if (end.plus(1)..=log.latest()).contains(&before) => Err(Reason::NotLeader
                 .because(format!("the replicas of {} have confirmed only the offsets below {end}", log.id()))),
@@ -271,7 +269,11 @@ impl Node {
             session.sync();
             let checked = self.check_deletion(topic);
             match &checked {
-                Ok(_) => session.delete(topic, actor)?,
+                Ok(_) => {
+                    let logs = self.find_all(topic, session.partitions(topic)?).unwrap_or_default();
+                    session.delete(topic, actor)?;
+                    self.replication().forget(&logs);
+                }
                 Err(NodeError::Refused(Reason::NoSuchTopic, _)) => session.delete_remains(topic)?,
                 Err(_) => {}
             }

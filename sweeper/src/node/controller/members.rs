@@ -26,7 +26,7 @@ use strandline::id::StoreId;
 use strandline::outlined;
 use strandline::pending::{block_until, unblock};
 use strandline::policy::DefaultRetention;
-use strandline::{LogError, LogId, LogOptions, OpenError, Options, Store};
+use strandline::{Audited, LogError, LogId, LogOptions, OpenError, Options, Snapshot, SnapshotError, Store};
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The drives record each other's layout versions once per this many intervals.
@@ -53,6 +53,7 @@ struct Attachment {
 /// Returns the node of a store, or a new one if no handle of it exists. Does not block.
 pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
     let attachment: Arc<Attachment> = store.node_state();
+    store.protect_atomic_writes(snapshot_between_rounds);
     let drive = Drive::new(0, store, attachment.state.clone());
     let mut known = lock(&attachment.owner);
     let owner = known.upgrade().unwrap_or_else(|| {
@@ -69,12 +70,25 @@ pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
     (owner, listed.unwrap_or(drive))
 }
 
+/// Takes the snapshot that a caller has requested from a store directly. `None` if its node is closed.
+fn snapshot_between_rounds(
+    store: &Store,
+    name: &str,
+    actor: &str,
+) -> Option<std::result::Result<Audited<Snapshot>, SnapshotError>> {
+    let owner = lock(&store.node_state::<Attachment>().owner).upgrade()?;
+    let drive = owner.drives().iter().find(|drive| std::ptr::eq(&*drive.store, store))?.clone();
+    let _paused = owner.atomic.pause(&owner.own);
+    Some(drive.snapshot(name, actor))
+}
+
 impl Owner {
     pub(super) fn new(mut controller: Controller) -> Arc<Owner> {
         Arc::new_cyclic(|owner| {
             controller.owner = owner.clone();
             let controller = Arc::new_cyclic(move |own| {
                 controller.own = own.clone();
+                controller.replication.attach(own.clone());
                 controller
             });
             Owner { thread: Mutex::default(), controller }
@@ -92,6 +106,7 @@ impl Deref for Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
+        self.replication.close();
         self.atomic.close();
         let thread = lock(&self.thread).take();
         if thread.map(drop).is_some() && !self.drives().iter().any(|drive| drive.store.is_forked()) {
@@ -246,6 +261,7 @@ impl Session<'_> {
         let ids = Vec::from_iter(layout.logs_on(number).filter(|id| !layout.is_pending(id)));
         let (store, logs) = Store::unopened(options, StoreId(record.store), &ids)?;
         let attachment: Arc<Attachment> = store.node_state();
+        store.protect_atomic_writes(snapshot_between_rounds);
         *lock(&attachment.owner) = self.owner.clone();
         let drive = Drive::new(number, Arc::new(store), attachment.state.clone());
         let mut expected = Catalog::default();

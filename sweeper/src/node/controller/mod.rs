@@ -16,6 +16,7 @@ mod lookup;
 mod members;
 mod open;
 mod problems;
+mod replication;
 mod saved;
 mod sync;
 mod topics;
@@ -75,6 +76,7 @@ pub(super) struct Controller {
     /// For lookups that wait for a change.
     lookups: SerialThread,
     atomic: crate::atomic::Coordinator,
+    pub replication: Arc<super::replication::Replication>,
 }
 
 impl Controller {

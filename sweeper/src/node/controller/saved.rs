@@ -17,8 +17,7 @@ use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
 use strandline::remote::{Bucket, RemoteErrorKind};
-use strandline::{Audited, DiskError, OperationError, Snapshot, SnapshotError};
-use strandline_disk::OperationKind;
+use strandline::{Audited, OperationError, Snapshot, SnapshotError};
 
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -126,16 +125,12 @@ impl Session<'_> {
         self.sync();
         // The logs are copied one by one, and each atomic write must be in all of them or none.
         let _paused = self.atomic.pause(&self.own);
+        let _links = self.replication.keep_links();
         let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
         let Ok(layout) = layout.transpose() else { return vec![Err(OperationError::ShardGone.into())] };
         let (name, actor) = (name.to_owned(), actor.to_owned());
         let take = move |drive: &Drive| {
-            if drive.intents().has_missing_parts() {
-                let subject = "a snapshot before an atomic write is complete (see `strandline doctor`)";
-                return Ok(Err(DiskError::new(OperationKind::Open, subject, rustix::io::Errno::BUSY).into()));
-            }
-            let _exclusive = drive.exclusive();
-            let taken = drive.store.snapshot(&name, &actor);
+            let taken = drive.snapshot(&name, &actor);
             if let Some((taken, text)) = taken.as_ref().ok().zip(layout) {
                 write_text(&drive.store.config().root.join(&taken.done.path), &text)?;
             }

@@ -18,8 +18,8 @@ mod watch;
 pub use intent::is_unfinished;
 pub(super) use lifecycle::{Exclusive, is_unused};
 pub(super) use listing::Topics;
-pub(super) use offsets::Author;
 pub use offsets::Committed;
+pub(super) use offsets::{Author, GroupChange, GroupCursor};
 pub use rolling::Rolling;
 pub(super) use watch::Supervisor;
 
@@ -35,7 +35,8 @@ use std::sync::{Arc, Mutex, Weak};
 use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
 use strandline::policy::FORMAT_3_LEVEL;
-use strandline::{Store, Topic};
+use strandline::{Audited, DiskError, Snapshot, SnapshotError, Store, Topic};
+use strandline_disk::OperationKind;
 
 /// A single thread that runs calls in order, which exits after 20 ms without one.
 pub(super) type SerialThread = Pool<1, 20>;
@@ -102,6 +103,16 @@ impl Drive {
         let unfinished =
             |why| Reason::BadDrive.because(format!("{} has an unfinished atomic write: {why}", self.name()));
         self.intents().problem().map_or(Ok(()), |why| Err(unfinished(why)))
+    }
+
+    /// Takes a snapshot, while atomic writes are paused.
+    pub(super) fn snapshot(&self, name: &str, actor: &str) -> std::result::Result<Audited<Snapshot>, SnapshotError> {
+        if self.intents().has_missing_parts() {
+            let subject = "a snapshot before an atomic write is complete (see `strandline doctor`)";
+            return Err(DiskError::new(OperationKind::Open, subject, rustix::io::Errno::BUSY).into());
+        }
+        let _exclusive = self.exclusive();
+        self.store.snapshot_now(name, actor)
     }
 
     pub(super) fn name(&self) -> String {

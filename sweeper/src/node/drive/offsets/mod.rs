@@ -4,10 +4,13 @@
 //! write. They get their tombstones before anything is committed for a new topic of that name. A row also has the log's
 //! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
 
+mod feed;
 mod repair;
 mod replicas;
 mod rows;
 
+pub(in crate::node) use feed::GroupCursor;
+pub(in crate::node) use replicas::GroupChange;
 pub use rows::Committed;
 
 use super::{Drive, intent};
@@ -266,17 +269,18 @@ impl Drive {
         (log, committed): &(Log, Option<Committed>),
         author: Author,
     ) -> Row {
-        let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
-        let at_ms = self.store.now().wall_ms;
-        let corrected =
-            |new: Committed| if author == Author::Copy { new } else { new.below_truncations(log, previous.as_ref()) };
-        let new = committed.clone().map(|new| corrected(new).stamped(log, at_ms));
+        let corrected = |new: Committed| if author == Author::Copy { new } else { self.corrected(group, log, new) };
+        let new = committed.clone().map(|new| corrected(new).stamped(log, self.store.now().wall_ms));
         encode(group, log.id(), new.as_ref())
     }
 
+    /// A consumer's new position, moved back if it has read records that were truncated.
+    pub(in crate::node) fn corrected(&self, group: &str, log: &Log, new: Committed) -> Committed {
+        new.below_truncations(log, self.committed(group, log.id()).as_ref())
+    }
+
     /// The log to append these changes to, unless something has to be written first. Does not block.
-    #[doc(hidden)]
-    pub fn offsets_log(&self, changes: &[(Log, Option<Committed>)]) -> Result<Option<Log>> {
+    pub(in crate::node) fn offsets_log(&self, changes: &[(Log, Option<Committed>)]) -> Result<Option<Log>> {
         Ok(self.admit(&mut lock(&self.state.offsets.state), changes)?.map(|table| table.log.for_stored_records()))
     }
 
@@ -292,16 +296,30 @@ impl Drive {
 
     async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)], author: Author) -> Result<()> {
         let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change, author)));
+        let check = || match author {
+            Author::Consumer => Ok(changes.iter().try_for_each(|(log, _)| log.check_leader())?),
+            Author::Copy => Ok(()),
+        };
+        self.append_offset_rows(&rows, changes, &check).await
+    }
+
+    /// Appends the rows of these partitions as one batch, if `check` passes.
+    async fn append_offset_rows(
+        &self,
+        rows: &[Row],
+        changes: &[(Log, Option<Committed>)],
+        check: &(dyn Fn() -> Result<()> + Sync),
+    ) -> Result<()> {
         loop {
             // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {
                 let mut state = lock(&self.state.offsets.state);
-                changes.iter().filter(|_| author == Author::Consumer).try_for_each(|(log, _)| log.check_leader())?;
+                check()?;
                 match self.admit(&mut state, changes)? {
                     Some(table) => {
                         // A commit is one batch, whatever the limits for producers are.
                         let log = table.log.for_stored_records();
-                        Some((log.capacity_released(), log.append(batch_of(&log, &rows)?), table))
+                        Some((log.capacity_released(), log.append(batch_of(&log, rows)?), table))
                     }
                     None => None,
                 }

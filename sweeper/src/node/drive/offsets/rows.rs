@@ -1,9 +1,10 @@
 //! Committed offsets as they are stored: one JSON row per group and partition.
 
+use super::feed::Feed;
 use crate::node::rows::Row;
 use crate::topic_text;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::{Log, LogId, Offset, RangeNumber, Rows, Stamp, StoredRecord};
 
 /// A group's position in one partition.
@@ -94,6 +95,8 @@ pub(super) struct Groups {
     pub rows: BTreeMap<String, BTreeMap<LogId, Committed>>,
     /// Every log that has had a row, with the groups that have one now.
     pub logs: BTreeMap<LogId, BTreeSet<String>>,
+    /// For the logs whose replicas have asked.
+    pub feeds: HashMap<LogId, Feed>,
     /// A stamp of each store that has committed, with the offset of its last row.
     authors: Vec<(Stamp, Offset)>,
 }
@@ -128,6 +131,7 @@ impl Rows for Groups {
             if !groups.contains(&group) {
                 groups.insert(group.clone());
             }
+            self.note_change(&group, &log);
             self.rows.entry(group).or_default().insert(log, committed);
         }
     }
@@ -141,11 +145,18 @@ impl Rows for Groups {
             if rows.is_empty() {
                 self.rows.remove(&group);
             }
+            self.note_change(&group, &log);
         }
     }
 }
 
 impl Groups {
+    fn note_change(&mut self, group: &str, log: &LogId) {
+        if let Some(feed) = self.feeds.get_mut(log) {
+            feed.note(group, self.logs.get(log).map_or(0, BTreeSet::len));
+        }
+    }
+
     fn note_author(&mut self, row: &Committed, offset: Offset) {
         if let Some(stamp) = row.stamp {
             self.authors.retain(|(other, _)| !other.has_store_of(&stamp));

@@ -1,6 +1,6 @@
 //! Deadlines for futures, on any runtime. Few are ever reached, so setting one rarely wakes the thread.
 
-use crate::calls::lock;
+use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;

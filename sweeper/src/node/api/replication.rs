@@ -1,0 +1,102 @@
+//! Roles, fetches and the state of replication.
+
+use super::Node;
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::replication::{Promotion, Replication, ReplicationStatus};
+use crate::node::topic::audit_event;
+use crate::series;
+use crate::topic_text::{label, read_bytes};
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline::audit::AuditRecord;
+use strandline::outlined;
+use strandline::pending::block_on;
+use strandline::{Audited, Log};
+
+/// The most partitions that get series of their own.
+const SERIES_MAX: usize = 1_000;
+
+impl Node {
+    /// Every partition that has a role: first those in trouble, and then those whose replicas lag most.
+    pub fn replication_status(&self) -> Result<Vec<ReplicationStatus>> {
+        let catalog = self.catalog()?;
+        let now = Instant::now();
+        let logs = catalog.topics().flat_map(|(_, entry)| entry.partitions.values());
+        let mut all = Vec::from_iter(logs.filter_map(|log| self.replication().status(log, now)));
+        outlined::sort_by_key(&mut all, |status| {
+            let lag = status.replicas.iter().map(|replica| replica.lag).max().unwrap_or(0);
+            Reverse((status.in_conflict, status.stalled, lag))
+        });
+        Ok(all)
+    }
+
+    pub(super) fn publish_replication(&self) {
+        let Ok(all) = self.replication_status() else { return };
+        series::CONFLICTS.set(all.iter().filter(|status| status.in_conflict).count() as u64, &[]);
+        series::STALLED.set(all.iter().filter(|status| status.stalled).count() as u64, &[]);
+        for status in all.iter().take(SERIES_MAX) {
+            let topic = label(&read_bytes(&status.topic).unwrap_or_default());
+            let partition = status.partition.to_string();
+            series::ROLE.set(status.role as u64, &[&topic, &partition]);
+            series::EPOCH.set(status.epoch, &[&topic, &partition]);
+            series::WATERMARK.set(status.high_watermark, &[&topic, &partition]);
+            for replica in &status.replicas {
+                let labels: [&str; 3] = [&topic, &partition, &replica.node.to_string()];
+                series::IN_SYNC.set(replica.in_sync.into(), &labels);
+                series::REPLICA_LAG.set(replica.lag, &labels);
+                series::REPLICA_LAG_TIME.set_f64(replica.lag_ms as f64 / 1e3, &labels);
+            }
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Node {
+    /// For the calls that only wait for replicas, and so must not keep the node open.
+    pub fn replication(&self) -> &Arc<Replication> {
+        &self.controller.replication
+    }
+
+    pub async fn become_leader(&self, promotions: Vec<Promotion>) -> Result<()> {
+        for promotion in &promotions {
+            self.check_replicable(&promotion.log)?;
+        }
+        self.replication().lead(promotions).await
+    }
+
+    pub async fn become_replica(&self, log: &Log, epoch: u64, leader: u64) -> Result<()> {
+        if let Err(error) = self.check_replicable(log) {
+            if matches!(error, NodeError::Refused(Reason::DriveOffline, _)) {
+                self.replication().step_down(log, epoch).await?;
+            }
+            return Err(error);
+        }
+        self.replication().follow(log, epoch, leader).await
+    }
+
+    /// Deletes a replica's records and offsets.
+    pub fn reset_replica(&self, log: &Log, actor: &str) -> Result<Audited<()>> {
+        let reset = || {
+            self.check_replicable(log)?;
+            block_on(self.replication().reset(log))
+        };
+        self.lead().store().audited_as(actor, reset, |_, base| AuditRecord {
+            range: Some(log.id().range.get()),
+            ..audit_event("replica_reset", &log.id().topic, base)
+        })
+    }
+
+    pub async fn serve_fetch(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
+        self.replication().serve(request, max_bytes, max_wait).await
+    }
+
+    pub async fn apply_fetch(&self, response: Vec<u8>) -> Result<Vec<(Log, NodeError)>> {
+        self.replication().apply(response).await
+    }
+
+    fn check_replicable(&self, log: &Log) -> Result<()> {
+        self.check_unprotected(&log.id().topic)?;
+        self.drive_in_format_5(log).map(drop)
+    }
+}

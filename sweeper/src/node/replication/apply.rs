@@ -1,0 +1,283 @@
+//! Applies one entry of a fetch response to a replica.
+
+use super::messages::{OffsetChanges, Position, Refusal, Update};
+use super::partition::{Failure, Partition};
+use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
+use super::{Defect, Replication, engine_error, offsets, unless_offline};
+use crate::node::error::{NodeError, Reason, Result};
+use crate::node::topic::no_such_topic;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Instant;
+use strandline::format::provenance::ProvenanceChange;
+use strandline::outlined::boxed_send;
+use strandline::{EncodedUpdates, Offset, ReplicaUpdate, ReplicationError, Reservation};
+
+/// One entry of a response.
+pub(super) enum Step {
+    Update(Update),
+    Watermark(Option<u64>),
+    Refusal(Refusal),
+}
+
+/// What the next request says about a partition.
+pub(super) enum Next {
+    Report { position: Position, has_offsets: bool },
+    Wait,
+    Rejoin,
+}
+
+/// A partition in a session.
+#[derive(Clone)]
+pub(super) struct Member {
+    pub partition: Arc<Partition>,
+    pub epoch: u64,
+    leader: u64,
+    generation: u64,
+}
+
+impl Member {
+    /// Voids the updates on their way to the partition. `None` if it no longer follows that node.
+    pub fn join(partition: &Arc<Partition>, leader: u64) -> Option<Member> {
+        let mut state = partition.state();
+        let epoch = state.following.as_ref().filter(|now| now.leader == leader && partition.log.is_open())?.epoch;
+        state.generation += 1;
+        Some(Member { partition: partition.clone(), epoch, leader, generation: state.generation })
+    }
+
+    fn is_current(&self) -> bool {
+        self.partition.state().generation == self.generation
+    }
+
+    /// Returns whether it is a conflict.
+    pub fn note_failure(&self, error: &NodeError) -> bool {
+        let is_conflict = matches!(error, NodeError::Refused(Reason::Conflict, _));
+        if let Some(following) = &mut self.partition.state().following {
+            let since = following.failure.as_ref().map_or_else(Instant::now, |failure| failure.since);
+            following.failure = Some(Failure { since, is_conflict, cause: error.to_string() });
+        }
+        is_conflict
+    }
+
+    /// Applies a step that only advances the high watermark, unless it would have to wait.
+    pub fn try_apply_now(&self, step: &Step) -> bool {
+        let Step::Watermark(Some(offset)) = *step else { return false };
+        let Some(_changing) = self.partition.changing.try_lock() else { return false };
+        let is_plain = self.is_current() && self.partition.log.reservation() == Reservation::None;
+        if is_plain {
+            self.partition.log.advance_high_watermark(Offset(offset));
+        }
+        is_plain
+    }
+
+    pub async fn apply(
+        &self,
+        replication: &Replication,
+        step: Step,
+        updates: &EncodedUpdates,
+        awaits_trim: bool,
+    ) -> Result<Next> {
+        let log = &self.partition.log;
+        let apply = pin!(async {
+            let mut changing = self.partition.changing.lock().await;
+            if !log.is_open() {
+                return Err(no_such_topic(&log.id().topic));
+            }
+            if !self.is_current() {
+                return Ok(Next::Wait);
+            }
+            self.partition.begin_change(&mut changing, replication).await?;
+            let next = match step {
+                Step::Update(update) => self.apply_update(replication, update, updates, awaits_trim).await?,
+                Step::Watermark(offset) => {
+                    log.advance_high_watermark(Offset(offset.unwrap_or(u64::MAX)));
+                    Next::Wait
+                }
+                Step::Refusal(refusal) => self.apply_refusal(refusal).await?,
+            };
+            *changing = false;
+            Ok(next)
+        });
+        unless_offline(log, apply).await
+    }
+
+    async fn apply_refusal(&self, refusal: Refusal) -> Result<Next> {
+        let Member { partition, epoch, leader, .. } = self;
+        let id = partition.log.id();
+        match refusal {
+            Refusal::Reset(start) => {
+                if partition.log.earliest() == partition.log.latest() {
+                    partition.log.reset(Offset(start)).await?;
+                }
+                Ok(Next::Rejoin)
+            }
+            Refusal::NotLeader => {
+                Err(Reason::NotLeader.because(format!("node {leader} does not lead log {id} in epoch {epoch}")))
+            }
+            Refusal::Recreated => Err(self.conflict()),
+            Refusal::Failed { is_retryable, cause } => {
+                let reason = if is_retryable { Reason::DriveOffline } else { Reason::BadReplication };
+                Err(reason.because(format!("node {leader} cannot read log {id}: {}", cause.escape_debug())))
+            }
+        }
+    }
+
+    async fn apply_update(
+        &self,
+        replication: &Replication,
+        mut update: Update,
+        updates: &EncodedUpdates,
+        awaits_trim: bool,
+    ) -> Result<Next> {
+        let log = &self.partition.log;
+        let mut records = updates.decode(update.bytes.clone()).map_err(engine_error)?;
+        let offsets = update.take_offsets();
+        let leader = update.extension.as_ref().map(|extension| &extension.leader);
+        records.complete(leader.map(|leader| Offset(leader.watermark)), leader.map(|leader| leader.prior_epoch));
+        if let Some(incarnation) = update.incarnation
+            && let Some(following) = &mut self.partition.state().following
+            && *following.incarnation.get_or_insert(incarnation) != incarnation
+        {
+            return Err(self.conflict());
+        }
+        // Evicted records are compared only for lack of an ID, since the other partitions would wait for the bucket.
+        let compares = update.incarnation.is_some()
+            && (log.latest() > log.eviction().evicted_end()
+                || log.provenance().id.and(leader.and_then(|own| own.id)).is_none());
+        match log.check_update(&records, compares).await {
+            Ok(()) => {}
+            // An update of the previous session was still being applied when this one was requested.
+            Err(ReplicationError::StaleUpdate { .. }) => return Ok(Next::Rejoin),
+            Err(ReplicationError::Diverged { .. }) => return Err(self.conflict()),
+            Err(error) => return Err(engine_error(error)),
+        }
+        let verdict = self.verdict(&records, leader, replication.defect());
+        if verdict != Verdict::Apply {
+            boxed_send(self.start_over(replication, verdict, leader)).await?;
+            return Ok(Next::Rejoin);
+        }
+        let stored = self.store(replication, &records, leader, offsets).await;
+        let position = log.replica_position().into();
+        if let Some(trimming) = log.trim_for(&records)
+            && (awaits_trim || stored.is_err())
+        {
+            trimming.await?;
+        }
+        let has_offsets = stored?;
+        if let Some(following) = &mut self.partition.state().following {
+            following.failure = None;
+        }
+        Ok(Next::Report { position, has_offsets })
+    }
+
+    fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>, defect: Option<Defect>) -> Verdict {
+        let log = &self.partition.log;
+        let bounds = log.bounds();
+        let own = ReplicaState {
+            start: bounds.start.0,
+            end: bounds.end.0,
+            watermark: log.high_watermark().unwrap_or(bounds.end).0,
+            last_epoch: log.epoch_before(bounds.end),
+            epoch: self.epoch,
+            provenance: log.provenance(),
+            cut: log.truncation_by(records).map(|cut| cut.0),
+        };
+        match copy::verdict(&own, records.leader_start().0, leader) {
+            Verdict::Conflict if defect == Some(Defect::IgnoreConflicts) => Verdict::Apply,
+            // Before format 6, a copy cannot record that it has begun under the leader's floor.
+            Verdict::Recopy | Verdict::RecopyLater | Verdict::RecopyOutsideSet
+                if !log.has_format_6() || defect == Some(Defect::IgnoreTombstones) =>
+            {
+                Verdict::Apply
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Empties the copy, if the verdict allows that.
+    async fn start_over(
+        &self,
+        replication: &Replication,
+        verdict: Verdict,
+        leader: Option<&LeaderState>,
+    ) -> Result<()> {
+        let log = &self.partition.log;
+        let missed = format!("this replica of log {} may have missed deletions, and is copied again once", log.id());
+        match (verdict, leader) {
+            (Verdict::Discard, _) => replication.discard(log).await,
+            (Verdict::Recopy, Some(leader)) => {
+                assert!(!leader.is_in_sync, "a replica that can be elected keeps its records");
+                tracing::warn!(log = %log.id(), "the replica may have missed a tombstone, and is copied again");
+                // Durable before the records go, so that no restart lets the incomplete copy lead.
+                self.change(ProvenanceChange::RecopyEnd(Some(Offset(leader.watermark)))).await?;
+                log.reset(Offset(0)).await?;
+                Ok(())
+            }
+            (Verdict::RecopyOutsideSet, _) => {
+                Err(Reason::Conflict.because(format!("{missed} you remove it from the in-sync set")))
+            }
+            (Verdict::RecopyLater, _) => {
+                Err(Reason::NotLeader.because(format!("{missed} the new leader's replicas have caught up")))
+            }
+            _ => Err(self.conflict()),
+        }
+    }
+
+    /// Returns whether the replica now has the update's offsets.
+    async fn store(
+        &self,
+        replication: &Replication,
+        records: &ReplicaUpdate,
+        leader: Option<&LeaderState>,
+        changes: Option<OffsetChanges>,
+    ) -> Result<bool> {
+        self.partition.check_unreserved()?;
+        let log = &self.partition.log;
+        // Links precede their records, and the ID, which says that the copy has all links.
+        if let Some(changes) = &changes
+            && records.matched().is_some()
+        {
+            boxed_send(offsets::store_links(replication, log, changes)).await?;
+        }
+        if log.latest() == Offset(0)
+            && leader.is_none_or(|leader| leader.id.is_none())
+            && log.provenance().recopy_end.is_none()
+        {
+            // An ID from an earlier leader says nothing about this one's records.
+            self.change(ProvenanceChange::Clear).await?;
+        }
+        let own = log.provenance();
+        if let Some(leader) = leader.filter(|_| records.matched().is_some()) {
+            if let Some(id) = leader.id.filter(|id| own.id != Some(*id)) {
+                self.change(ProvenanceChange::Id(id)).await?;
+            }
+            let floor = Offset(leader.tombstone_floor);
+            if floor.max(own.tombstone_floor) > log.latest() {
+                self.change(ProvenanceChange::AdoptTombstoneFloor(floor)).await?;
+            }
+        }
+        log.apply_update(records).await.map_err(engine_error)?;
+        let has_all = records.matched().is_some() && log.latest() >= records.end();
+        match &changes {
+            _ if !has_all => return Ok(false),
+            Some(changes) if changes.has_only_links => return Ok(false),
+            Some(changes) => boxed_send(offsets::store_commits(replication, log, changes)).await?,
+            None => {}
+        }
+        if own.recopy_end.is_some_and(|end| end <= log.latest()) {
+            self.change(ProvenanceChange::RecopyEnd(None)).await?;
+        }
+        Ok(changes.is_some())
+    }
+
+    async fn change(&self, change: ProvenanceChange) -> Result<()> {
+        self.partition.log.change_provenance(change).await.map_err(engine_error)
+    }
+
+    fn conflict(&self) -> NodeError {
+        Reason::Conflict.because(format!(
+            "the leader's log {} lacks acknowledged records of this replica: one of them was recreated or restored, or the leader was not in sync. Elect another, or give up this copy with reset_replica or `strandline replication reset`",
+            self.partition.log.id()
+        ))
+    }
+}

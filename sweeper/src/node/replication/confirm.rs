@@ -1,0 +1,174 @@
+//! The calls that wait for a leader's in-sync replicas.
+
+use super::term::Wanted;
+use super::{Replication, Term};
+use crate::node::error::{Reason, Result};
+use crate::sync::lock;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use strandline::{Batch, Log};
+
+/// What the replicas have to confirm before a call returns. It does not keep the node open.
+#[doc(hidden)]
+#[must_use]
+pub struct Confirmation {
+    replication: Arc<Replication>,
+    pub(super) waits: Vec<(Arc<Term>, Wanted)>,
+    pub(super) is_released: Option<Arc<AtomicBool>>,
+}
+
+#[doc(hidden)]
+impl Confirmation {
+    /// Adds a leader, before the write: the write may go into a later term, and must then not be confirmed.
+    pub fn add(&mut self, log: &Log) -> Result<()> {
+        self.waits.extend(self.replication.term_of(log)?.map(|term| (term, Wanted::default())));
+        Ok(())
+    }
+
+    /// Asks for the records that the leaders have now.
+    pub fn of_records(self) -> Confirmation {
+        self.of(|term| Wanted::records(term.log.latest()))
+    }
+
+    /// Asks for the commits that they have now.
+    pub fn of_commits(self) -> Confirmation {
+        self.of(|term| Wanted { progress: term.current(), ..Wanted::default() })
+    }
+
+    /// Asks for all that they have now, and for proof that they still lead.
+    pub(in crate::node) fn of_everything(self) -> Confirmation {
+        self.of(Term::everything)
+    }
+
+    fn of(mut self, want: fn(&Term) -> Wanted) -> Confirmation {
+        for (term, wanted) in &mut self.waits {
+            *wanted = want(term);
+        }
+        self
+    }
+
+    pub async fn wait(self) -> Result<()> {
+        let Some(first) = self.waits.first() else { return Ok(()) };
+        let timeout = self.replication.timeout();
+        let confirmed = async {
+            for (term, wanted) in &self.waits {
+                term.confirm(wanted.clone()).await?;
+            }
+            Ok(())
+        };
+        let late = || self.waits.iter().find(|(term, wanted)| !term.is_confirmed(wanted)).unwrap_or(first);
+        self.replication.timers.within(timeout, confirmed).await.unwrap_or_else(|| Err(late().0.timed_out(timeout)))?;
+        if self.is_released.is_some_and(|is_released| is_released.load(SeqCst)) {
+            return Err(
+                Reason::Unconfirmed.because("a partition of this atomic write or an earlier one has another leader")
+            );
+        }
+        Ok(())
+    }
+}
+
+/// An ordinary commit in flight.
+pub(in crate::node) struct CommitTurn<'a>(&'a Replication, (usize, String));
+
+impl Drop for CommitTurn<'_> {
+    fn drop(&mut self) {
+        let mut committing = lock(&self.0.committing);
+        if let Some((key, count @ 2..)) = committing.remove_entry(&self.1) {
+            committing.insert(key, count - 1);
+        }
+    }
+}
+
+pub(super) fn check_commit(term: &Term, group: &str, offset: i64) -> Result<()> {
+    if term.with_ledger(|ledger| ledger.admit_commit(group, offset)) {
+        return Ok(());
+    }
+    Err(Reason::Conflict.because(format!(
+        "an earlier commit of group {group:?} in log {} was dropped in a failover: continue from its committed offset",
+        term.log.id()
+    )))
+}
+
+#[doc(hidden)]
+impl Replication {
+    pub fn confirmation(self: &Arc<Self>) -> Confirmation {
+        Confirmation { replication: self.clone(), waits: Vec::new(), is_released: None }
+    }
+
+    /// Appends with `acks=all`. Without a batch, it waits for everything so far.
+    pub async fn append(&self, log: &Log, batch: Option<Batch>, timeout: Duration) -> Result<Range<u64>> {
+        let term = self.term_of(log)?;
+        let append = pin!(async {
+            let Some(batch) = batch else {
+                let end = log.latest().0;
+                if let Some(term) = &term {
+                    term.confirm(term.everything()).await?;
+                }
+                return Ok(end..end);
+            };
+            let receipt = log.append_when_room(batch).await?;
+            if let Some(term) = &term {
+                term.confirm(Wanted::records(receipt.end)).await?;
+            }
+            Ok(receipt.first.0..receipt.end.0)
+        });
+        let late = || match &term {
+            Some(term) => term.timed_out(timeout),
+            None => Reason::Unconfirmed.because(format!("log {} has waited {timeout:?} for its drive", log.id())),
+        };
+        self.timers.within(timeout, append).await.unwrap_or_else(|| Err(late()))
+    }
+
+    /// On a new leader: what it takes until every record that its predecessor acknowledged is readable.
+    pub fn until_readable(self: &Arc<Self>, log: &Log) -> Option<Confirmation> {
+        let term = self.term_of(log).ok()??;
+        let wanted = term.unreadable()?;
+        Some(Confirmation { waits: vec![(term, wanted)], ..self.confirmation() })
+    }
+
+    /// By how many offsets each replica is behind, once its records were compared with the leader's.
+    pub fn lag(&self, log: &Log) -> Result<BTreeMap<u64, u64>> {
+        Ok(self.term_of(log)?.map(|term| term.lag()).unwrap_or_default())
+    }
+
+    /// The last offset that an unfinished atomic write commits for a group.
+    pub(in crate::node) fn last_commit(&self, log: &Log, group: &str) -> Option<i64> {
+        self.term_of(log).ok()??.with_ledger(|ledger| ledger.last_commit(group)?.commit_of(group))
+    }
+
+    /// Lets the group's unfinished atomic writes go before an ordinary commit, which must not skip their input. Later
+    /// ones wait until its turn is dropped.
+    pub(in crate::node) async fn order_commit(
+        self: &Arc<Self>,
+        log: &Log,
+        group: &str,
+        offset: i64,
+    ) -> Result<Option<CommitTurn<'_>>> {
+        let Some(term) = self.term_of(log)? else { return Ok(None) };
+        let turn = CommitTurn(self, (log.handle_id(), group.to_owned()));
+        *lock(&self.committing).entry(turn.1.clone()).or_default() += 1;
+        self.after_commits(group, vec![term.clone()]).wait().await?;
+        // Unlike an atomic write, it cannot be a repetition of the one that was dropped.
+        check_commit(&term, group, offset.saturating_add(1))?;
+        Ok(Some(turn))
+    }
+
+    /// Waits for a group's unfinished atomic writes in all partitions.
+    pub(in crate::node) fn after_all_commits(self: &Arc<Self>, group: &str) -> Confirmation {
+        self.after_commits(group, self.resolver.signal.terms())
+    }
+
+    fn after_commits(self: &Arc<Self>, group: &str, terms: Vec<Arc<Term>>) -> Confirmation {
+        let mut confirmation = self.confirmation();
+        for term in terms {
+            if let Some(last) = term.with_ledger(|ledger| ledger.last_commit(group).map(|link| link.sequence)) {
+                confirmation.waits.push((term, Wanted { links: last..last + 1, ..Wanted::default() }));
+            }
+        }
+        confirmation
+    }
+}

@@ -1,0 +1,125 @@
+//! Stores [links](Link) among a partition's consumer offsets, under reserved group names. So they are replicated, moved
+//! and deleted with those.
+
+use super::Replication;
+use super::rules::writes::{Gap, Link, Share, Stage, WriteId};
+use crate::node::drive::{Committed, Drive, GroupChange};
+use crate::topic_text;
+use std::sync::Arc;
+use strandline::{Log, LogId, Offset, RangeNumber, outlined};
+
+const RESERVED: &str = "\0strandline:";
+const LINK: &str = "\0strandline:link:";
+/// Holds the highest sequence number of a link that was released.
+const RELEASED: &str = "\0strandline:released";
+
+pub(in crate::node) fn is_reserved_group(group: &str) -> bool {
+    group.starts_with(RESERVED)
+}
+
+fn row(metadata: String) -> Option<Committed> {
+    let mut row = Committed::new(-1);
+    row.metadata = metadata;
+    Some(row)
+}
+
+fn group_of(write: WriteId) -> String {
+    format!("{LINK}{write:016x}")
+}
+
+pub(super) fn stored(link: &Link) -> GroupChange {
+    (group_of(link.write), row(serde_json::to_string(link).expect("plain data")))
+}
+
+pub(super) fn removed(link: &Link) -> GroupChange {
+    (group_of(link.write), None)
+}
+
+pub(super) fn released_through(sequence: u64) -> GroupChange {
+    (RELEASED.to_owned(), row(sequence.to_string()))
+}
+
+pub(super) fn decode(row: &Committed) -> Option<Link> {
+    serde_json::from_str(&row.metadata).ok()
+}
+
+pub(super) fn find(drive: &Drive, log: &LogId, write: WriteId) -> Option<Link> {
+    decode(&drive.committed(&group_of(write), log)?)
+}
+
+/// A partition's links, in order. Does not block.
+fn all(drive: &Drive, log: &LogId) -> Vec<Link> {
+    let mut links = Vec::from_iter(drive.committed_under(LINK, log).iter().filter_map(decode));
+    outlined::sort_by_key(&mut links, |link| link.sequence);
+    links
+}
+
+pub(super) fn shares(drive: &Drive, log: &Log) -> Vec<Share> {
+    let share = |link: Link| Share {
+        stage: if link.decided { Stage::Decided } else { Stage::Pending },
+        is_present: is_present(&link, log),
+        is_replicated: false,
+        link: Arc::new(link),
+    };
+    all(drive, log.id()).into_iter().map(share).collect()
+}
+
+pub(super) fn last_released(drive: &Drive, log: &LogId) -> u64 {
+    drive.committed(RELEASED, log).and_then(|row| row.metadata.parse().ok()).unwrap_or(0)
+}
+
+/// The partition of the write's next link.
+pub(super) fn next_log(link: &Link) -> Option<LogId> {
+    Some(LogId { topic: topic_text::read(&link.next.0).ok()?, range: RangeNumber::new(link.next.1)? })
+}
+
+/// Trimmed and compacted records count as present.
+pub(super) fn is_present(link: &Link, log: &Log) -> bool {
+    let end = Offset(link.end);
+    end <= log.earliest() || (end <= log.latest() && log.epoch_before(end) == link.epoch)
+}
+
+/// What it means that `log`, which this node leads, lacks the link after `previous`.
+pub(super) fn gap(drive: &Drive, log: &Log, previous: &Link) -> Gap {
+    // A copy from before format 6 has no links at all.
+    let has_all_links = log.provenance().id.is_some() || log.latest() == Offset(0);
+    if has_all_links && previous.next.2 > last_released(drive, log.id()) { Gap::Missing } else { Gap::Unknown }
+}
+
+impl Replication {
+    /// On a leader: a group's latest commit that waits for its write's replicas, unless that write may be released.
+    pub(in crate::node) fn pending_commit(&self, drive: &Drive, log: &LogId, group: &str) -> Option<i64> {
+        if let Some(term) = self.term(log) {
+            term.with_ledger(|ledger| ledger.note_read(group));
+        }
+        let mut latest = None;
+        for link in all(drive, log) {
+            let Some(offset) = link.commit_of(group) else { continue };
+            if !link.decided && self.is_intact(log, link.write).is_some() {
+                latest = Some(offset);
+            } else if find(drive, log, link.write).is_some_and(|link| !link.decided) {
+                break;
+            } else {
+                // It has left its offset in the group's own row.
+                latest = None;
+            }
+        }
+        latest
+    }
+
+    /// Succeeds if this node has all of a write, and is the latest leader of its partitions as far as it knows.
+    fn is_intact(&self, from: &LogId, write: WriteId) -> Option<()> {
+        let mut seen = std::collections::HashSet::new();
+        let mut id = from.clone();
+        while seen.insert(id.clone()) {
+            let drive = self.drive_of(&id).ok()?;
+            let link = find(&drive, &id, write)?;
+            let log = drive.log_with_offsets(&id)?;
+            if log.stored_role().is_some_and(|role| role.is_replica) || !is_present(&link, &log) {
+                return None;
+            }
+            id = next_log(&link)?;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,239 @@
+//! The fetch request and its response. After the first of a session, both name only what has changed.
+//!
+//! A message is its encoded updates, which have checksums of their own, then its fields in MessagePack, and then their
+//! length, their CRC32C and a magic number.
+//!
+//! A request's extension follows its fields, where release 0.1.4 ignores it. Only a request that has one gets a response
+//! with extensions.
+
+use super::rules::copy::LeaderState;
+use crate::node::error::{NodeError, Reason, Result};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use strandline::format::checksum::crc32c;
+use strandline::{Offset, ReplicaPosition};
+
+const REQUEST: [u8; 8] = *b"SLFETCH1";
+const RESPONSE: [u8; 8] = *b"SLBATCH1";
+
+/// The most fetches that a replica can have in flight with one leader.
+pub(super) const LANES: usize = 8;
+
+/// A partition's number within a session.
+pub(super) type Slot = u32;
+
+/// Pairs a response with its request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub leader: u64,
+    pub replica: u64,
+    pub session: u64,
+    /// 0 starts the session.
+    pub sequence: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub header: Header,
+    pub removed: Vec<Slot>,
+    pub added: Vec<Added>,
+    pub applied: Vec<Applied>,
+    #[serde(skip)]
+    pub extension: Option<RequestExtension>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RequestExtension {
+    pub lane: usize,
+    /// The request belongs to no session, and only waits a moment.
+    pub is_idle: bool,
+    /// Those of the removed slots that refuse to follow.
+    pub conflicts: Vec<Slot>,
+}
+
+/// A partition that joins the session.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Added {
+    pub slot: Slot,
+    pub topic: Vec<u8>,
+    pub partition: u32,
+    pub epoch: u64,
+    pub position: Position,
+    /// The epoch of its last record, even if that was trimmed.
+    pub last_epoch: u64,
+}
+
+/// The replica has durably applied a slot's last update.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Applied {
+    pub slot: Slot,
+    pub position: Position,
+    pub has_offsets: bool,
+}
+
+/// A [`ReplicaPosition`] on the wire: the end offset and the last epoch.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Position(u64, Option<u64>);
+
+impl From<ReplicaPosition> for Position {
+    fn from(position: ReplicaPosition) -> Position {
+        Position(position.end.0, position.last_epoch)
+    }
+}
+
+impl From<Position> for ReplicaPosition {
+    fn from(Position(end, last_epoch): Position) -> ReplicaPosition {
+        ReplicaPosition { end: Offset(end), last_epoch }
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Response {
+    pub header: Header,
+    /// Whether the leader knows the session. If not, the replica has to start another.
+    pub has_session: bool,
+    pub updates: Vec<Update>,
+    /// For the slots in which only the high watermark has changed.
+    pub watermarks: Vec<(Slot, Option<u64>)>,
+    /// The slots that the leader has removed from the session, with the reason.
+    pub refusals: Vec<(Slot, Refusal)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_extended: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Update {
+    pub slot: Slot,
+    /// Where its [`strandline::ReplicaUpdate`] is in the message.
+    pub bytes: Range<usize>,
+    /// The incarnation of the leader's log. It is sent until the replica's records have been compared with that log.
+    pub incarnation: Option<u64>,
+    /// Without an extension: all consumer offsets of the partition, if they have changed.
+    pub offsets: Option<Vec<GroupOffset>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension: Option<UpdateExtension>,
+}
+
+impl Update {
+    pub fn take_offsets(&mut self) -> Option<OffsetChanges> {
+        if let Some(extension) = &mut self.extension {
+            return extension.offsets.take();
+        }
+        let complete = OffsetChanges { is_complete: true, ..OffsetChanges::default() };
+        match self.offsets.take() {
+            Some(changed) => Some(OffsetChanges { changed, ..complete }),
+            // This leader has no links, so the replica must have none when it first reports.
+            None => self.incarnation.map(|_| OffsetChanges { has_only_links: true, ..complete }),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct UpdateExtension {
+    pub leader: LeaderState,
+    pub offsets: Option<OffsetChanges>,
+}
+
+/// The changes to a partition's consumer offsets and links since the replica last had all.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct OffsetChanges {
+    /// Whatever is not among the changed ones is removed.
+    pub is_complete: bool,
+    /// The consumer offsets are left out, since the replica lacks records below them.
+    pub has_only_links: bool,
+    pub changed: Vec<GroupOffset>,
+    pub removed: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GroupOffset {
+    pub group: String,
+    pub offset: i64,
+    pub leader_epoch: i32,
+    pub metadata: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Refusal {
+    /// The node does not lead the partition in the replica's epoch.
+    NotLeader,
+    /// The replica has records of the leader's own epoch that the leader lacks.
+    Recreated,
+    /// The replica is empty, and has to start at this offset.
+    Reset(u64),
+    Failed {
+        is_retryable: bool,
+        cause: String,
+    },
+}
+
+impl Request {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        rmp_serde::encode::write(&mut bytes, self).expect("plain data");
+        if let Some(extension) = &self.extension {
+            rmp_serde::encode::write(&mut bytes, extension).expect("plain data");
+        }
+        with_trailer(bytes, 0, REQUEST)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Request> {
+        let decode = |mut fields: &[u8]| {
+            let mut request: Request = rmp_serde::from_read(&mut fields).ok()?;
+            if !fields.is_empty() {
+                request.extension = Some(rmp_serde::from_read(&mut fields).ok()?);
+            }
+            Some(request)
+        };
+        fields_of(bytes, REQUEST).and_then(decode).ok_or_else(|| malformed("request"))
+    }
+}
+
+impl Response {
+    pub fn decode(bytes: &[u8]) -> Result<Response> {
+        let decoded = fields_of(bytes, RESPONSE).and_then(|mut fields| rmp_serde::from_read(&mut fields).ok());
+        decoded.ok_or_else(|| malformed("response"))
+    }
+}
+
+/// Completes a response whose updates are in `bytes`.
+pub(super) fn finish(mut bytes: Vec<u8>, fields: &Response) -> Vec<u8> {
+    let start = bytes.len();
+    rmp_serde::encode::write(&mut bytes, fields).expect("plain data");
+    with_trailer(bytes, start, RESPONSE)
+}
+
+/// Ends a message whose fields begin at `start`.
+fn with_trailer(mut bytes: Vec<u8>, start: usize, magic: [u8; 8]) -> Vec<u8> {
+    let trailer = [(bytes.len() - start) as u32, crc32c(&bytes[start..])].map(u32::to_le_bytes);
+    bytes.extend_from_slice(trailer.as_flattened());
+    bytes.extend(magic);
+    bytes
+}
+
+fn fields_of(bytes: &[u8], magic: [u8; 8]) -> Option<&[u8]> {
+    let (rest, checksum) = bytes.strip_suffix(&magic)?.split_last_chunk()?;
+    let (rest, length) = rest.split_last_chunk()?;
+    let fields = rest.get(rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..)?;
+    (crc32c(fields) == u32::from_le_bytes(*checksum)).then_some(fields)
+}
+
+fn malformed(kind: &str) -> NodeError {
+    Reason::BadReplication
+        .because(format!("this is not a whole fetch {kind}: it is cut short, corrupt or something else"))
+}
+
+/// Decodes a request or a response, and encodes its fields again. It exists for the fuzz target.
+#[doc(hidden)]
+#[inline]
+pub fn reencode_fetch_message(bytes: &[u8]) -> Result<Vec<u8>> {
+    if bytes.ends_with(&REQUEST) {
+        return Ok(Request::decode(bytes)?.encode());
+    }
+    let response = Response::decode(bytes)?;
+    let updates = strandline::EncodedUpdates::new(bytes.to_vec());
+    for update in &response.updates {
+        _ = updates.decode(update.bytes.clone());
+    }
+    Ok(finish(Vec::new(), &response))
+}

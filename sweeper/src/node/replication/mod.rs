@@ -1,0 +1,207 @@
+//! Leader-follower replication, without a network.
+//!
+//! `roles` makes a [`Partition`] a leader or a replica. A leader has a [`Term`], which tracks its replicas. Each replica has
+//! a `session` on the leader and a `fetcher` of its own, which exchange `messages`. The `resolver` finishes atomic writes
+//! as their parts are replicated. What may be applied, truncated or committed is decided in `rules`.
+
+mod apply;
+mod confirm;
+mod fetcher;
+mod ledger;
+mod linker;
+mod links;
+mod messages;
+mod offsets;
+mod partition;
+mod read;
+mod resolver;
+mod roles;
+mod rules;
+mod serve;
+mod session;
+mod status;
+mod term;
+mod timers;
+
+pub use confirm::Confirmation;
+pub(super) use linker::{Linker, Member};
+pub(super) use links::is_reserved_group;
+pub use messages::reencode_fetch_message;
+pub use roles::Promotion;
+pub use status::{PartitionRole, ReplicaStatus, ReplicationStatus};
+pub(super) use term::Term;
+
+use super::drive::Drive;
+use super::error::{NodeError, Reason, Result};
+use super::topic::check_leader;
+use crate::sync::lock;
+use partition::Partition;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use strandline::{Log, LogId, OperationError, ReplicationError};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What replication needs of the rest of its node.
+pub(super) trait Host: Send + Sync {
+    fn drive_of(&self, log: &LogId) -> Result<Drive>;
+
+    /// Opens a partition if it exists. Blocks.
+    fn find(&self, log: &LogId) -> Result<Option<Log>>;
+
+    fn drives_in_format_6(&self) -> usize;
+
+    /// Runs `work` between two rounds of atomic writes.
+    fn between_rounds(&self, work: &mut dyn FnMut());
+}
+
+/// Breaks one safety rule, to show that the tests would notice. Only a build with `simulation` can have one.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Defect {
+    /// Decide an atomic write before it is replicated.
+    DecideAlone,
+    /// Let the high watermark pass an undecided write.
+    ReadUndecided,
+    /// Keep the incomplete writes at a promotion.
+    KeepIncomplete,
+    /// Answer without a later report of the replicas.
+    AnswerAlone,
+    /// Scan a new leader before it knows its high watermark.
+    ScanAtOnce,
+    /// Follow a leader that lacks acknowledged records.
+    IgnoreConflicts,
+    /// Keep a copy that may have missed a tombstone.
+    IgnoreTombstones,
+}
+
+/// A node's roles, terms and fetch sessions. A handle does not keep the node open.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Replication {
+    host: OnceLock<Box<dyn Host>>,
+    /// How long tables, commits and atomic writes wait for replicas.
+    timeout: OnceLock<Duration>,
+    partitions: Mutex<HashMap<LogId, Arc<Partition>>>,
+    /// On a leader: the latest session of each replica, by node ID.
+    sessions: Mutex<HashMap<u64, serve::Latest>>,
+    /// On a replica: the fetcher for each leader, by node ID.
+    fetchers: Mutex<HashMap<u64, fetcher::Fetcher>>,
+    /// The ordinary commits in flight on leaders, counted by log handle and group.
+    committing: Mutex<HashMap<(usize, String), usize>>,
+    resolver: resolver::Resolver,
+    timers: timers::Timers,
+    defect: OnceLock<Defect>,
+}
+
+impl std::fmt::Debug for Replication {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Replication")
+    }
+}
+
+#[doc(hidden)]
+impl Replication {
+    pub(super) fn attach(&self, host: impl Host + 'static) {
+        assert!(self.host.set(Box::new(host)).is_ok(), "it belongs to one node");
+    }
+
+    /// Only the first call counts.
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.timeout.get_or_init(|| timeout);
+    }
+
+    #[cfg(feature = "simulation")]
+    pub fn inject(&self, defect: Defect) {
+        self.defect.get_or_init(|| defect);
+    }
+
+    fn defect(&self) -> Option<Defect> {
+        self.defect.get().copied()
+    }
+
+    fn timeout(&self) -> Duration {
+        self.timeout.get().copied().unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    pub(super) async fn sleep(&self, time: Duration) {
+        self.timers.within(time, std::future::pending::<()>()).await;
+    }
+
+    fn host(&self) -> &dyn Host {
+        &**self.host.get().expect("it is attached when its node is created")
+    }
+
+    fn drive_of(&self, log: &LogId) -> Result<Drive> {
+        self.host().drive_of(log)
+    }
+
+    fn partition(&self, log: &Log) -> Arc<Partition> {
+        let mut all = lock(&self.partitions);
+        if let Some(known) = all.get(log.id()).filter(|known| known.log.is_same(log)) {
+            return known.clone();
+        }
+        let new = Arc::new(Partition::new(log.clone()));
+        // The handle of a deleted log must not displace its successor.
+        if log.is_open()
+            && let Some(deleted) = all.insert(log.id().clone(), new.clone())
+        {
+            drop(all);
+            self.resign(&deleted);
+        }
+        new
+    }
+
+    fn term(&self, id: &LogId) -> Option<Arc<Term>> {
+        lock(&self.partitions).get(id)?.state().term.clone()
+    }
+
+    /// The term of a leader, or `None` for a log without a role.
+    pub(super) fn term_of(&self, log: &Log) -> Result<Option<Arc<Term>>> {
+        if log.stored_role().is_none() {
+            return Ok(None);
+        }
+        check_leader(log)?;
+        self.term(log.id()).filter(|term| term.log.is_same(log)).map(Some).ok_or_else(|| changing_role(log))
+    }
+
+    /// Fails the calls that wait for the replicas of deleted partitions.
+    pub(super) fn forget(&self, deleted: &[Log]) {
+        for log in deleted {
+            let partition = lock(&self.partitions).remove(log.id());
+            partition.inspect(|partition| self.resign(partition));
+        }
+    }
+
+    /// Ends all terms and sessions, so that nothing waits for a replica or keeps a drive open.
+    pub(super) fn close(&self) {
+        let partitions = std::mem::take(&mut *lock(&self.partitions));
+        for partition in partitions.values() {
+            let term = partition.state().term.take();
+            term.inspect(|term| term.end());
+        }
+        self.resolver.close();
+        let _sessions = std::mem::take(&mut *lock(&self.sessions));
+        lock(&self.fetchers).clear();
+    }
+}
+
+fn changing_role(log: &Log) -> NodeError {
+    Reason::NotLeader.because(format!("log {} is changing its role: try again", log.id()))
+}
+
+fn engine_error(error: ReplicationError) -> NodeError {
+    match error {
+        ReplicationError::Read(error) => error.into(),
+        ReplicationError::Append(error) => error.into(),
+        ReplicationError::Operation(error) => error.into(),
+        ReplicationError::StaleEpoch { .. } => Reason::NotLeader.because(error.to_string()),
+        error => Reason::BadReplication.because(error.to_string()),
+    }
+}
+
+/// Fails if the log's drive goes offline first.
+async fn unless_offline<T>(log: &Log, work: std::pin::Pin<&mut (dyn Future<Output = Result<T>> + Send)>) -> Result<T> {
+    log.unless_offline(work).await.unwrap_or(Err(OperationError::ShardGone.into()))
+}

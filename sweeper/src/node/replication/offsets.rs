@@ -1,0 +1,76 @@
+//! Stores a leader's consumer offsets and links on a replica, in an order of which a crash may keep any prefix.
+
+use super::messages::{GroupOffset, OffsetChanges};
+use super::{Replication, is_reserved_group, links};
+use crate::node::drive::{Committed, Drive, GroupChange};
+use crate::node::error::Result;
+use std::collections::HashSet;
+use strandline::{Log, outlined};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Order {
+    /// A released link must never look missing.
+    LastReleased,
+    /// The latest goes first, so that no write stays without one that it follows.
+    RemovedLink(std::cmp::Reverse<u64>),
+    PendingLink(u64),
+    /// From here on, changes follow the records.
+    Commit,
+    /// A decided link has applied its commits.
+    DecidedLink(u64),
+}
+
+/// The part that precedes the update's records.
+pub(super) async fn store_links(replication: &Replication, log: &Log, changes: &OffsetChanges) -> Result<()> {
+    store(replication, log, changes, |order| order < Order::Commit).await
+}
+
+/// The part that follows them.
+pub(super) async fn store_commits(replication: &Replication, log: &Log, changes: &OffsetChanges) -> Result<()> {
+    store(replication, log, changes, |order| order >= Order::Commit).await
+}
+
+async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is_due: fn(Order) -> bool) -> Result<()> {
+    let drive = replication.drive_of(log.id())?;
+    drive.catch_up_offsets().await?;
+    let mut all = Vec::from_iter(changes.removed.iter().map(|group| (group.clone(), None)));
+    if changes.is_complete {
+        let kept = HashSet::<&String>::from_iter(changes.changed.iter().map(|row| &row.group));
+        let own = drive.changed_groups(log, None).await?.changes;
+        all.extend(own.into_iter().filter(|(group, _)| !kept.contains(group)).map(|(group, _)| (group, None)));
+    }
+    for GroupOffset { group, offset, leader_epoch, metadata } in &changes.changed {
+        let mut row = Committed::new(*offset);
+        row.leader_epoch = *leader_epoch;
+        row.metadata.clone_from(metadata);
+        all.push((group.clone(), Some(row)));
+    }
+    let mut due = Vec::new();
+    for change in all {
+        let order = order_of(&drive, log, &change);
+        if is_due(order) && (order == Order::Commit || log.has_format_6()) && !drive.has_copied(log, &change) {
+            due.push((order, change));
+        }
+    }
+    outlined::sort_by_key(&mut due, |(order, _)| *order);
+    drive.change_groups(log, due.into_iter().map(|(_, change)| change).collect(), &|| Ok(())).await
+}
+
+fn order_of(drive: &Drive, log: &Log, (group, row): &GroupChange) -> Order {
+    if !is_reserved_group(group) {
+        return Order::Commit;
+    }
+    let Some(row) = row else {
+        let old = drive.committed(group, log.id()).as_ref().and_then(links::decode);
+        // The leader may have back, as pending, a link that this copy had released.
+        return old.map_or(Order::PendingLink(u64::MAX), |link| Order::RemovedLink(std::cmp::Reverse(link.sequence)));
+    };
+    match links::decode(row) {
+        Some(link) if link.decided => Order::DecidedLink(link.sequence),
+        Some(link) => Order::PendingLink(link.sequence),
+        None if row.metadata.parse().is_ok_and(|new: u64| new < links::last_released(drive, log.id())) => {
+            Order::PendingLink(u64::MAX)
+        }
+        None => Order::LastReleased,
+    }
+}

@@ -1,0 +1,134 @@
+//! The role of one partition, and the lock under which it changes.
+
+use super::{Replication, Term, engine_error};
+use crate::node::error::{Reason, Result};
+use crate::sync::lock;
+use std::collections::HashMap;
+use std::num::NonZeroU64;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+use strandline::format::provenance::{PartitionId, ProvenanceChange};
+use strandline::{Log, Offset, Reservation, StoredRole};
+
+/// A partition that was given a role since the node opened.
+pub(super) struct Partition {
+    pub log: Log,
+    /// Held while its role changes or a leader's update is applied. The value is true from the start of a change until
+    /// its success, so the next holder knows whether operations of a cancelled one may be in flight.
+    pub changing: futures_util::lock::Mutex<bool>,
+    state: Mutex<PartitionState>,
+}
+
+#[derive(Default)]
+pub(super) struct PartitionState {
+    /// The role that was last requested. It may not be durable, if the call failed or was cancelled.
+    pub requested: Option<StoredRole>,
+    pub term: Option<Arc<Term>>,
+    /// What its last term passes on to the next, unless it follows in between.
+    pub lost_commits: HashMap<String, i64>,
+    pub following: Option<Following>,
+    /// Rises whenever the updates that were requested so far must no longer be applied.
+    pub generation: u64,
+}
+
+pub(super) struct Following {
+    pub leader: u64,
+    pub epoch: u64,
+    /// The incarnation of the leader's log, once the leader has responded.
+    pub incarnation: Option<u64>,
+    pub failure: Option<Failure>,
+}
+
+/// Why a replica's updates fail.
+pub(super) struct Failure {
+    pub since: Instant,
+    pub is_conflict: bool,
+    pub cause: String,
+}
+
+impl Partition {
+    pub fn new(log: Log) -> Partition {
+        Partition { log, changing: Default::default(), state: Mutex::default() }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, PartitionState> {
+        let state = lock(&self.state);
+        assert!(state.term.is_none() || state.following.is_none(), "{} both leads and follows", self.log.id());
+        state
+    }
+
+    /// Waits for what an interrupted change has left in flight. `is_unfinished` is the value of `changing`.
+    pub async fn begin_change(&self, is_unfinished: &mut bool, replication: &Replication) -> Result<()> {
+        if std::mem::replace(is_unfinished, true) {
+            self.log.flush().await?;
+            Box::pin(replication.drive_of(self.log.id())?.await_commits()).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a role that precedes the current one, or that the log cannot take.
+    pub fn check_role(&self, role: StoredRole) -> Result<()> {
+        let log = self.log.id();
+        if !(1..=StoredRole::EPOCH_MAX).contains(&role.epoch) {
+            return Err(Reason::BadReplication.because(format!(
+                "epoch {} is not between 1 and {}",
+                role.epoch,
+                StoredRole::EPOCH_MAX
+            )));
+        }
+        if self.log.fence_limit().is_some() && self.log.stored_role().is_none() {
+            return Err(Reason::BadReplication
+                .because(format!("log {log} is fenced, as after a read-only restore, and can take no role")));
+        }
+        let written = StoredRole { epoch: self.log.leader_epoch(), is_replica: false };
+        let current = self.log.stored_role().max(self.state().requested).unwrap_or(written).max(written);
+        if role < current {
+            let why = if role.epoch < current.epoch { "has seen epoch" } else { "is a replica in epoch" };
+            return Err(
+                Reason::NotLeader.because(format!("log {log} {why} {}: use a later epoch than that", current.epoch))
+            );
+        }
+        if !role.is_replica && self.log.provenance().recopy_end.is_some() {
+            return Err(Reason::NotLeader.because(format!("log {log} is being copied again, and cannot lead until that is done: elect a replica of the in-sync set")));
+        }
+        Ok(())
+    }
+
+    /// An atomic write from an earlier term must not complete in a later epoch.
+    pub fn check_unreserved(&self) -> Result<()> {
+        if self.log.reservation() == Reservation::Blocked {
+            return Err(
+                Reason::DriveOffline.because(format!("log {} waits for an unfinished atomic write", self.log.id()))
+            );
+        }
+        Ok(())
+    }
+
+    /// Also waits for the appends in flight.
+    pub async fn store_role(&self, role: StoredRole) -> Result<()> {
+        if self.log.stored_role() == Some(role) {
+            self.log.flush().await?;
+        } else {
+            self.log.fence(Some(role.fence())).await?;
+        }
+        Ok(())
+    }
+
+    /// Turns the high watermark on or off. That of a leader without replicas is its durable end.
+    pub async fn use_high_watermark(&self, is_used: bool) -> Result<()> {
+        if self.log.high_watermark().is_some() != is_used {
+            self.log.set_high_watermark(is_used.then_some(Offset(u64::MAX))).await.map_err(engine_error)?;
+        }
+        Ok(())
+    }
+}
+
+/// Gives a leader's partition an ID, unless it has one. Concurrent calls choose the same.
+pub(super) async fn assign_id(log: &Log, epoch: u64, is_original: bool) -> Result<()> {
+    if log.provenance().id.is_some() {
+        return Ok(());
+    }
+    let (store, incarnation) = log.identity();
+    let number = NonZeroU64::new(store as u64 ^ incarnation).unwrap_or(NonZeroU64::MIN);
+    log.change_provenance(ProvenanceChange::Id(PartitionId { number, epoch, is_original })).await.map_err(engine_error)
+}

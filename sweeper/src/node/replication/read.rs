@@ -1,0 +1,82 @@
+//! Reads the update of one partition for one replica.
+
+use super::messages::{GroupOffset, OffsetChanges};
+use super::partition::assign_id;
+use super::rules::copy::LeaderState;
+use super::term::Offer;
+use super::{Term, is_reserved_group, unless_offline};
+use crate::node::drive::{Drive, GroupCursor};
+use crate::node::error::{Reason, Result};
+use std::pin::pin;
+use std::sync::Arc;
+use strandline::{ReplicaPosition, ReplicaUpdate};
+
+pub(super) struct Read {
+    pub term: Arc<Term>,
+    pub offer: Offer,
+    pub position: ReplicaPosition,
+    pub is_verified: bool,
+    pub bytes: usize,
+    /// The log's drive, if the replica lacks changes to the offsets, and which of them it has.
+    pub drive: Option<Result<Drive>>,
+    pub cursor: Option<GroupCursor>,
+}
+
+pub(super) struct Contents {
+    pub records: ReplicaUpdate,
+    pub leader: LeaderState,
+    pub offsets: Option<OffsetChanges>,
+    pub cursor: Option<GroupCursor>,
+}
+
+impl Read {
+    pub async fn run(mut self) -> Result<Contents> {
+        // The end of a log whose drive is offline may be outdated.
+        if !self.term.log.is_available() {
+            return Err(Reason::DriveOffline.because("its drive is offline"));
+        }
+        let drive = self.drive.take().transpose()?;
+        unless_offline(&self.term.log, pin!(self.contents(drive))).await
+    }
+
+    async fn contents(&self, drive: Option<Drive>) -> Result<Contents> {
+        let log = &self.term.log;
+        if !self.is_verified {
+            Box::pin(assign_id(log, self.term.epoch, false)).await?;
+        }
+        let end = self.offer.progress.end;
+        let records = log.fetch_update(self.position, self.bytes, end, self.is_verified).await?;
+        // Read after the records, so that it covers each tombstone that they lack.
+        let provenance = log.provenance();
+        let leader = LeaderState {
+            end: log.latest().0,
+            watermark: self.offer.watermark.0,
+            prior_epoch: log.epoch_before(records.first()),
+            id: provenance.id,
+            tombstone_floor: provenance.tombstone_floor.0,
+            is_in_sync: self.offer.is_in_sync,
+        };
+        let Some(drive) = drive.filter(|_| records.matched().is_some()) else {
+            return Ok(Contents { records, leader, offsets: None, cursor: None });
+        };
+        let changed = Box::pin(drive.changed_groups(log, self.cursor)).await?;
+        // Send the consumer offsets only once the replica will have the records below them.
+        let mut rows = changed.changes.iter().filter_map(|(_, row)| row.as_ref());
+        let has_only_links = records.end() < end && rows.any(|row| row.offset > records.end().0 as i64);
+        let mut offsets =
+            OffsetChanges { is_complete: changed.is_complete, has_only_links, ..OffsetChanges::default() };
+        for (group, row) in changed.changes {
+            match row {
+                _ if has_only_links && !is_reserved_group(&group) => {}
+                Some(row) => offsets.changed.push(GroupOffset {
+                    group,
+                    offset: row.offset,
+                    leader_epoch: row.leader_epoch,
+                    metadata: row.metadata,
+                }),
+                None => offsets.removed.push(group),
+            }
+        }
+        Ok(Contents { records, leader, offsets: Some(offsets), cursor: changed.cursor })
+    }
+}

@@ -1,0 +1,252 @@
+//! The thread that takes atomic writes through their [stages](super::rules::writes) as the replicas report.
+
+use super::rules::writes::{self, Action, Gap, Link, Share, Stage, WriteId};
+use super::{Replication, Term, changing_role, links, unless_offline};
+use crate::node::drive::{Committed, GroupChange};
+use crate::node::error::Result;
+use crate::runtime::thread::Thread;
+use crate::sync::lock;
+use futures_util::future::join_all;
+use std::collections::{HashMap, HashSet};
+use std::pin::pin;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+use strandline::Reservation;
+use strandline::pending::block_on;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that is demoted partition by partition can pause this long, before its remaining terms release their writes.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
+/// How long a write waits for the application to give its other partitions their roles.
+const ROLE_WAIT: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+struct Inbox {
+    /// The terms that may have links, by the handle IDs of their logs.
+    terms: HashMap<(usize, u64), Weak<Term>>,
+    is_due: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Signal {
+    inbox: Mutex<Inbox>,
+    changed: Condvar,
+}
+
+impl Signal {
+    /// Call it after a link was added to the term's ledger.
+    pub fn watch(&self, term: &Arc<Term>) {
+        let mut inbox = lock(&self.inbox);
+        if inbox.terms.is_empty() {
+            self.changed.notify_one();
+        }
+        inbox.terms.insert((term.log.handle_id(), term.epoch), Arc::downgrade(term));
+    }
+
+    pub fn wake(&self) {
+        if !std::mem::replace(&mut lock(&self.inbox).is_due, true) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns false once it is closed.
+    fn wait(&self) -> bool {
+        let is_idle = |inbox: &mut Inbox| inbox.terms.is_empty() && !inbox.is_closed;
+        let inbox = self.changed.wait_while(lock(&self.inbox), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let woken = self.changed.wait_timeout_while(inbox, RETRY_INTERVAL, |inbox| !inbox.is_due && !inbox.is_closed);
+        let mut inbox = woken.unwrap_or_else(PoisonError::into_inner).0;
+        inbox.is_due = false;
+        !inbox.is_closed
+    }
+
+    /// The terms that have links.
+    pub fn terms(&self) -> Vec<Arc<Term>> {
+        let mut terms = Vec::new();
+        lock(&self.inbox).terms.retain(|_, term| {
+            let term = term.upgrade().filter(|term| !term.has_ended() && !term.with_ledger(|ledger| ledger.is_empty()));
+            term.map(|term| terms.push(term)).is_some()
+        });
+        terms
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Resolver {
+    pub signal: Arc<Signal>,
+    thread: Mutex<Option<Thread>>,
+    /// Held while links are removed.
+    removing: Mutex<()>,
+    /// When a term last ended.
+    pub resigned_at: Mutex<Option<Instant>>,
+}
+
+impl Resolver {
+    pub fn close(&self) {
+        lock(&self.signal.inbox).is_closed = true;
+        self.signal.changed.notify_one();
+        let _thread = lock(&self.thread).take();
+    }
+}
+
+/// The links of one term that move on, in order.
+struct Steps {
+    term: Arc<Term>,
+    steps: Vec<(Share, Action)>,
+}
+
+impl Replication {
+    pub(super) fn start_resolver(self: &Arc<Self>) -> Result<()> {
+        let mut thread = lock(&self.resolver.thread);
+        if thread.is_none() {
+            let replication = self.clone();
+            *thread = Some(Thread::start("strandline-links", move || {
+                while replication.resolver.signal.wait() {
+                    replication.resolve();
+                }
+            })?);
+        }
+        Ok(())
+    }
+
+    /// Keeps all links while the guard lives. A backup must not have one drive's pending link without the others.
+    pub(in crate::node) fn keep_links(&self) -> MutexGuard<'_, ()> {
+        lock(&self.resolver.removing)
+    }
+
+    fn resolve(&self) {
+        let removing = self.resolver.removing.try_lock().ok();
+        let plan = self.plan(removing.is_some());
+        if plan.iter().flat_map(|own| &own.steps).all(|(_, action)| *action != Action::Release) {
+            return self.execute(&plan);
+        }
+        drop(removing);
+        // No write may be added behind one that is being released. A backup runs between rounds too, so none does now.
+        self.host().between_rounds(&mut || self.execute(&self.plan(true)));
+    }
+
+    fn plan(&self, may_remove: bool) -> Vec<Steps> {
+        let terms = self.resolver.signal.terms();
+        let mut partitions = Vec::new();
+        let mut at_hand = HashSet::new();
+        for term in &terms {
+            if let Err(error) = self.settle_doubts(term) {
+                tracing::debug!(%error, log = %term.log.id(), "an atomic write is still in doubt");
+            }
+            let shares = term.with_ledger(|ledger| Vec::from_iter(ledger.shares().cloned()));
+            at_hand.extend(shares.iter().map(|share| (term.log.id().clone(), share.link.write)));
+            partitions.push(shares);
+        }
+        let mut gaps = HashMap::<WriteId, Gap>::new();
+        for (term, shares) in terms.iter().zip(&partitions) {
+            for Share { link, .. } in shares {
+                if !links::next_log(link).is_some_and(|next| at_hand.contains(&(next, link.write))) {
+                    let waited = term.with_ledger(|ledger| ledger.wait_time(Instant::now()));
+                    let gap = self.gap_after(link, waited).unwrap_or(Gap::Undetermined);
+                    gaps.entry(link.write).and_modify(|known| *known = gap.max(*known)).or_insert(gap);
+                }
+            }
+        }
+        let actions = writes::plan(&partitions, &gaps);
+        let mut plan = Vec::new();
+        for (term, shares) in terms.into_iter().zip(partitions) {
+            // A write in doubt could not be released with one that it follows.
+            let may_release = may_remove && shares.iter().all(|share| share.stage != Stage::InDoubt);
+            let mut steps = Vec::from_iter(shares.into_iter().map(|share| (share.clone(), actions[&share.link.write])));
+            steps.retain(|(share, action)| match (share.stage, action) {
+                (Stage::Pending, Action::Decide) => true,
+                (Stage::Pending, Action::Release) => may_release,
+                (Stage::Decided, Action::Remove | Action::Release) => may_remove && share.is_replicated,
+                _ => false,
+            });
+            if !steps.is_empty() {
+                plan.push(Steps { term, steps });
+            }
+        }
+        plan
+    }
+
+    /// Looks up whether recovery has stored the writes of failed rounds.
+    fn settle_doubts(&self, term: &Term) -> Result<()> {
+        let is_in_doubt = |share: &&Share| share.stage == Stage::InDoubt;
+        let doubts = term.with_ledger(|ledger| Vec::from_iter(ledger.shares().filter(is_in_doubt).cloned()));
+        let log = &term.log;
+        if doubts.is_empty() || log.reservation() == Reservation::Blocked || !log.is_available() {
+            return Ok(());
+        }
+        let drive = self.drive_of(log.id())?;
+        block_on(unless_offline(log, pin!(drive.catch_up_offsets())))?;
+        log.note_commit();
+        for Share { link, .. } in doubts {
+            let stage = links::find(&drive, log.id(), link.write).map(|_| Stage::Pending);
+            term.change_links(|ledger| ledger.advance(&link, stage, log.commit_count()));
+        }
+        Ok(())
+    }
+
+    /// Why the link after this one is not at hand.
+    fn gap_after(&self, link: &Link, waited: Duration) -> Result<Gap> {
+        let Some(id) = links::next_log(link) else { return Ok(Gap::Unknown) };
+        if let Some(term) = self.term(&id) {
+            if term.with_ledger(|ledger| ledger.shares().any(|share| share.link.write == link.write)) {
+                return Ok(Gap::Undetermined);
+            }
+            return Ok(links::gap(&self.drive_of(&id)?, &term.log, link));
+        }
+        let Some(log) = self.host().find(&id)? else { return Ok(Gap::Unknown) };
+        let requested = self.partition(&log).state().requested;
+        let may_lead = match requested.or(log.stored_role()) {
+            Some(role) if role.is_replica => false,
+            _ if requested.is_some() || !log.is_available() => true,
+            role => role.is_some() && waited < ROLE_WAIT,
+        };
+        let is_handover =
+            requested.is_some() && lock(&self.resolver.resigned_at).is_some_and(|at| at.elapsed() < HANDOVER_TIME);
+        Ok(if may_lead || is_handover { Gap::Undetermined } else { Gap::Unknown })
+    }
+
+    fn execute(&self, plan: &[Steps]) {
+        for result in block_on(join_all(plan.iter().map(|steps| self.take_steps(steps)))) {
+            if let Err(error) = result {
+                tracing::debug!(%error, "cannot store the next stage of an atomic write; retrying");
+            }
+        }
+    }
+
+    async fn take_steps(&self, Steps { term, steps }: &Steps) -> Result<()> {
+        let log = &term.log;
+        let drive = self.drive_of(log.id())?;
+        let changes = changes_of(steps, links::last_released(&drive, log.id()));
+        drive.change_groups(log, changes, &|| if term.has_ended() { Err(changing_role(log)) } else { Ok(()) }).await?;
+        term.change_links(|ledger| {
+            for (share, action) in steps {
+                let stage = match (share.stage, action) {
+                    (_, Action::Decide) => Some(Stage::Decided),
+                    (Stage::Pending, _) => Some(Stage::Released),
+                    _ => None,
+                };
+                ledger.advance(&share.link, stage, log.commit_count());
+            }
+        });
+        Ok(())
+    }
+}
+
+/// The changes are in an order of which a crash may keep any prefix.
+fn changes_of(steps: &[(Share, Action)], last_released: u64) -> Vec<GroupChange> {
+    let mut changes = Vec::new();
+    // A released link must never look missing.
+    if let Some((last, _)) = steps.iter().rfind(|(_, action)| *action == Action::Release) {
+        changes.push(links::released_through(last.link.sequence.max(last_released)));
+    }
+    // No write stays without one that it follows.
+    for (share, _) in steps.iter().rev().filter(|(_, action)| *action != Action::Decide) {
+        changes.push(links::removed(&share.link));
+    }
+    // A decided link has applied its commits.
+    for (Share { link, .. }, _) in steps.iter().filter(|(_, action)| *action == Action::Decide) {
+        changes.extend(link.commits().map(|(group, offset)| (group.clone(), Some(Committed::new(offset)))));
+        changes.push(links::stored(&Link { decided: true, groups: Vec::new(), ..Link::clone(link) }));
+    }
+    changes
+}

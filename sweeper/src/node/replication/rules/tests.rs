@@ -1,0 +1,89 @@
+//! Examples of each decision.
+
+use super::copy::{LeaderState, ReplicaState, Verdict, verdict};
+use super::writes::{Action, Gap, Link, Share, Stage, plan, rolled_back};
+use std::collections::{HashMap, HashSet};
+use std::num::NonZeroU64;
+use strandline::Offset;
+use strandline::format::provenance::{PartitionId, Provenance};
+
+fn id(number: u64, epoch: u64, is_original: bool) -> Option<PartitionId> {
+    Some(PartitionId { number: NonZeroU64::new(number)?, epoch, is_original })
+}
+
+#[test]
+fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
+    let provenance = Provenance { id: id(7, 1, true), ..Provenance::default() };
+    let own = ReplicaState { start: 0, end: 15, watermark: 10, last_epoch: 1, epoch: 2, provenance, cut: None };
+    let leader = LeaderState { end: 30, watermark: 30, prior_epoch: 1, id: provenance.id, ..LeaderState::default() };
+    let compacted = LeaderState { tombstone_floor: 20, ..leader };
+    let recopying = Provenance { tombstone_floor: Offset(20), recopy_end: Some(Offset(25)), ..provenance };
+    for (own, start, leader, wanted) in [
+        (ReplicaState { cut: Some(10), ..own }, 0, leader, Verdict::Apply),
+        (ReplicaState { cut: Some(9), ..own }, 0, leader, Verdict::Conflict),
+        (ReplicaState { cut: Some(0), ..own }, 12, leader, Verdict::Apply),
+        (own, 20, LeaderState { id: id(8, 2, true), ..leader }, Verdict::Conflict),
+        (own, 0, LeaderState { id: id(8, 1, false), ..leader }, Verdict::Conflict),
+        (own, 0, LeaderState { id: id(8, 2, false), ..leader }, Verdict::Apply),
+        (ReplicaState { watermark: 0, ..own }, 0, LeaderState { id: id(8, 2, true), ..leader }, Verdict::Discard),
+        (ReplicaState { start: 15, ..own }, 0, LeaderState { prior_epoch: 2, ..leader }, Verdict::Discard),
+        (own, 0, compacted, Verdict::Recopy),
+        (own, 15, compacted, Verdict::Apply),
+        (own, 0, LeaderState { is_in_sync: true, ..compacted }, Verdict::RecopyOutsideSet),
+        (own, 0, LeaderState { watermark: 9, ..compacted }, Verdict::RecopyLater),
+        (ReplicaState { provenance: recopying, ..own }, 0, compacted, Verdict::Apply),
+        (ReplicaState { provenance: recopying, ..own }, 0, LeaderState { end: 24, ..compacted }, Verdict::Conflict),
+    ] {
+        assert_eq!(verdict(&own, start, Some(&leader)), wanted, "{own:?} under {leader:?} from {start}");
+    }
+}
+
+fn share(link: Link) -> Share {
+    Share { link: link.into(), stage: Stage::Pending, is_present: true, is_replicated: true }
+}
+
+fn append(write: u64) -> Share {
+    share(Link { write, first: write, end: write + 1, ..Link::default() })
+}
+
+fn commit(write: u64, group: &str) -> Share {
+    share(Link { write, groups: vec![(group.to_owned(), Some(1))], ..Link::default() })
+}
+
+/// Write 2 follows write 1 in a log, and write 3 in a group. Write 4 is independent.
+fn partitions() -> Vec<Vec<Share>> {
+    vec![vec![append(1), append(2)], vec![commit(1, "a"), commit(3, "a"), commit(4, "b")]]
+}
+
+#[test]
+fn a_write_is_decided_after_those_that_it_follows_and_loses_its_commits_with_them() {
+    use Action::{Decide, Release, Remove, Wait};
+    let actions = |partitions: &[Vec<Share>], gap: Option<Gap>| {
+        let actions = plan(partitions, &HashMap::from_iter(gap.map(|gap| (1, gap))));
+        [1, 2, 3, 4].map(|write| actions[&write])
+    };
+    let mut partitions = partitions();
+    assert_eq!(actions(&partitions, None), [Decide; 4]);
+    assert_eq!(actions(&partitions, Some(Gap::Undetermined)), [Wait, Wait, Wait, Decide]);
+    assert_eq!(actions(&partitions, Some(Gap::Unknown)), [Release, Wait, Release, Decide]);
+    partitions[0][0].is_replicated = false;
+    assert_eq!(actions(&partitions, None), [Wait, Wait, Wait, Decide]);
+    partitions[1][0].stage = Stage::Decided;
+    assert_eq!(actions(&partitions, Some(Gap::Unknown)), [Decide; 4]);
+    partitions[0][0].stage = Stage::Decided;
+    assert_eq!(actions(&partitions, None), [Wait, Decide, Decide, Decide]);
+    partitions[0][0].is_replicated = true;
+    assert_eq!(actions(&partitions, None), [Remove, Decide, Decide, Decide]);
+    assert_eq!(actions(&partitions, Some(Gap::Unknown)), [Release, Decide, Decide, Decide]);
+}
+
+#[test]
+fn a_promotion_rolls_back_only_a_write_that_is_known_to_be_incomplete_with_its_followers() {
+    let mut partitions = partitions();
+    assert_eq!(rolled_back(&partitions, &[(1, Gap::Unknown)].into()), HashSet::new());
+    assert_eq!(rolled_back(&partitions, &[(1, Gap::Missing)].into()), [1, 2, 3].into());
+    partitions[1][0].stage = Stage::Decided;
+    assert_eq!(rolled_back(&partitions, &[(1, Gap::Missing)].into()), HashSet::new());
+    partitions[0][1].is_present = false;
+    assert_eq!(rolled_back(&partitions, &HashMap::new()), [2].into());
+}

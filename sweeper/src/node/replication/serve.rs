@@ -1,0 +1,93 @@
+//! Responds to a fetch request from its replica's session.
+
+use super::Replication;
+use super::messages::{self, Header, Request, Response};
+use super::session::{Outgoing, Session};
+use crate::node::error::Result;
+use crate::sync::lock;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+/// How long a request without a session waits, while another lane opens that.
+const IDLE_WAIT: Duration = Duration::from_millis(5);
+/// A replica that has not fetched for this long no longer keeps tombstones from expiring.
+const HOLD_TIME: Duration = Duration::from_secs(10);
+
+/// A replica's latest session.
+pub(super) struct Latest {
+    id: u64,
+    /// A session starts over when this changes, so that its partitions get their IDs.
+    drives_in_format_6: usize,
+    used_at: Option<Instant>,
+    session: Arc<Mutex<Session>>,
+}
+
+impl Replication {
+    pub(in crate::node) async fn serve(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
+        let request = Request::decode(request)?;
+        let fields =
+            Response { header: request.header, is_extended: request.extension.is_some(), ..Response::default() };
+        let mut response = Outgoing { fields, bytes: Vec::new(), max_bytes: max_bytes.clamp(1, 1 << 28) };
+        if request.extension.as_ref().is_some_and(|extension| extension.is_idle) {
+            self.sleep(max_wait.min(IDLE_WAIT)).await;
+        } else if let Some(session) = self.session(request.header, response.fields.is_extended) {
+            response.fields.has_session = lock(&session).receive(self, request, &mut response);
+            if response.fields.has_session {
+                // Let the writers that this request has confirmed run first, so that the leader commits while the
+                // replica does.
+                yield_now().await;
+                let filled = poll_fn(|context| lock(&session).poll_fill(self, &mut response, context));
+                self.timers.within(max_wait, filled).await;
+            }
+        }
+        Ok(messages::finish(response.bytes, &response.fields))
+    }
+
+    fn session(&self, header: Header, is_extended: bool) -> Option<Arc<Mutex<Session>>> {
+        let drives_in_format_6 = self.host().drives_in_format_6();
+        let used_at = Some(Instant::now());
+        let mut sessions = lock(&self.sessions);
+        if let Some(latest) = sessions.get_mut(&header.replica).filter(|latest| latest.id == header.session) {
+            latest.used_at = used_at;
+            return (latest.drives_in_format_6 >= drives_in_format_6).then(|| latest.session.clone());
+        }
+        if header.sequence > 0 {
+            return None;
+        }
+        let session = Arc::new(Mutex::new(Session::new(header.replica, is_extended)));
+        let latest = Latest { id: header.session, drives_in_format_6, used_at, session: session.clone() };
+        let replaced = sessions.insert(header.replica, latest);
+        drop(sessions);
+        if let Some(replaced) = replaced {
+            lock(&replaced.session).end();
+        }
+        Some(session)
+    }
+
+    /// Call it about once a second.
+    pub(in crate::node) fn expire_holds(&self) {
+        let mut idle = Vec::new();
+        for latest in lock(&self.sessions).values_mut() {
+            if latest.used_at.take_if(|at| at.elapsed() > HOLD_TIME).is_some() {
+                idle.push(latest.session.clone());
+            }
+        }
+        for session in idle {
+            lock(&session).release_tombstones();
+        }
+    }
+}
+
+async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}

@@ -1,0 +1,406 @@
+//! The leader's side of a fetch session. It watches the session's logs, so that idle ones add no cost to a request.
+//!
+//! A partition has at most one update on its way, so several responses can be in flight and be applied in any order.
+
+use super::messages::{Added, Applied, LANES, Refusal, Request, Response, Slot, Update, UpdateExtension};
+use super::read::{Contents, Read};
+use super::term::{Offer, Progress};
+use super::{Replication, Term, is_reserved_group};
+use crate::node::drive::GroupCursor;
+use crate::node::error::{NodeError, Reason, Result};
+use crate::sync::lock;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
+use strandline::{LogId, LogWatch, Offset, RangeNumber, ReplicaPosition, TombstoneHold, Topic};
+
+/// A partition's share of a response is at least this large, so that few turns drain a backlog.
+const SHARE_BYTES_MIN: usize = 64 << 10;
+/// The reads in flight may add up to this many responses, from the disks and again from the bucket.
+const READ_AHEAD_RESPONSES: usize = 8;
+
+pub(super) struct Outgoing {
+    pub fields: Response,
+    pub bytes: Vec<u8>,
+    pub max_bytes: usize,
+}
+
+/// The slots whose logs have changed, and the requests that wait for one.
+#[derive(Default)]
+struct Changes(Mutex<(Vec<Slot>, Vec<Waker>)>);
+
+impl Changes {
+    fn note(&self, slot: Option<Slot>) {
+        let mut changes = lock(&self.0);
+        changes.0.extend(slot);
+        let requests = std::mem::take(&mut changes.1);
+        drop(changes);
+        for request in requests {
+            request.wake();
+        }
+    }
+
+    fn take(&self, request: &Waker) -> Vec<Slot> {
+        let _oldest;
+        let mut changes = lock(&self.0);
+        if !changes.1.iter().any(|known| known.will_wake(request)) {
+            changes.1.push(request.clone());
+        }
+        // Requests that have timed out leave their wakers behind.
+        if changes.1.len() > 4 * LANES {
+            _oldest = changes.1.remove(0);
+        }
+        std::mem::take(&mut changes.0)
+    }
+}
+
+impl Wake for Changes {
+    fn wake(self: Arc<Self>) {
+        self.note(None);
+    }
+}
+
+struct SlotWaker(Slot, Arc<Changes>);
+
+impl Wake for SlotWaker {
+    fn wake(self: Arc<Self>) {
+        self.1.note(Some(self.0));
+    }
+}
+
+/// What the leader waits for in a slot.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    /// A change to the log, since the replica is up to date.
+    Change,
+    /// The slot's turn to add to a response.
+    Turn,
+    /// A read of the log, which is in flight.
+    Read,
+    /// The replica's report that it has applied an update. `verifies` is false if the update was a truncation.
+    Report { verifies: bool, cursor: Option<GroupCursor> },
+}
+
+struct Member {
+    term: Arc<Term>,
+    phase: Phase,
+    position: ReplicaPosition,
+    is_verified: bool,
+    /// The commit count, changes to offsets, start offset and high watermark as the replica knows them.
+    commits: Option<u64>,
+    cursor: Option<GroupCursor>,
+    start: Offset,
+    watermark: Option<Offset>,
+    /// What the leader had when it began the last read, and when that was.
+    offered: (Progress, Instant),
+    /// A replica below the tombstone floor would have to start over if that rose.
+    tombstones: Option<TombstoneHold>,
+    watch: LogWatch,
+    waker: Waker,
+}
+
+impl Member {
+    fn needs_update(&self, offer: &Offer) -> bool {
+        !self.is_verified
+            || !offer.is_known
+            || self.position.end < offer.progress.end
+            || self.position.end > self.term.log.latest()
+            || self.commits != offer.progress.commits
+            || self.start != self.term.log.earliest()
+    }
+
+    fn source(&self) -> Source {
+        let evicted_end = self.term.log.eviction().evicted_end();
+        // Comparing reads the record before the replica's end.
+        let from = Offset(self.position.end.0.saturating_sub(u64::from(!self.is_verified)));
+        if from < evicted_end && self.term.log.earliest() < evicted_end { Source::Bucket } else { Source::Disk }
+    }
+}
+
+/// Each has its own queue and limit, so that a bucket that hangs holds up no local partition.
+#[derive(Clone, Copy)]
+enum Source {
+    Bucket,
+    Disk,
+}
+
+/// An update that was read for a slot.
+struct Fetched {
+    slot: Slot,
+    source: Source,
+    share: usize,
+    result: Result<Contents>,
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    replica: u64,
+    /// Whether the replica is of a later release than 0.1.4.
+    is_extended: bool,
+    has_ended: bool,
+    /// The lowest sequence number that each lane's next request can have.
+    sequences: [u64; LANES],
+    members: HashMap<Slot, Member>,
+    changes: Arc<Changes>,
+    /// By source: the slots that wait for their turn, and the bytes being read.
+    turns: [VecDeque<Slot>; 2],
+    reading_bytes: [usize; 2],
+    /// Reads in flight. They outlast a request, so that a slow drive or bucket holds up no other partition.
+    reads: FuturesUnordered<BoxFuture<'static, Fetched>>,
+    /// A decaying maximum of the responses' sizes.
+    recent_bytes: usize,
+}
+
+impl Session {
+    pub fn new(replica: u64, is_extended: bool) -> Session {
+        Session { replica, is_extended, ..Session::default() }
+    }
+
+    /// Completes the requests that still wait, since another session has replaced this one.
+    pub fn end(&mut self) {
+        self.has_ended = true;
+        self.changes.note(None);
+    }
+
+    pub fn release_tombstones(&mut self) {
+        for member in self.members.values_mut() {
+            member.tombstones = None;
+        }
+    }
+
+    /// Returns false for a repeated request, whose reports would be taken for those of later updates.
+    pub fn receive(&mut self, replication: &Replication, request: Request, response: &mut Outgoing) -> bool {
+        let extension = request.extension.unwrap_or_default();
+        match self.sequences.get_mut(extension.lane) {
+            Some(next) if *next <= request.header.sequence && !self.has_ended => {
+                *next = request.header.sequence.saturating_add(1)
+            }
+            _ => return false,
+        }
+        response.bytes.reserve(self.recent_bytes + self.recent_bytes / 4);
+        for member in extension.conflicts.iter().filter_map(|slot| self.members.get(slot)) {
+            member.term.note_conflict(self.replica);
+        }
+        for slot in request.removed {
+            self.remove(slot);
+        }
+        for added in request.added {
+            let slot = added.slot;
+            if let Err(refusal) = self.add(replication, added) {
+                response.fields.refusals.push((slot, refusal));
+            }
+        }
+        for applied in request.applied {
+            self.note_applied(&applied);
+        }
+        true
+    }
+
+    fn note_applied(&mut self, &Applied { slot, position, has_offsets }: &Applied) {
+        let Some(member) = self.members.get_mut(&slot) else { return };
+        let Phase::Report { verifies, cursor } = member.phase else { return };
+        let (offered, offered_at) = member.offered;
+        member.position = position.into();
+        member.is_verified = verifies;
+        if has_offsets {
+            member.commits = offered.commits;
+            member.cursor = cursor;
+        }
+        if verifies {
+            let progress = Progress { end: member.position.end, commits: member.commits };
+            member.term.set_progress(self.replica, progress, (progress.end >= offered.end).then_some(offered_at));
+        } else {
+            member.term.forget_progress(self.replica);
+        }
+        member.phase = Phase::Turn;
+        self.turns[member.source() as usize].push_back(slot);
+    }
+
+    fn add(&mut self, replication: &Replication, added: Added) -> std::result::Result<(), Refusal> {
+        let id = Topic::new(added.topic).ok().zip(RangeNumber::new(added.partition));
+        let term = id.and_then(|(topic, range)| replication.term(&LogId { topic, range }));
+        let term = term.filter(|term| term.epoch == added.epoch && term.log.is_open()).ok_or(Refusal::NotLeader)?;
+        term.forget_progress(self.replica);
+        let log = &term.log;
+        let position = ReplicaPosition::from(added.position);
+        let is_ahead = position.end > log.latest();
+        if is_ahead && added.last_epoch == term.epoch && log.is_available() {
+            term.note_conflict(self.replica);
+            return Err(Refusal::Recreated);
+        }
+        // An empty replica may have trimmed the records of another log. Later releases check that themselves.
+        let has_trimmed = position.last_epoch.is_none() && position.end > log.earliest();
+        if has_trimmed && !is_ahead && !self.is_extended && log.epoch_before(position.end) != added.last_epoch {
+            return Err(Refusal::Reset(log.earliest().0));
+        }
+        let member = Member {
+            phase: Phase::Turn,
+            position,
+            is_verified: false,
+            commits: None,
+            cursor: None,
+            start: log.earliest(),
+            watermark: None,
+            offered: (Progress::default(), Instant::now()),
+            tombstones: None,
+            watch: log.watch(),
+            waker: Arc::new(SlotWaker(added.slot, self.changes.clone())).into(),
+            term,
+        };
+        self.turns[member.source() as usize].push_back(added.slot);
+        self.members.insert(added.slot, member);
+        Ok(())
+    }
+
+    fn remove(&mut self, slot: Slot) {
+        if let Some(member) = self.members.remove(&slot) {
+            member.term.forget_progress(self.replica);
+        }
+    }
+
+    /// Ready once the response has something.
+    pub fn poll_fill(
+        &mut self,
+        replication: &Replication,
+        response: &mut Outgoing,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
+        if self.has_ended {
+            return Poll::Ready(());
+        }
+        for slot in self.changes.take(context.waker()) {
+            if let Some(member) = self.members.get_mut(&slot).filter(|member| member.phase == Phase::Change) {
+                member.phase = Phase::Turn;
+                self.turns[member.source() as usize].push_back(slot);
+            }
+        }
+        // A read wakes whichever requests are waiting when it completes.
+        let waker = Waker::from(self.changes.clone());
+        let context = &mut Context::from_waker(&waker);
+        self.collect_reads(response, context);
+        let now = Instant::now();
+        for source in [Source::Bucket, Source::Disk] {
+            let turns = self.turns[source as usize].len().max(1);
+            let share = (response.max_bytes / turns).max(SHARE_BYTES_MIN.min(response.max_bytes / 4)).max(1);
+            // Start a turn only if a whole share fits. Otherwise the same partitions would get the short turn every time.
+            while share <= response.max_bytes.saturating_sub(response.bytes.len())
+                && self.reading_bytes[source as usize] / READ_AHEAD_RESPONSES < response.max_bytes
+                && let Some(slot) = self.turns[source as usize].pop_front()
+            {
+                let Some(read) = self.take_turn(replication, slot, share, now, response) else { continue };
+                let mut read = read.run().map(move |result| Fetched { slot, source, share, result }).boxed();
+                // Recent records are in memory.
+                if let Poll::Ready(fetched) = read.poll_unpin(context) {
+                    self.send(fetched, response);
+                } else {
+                    self.reading_bytes[source as usize] += share;
+                    self.reads.push(read);
+                }
+            }
+        }
+        self.collect_reads(response, context);
+        let Response { updates, watermarks, refusals, .. } = &response.fields;
+        if updates.is_empty() && watermarks.is_empty() && refusals.is_empty() {
+            return Poll::Pending;
+        }
+        self.recent_bytes = response.bytes.len().max(self.recent_bytes / 4 * 3);
+        if !self.turns[Source::Disk as usize].is_empty() {
+            waker.wake();
+        }
+        Poll::Ready(())
+    }
+
+    fn collect_reads(&mut self, response: &mut Outgoing, context: &mut Context<'_>) {
+        while response.bytes.len() < response.max_bytes
+            && let Poll::Ready(Some(fetched)) = self.reads.poll_next_unpin(context)
+        {
+            self.reading_bytes[fetched.source as usize] -= fetched.share;
+            self.send(fetched, response);
+        }
+    }
+
+    /// Returns the read that the slot needs, if any.
+    fn take_turn(
+        &mut self,
+        replication: &Replication,
+        slot: Slot,
+        bytes: usize,
+        now: Instant,
+        response: &mut Outgoing,
+    ) -> Option<Read> {
+        let member = self.members.get_mut(&slot)?;
+        let log = &member.term.log;
+        let mut offer = member.term.offer(self.replica);
+        if offer.is_some_and(|offer| !member.needs_update(&offer)) {
+            // Check again after registering, or a change could be missed.
+            member.watch.register(member.waker.clone());
+            offer = member.term.offer(self.replica);
+        }
+        let Some(offer) = offer.filter(|_| log.is_open()) else {
+            self.remove(slot);
+            response.fields.refusals.push((slot, Refusal::NotLeader));
+            return None;
+        };
+        let watermark = if self.is_extended { Some(offer.watermark) } else { log.high_watermark() };
+        let has_moved = std::mem::replace(&mut member.watermark, watermark) != watermark;
+        if !member.needs_update(&offer) {
+            member.phase = Phase::Change;
+            if has_moved {
+                response.fields.watermarks.push((slot, watermark.map(|offset| offset.0)));
+            }
+            return None;
+        }
+        member.phase = Phase::Read;
+        member.start = log.earliest();
+        member.offered = (offer.progress, now);
+        Some(Read {
+            term: member.term.clone(),
+            offer,
+            position: member.position,
+            is_verified: member.is_verified,
+            bytes,
+            drive: (member.commits != offer.progress.commits).then(|| replication.drive_of(log.id())),
+            cursor: if self.is_extended { member.cursor } else { None },
+        })
+    }
+
+    fn send(&mut self, Fetched { slot, result, .. }: Fetched, response: &mut Outgoing) {
+        let Some(member) = self.members.get_mut(&slot) else { return };
+        let refusal = match result {
+            // What was read may be from a later leader's epoch.
+            _ if member.term.has_ended() => Refusal::NotLeader,
+            Err(error) => Refusal::Failed { is_retryable: is_retryable(&error), cause: error.to_string() },
+            Ok(Contents { records, leader, offsets, cursor }) => {
+                let log = &member.term.log;
+                member.phase = Phase::Report { verifies: records.matched().is_some(), cursor };
+                member.tombstones = (records.end().0 < leader.tombstone_floor).then(|| log.hold_tombstones());
+                let start = response.bytes.len();
+                records.encode(&mut response.bytes);
+                let incarnation = (!member.is_verified).then(|| log.identity().1);
+                let mut update =
+                    Update { slot, bytes: start..response.bytes.len(), incarnation, offsets: None, extension: None };
+                if self.is_extended {
+                    update.extension = Some(UpdateExtension { leader, offsets });
+                } else if let Some(mut offsets) = offsets.filter(|offsets| !offsets.has_only_links) {
+                    offsets.changed.retain(|row| !is_reserved_group(&row.group));
+                    update.offsets = Some(offsets.changed);
+                }
+                response.fields.updates.push(update);
+                return;
+            }
+        };
+        self.remove(slot);
+        response.fields.refusals.push((slot, refusal));
+    }
+}
+
+fn is_retryable(error: &NodeError) -> bool {
+    match error {
+        NodeError::Read(error) => error.is_retryable() || error.is_device_error(),
+        error => matches!(error, NodeError::Operation(_) | NodeError::Refused(Reason::DriveOffline, _)),
+    }
+}
