@@ -153,3 +153,29 @@ tests:
             exp_annotations:
               summary: 'There has been no complete backup for 36 hours'
               description: 'Run `journalctl -u strandline-backup` for the cause, or run the backup by hand.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_replication_conflicts{instance="a"}'
+        values: '0x5 1x40'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineReplicaConflict, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineReplicaConflict
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: 'A replica refuses to follow its leader'
+              description: 'Run `strandline doctor` on the replica. Elect another leader, or reset that replica.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_replication_stalled{instance="a"}'
+        values: '0x5 1x40'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineReplicationStalled, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineReplicationStalled
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: 'Replication is held up, and with it reads and retention'
+              description: 'Run `strandline replication list`. Bring the replica back, or remove it from the in-sync set.'

@@ -149,6 +149,22 @@ groups:
         annotations:
           summary: 'Consumers are stuck at unreadable segments'
           description: 'Run `strandline doctor` for the segments and the cause.'
+      - alert: StrandlineReplicaConflict
+        expr: strandline_replication_conflicts > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A replica refuses to follow its leader'
+          description: 'Run `strandline doctor` on the replica. Elect another leader, or reset that replica.'
+      - alert: StrandlineReplicationStalled
+        expr: strandline_replication_stalled > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Replication is held up, and with it reads and retention'
+          description: 'Run `strandline replication list`. Bring the replica back, or remove it from the in-sync set.'
       - alert: StrandlineExpiredUnread
         expr: increase(strandline_consumer_expired_offsets_total[1h]) > 0 or (strandline_consumer_expired_offsets_total > 0 unless strandline_consumer_expired_offsets_total offset 1h)
         labels:

@@ -6,7 +6,7 @@ let subject = "", detail = null;
 let latestRefresh = 0, latestRead = 0, timer = 0;
 
 const PAGES = new Map(Object.entries({
-  overview: { parts: [warn, figures, drives, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
+  overview: { parts: [warn, figures, drives, replication, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
   topics: { parts: [topics] },
   groups: { parts: [allGroups], path: () => "groups" },
   policies: { parts: [policies] },
@@ -18,6 +18,20 @@ const PAGES = new Map(Object.entries({
 function allGroups() {
   groupTable("groups", matching("group-filter", detail, (row) => row.group));
   table("consumers", ["Group", ...LAG_TITLES], store.consumers, (row) => [make("td", {}, groupLink(row.group)), ...lagCells(row)]);
+}
+
+function replication() {
+  const { replication: rows, replicated_in_all: total } = store;
+  if (!changed("replication", rows, total)) return;
+  const lag = (replica) => make("div", {},
+    `Node ${replica.node}: ${replica.lag.toLocaleString()} behind, ${(replica.lag_ms / 1000).toFixed(1)} s${replica.in_sync ? "" : ", not in sync"}`);
+  const role = (row) => `${row.role}${row.leader === null ? "" : ` of node ${row.leader}`}${row.recopying ? ", recopying" : ""}`;
+  const trouble = (row) => (row.in_conflict || row.stalled ? make("div", { className: "bad" }, row.in_conflict ? "in conflict" : "stalled") : "");
+  const cells = (row) => [make("td", {}, topicLink(row.topic)), numberCell("Partition", row.partition), make("td", { data: "Role" }, role(row), trouble(row)),
+    numberCell("Epoch", row.epoch), numberCell("Watermark", row.high_watermark), numberCell("End", row.end), make("td", { data: "Replicas" }, ...row.replicas.map(lag))];
+  const titles = ["Topic", "#Partition", "Role", "#Epoch", "#Watermark", "#End", "Replicas"];
+  const more = total > rows.length ? make("p", { className: "hint" }, `Run strandline replication list for all ${total.toLocaleString()} partitions.`) : "";
+  $("replication").replaceChildren(...(total ? [make("h2", {}, "Replication"), tableOf(titles, rows, cells), more] : []));
 }
 
 function topicPage() {

@@ -27,6 +27,7 @@ mod prompt;
 mod reattach;
 pub mod repair;
 mod repair_from;
+mod replication;
 pub mod restamp;
 pub mod restore;
 mod restore_node;
@@ -69,6 +70,9 @@ enum ExtraCommand {
     /// List the consumer groups of a running broker, reset their offsets or delete one.
     #[command(subcommand, after_help = "Example:\n  strandline group list")]
     Group(group::GroupCommand),
+    /// Show the roles of partitions and the lag of their replicas, or reset a replica.
+    #[command(subcommand, after_help = "Example:\n  strandline replication list")]
+    Replication(replication::ReplicationCommand),
     /// Generate or rotate the master key for encryption.
     #[command(subcommand, after_help = "Example:\n  strandline key generate master.key")]
     Key(key::KeyCommand),
@@ -142,6 +146,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
                 ExtraCommand::Topic(topic) => topic.run(cli),
                 ExtraCommand::Seal(seal) => seal.run(cli),
                 ExtraCommand::Group(group) => group.run(cli),
+                ExtraCommand::Replication(replication) => replication.run(cli),
                 ExtraCommand::Key(key) => key.run(cli),
                 ExtraCommand::MoveBucket => per_drive(&bucket::move_bucket),
             }

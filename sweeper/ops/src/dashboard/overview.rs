@@ -24,6 +24,7 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 /// The most orphans that are listed.
 const ORPHANS_MAX: usize = 200;
 const CONSUMERS_MAX: usize = 20;
+const REPLICATED_MAX: usize = 20;
 
 /// The number of samples that cover the last minute.
 const SAMPLES_PER_MINUTE: usize = 6;
@@ -62,6 +63,8 @@ struct OverviewResponse<'a> {
     groups: Vec<crate::desk::Group>,
     groups_in_all: usize,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
+    replication: Vec<strandline_sweeper::node::ReplicationStatus>,
+    replicated_in_all: usize,
     policies: Vec<PolicySummary<'a>>,
     global: Fields,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,7 +138,10 @@ impl Overview {
         }
         let lags = service.consumers();
         let groups = service.groups(&lags);
+        let replication = service.node().replication_status().unwrap_or_default();
         let summary = OverviewResponse {
+            replicated_in_all: replication.len(),
+            replication: replication.into_iter().take(REPLICATED_MAX).collect(),
             throughput: self.pulse.throughput(),
             groups_in_all: groups.len(),
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),

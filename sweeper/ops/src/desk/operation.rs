@@ -51,6 +51,11 @@ pub(crate) enum Operation {
     },
     ResetOffsets(Reset),
     Drives {},
+    Replication {},
+    ResetReplica {
+        topic: String,
+        partition: u32,
+    },
     /// Runs a single-drive request on every drive.
     OnEachDrive(AdminRequest),
     SnapshotNode {
@@ -91,6 +96,7 @@ pub(crate) enum Response {
     Records(RecordsRead),
     Rotated(String, wire::Done),
     Drives(Vec<strandline_sweeper::node::DriveInfo>),
+    Replication(Vec<strandline_sweeper::node::ReplicationStatus>),
     OnEachDrive { drives: Vec<OnDrive<serde_json::Value>> },
     Snapshots(Vec<OnDrive<wire::SnapshotTaken>>),
     Lines(Vec<String>),
@@ -122,7 +128,9 @@ impl Operation {
     pub(crate) fn needs(&self) -> Role {
         match self {
             Operation::Request(request) | Operation::OnEachDrive(request) => request.needs(),
-            Operation::ResetOffsets(Reset { dry_run: true, .. }) | Operation::Drives {} => Role::Reader,
+            Operation::ResetOffsets(Reset { dry_run: true, .. }) | Operation::Drives {} | Operation::Replication {} => {
+                Role::Reader
+            }
             _ => Role::Administrator,
         }
     }
@@ -188,6 +196,15 @@ impl AdminService {
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
             Operation::Drives {} => Response::Drives(self.node().drives()),
+            Operation::Replication {} => Response::Replication(self.node().replication_status()?),
+            Operation::ResetReplica { topic, partition } => {
+                let log = self.log(&topic, partition)?;
+                let Audited { unaudited, .. } = self.node().reset_replica(&log, actor)?;
+                Done(super::done(
+                    format!("replica {} is empty, and copies its leader from the start", log.id()),
+                    unaudited,
+                ))
+            }
             Operation::OnEachDrive(request) => Response::OnEachDrive { drives: self.on_each_drive(&request, actor) },
             Operation::SnapshotNode { name } => Response::Snapshots(self.snapshot_node(&name, actor)),
             Operation::ChangeDrive(change) => Done(self.change_drive(change, actor)?),

@@ -108,6 +108,10 @@ pub(super) fn all() -> Router<HttpApi> {
             "/config",
             get(async |session: Session| session.0.call(|service| Ok(service.running_settings().shown())).await),
         )
+        .route(
+            "/replication",
+            get(async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await),
+        )
         .route("/consumers", get(async |session: Session| session.0.call(|service| Ok(service.consumers())).await))
         .route(
             "/groups",

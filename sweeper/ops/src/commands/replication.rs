@@ -1,0 +1,72 @@
+//! `replication`: shows roles and lag, and resets a replica.
+
+use super::prompt;
+use crate::cli::Cli;
+use crate::desk::Operation;
+use crate::error::{Exit, OpsError};
+use crate::print::{print_json, print_text, titled};
+use crate::store_handle::StoreHandle;
+use crate::text::escaped;
+use strandline_sweeper::node::{ReplicaStatus, ReplicationStatus};
+
+#[derive(clap::Subcommand)]
+pub(super) enum ReplicationCommand {
+    /// List the partitions that have a role. The exit code is 1 if one is in conflict or stalled.
+    #[command(after_help = "Example:\n  strandline replication list")]
+    List,
+    /// Delete the records and offsets of one replica, so that it copies its leader from the start.
+    #[command(after_help = "Example:\n  strandline replication reset orders --partition 3")]
+    Reset {
+        /// Topic name.
+        topic: String,
+        /// Partition number.
+        #[arg(long)]
+        partition: u32,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl ReplicationCommand {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+        let ReplicationCommand::Reset { topic, partition, yes } = self else { return list(cli) };
+        prompt::require(
+            yes,
+            "This permanently deletes this node's copy of the partition, with the records that its leader lacks.",
+        )?;
+        super::topic::perform(cli, Operation::ResetReplica { topic, partition })
+    }
+}
+
+fn list(cli: &Cli) -> Result<Exit, OpsError> {
+    let handle = StoreHandle::open(cli)?;
+    let all: Vec<ReplicationStatus> = handle.perform(Operation::Replication {})?;
+    handle.close()?;
+    let mut text = titled(["TOPIC", "PARTITION", "ROLE", "EPOCH", "WATERMARK", "END", "REPLICAS"], all.iter().map(row));
+    for ReplicationStatus { topic, partition, cause, .. } in &all {
+        text.extend(cause.iter().map(|cause| format!("{topic}-r{partition}: {}\n", escaped(cause))));
+    }
+    if cli.json { print_json(&all) } else { print_text(&text) }?;
+    Ok(if all.iter().any(|status| status.in_conflict || status.stalled) { Exit::Found } else { Exit::Well })
+}
+
+fn row(status: &ReplicationStatus) -> [String; 7] {
+    let mut role = status.role.name().to_owned();
+    role.extend(status.leader.map(|leader| format!(" of {leader}")));
+    if status.recopying {
+        role += ", recopying";
+    }
+    let lag = |ReplicaStatus { node, in_sync, lag, lag_ms, .. }: &ReplicaStatus| {
+        format!("{node}: lag {lag}, {:.1} s{}", *lag_ms as f64 / 1e3, if *in_sync { "" } else { ", not in sync" })
+    };
+    [
+        status.topic.clone(),
+        status.partition.to_string(),
+        role,
+        status.epoch.to_string(),
+        status.high_watermark.to_string(),
+        status.end.to_string(),
+        Vec::from_iter(status.replicas.iter().map(lag)).join("; "),
+    ]
+}
