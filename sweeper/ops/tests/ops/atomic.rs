@@ -74,7 +74,7 @@ fn a_write_that_is_refused_changes_nothing() {
 }
 
 #[test]
-fn the_internal_topic_can_be_neither_deleted_nor_given_a_limit() {
+fn the_internal_topic_takes_no_deletion_append_or_policy() {
     for drives in [ALL, &["a"]] {
         let host = Host::new();
         let node = host.open(drives);
@@ -83,6 +83,13 @@ fn the_internal_topic_can_be_neither_deleted_nor_given_a_limit() {
         let error = node.delete_topic("strandline:atomic").expect_err("refused").to_string();
         assert!(error.contains("internal"), "{error}");
         assert!(node.set_policy("strandline:atomic", &Policy::default().with_max_bytes(1)).is_err());
+        assert!(node.log("strandline:atomic", 0).and_then(|log| log.append("outside")).is_err());
+        for words in [
+            &["policy", "unbind", "strandline:atomic"][..],
+            &["policy", "delete", "topic:strandline:atomic", "--force"],
+        ] {
+            assert!(host.cli("a", words).err.contains("internal"), "{words:?}");
+        }
         node.write(append_to_each(&logs, "second")).expect("written");
     }
 }
@@ -392,7 +399,9 @@ fn a_backup_has_each_write_whole_or_not_at_all() {
     let host = Host::new();
     let node = host.open(ALL);
     let mut backup = String::new();
-    with_concurrent_writers(&Transfers::open(&node).expect("created"), |progress| {
+    let transfers = Transfers::open(&node).expect("created");
+    transfers.add_input().expect("stored");
+    with_concurrent_writers(&transfers, |progress| {
         progress();
         backup = host.back_up("a", &["--all-drives"]);
     });
@@ -427,4 +436,64 @@ fn writes_stay_whole_while_a_drive_hangs_vanishes_or_fills_up() {
     drop(transfers);
     node.close().expect("closed");
     Transfers::open(&host.open(&[&roots[0]])).and_then(|transfers| transfers.check(&acknowledged)).expect("whole");
+}
+
+#[test]
+fn a_snapshot_of_the_store_itself_has_each_write_whole_or_not_at_all() {
+    let host = Host::new();
+    let node = Strandline::builder(host.path("a")).configure(|config| config.shards = 2).open().expect("opened");
+    let logs = node.create_topic("t", 78, &Policy::default()).expect("created");
+    node.write(append_to_each(&logs, "v")).expect("written");
+    let taken = std::thread::scope(|scope| {
+        let taking = scope.spawn(|| node.with(|store, _| store.snapshot("whole", "test")));
+        while !taking.is_finished() {
+            node.write(append_to_each(&logs, "v")).expect("written");
+        }
+        taking.join().expect("no panic").expect("open").expect("taken")
+    });
+    host.succeed("x", &["restore", &host.text(&format!("a/{}", taken.done.path)), "--to", &host.text("x")]);
+    let state = host.state("x");
+    let ends = Vec::from_iter(logs.iter().map(|log| state.logs[log.engine().id()].sealed_end()));
+    assert!(ends.iter().all(|end| *end == ends[0] && end.0 > 0), "{ends:?}");
+}
+
+#[test]
+fn rounds_and_commits_that_exceed_a_segment_succeed() {
+    let host = Host::new();
+    let builder = Strandline::builder(host.path("a")).configure(|config| {
+        config.segment_bytes = 256 << 10;
+        config.batch_bytes_max = 64 << 10;
+    });
+    let node = builder.open().expect("opened");
+    let logs = node.create_topic("t", 2, &Policy::default()).expect("created");
+    node.write(append_to_each(&logs, "first")).expect("written");
+    let mut writes =
+        Vec::from_iter((0..200).map(|_| Box::pin(node.write_async(append_to_each(&logs, &"v".repeat(4_000))))));
+    until(|| {
+        writes.retain_mut(|write| block_until(write, Some(Instant::now())).transpose().expect("written").is_none());
+        writes.is_empty()
+    });
+    let mut write = append_to_each(&logs, "last");
+    for group in 0..400 {
+        write.commit(&format!("{group:1000}"), &logs[0], 1);
+    }
+    node.write(write).and_then(|_| node.commit("other", &logs[0], 1)).expect("committed");
+    assert_eq!((logs[1].offsets().end, node.consumer_lag().expect("open").len()), (202, 401));
+}
+
+#[test]
+fn of_consumers_that_have_read_the_same_offset_only_one_writes() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let logs = node.create_topic("t", 2, &Policy::default()).expect("created");
+    let consume = || {
+        while let committed @ (None | Some(..20)) = node.committed("g", &logs[0]).expect("known") {
+            let offset = committed.unwrap_or(0);
+            let mut write = append_to_each(&logs, &offset.to_string());
+            write.expect_committed("g", &logs[0], committed).commit("g", &logs[0], offset + 1);
+            assert!(node.write(write).err().is_none_or(|error| error.is_conflict()));
+        }
+    };
+    std::thread::scope(|scope| _ = [(); 4].map(|()| scope.spawn(consume)));
+    assert_eq!(values(&logs[1]), Vec::from_iter((0..20).map(|offset| offset.to_string())));
 }

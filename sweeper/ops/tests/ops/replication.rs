@@ -7,32 +7,34 @@ use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Error, Log, Policy, Result, Role, Strandline};
+use strandline_sweeper::clock::{SharedClock, read_of};
+use strandline_sweeper::compact::CompactSweep;
 use strandline_testkit::{Random, seeds};
 
-const LONG: Duration = Duration::from_secs(60);
-const SHORT: Duration = Duration::from_millis(50);
+pub const LONG: Duration = Duration::from_secs(60);
+pub const SHORT: Duration = Duration::from_millis(50);
 
-fn topic(node: &Strandline, partitions: u32) -> Vec<Log> {
+pub fn topic(node: &Strandline, partitions: u32) -> Vec<Log> {
     node.create_topic("t", partitions, &Policy::default()).expect("created")
 }
 
-fn assign(epoch: u64, leader: u64, on_leader: &[Log], on_replica: &[Log]) {
+pub fn assign(epoch: u64, leader: u64, on_leader: &[Log], on_replica: &[Log]) {
     on_leader.iter().for_each(|log| log.become_leader(epoch, &[1 - leader]).expect("promoted"));
     on_replica.iter().for_each(|log| log.become_replica(epoch, leader).expect("demoted"));
 }
 
-fn exchange(nodes: &[Strandline], leader: usize, replica: usize) -> Vec<(Log, Error)> {
+pub fn exchange(nodes: &[Strandline], leader: usize, replica: usize) -> Vec<(Log, Error)> {
     let request = nodes[replica].fetch_request(replica as u64, leader as u64).expect("open");
     let response = nodes[leader].serve_fetch(&request, 1 << 20, Duration::from_millis(2)).expect("served");
     nodes[replica].apply_fetch(response).expect("applied")
 }
 
-fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
+pub fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
     block_until(future, Some(Instant::now()))
 }
 
 /// Runs replica fetches between two nodes until `work` is done, and then two more.
-fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
+pub fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
     let mut work = pin!(work);
     let step = || assert_eq!(format!("{:?}", exchange(nodes, leader, 1 - leader)), "[]");
     loop {
@@ -44,8 +46,25 @@ fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output 
     }
 }
 
-fn catch_up(nodes: &[Strandline], leader: usize, logs: &[Log]) {
+pub fn catch_up(nodes: &[Strandline], leader: usize, logs: &[Log]) {
     logs.iter().for_each(|log| _ = replicating(nodes, leader, log.append_replicated_async(log.batch(), LONG)));
+}
+
+/// A policy under which compaction drops tombstones as soon as it can.
+pub fn forgetful() -> Policy {
+    let soon = Duration::from_millis(1);
+    Policy::default().with_delete_retention(soon).with_max_compaction_lag(soon)
+}
+
+/// Runs the pass that stamps a log's tombstones, and the one that drops them.
+pub fn compact(node: &Strandline, log: &Log) -> Result<()> {
+    log.engine().seal().wait()?;
+    node.with_drive_of(&log.topic(), log.partition(), |store, _| {
+        for _ in 0..2 {
+            std::thread::sleep(Duration::from_millis(5));
+            _ = CompactSweep::new(SharedClock::of(store)).pass(store, read_of(store), &Default::default());
+        }
+    })
 }
 
 fn offsets(node: &Strandline) -> Vec<(String, u32, u64)> {

@@ -1,6 +1,6 @@
 //! Power cuts of three drives during atomic writes. After some cuts, the node first runs with one drive missing.
 
-use super::cuts::{recording_drives, sample};
+use super::cuts::{Snapshot, recording_drives, sample};
 use super::host::Drive;
 use super::transfers::{Acknowledged, Transfers, WRITERS, disturb};
 use super::{Options, Outcome};
@@ -14,7 +14,7 @@ use strandline_testkit::Random;
 const WRITES: u64 = 150;
 
 /// Opens the node. Once the drives are formatted, any one of them is enough to find the others.
-fn open(drives: &[&Drive]) -> Outcome<Strandline> {
+pub fn open(drives: &[&Drive]) -> Outcome<Strandline> {
     let builder = Strandline::builder(drives[0].root()).options(|options| options.journal_bytes(512 << 10));
     let builder = builder.configure(|config| {
         config.segment_bytes = 256 << 10;
@@ -25,20 +25,43 @@ fn open(drives: &[&Drive]) -> Outcome<Strandline> {
     Ok(drives[1..].iter().fold(builder, |builder, drive| builder.drive(drive.root())).open()?)
 }
 
-pub fn run(options: &Options) -> Outcome {
-    let mut drives = recording_drives(options)?;
-    let store = open(&Vec::from_iter(&drives))?;
-    let transfers = Transfers::open(&store)?;
+/// Runs all writers, and returns the moments at which the power can be cut.
+pub fn write_all(drives: &[Drive], transfers: &Transfers, writes: u64) -> Outcome<Vec<Snapshot<Acknowledged>>> {
     let ledger = Mutex::new(Acknowledged::default());
     let write = |writer: usize| {
-        (1..=WRITES).try_for_each(|number| transfers.write(writer, number).map(|()| lock(&ledger)[writer] = number))
+        (1..=writes).try_for_each(|number| transfers.write(writer, number).map(|()| lock(&ledger)[writer] = number))
     };
-    let snapshots = sample(&drives, &ledger, || {
+    sample(drives, &ledger, || {
         std::thread::scope(|scope| {
             let writers = Vec::from_iter((0..WRITERS).map(|writer| scope.spawn(move || write(writer))));
             Ok(writers.into_iter().try_for_each(|writer| writer.join().expect("no panic"))?)
         })
-    })?;
+    })
+}
+
+/// Mounts the drives as a cut leaves them, and returns what was acknowledged by then.
+pub fn load_cut(
+    options: &Options,
+    drives: &mut [Drive],
+    cutters: &mut [Cutter<'_>],
+    snapshots: &[Snapshot<Acknowledged>],
+    cut: usize,
+    random: &mut Random,
+) -> Outcome<Acknowledged> {
+    let snapshot = &snapshots[cut * snapshots.len() / options.cuts];
+    for (number, (drive, cutter)) in drives.iter_mut().zip(cutters).enumerate() {
+        let kept = if options.lying_drive && number == 1 { &snapshots[snapshots.len() / 4] } else { snapshot };
+        let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
+        drive.load(cutter.cut(snapshot.positions[number].min(kept.positions[number]), mode, random).image)?;
+    }
+    Ok(snapshot.ledger)
+}
+
+pub fn run(options: &Options) -> Outcome {
+    let mut drives = recording_drives(options)?;
+    let store = open(&Vec::from_iter(&drives))?;
+    let transfers = Transfers::open(&store)?;
+    let snapshots = write_all(&drives, &transfers, WRITES)?;
     store.close()?;
     let records = Vec::from_iter(drives.iter().filter_map(|drive| lock(&drive.disk).end()));
     let mut cutters = Vec::from_iter(records.iter().map(|record| Cutter::new(&record.base, &record.events, false)));
@@ -46,22 +69,17 @@ pub fn run(options: &Options) -> Outcome {
     let mut completed = 0;
     let mut blocked = 0;
     for cut in 0..options.cuts {
-        let snapshot = &snapshots[cut * snapshots.len() / options.cuts];
-        for (number, (drive, cutter)) in drives.iter_mut().zip(&mut cutters).enumerate() {
-            let kept = if options.lying_drive && number == 1 { &snapshots[snapshots.len() / 4] } else { snapshot };
-            let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
-            drive.load(cutter.cut(snapshot.positions[number].min(kept.positions[number]), mode, &mut random).image)?;
-        }
+        let acknowledged = load_cut(options, &mut drives, &mut cutters, &snapshots, cut, &mut random)?;
         let mut check = || -> Outcome {
             if random.one_in(3) && !options.lying_drive {
                 blocked += usize::from(run_without(&drives, random.below(3))? > 0);
             }
             let store = open(&Vec::from_iter(&drives))?;
-            let stored = Transfers::open(&store)?.check(&snapshot.ledger)?;
-            completed += usize::from(stored[..WRITERS - 1] != snapshot.ledger[..WRITERS - 1]);
+            let stored = Transfers::open(&store)?.check(&acknowledged)?;
+            completed += usize::from(stored[..WRITERS - 1] != acknowledged[..WRITERS - 1]);
             Ok(store.close()?)
         };
-        check().map_err(|error| format!("cut {cut}, with {:?} acknowledged: {error}", snapshot.ledger))?;
+        check().map_err(|error| format!("cut {cut}, with {acknowledged:?} acknowledged: {error}"))?;
     }
     let cuts = options.cuts;
     println!(

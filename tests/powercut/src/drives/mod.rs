@@ -5,6 +5,7 @@ mod clients;
 mod cuts;
 mod host;
 mod outages;
+mod replicated;
 mod transfers;
 
 use crate::error::RunError;
@@ -36,6 +37,9 @@ pub struct Options {
     /// Cut the power under the facade's atomic writes instead of a broker.
     #[arg(long)]
     atomic: bool,
+    /// Cut the power of a leader and its replica under atomic writes, and promote either.
+    #[arg(long)]
+    replicated: bool,
     /// Negative control: one drive loses flushed writes too. Succeeds only if that is noticed.
     #[arg(long)]
     lying_drive: bool,
@@ -43,6 +47,7 @@ pub struct Options {
 
 pub fn run(options: &Options) -> Result<bool, RunError> {
     let result = match options {
+        Options { replicated: true, .. } => replicated::run(options),
         Options { atomic: true, .. } => atomic::run(options),
         Options { only_cuts: false, lying_drive: false, .. } => outages::run(options).and_then(|()| cuts::run(options)),
         _ => cuts::run(options),

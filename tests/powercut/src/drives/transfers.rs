@@ -43,6 +43,21 @@ impl Transfers {
         Ok(Transfers { table: store.table("rows")?, logs, store: store.clone() })
     }
 
+    #[allow(dead_code, reason = "only the power cuts replicate")]
+    pub fn partitions(&self) -> Vec<Log> {
+        self.logs.iter().cloned().chain([self.table.log()]).collect()
+    }
+
+    /// Keeps the commits below the ends of their logs. A restore or a new epoch would otherwise move them back.
+    pub fn add_input(&self) -> Outcome {
+        for log in &self.logs {
+            let mut input = log.batch();
+            (0..200).try_for_each(|_| input.push(&Record::default()))?;
+            log.append_replicated(input, std::time::Duration::MAX)?;
+        }
+        Ok(())
+    }
+
     /// Performs a writer's write `number`, counting from 1.
     pub fn write(&self, writer: usize, number: u64) -> strandline_embed::Result<()> {
         let value = value(writer, number);
@@ -51,7 +66,7 @@ impl Transfers {
             let mut batch = log.batch();
             batch.push(&Record { value: Some(value.as_bytes()), ..Record::default() })?;
             if is_ordinary(writer) {
-                return log.append_batch(batch).map(drop);
+                return log.append_replicated(batch, std::time::Duration::MAX).map(drop);
             }
             write.append(log, batch);
         }
