@@ -81,7 +81,7 @@ impl OpsError {
 pub fn exit_of(code: &str) -> Exit {
     match code {
         _ if code.starts_with("bad_") => Exit::Usage,
-        "disk" | "manifest" | "closed" | "shard_gone" | "latched" | "drive_offline" => Exit::Failed,
+        "disk" | "manifest" | "closed" | "shard_gone" | "latched" | "drive_offline" | "unconfirmed" => Exit::Failed,
         _ => Exit::Refused,
     }
 }
@@ -92,7 +92,7 @@ impl AuditedRefusal for OpsError {
     }
 
     fn is_unknown(&self) -> bool {
-        matches!(self.code.as_str(), "manifest" | "shard_gone")
+        matches!(self.code.as_str(), "manifest" | "shard_gone" | "unconfirmed")
     }
 }
 
