@@ -122,7 +122,7 @@ fn one_command_restores_all_drives_from_the_bucket() {
     assert_eq!(topic_id(&host, "x"), topic_id(&host, "a"));
 }
 
-fn unpack(archive: &str) -> Host {
+pub fn unpack(archive: &str) -> Host {
     let host = Host::new();
     let archive = format!("../../tests/golden/{archive}.tar.gz");
     let tar =
@@ -131,7 +131,7 @@ fn unpack(archive: &str) -> Host {
     host
 }
 
-/// Both golden nodes have the topic `t`, with a size limit and a Kafka batch in each of two partitions. Their topic
+/// The golden nodes of formats 4 and 5 have the topic `t`, with a size limit and a Kafka batch in each of two partitions. Their topic
 /// `gone` was deleted.
 fn assert_golden(node: &Strandline) {
     assert_eq!((counts(node), node.policy("t").ok()), (vec![1, 1], Some(Policy::default().with_max_bytes(1 << 30))));

@@ -16,8 +16,14 @@ const RULES: &str = include_str!("../../assets/alerts.yml");
 const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
-/// Series that a healthy store without backups or consumers does not publish.
-const SILENT: [&str; 4] = [
+/// Series that a healthy store without backups, consumers or replication does not publish.
+const SILENT: [&str; 10] = [
+    "strandline_partition_role",
+    "strandline_partition_leader_epoch",
+    "strandline_partition_high_watermark",
+    "strandline_replica_in_sync",
+    "strandline_replica_lag",
+    "strandline_replica_lag_seconds",
     "strandline_backup_age_seconds",
     "strandline_consumer_lag",
     "strandline_passes_skipped_total",

@@ -139,6 +139,25 @@ fn a_restarted_leader_keeps_an_unconfirmed_write_whole() {
     assert_eq!(pair.nodes[1].consumer_lag().expect("open").len(), 1, "links are no groups");
 }
 
+/// Both golden nodes have three records in each partition, and the last is trimmed to 2. Only the leader has the write
+/// of `transform(1)`.
+#[test]
+fn a_leader_and_a_replica_of_format_6_open_and_decide_their_unconfirmed_write() {
+    for (leader, committed, end) in [(0, Some(1), 4), (1, None, 3)] {
+        let hosts = ["node-6-leader", "node-6-replica"].map(crate::drive_backups::unpack);
+        let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+        let logs = nodes.each_ref().map(|node| topic(node, 3));
+        let pair = Pair { logs, nodes, hosts };
+        assert_eq!(pair.logs[0][1].offsets(), 0..3);
+        assign(2, leader as u64, &pair.logs[leader], &pair.logs[1 - leader]);
+        pair.converge(leader);
+        for node in 0..2 {
+            assert_eq!(pair.committed(node), committed);
+            assert_eq!(Vec::from_iter(pair.logs[node].iter().map(Log::offsets)), [0..3, 0..end, 2..end]);
+        }
+    }
+}
+
 #[test]
 fn an_old_leader_rejoins_a_successor_that_has_trimmed_into_its_tail() {
     for start in [10, 12, 15, 20] {

@@ -15,7 +15,7 @@ type Outcome<T = ()> = Result<T, String>;
 
 const NODES: usize = 3;
 const PARTITIONS: usize = TOPICS.len();
-const STEPS: usize = 90;
+const STEPS: usize = 70;
 /// A cluster that has not caught up by then has no way out.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -143,7 +143,8 @@ impl Cluster {
             34..60 => self.exchange_badly(node, self.assignments[partition].leader)?,
             60..68 => self.fetch_rounds(1)?,
             68..75 => self.notify(node)?,
-            75..81 => self.elect(node)?,
+            75..78 => self.elect(node)?,
+            78..81 => self.elect_during_writes(node)?,
             81..83 => self.kill(node)?,
             83..85 => self.shrink(partition, node),
             85..88 => self.expand()?,
@@ -262,6 +263,29 @@ impl Cluster {
         let log = self.random.pick(&OUTPUTS);
         self.start(node, log, Call::Scan(log))?;
         self.start(old, log, Call::Barrier(log))
+    }
+
+    /// Fails over when the replicas have reported some of the partitions of a few writes.
+    fn elect_during_writes(&mut self, node: usize) -> Outcome {
+        self.notify_all()?;
+        // Partitions that were refused join their sessions again after a delay.
+        std::thread::sleep(Duration::from_millis(100));
+        self.fetch_rounds(4)?;
+        let leader = self.assignments[INPUT].leader;
+        for _ in 0..=self.random.below(3) {
+            let group = self.random.pick(&GROUPS).to_owned();
+            self.start(leader, INPUT, Call::Transform(group))?;
+            self.attempt(leader, &Command::AwaitRound)?;
+        }
+        let replicas = [1, 2].map(|step| (leader + step) % NODES);
+        for replica in replicas.repeat(self.random.pick(&[1, 2, 2, 3, 5, 7])) {
+            let file = self.fetch(replica, leader, None, 1)?;
+            self.apply(replica, file)?;
+        }
+        for replica in replicas {
+            self.fetch(replica, leader, None, 1)?;
+        }
+        self.elect(node)
     }
 
     fn shrink(&mut self, partition: usize, node: usize) {

@@ -13,7 +13,7 @@ use strandline_testkit::mounted::Mounted;
 use strandline_testkit::{is_whole, seeds};
 
 /// Nodes mostly wait for each other, so several histories run at once.
-const THREADS: usize = 4;
+const THREADS: usize = 8;
 
 /// Returns the first violation.
 fn search(seeds: Vec<u64>, run: impl Fn(u64) -> Result<(), String> + Sync) -> Result<(), String> {
@@ -54,7 +54,8 @@ fn no_history_with_full_drives_breaks_a_rule() {
         let paths = mounts.each_ref().map(|mount| mount.at(""));
         Cluster::new(seed, paths.each_ref().map(Path::new), true, None).run()
     };
-    search(seeds(2).collect(), run).unwrap_or_else(|violation| panic!("{violation}"));
+    // Other histories than those above.
+    search(seeds(2).collect(), |seed| run(seed + (1 << 32))).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 #[test]
@@ -72,7 +73,7 @@ fn each_broken_rule_is_noticed() {
     for (defect, symptom) in controls.into_iter().take(if is_whole() { controls.len() } else { 1 }) {
         let shows =
             |seed| run(seed, Some(defect)).err().filter(|violation| violation.contains(symptom)).map_or(Ok(()), Err);
-        let found = search(Vec::from_iter(0..if is_whole() { 300 } else { 1 }), shows);
+        let found = search(Vec::from_iter(0..if is_whole() { 2_000 } else { 1 }), shows);
         let violation = found.expect_err(&format!("{defect:?} is not noticed"));
         println!("{defect:?}: {}", violation.lines().next().unwrap_or_default());
     }

@@ -80,6 +80,7 @@ pub enum Command {
     },
     /// Responds with the conflicts.
     Apply(PathBuf),
+    AwaitRound,
     Trim(u64),
     Expire,
     Compact,
@@ -227,6 +228,7 @@ impl Node {
                 };
                 return Ok(json!(Vec::from_iter(failures.iter().map(describe))));
             }
+            Command::AwaitRound => _ = store.write_async(AtomicWrite::default()).await?,
             Command::Trim(kept) => _ = logs[QUEUE].trim_async(logs[QUEUE].offsets().end.saturating_sub(kept)).await?,
             Command::Expire => {
                 logs[QUEUE].engine().seal().await?;
