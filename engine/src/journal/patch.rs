@@ -76,7 +76,8 @@ impl Patch {
                 segment: target.id.clone(),
                 generation,
                 base: first.first,
-                opened_at_ms: first.store_time_ms,
+                // A replica's segment was opened after its first batch's time.
+                opened_at_ms: target.record.opening().map_or(first.store_time_ms, |opening| opening.opened_at_ms),
                 epoch: first.epoch,
                 size,
                 look_ahead,
