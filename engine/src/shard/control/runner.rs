@@ -108,6 +108,17 @@ impl<'a, D: Disk> Runner<'a, D> {
         if let Some(latch) = log.health.failure().filter(|_| !is_allowed) {
             return operation.refuse(OperationError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) });
         }
+        if operation.truncates() && log.shared.access.is_leading.load(std::sync::atomic::Ordering::SeqCst) {
+            let newest = log.segments.active().map(|active| &active.id).or(log
+                .segments
+                .closed()
+                .back()
+                .map(|closed| &closed.id));
+            let segment =
+                newest.cloned().unwrap_or_else(|| log.segment_id(crate::id::Seq::new(0).expect("a valid number")));
+            let reason = "a leader cannot be truncated, since its replicas would keep the records".into();
+            return operation.refuse(OperationError::Host { segment, reason });
+        }
         match operation {
             // Batches accepted after the fence are not staged, and do not count.
             Operation::Fence { until, answer } => {

@@ -159,6 +159,45 @@ fn a_leader_and_a_replica_of_format_6_open_and_decide_their_unconfirmed_write() 
 }
 
 #[test]
+fn late_copies_of_the_requests_of_a_replaced_session_confirm_nothing() {
+    let pair = Pair::new(1);
+    let [leader, replica] = &pair.nodes;
+    let log = &pair.logs[0][0];
+    let mut copies = Vec::new();
+    until(|| {
+        let request = replica.fetch_request(1, 0).expect("open");
+        replica.apply_fetch(leader.serve_fetch(&request, 1 << 20, SHORT).expect("served")).expect("applied");
+        copies.push(request);
+        !log.replica_lag().expect("a leader").is_empty()
+    });
+    replica.fetch_request(1, 0).expect("lost on its way");
+    pair.copy_one();
+    let mut confirming = pin!(log.append_replicated_async(log.batch(), LONG));
+    assert!(poll(confirming.as_mut()).is_none());
+    for request in copies {
+        leader.serve_fetch(&request, 1 << 20, SHORT).expect("served");
+        assert!(poll(confirming.as_mut()).is_none(), "the replica has not heard of the call");
+    }
+    until(|| exchange(&pair.nodes, 0, 1).is_empty() && poll(confirming.as_mut()).is_some_and(|result| result.is_ok()));
+}
+
+#[test]
+fn the_engine_does_not_truncate_a_leader() {
+    let pair = Pair::new(1);
+    pair.fill(0, 2);
+    let log = pair.logs[0][0].engine();
+    for error in [
+        log.truncate_to(Offset(1)).wait().err(),
+        log.seal_at(Offset(1)).wait().err(),
+        log.reset(Offset(0)).wait().err(),
+    ] {
+        assert!(error.expect("refused").to_string().contains("a leader cannot be truncated"));
+    }
+    pair.fill(0, 1);
+    assert_eq!(pair.logs[0][0].offsets(), 0..3);
+}
+
+#[test]
 fn an_old_leader_rejoins_a_successor_that_has_trimmed_into_its_tail() {
     for start in [10, 12, 15, 20] {
         let pair = Pair::new(1);
@@ -205,6 +244,7 @@ fn a_deposed_leader_answers_nothing_and_a_new_one_scans_all_that_was_acknowledge
     assign(2, 1, &logs[1], &[]);
     let errors = [
         logs[0][0].append_replicated(logs[0][0].batch(), SHORT).err(),
+        nodes[0].delete_consumer_group("g").err(),
         tables[0].compare_and_set("k", Some(b"other"), None).err(),
         nodes[0].write(AtomicWrite::default().expect_row(&tables[0], "k", None).clone()).err(),
         nodes[0].write(AtomicWrite::default().expect_end(&logs[0][0], 10).clone()).err(),

@@ -155,6 +155,10 @@ impl Node {
         let all = self.committed_by(group).into_iter().map(|(log, _)| (log, None));
         let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
         copies.first().filter(|_| changes.is_empty()).map_or(Ok(()), |(log, _)| check_leader(log))?;
+        if changes.is_empty() {
+            // The group may have committed on a later leader of any partition.
+            return Ok(self.replication().confirm_all_terms());
+        }
         let mut confirmation = self.replication().confirmation();
         for (log, _) in &changes {
             confirmation.add(log)?;

@@ -99,6 +99,16 @@ impl Replication {
         Confirmation { replication: self.clone(), waits: Vec::new(), is_released: None }
     }
 
+    /// Asks for proof that this node still leads all its partitions.
+    pub(in crate::node) fn confirm_all_terms(self: &Arc<Self>) -> Confirmation {
+        let partitions = Vec::from_iter(lock(&self.partitions).values().cloned());
+        let mut confirmation = self.confirmation();
+        for partition in partitions {
+            confirmation.waits.extend(partition.state().term.clone().map(|term| (term, Wanted::default())));
+        }
+        confirmation.of_everything()
+    }
+
     /// Appends with `acks=all`. Without a batch, it waits for everything so far.
     pub async fn append(&self, log: &Log, batch: Option<Batch>, timeout: Duration) -> Result<Range<u64>> {
         let term = self.term_of(log)?;

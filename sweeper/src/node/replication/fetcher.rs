@@ -40,8 +40,8 @@ type Partitions = HashMap<usize, Arc<Partition>>;
 struct Session {
     /// The header of the next request.
     next: Header,
-    /// Whether the leader has responded, and takes several requests at once.
-    allows_lanes: bool,
+    /// Set once a leader has responded that takes several requests at once.
+    nonce: Option<u64>,
     /// It starts over when this rises, so that it gets the IDs and links that it could not store.
     drives_in_format_6: usize,
     slots: HashMap<Slot, Member>,
@@ -117,8 +117,8 @@ impl Fetcher {
             self.new.extend(old.slots.into_values().map(|member| (member.partition.log.handle_id(), member.partition)));
             self.is_open = true;
         }
-        let is_idle = !self.session.allows_lanes && self.lanes.iter().flatten().any(|fetch| self.is_current(fetch));
-        let mut extension = RequestExtension { lane, is_idle, conflicts: Vec::new() };
+        let is_idle = self.session.nonce.is_none() && self.lanes.iter().flatten().any(|fetch| self.is_current(fetch));
+        let mut extension = RequestExtension { lane, is_idle, conflicts: Vec::new(), nonce: self.session.nonce };
         let mut request = Request { header: self.session.next, ..Request::default() };
         if is_idle {
             request.header = Header { replica: replica ^ IDLE_MASK, ..first() };
@@ -169,7 +169,7 @@ impl Fetcher {
 
     /// Returns the response's fetch, and its entries for the partitions that are still in the session.
     fn accept(&mut self, response: Response) -> Option<(Fetch, Vec<Entry>)> {
-        let Response { header, has_session, updates, watermarks, refusals, is_extended } = response;
+        let Response { header, has_session, updates, watermarks, refusals, nonce } = response;
         let fetch = self.lanes.iter_mut().flatten().find(|fetch| fetch.header == header && !fetch.has_response)?;
         fetch.has_response = true;
         let fetch = *fetch;
@@ -179,7 +179,7 @@ impl Fetcher {
             return Some((fetch, Vec::new()));
         }
         self.is_open &= has_session;
-        self.session.allows_lanes = is_extended;
+        self.session.nonce = nonce;
         let updates = updates.into_iter().map(|update| (update.slot, Step::Update(update)));
         let watermarks = watermarks.into_iter().map(|(slot, offset)| (slot, Step::Watermark(offset)));
         let refusals = refusals.into_iter().map(|(slot, refusal)| (slot, Step::Refusal(refusal)));

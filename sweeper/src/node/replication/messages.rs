@@ -49,6 +49,8 @@ pub(super) struct RequestExtension {
     pub is_idle: bool,
     /// Those of the removed slots that refuse to follow.
     pub conflicts: Vec<Slot>,
+    /// That of the session's first response.
+    pub nonce: Option<u64>,
 }
 
 /// A partition that joins the session.
@@ -97,8 +99,10 @@ pub(super) struct Response {
     pub watermarks: Vec<(Slot, Option<u64>)>,
     /// The slots that the leader has removed from the session, with the reason.
     pub refusals: Vec<(Slot, Refusal)>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_extended: bool,
+    /// Differs each time that the leader opens the session, which a late copy of its first request can make it do again.
+    /// Release 0.1.4 neither sends nor gets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nonce: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -27,12 +27,11 @@ pub(super) struct Latest {
 impl Replication {
     pub(in crate::node) async fn serve(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
         let request = Request::decode(request)?;
-        let fields =
-            Response { header: request.header, is_extended: request.extension.is_some(), ..Response::default() };
+        let fields = Response { header: request.header, ..Response::default() };
         let mut response = Outgoing { fields, bytes: Vec::new(), max_bytes: max_bytes.clamp(1, 1 << 28) };
         if request.extension.as_ref().is_some_and(|extension| extension.is_idle) {
             self.sleep(max_wait.min(IDLE_WAIT)).await;
-        } else if let Some(session) = self.session(request.header, response.fields.is_extended) {
+        } else if let Some(session) = self.session(request.header, request.extension.is_some()) {
             response.fields.has_session = lock(&session).receive(self, request, &mut response);
             if response.fields.has_session {
                 // Let the writers that this request has confirmed run first, so that the leader commits while the

@@ -141,6 +141,7 @@ pub(super) struct Session {
     replica: u64,
     /// Whether the replica is of a later release than 0.1.4.
     is_extended: bool,
+    nonce: Option<u64>,
     has_ended: bool,
     /// The lowest sequence number that each lane's next request can have.
     sequences: [u64; LANES],
@@ -157,7 +158,8 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(replica: u64, is_extended: bool) -> Session {
-        Session { replica, is_extended, ..Session::default() }
+        let nonce = is_extended.then(|| crate::tiering::random() as u64);
+        Session { replica, is_extended, nonce, ..Session::default() }
     }
 
     /// Completes the requests that still wait, since another session has replaced this one.
@@ -175,6 +177,10 @@ impl Session {
     /// Returns false for a repeated request, whose reports would be taken for those of later updates.
     pub fn receive(&mut self, replication: &Replication, request: Request, response: &mut Outgoing) -> bool {
         let extension = request.extension.unwrap_or_default();
+        if request.header.sequence > 0 && extension.nonce != self.nonce {
+            return false;
+        }
+        response.fields.nonce = self.nonce;
         match self.sequences.get_mut(extension.lane) {
             Some(next) if *next <= request.header.sequence && !self.has_ended => {
                 *next = request.header.sequence.saturating_add(1)
