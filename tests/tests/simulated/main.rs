@@ -16,6 +16,7 @@ mod descriptors;
 mod faults;
 mod growth;
 mod levels;
+mod many_logs;
 mod operations;
 mod orphans;
 mod pressure;

@@ -3,7 +3,10 @@
 use crate::shard::protocol::LogNumber;
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// How many timers that are not urgent fire in one turn.
+const BACKGROUND_PER_TURN: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
     /// Write an idle log's durable marker.
     Mark,
@@ -27,10 +30,22 @@ pub enum Timer {
     Watermark,
 }
 
+impl Timer {
+    /// Whether an append or its durability waits for it.
+    fn is_urgent(self) -> bool {
+        matches!(self, Timer::Flush | Timer::Linger | Timer::Throttle | Timer::Watermark)
+    }
+}
+
+/// By time since boot, in nanoseconds.
+type Deadlines = BTreeSet<(u64, Timer, LogNumber)>;
+
 #[derive(Debug, Default)]
 pub struct Timers {
-    /// By time since boot, in nanoseconds.
-    due: BTreeSet<(u64, Timer, LogNumber)>,
+    urgent: Deadlines,
+    background: Deadlines,
+    /// The background timers that have fired in this turn.
+    fired: usize,
     set: BTreeMap<(LogNumber, Timer), u64>,
 }
 
@@ -39,13 +54,13 @@ impl Timers {
     pub fn set(&mut self, log: LogNumber, timer: Timer, due_ns: u64) {
         if let std::collections::btree_map::Entry::Vacant(vacant) = self.set.entry((log, timer)) {
             vacant.insert(due_ns);
-            self.due.insert((due_ns, timer, log));
+            self.deadlines(timer).insert((due_ns, timer, log));
         }
     }
 
     pub fn clear(&mut self, log: LogNumber, timer: Timer) {
         if let Some(due_ns) = self.set.remove(&(log, timer)) {
-            self.due.remove(&(due_ns, timer, log));
+            self.deadlines(timer).remove(&(due_ns, timer, log));
         }
     }
 
@@ -66,18 +81,32 @@ impl Timers {
         }
     }
 
-    /// Takes the next expired timer.
+    fn deadlines(&mut self, timer: Timer) -> &mut Deadlines {
+        if timer.is_urgent() { &mut self.urgent } else { &mut self.background }
+    }
+
+    pub fn is_due_by(&self, log: LogNumber, timer: Timer, at_ns: u64) -> bool {
+        self.set.get(&(log, timer)).is_some_and(|due_ns| *due_ns <= at_ns)
+    }
+
+    pub fn begin_turn(&mut self) {
+        self.fired = 0;
+    }
+
+    /// Takes the next expired timer of this turn.
     #[inline]
     pub fn pop(&mut self, now_ns: u64) -> Option<(Timer, LogNumber)> {
-        let (due, timer, log) = *self.due.first().filter(|(due, ..)| *due <= now_ns)?;
-        self.due.remove(&(due, timer, log));
-        self.set.remove(&(log, timer));
+        let background = self.background.first().filter(|_| self.fired < BACKGROUND_PER_TURN);
+        let (_, timer, log) =
+            *self.urgent.first().into_iter().chain(background).min().filter(|(due, ..)| *due <= now_ns)?;
+        self.fired += usize::from(!timer.is_urgent());
+        self.clear(log, timer);
         Some((timer, log))
     }
 
     /// The next deadline, or `u64::MAX`.
     pub fn next_ns(&self) -> u64 {
-        self.due.first().map_or(u64::MAX, |(due, ..)| *due)
+        self.urgent.first().into_iter().chain(self.background.first()).min().map_or(u64::MAX, |(due, ..)| *due)
     }
 }
 
@@ -115,6 +144,23 @@ mod tests {
         assert_eq!(timers.pop(30), Some((Timer::Age, LogNumber(1))));
         assert_eq!(timers.pop(50), Some((Timer::Age, LogNumber(2))));
         assert_eq!(timers.pop(50), None);
+    }
+
+    #[test]
+    fn a_turn_fires_every_urgent_timer_and_equally_few_others_at_ten_times_the_logs() {
+        for logs in [1_000, 10_000] {
+            let mut timers = Timers::default();
+            for log in 0..logs {
+                timers.set(LogNumber(log), Timer::Age, 10);
+            }
+            for _ in 0..2 {
+                timers.set(LogNumber(0), Timer::Flush, 20);
+                timers.begin_turn();
+                let fired = Vec::from_iter(std::iter::from_fn(|| timers.pop(20)));
+                assert_eq!(fired[BACKGROUND_PER_TURN..], [(Timer::Flush, LogNumber(0))]);
+                assert_eq!(timers.next_ns(), 10);
+            }
+        }
     }
 
     #[test]

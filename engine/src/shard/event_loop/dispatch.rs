@@ -154,6 +154,7 @@ impl<D: Disk> Shard<D> {
         let Shard { core, segments, writer, control, .. } = self;
         let now_ns = core.cx.now().boot_ns;
         let mut raised = Vec::new();
+        core.cx.timers().begin_turn();
         while let Some((timer, number)) = core.cx.timers().pop(now_ns) {
             match timer {
                 Timer::Mark => writer.check_mark(core, segments, number),

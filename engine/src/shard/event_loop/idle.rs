@@ -48,7 +48,7 @@ impl<D: Disk> Shard<D> {
             return self.core.cx.woken().set();
         }
         self.writer.run_background(&mut self.core);
-
+        self.segments.upkeep.advance(&mut self.core);
         self.inventories.step(&self.core, follows_commit);
         self.segments.checkpoint(&self.core, self.writer.appended_bytes());
     }

@@ -25,7 +25,7 @@ const MARK_ROUNDING: u64 = 128;
 const MARK_DELAY_WHEN_SCARCE: u64 = 10;
 /// The delay after a durable marker found no buffer, in ns.
 const MARK_RETRY_NS: u64 = 1_000_000;
-/// The minimum delay before a postponed reopen for a durable marker is tried again.
+/// The delay before a postponed reopen for a durable marker is tried again.
 const MARK_DEFERRAL: Duration = Duration::from_millis(10);
 
 pub enum ReopenError {
@@ -78,14 +78,12 @@ impl Segments {
 
     /// Reopens a log for its durable marker: a few at a time, and never ahead of tasks that wait for descriptors.
     pub fn reopen_for_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
-        self.reopening_for_mark.retain(|other| core.logs[*other].segments.is_reopening());
-        let (cx, reopening) = (&mut core.cx, self.reopening_for_mark.len());
-        if (reopening >= (cx.descriptors.budget() / 8).max(1) || cx.descriptors.shortfall().is_some())
-            && !cx.is_closing()
-        {
-            return cx.set_timer(number, Timer::Mark, cx.config.idle_mark_after.max(MARK_DEFERRAL));
+        if !self.upkeep.admit(core, number, Timer::Mark) {
+            return;
         }
-        self.reopening_for_mark.push(number);
+        if core.cx.descriptors.shortfall().is_some() && !core.cx.is_closing() {
+            return core.cx.set_timer(number, Timer::Mark, MARK_DEFERRAL);
+        }
         self.reopen(core, number);
     }
 

@@ -10,6 +10,7 @@ pub mod roll;
 mod seal;
 mod shrink;
 mod size_limit;
+mod upkeep;
 
 use crate::error::OperationError;
 use crate::format::manifest::Edit;
@@ -67,8 +68,9 @@ pub struct Segments {
     failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
     shrink_queue: VecDeque<Shrink>,
     shrinking: Option<Shrink>,
-    /// Logs that are being reopened only to write a durable marker.
-    reopening_for_mark: Vec<LogNumber>,
+    /// Logs whose snapshots wait for their place in that queue.
+    shrink_waiters: Vec<LogNumber>,
+    pub upkeep: upkeep::Upkeep,
     failed_edits: Vec<DiskError>,
     /// How many next segments are being prepared.
     preparing: Cell<usize>,

@@ -168,12 +168,16 @@ impl Segments {
             opened_at_ms(log).is_some_and(|at_ms| is_old(cx, log, at_ms)) || size_limit::exceeds_segment_size(cx, log);
         let is_due = may_write && !log.gate.is_exclusive() && is_over;
         let rolls = is_due && !log.appends.has_queued();
+        // This also covers a log that is due and has to retry.
+        if is_over && may_write && !self.upkeep.admit(core, number, Timer::Age) {
+            return false;
+        }
         if is_idle && is_due {
             self.reopen(core, number); // Checks the age again when it completes.
         } else if rolls && log.is_written_back() && !matches!(log.segments.growth(), Growth::Running) {
             cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
             self.close_active(core, number);
-        } else if may_write || !is_idle || log.gate.is_exclusive() {
+        } else if !cx.is_closing() && (may_write || !is_idle || log.gate.is_exclusive()) {
             schedule_age_check(core, number);
             return rolls;
         }

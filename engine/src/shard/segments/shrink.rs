@@ -33,8 +33,12 @@ impl Segments {
     /// Starts shrinking if possible, and returns whether this log has a shrink to wait for.
     pub fn drain_shrinks<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         self.shrink_next(core);
-        self.shrinking.is_some()
-            && self.shrinking.iter().chain(&self.shrink_queue).any(|shrink| shrink.number == number)
+        let waits = self.shrinking.is_some()
+            && self.shrinking.iter().chain(&self.shrink_queue).any(|shrink| shrink.number == number);
+        if waits {
+            self.shrink_waiters.push(number);
+        }
+        waits
     }
 
     pub(super) fn shrink_next<D: Disk>(&mut self, core: &mut Core<D>) {
@@ -89,8 +93,10 @@ impl Segments {
 
     fn stop_shrinking<D: Disk>(&mut self, core: &mut Core<D>) {
         let Some(done) = self.shrinking.take() else { return };
-        // Snapshots of other logs may be waiting for their place in the queue.
-        std::iter::once(&done).chain(&self.shrink_queue).for_each(|shrink| core.logs.wake_operations(shrink.number));
+        core.logs.wake_operations(done.number);
+        for number in self.shrink_waiters.drain(..) {
+            core.logs.wake_operations(number);
+        }
         self.release_trimmed(core, done.number);
     }
 }

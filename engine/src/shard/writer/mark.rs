@@ -34,8 +34,18 @@ impl Writer {
         }
         let is_due =
             log.needs_mark() && core.cx.elapsed_since(log.appends.last_commit_ns()) >= core.cx.config.idle_mark_after;
-        if !is_due || self.stage_mark(core, number).is_none() {
+        if !is_due {
             return schedule_mark(core, number);
+        }
+        // Markers in the journal share a write, so they queue only when there is no room for them.
+        if !log.backlog.has_used_journal() && !segments.upkeep.admit(core, number, Timer::Mark) {
+            return;
+        }
+        if self.stage_mark(core, number).is_none() {
+            if segments.upkeep.admit(core, number, Timer::Mark) {
+                schedule_mark(core, number);
+            }
+            return;
         }
         schedule_clean(&mut core.cx, number);
         if core.cx.config.idle_close_after.is_some() {

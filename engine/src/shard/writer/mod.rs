@@ -5,6 +5,7 @@ mod accept;
 mod acknowledge;
 mod admit;
 mod direct;
+mod drain;
 mod encode;
 mod gather;
 mod journal;
@@ -69,6 +70,7 @@ pub struct Writer {
     direct: DirectPath,
     journal: Journal,
     write_back: WriteBack,
+    drain: drain::Drain,
     /// The rate at which payload is written.
     written: Rate,
     last_commit_ns: u64,
@@ -320,33 +322,5 @@ impl Writer {
             WriterCompletion::Spilled(done) => self.write_back.complete_spill(core, done),
             WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, number, result),
         }
-    }
-
-    /// For shutdown: flushes every log, and writes its durable marker and its backlog. Returns whether nothing is left
-    /// to write.
-    pub fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
-        if self.write_back.is_busy() {
-            return false;
-        }
-        for number in core.logs.numbers() {
-            let log = &core.logs[number];
-            if log.needs_mark() {
-                self.stage_mark(core, number);
-            } else if log.has_unflushed() && !log.appends.is_flushing() {
-                self.request_flush(&mut core.logs, number);
-            }
-        }
-        self.submit(core);
-        if !self.is_committing() {
-            self.write_back.request_all(&self.journal);
-        }
-        let is_done = |log: &Log<_>| {
-            (log.is_settled() || log.health.is_failed()) && !log.appends.has_queued() && !log.needs_mark()
-        };
-        core.logs.iter().all(is_done)
-            && !self.direct.has_flush_requests()
-            && !self.is_committing()
-            && self.write_back.is_drained()
-            && self.journal.close(core, &self.mailbox, self.write_back.backlogs())
     }
 }
