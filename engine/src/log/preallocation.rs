@@ -8,6 +8,9 @@ use strandline_disk::BLOCK;
 const RECENT_SEGMENTS: usize = 3;
 /// The bytes that the active and the next segment may each allocate, however little data the log has.
 pub const BYTES_MIN: u64 = 128 << 10;
+/// Among `MANY_LOGS`, a log with at most a block of data starts with room for the header, two blocks and the index.
+const SMALL_BYTES: u64 = 20 << 10;
+const MANY_LOGS: usize = 256;
 
 /// A shard's logs allocate about this much ahead of their data, and each at least `STEP_BYTES_MIN`.
 const AHEAD_BYTES: u64 = 1 << 30;
@@ -36,6 +39,9 @@ pub fn expected_bytes<A>(log: &Log<A>) -> u64 {
 
 /// The first allocation of a log's next file of `size` bytes.
 pub fn for_next_segment<A>(log: &Log<A>, size: u64, logs: usize) -> u64 {
+    if logs > MANY_LOGS && expected_bytes(log) <= BLOCK as u64 {
+        return SMALL_BYTES.min(size);
+    }
     // The active segment may still use this much of the headroom.
     let unused = log.segments.active().map_or(0, |active| active.size - active.staged_end().0.min(active.size));
     let ahead = headroom(log, logs).saturating_sub(unused).min(expected_bytes(log) / 2 * 3);

@@ -3,7 +3,7 @@
 use crate::Result;
 #[cfg(feature = "ops")]
 use crate::admin::{Admin, Sources};
-use strandline_sweeper::node::{Node, Rolling};
+use strandline_sweeper::node::{Node, Rolling, TopicLimits};
 
 use crate::handle::{Services, Strandline};
 use crate::root::Root;
@@ -31,6 +31,7 @@ pub struct Builder {
     retention: DefaultRetention,
     pins: PinBoard,
     replica_timeout: Duration,
+    limits: TopicLimits,
     tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
     #[cfg(feature = "remote")]
     remote: Option<crate::Remote>,
@@ -59,6 +60,7 @@ impl Strandline {
             remote: None,
             pins: PinBoard::default(),
             replica_timeout: Duration::from_secs(30),
+            limits: TopicLimits::default(),
             #[cfg(feature = "ops")]
             ops: OpsSettings::default(),
         }
@@ -76,6 +78,12 @@ impl Builder {
     /// Sets how long a leader's tables, commits and atomic writes wait for its replicas. The default is 30 s.
     pub fn replica_timeout(mut self, timeout: Duration) -> Builder {
         self.replica_timeout = timeout;
+        self
+    }
+
+    /// Sets how many consumer groups can have committed offsets. The default is 10,000.
+    pub fn groups_max(mut self, groups: usize) -> Builder {
+        self.limits.groups = Some(groups);
         self
     }
 
@@ -185,6 +193,7 @@ impl Builder {
             schedule,
             pins: self.pins,
             replica_timeout: self.replica_timeout,
+            limits: self.limits,
             #[cfg(feature = "ops")]
             ops: (OpsSettings { sources, ..self.ops }, settings),
         };
@@ -197,6 +206,7 @@ struct Plan {
     drives: Vec<PathBuf>,
     options: Options,
     schedule: Schedule,
+    limits: TopicLimits,
     pins: PinBoard,
     replica_timeout: Duration,
     #[cfg(feature = "ops")]
@@ -206,6 +216,7 @@ struct Plan {
 impl Plan {
     fn start(self) -> Result<Services> {
         let node = Node::open_drives(self.options, &self.drives)?.start(self.schedule, self.pins)?;
+        node.set_limits(self.limits);
         node.replication().set_timeout(self.replica_timeout);
         #[cfg(feature = "ops")]
         let admin = {

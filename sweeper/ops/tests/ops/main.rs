@@ -28,6 +28,7 @@ mod journal;
 mod kafka;
 mod live;
 mod manual_links;
+mod many_topics;
 mod metrics;
 mod node;
 mod node_model;
