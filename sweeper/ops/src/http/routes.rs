@@ -78,6 +78,7 @@ pub(super) fn all() -> Router<HttpApi> {
             session.perform(Operation::OnEachDrive(build(dry_run)))
         })
     };
+    let replication = async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await;
     Router::new()
         .route("/drives", get(drives))
         .route("/drives/capabilities", read_each(AdminRequest::Capabilities {}))
@@ -108,10 +109,7 @@ pub(super) fn all() -> Router<HttpApi> {
             "/config",
             get(async |session: Session| session.0.call(|service| Ok(service.running_settings().shown())).await),
         )
-        .route(
-            "/replication",
-            get(async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await),
-        )
+        .route("/replication", get(replication))
         .route("/consumers", get(async |session: Session| session.0.call(|service| Ok(service.consumers())).await))
         .route(
             "/groups",
