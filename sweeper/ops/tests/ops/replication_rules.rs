@@ -198,6 +198,30 @@ fn the_engine_does_not_truncate_a_leader() {
 }
 
 #[test]
+fn a_read_that_outlasts_a_compaction_does_not_bring_a_deleted_key_back() {
+    let root = tempfile::tempdir().expect("a directory");
+    let open =
+        |name| Strandline::builder(root.path().join(name)).configure(|config| config.tail_cache_bytes = 0).open();
+    let nodes = ["leader", "replica"].map(|name| open(name).expect("opened"));
+    let policy = forgetful().with_cleanup(Cleanup::Compact);
+    let logs = nodes.each_ref().map(|node| node.create_topic("t", 1, &policy).expect("created").remove(0));
+    let tables = nodes.each_ref().map(|node| node.table("t").expect("opened"));
+    logs[0].become_leader(1, &[]).expect("promoted");
+    logs[1].become_replica(1, 0).expect("demoted");
+    tables[0].put("gone", "v").expect("stored");
+    logs[0].engine().seal().wait().expect("sealed");
+    // This leaves the read of the value in flight.
+    let response =
+        nodes[0].serve_fetch(&nodes[1].fetch_request(1, 0).expect("open"), 1 << 20, Duration::from_micros(50));
+    nodes[1].apply_fetch(response.expect("served")).expect("applied");
+    tables[0].delete("gone").expect("deleted");
+    tables[0].put("kept", "v").expect("stored");
+    until(|| compact(&nodes[0], &logs[0]).is_ok() && logs[0].records(0).count() == 1);
+    until(|| exchange(&nodes, 0, 1).is_empty() && logs[1].offsets().end == 3);
+    assert_eq!(tables[1].get("gone").expect("read"), None);
+}
+
+#[test]
 fn an_old_leader_rejoins_a_successor_that_has_trimmed_into_its_tail() {
     for start in [10, 12, 15, 20] {
         let pair = Pair::new(1);

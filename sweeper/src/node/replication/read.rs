@@ -45,9 +45,15 @@ impl Read {
             Box::pin(assign_id(log, self.term.epoch, false)).await?;
         }
         let end = self.offer.progress.end;
-        let records = log.fetch_update(self.position, self.bytes, end, self.is_verified).await?;
-        // Read after the records, so that it covers each tombstone that they lack.
-        let provenance = log.provenance();
+        // The floor must cover each tombstone that the records lack, and none whose value they still have.
+        let (records, provenance) = loop {
+            let floor = log.provenance().tombstone_floor;
+            let records = log.fetch_update(self.position, self.bytes, end, self.is_verified).await?;
+            let provenance = log.provenance();
+            if provenance.tombstone_floor == floor {
+                break (records, provenance);
+            }
+        };
         let leader = LeaderState {
             end: log.latest().0,
             watermark: self.offer.watermark.0,
