@@ -141,7 +141,8 @@ pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
     encode_entries(&edits.iter().cloned().map(Entry::Edit).collect::<Vec<_>>(), number, place)
 }
 
-pub(crate) fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) -> Vec<u8> {
+#[doc(hidden)]
+pub fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) -> Vec<u8> {
     let payload_bytes = edits.iter().map(Entry::encoded_bytes).sum::<usize>();
     assert!(payload_bytes <= FRAME_BYTES_MAX, "a frame with {payload_bytes} bytes of edits");
     let mut bytes = vec![0; frame_bytes(payload_bytes)];
@@ -174,7 +175,8 @@ pub fn decode_frame(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(F
     Ok((Frame { number: expected, edits: entries.into_iter().filter_map(Entry::into_edit).collect() }, length))
 }
 
-pub(crate) fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Vec<Entry>, usize), NotAFrame> {
+#[doc(hidden)]
+pub fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Vec<Entry>, usize), NotAFrame> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
         return Err(NotAFrame::Short);
     };

@@ -129,28 +129,35 @@ fn calls_that_race_with_a_close_succeed_or_report_it() -> Test {
 #[test]
 fn a_topic_deletion_delays_only_the_creation_of_the_same_name() -> Test {
     for drives in [1, 2] {
-        let directory = tempfile::tempdir()?;
-        // With so few requests at once, the logs are deleted one by one. The deletion and the creation take two each,
-        // and background work the rest.
-        let mut builder = builder(&directory.path().join("0")).configure(|config| config.outstanding_max = 7);
-        for drive in 1..drives {
-            builder = builder.drive(directory.path().join(drive.to_string()));
-        }
-        let store = builder.open()?;
-        let old = store.create_topic("large", 400, &Default::default())?;
-        let deletion = std::thread::spawn({
-            let store = store.clone();
-            move || store.delete_topic("large")
-        });
-        while old.iter().all(|log| log.engine().is_open()) {
-            std::thread::yield_now();
-        }
-        store.create_topic("other", 1, &Default::default())?;
-        assert!(old.iter().any(|log| log.engine().is_open()), "the creation has waited for the deletion");
-        let new = store.log("large", 0)?;
-        assert_eq!(new.append("kept")?, 0);
-        deletion.join().expect("no panic")?;
-        assert_eq!((store.topics()?["large"].len(), new.records(0).count()), (1, 1));
+        // A busy machine may let the deletion finish before the creation starts.
+        let has_overtaken = (0..20).any(|_| creation_overtakes_deletion(drives).expect("both succeed"));
+        assert!(has_overtaken, "the creation has waited for the deletion");
     }
     Ok(())
+}
+
+fn creation_overtakes_deletion(drives: usize) -> Result<bool, Box<dyn std::error::Error>> {
+    let directory = tempfile::tempdir()?;
+    // With so few requests at once, the logs are deleted one by one. The deletion and the creation take two each,
+    // and background work the rest.
+    let mut builder = builder(&directory.path().join("0")).configure(|config| config.outstanding_max = 7);
+    for drive in 1..drives {
+        builder = builder.drive(directory.path().join(drive.to_string()));
+    }
+    let store = builder.open()?;
+    let old = store.create_topic("large", 400, &Default::default())?;
+    let deletion = std::thread::spawn({
+        let store = store.clone();
+        move || store.delete_topic("large")
+    });
+    while old.iter().all(|log| log.engine().is_open()) {
+        std::thread::yield_now();
+    }
+    store.create_topic("other", 1, &Default::default())?;
+    let has_overtaken = old.iter().any(|log| log.engine().is_open());
+    let new = store.log("large", 0)?;
+    assert_eq!(new.append("kept")?, 0);
+    deletion.join().expect("no panic")?;
+    assert_eq!((store.topics()?["large"].len(), new.records(0).count()), (1, 1));
+    Ok(has_overtaken)
 }

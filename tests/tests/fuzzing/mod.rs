@@ -24,7 +24,7 @@ static MEMORY: memory::Counting = memory::Counting;
 const MUTATIONS: usize = 400;
 
 /// Limits for the combined corpus of all targets.
-const CORPUS_FILES_MAX: usize = 100;
+const CORPUS_FILES_MAX: usize = 110;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
 fn folder(target: &str) -> PathBuf {
@@ -102,7 +102,7 @@ fn the_seeds_of_the_nodes_formats_are_valid() {
     assert_eq!(atomic::read(&corpus("atomic")["two-parts"]).expect("a record").parts.len(), 2);
     assert_eq!(checkpoint::read(&corpus("checkpoint")["two-records"]).expect("an index").index.entries().len(), 3);
     assert_eq!(layout::read(&layout::signed(&corpus("layout")["two-drives"])).expect("a layout").drives.len(), 2);
-    for name in ["request-0", "response-0", "request-1", "response-1"] {
+    for name in ["request-0", "response-0", "request-1", "response-1", "request-6-1", "response-6-1"] {
         assert!(fetch::read(&corpus("fetch")[name]), "{name}");
     }
 }

@@ -23,6 +23,7 @@ fn seeds_are_written_into_the_corpus() {
     batches();
     journal();
     manifest();
+    later_entries();
     names();
     policies();
     audit();
@@ -77,8 +78,8 @@ fn node() {
         leader.commit("g", &logs[0], round).expect("committed");
         let request = replica.fetch_request(1, 0).expect("open");
         let response = leader.serve_fetch(&request, 1 << 20, Duration::from_secs(1)).expect("served");
-        save("fetch", &format!("request-{round}"), &request);
-        save("fetch", &format!("response-{round}"), &response);
+        save("fetch", &format!("request-6-{round}"), &request);
+        save("fetch", &format!("response-6-{round}"), &response);
         replica.apply_fetch(response).expect("applied");
     }
 }
@@ -232,6 +233,21 @@ fn manifest() {
     save("manifest", "a-twin-that-was-behind", &[&[0, 0, 0, 40][..], &page].concat());
     let two = [page.clone(), page].concat();
     save("manifest", "a-page-behind-a-page", &[&[0; 4][..], &two].concat());
+}
+
+/// Manifest entries that format 1 lacks.
+fn later_entries() {
+    use strandline::format::entry::Entry;
+    use strandline::format::manifest::{FramePlace, encode_entries};
+    let log = || LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
+    let entries = [
+        Entry::LeaderEpoch { log: log(), epoch: 2, start: Offset(3) },
+        Entry::HighWatermark { log: log(), offset: Some(Offset(3)) },
+        Entry::Incarnation { log: log(), id: std::num::NonZeroU64::MAX },
+        Entry::Provenance { log: log(), provenance: Default::default() },
+    ];
+    let place = FramePlace { store: STORE, sequence: 0, position: Position(0) };
+    save("frame", "later-entries", &payload(&encode_entries(&entries, 0, place)));
 }
 
 /// The edits of a frame.

@@ -499,8 +499,7 @@ fn crash(sim: &mut Sim, random: &mut Random) {
 #[test]
 fn three_replicas_agree_on_committed_records() {
     let (mut divergences, mut committed) = (0, 0);
-    for seed in 0..std::env::var("STRANDLINE_REPLICA_SEEDS").map_or(30, |seeds| seeds.parse().expect("a number")) {
-        println!("seed {seed}");
+    for seed in strandline_testkit::seeds(30) {
         let (mut random, mut nodes) = (
             Random::new(seed),
             [(); 3].map(|()| Sim::new(small_journal(Config { outstanding_max: 8, ..config() }), 2)),
@@ -527,5 +526,7 @@ fn three_replicas_agree_on_committed_records() {
         }
         (divergences, committed) = (divergences + cluster.divergences, committed + cluster.committed.len());
     }
-    assert!(divergences >= 30 && committed >= 500, "{divergences} divergences, {committed} committed");
+    if std::env::var_os("STRANDLINE_SEED").is_none() {
+        assert!(divergences >= 30 && committed >= 500, "{divergences} divergences, {committed} committed");
+    }
 }

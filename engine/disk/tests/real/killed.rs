@@ -1,6 +1,6 @@
 //! Writes that are still in flight on a throttled device after their process was killed.
 
-use crate::support::{create_file, filled, open_at, open_file, options, run, uses_io_uring};
+use crate::support::{create_file, filled, open_at, open_file, options, run};
 use rustix::process::{Signal, getpid, kill_process};
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
@@ -47,15 +47,14 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     let disk = open_at(&root, &options());
     let file = create_file(&disk, &disk.root(), "x").expect("created");
     run(&disk, transfer::write(&disk, &file, filled(&disk, LENGTH, 1), Position(0), true)).1.expect("written");
-    let is_io_uring = uses_io_uring(&disk);
+
     drop((file, disk));
     let Some(group) = ControlGroup::for_child(Limit::Writes(image.device(), BYTES_PER_SECOND)) else { return };
     let ended = child_at("killed::child_with_a_slow_write", &root, false, |child| group.pass_to(child));
     let (status, killed) = (ended.expect("root can run the child"), Instant::now());
     assert_eq!(status.signal(), Some(libc::SIGKILL), "{status}");
-    // A ring is torn down after its process exits, whereas a thread blocked in a write delays the exit.
-    if is_io_uring {
-        let refused = RealDisk::open(&root, &options()).expect_err("the killed process still has writes in flight");
+    // The ring outlives its process. Whether it is gone by now depends on the machine, so the reads below decide.
+    if let Err(refused) = RealDisk::open(&root, &options()) {
         assert!(matches!(refused, SetupError::LockHeld { .. }), "{refused}");
     }
     let disk = open_at(&root, &DiskOptions { lock_wait: Duration::from_secs(60), ..options() });

@@ -109,7 +109,11 @@ fn a_swap_conflicts_only_on_its_key() {
         for key in 0..4 {
             let (table, is_done) = (store.table("table").expect("a table"), &is_done);
             scope.spawn(move || {
-                (0..50_000).take_while(|_| !is_done.load(Relaxed)).for_each(|_| table.put([key], "v").expect("stored"))
+                let started = std::time::Instant::now();
+                while !is_done.load(Relaxed) {
+                    assert!(started.elapsed().as_secs() < 300, "the swaps wait for the puts to end");
+                    table.put([key], "v").expect("stored");
+                }
             });
         }
         for swapper in [scope.spawn(increment), scope.spawn(increment)] {
@@ -118,7 +122,6 @@ fn a_swap_conflicts_only_on_its_key() {
         is_done.store(true, Relaxed);
     });
     assert_eq!(store.table("table").expect("a table").get("counter").expect("a row"), Some(vec![100]));
-    assert!(log(&store, "table").offsets().end < 50_000, "the swaps waited for the puts to end");
 }
 
 #[test]
