@@ -190,22 +190,42 @@ impl AuditLog {
     /// # Errors
     /// Any I/O error. The record stays buffered for the next call.
     pub async fn note<D: Disk>(&mut self, disk: &D, bytes: u64, record: AuditRecord) -> Result<(), DiskError> {
-        if self.waiting.len() == BUFFERED_MAX {
+        self.note_all(disk, bytes, vec![record]).await
+    }
+
+    /// Like [`AuditLog::note`], for records of one kind. They share writes.
+    pub(crate) async fn note_all<D: Disk>(
+        &mut self,
+        disk: &D,
+        bytes: u64,
+        records: Vec<AuditRecord>,
+    ) -> Result<(), DiskError> {
+        let names = if records.iter().any(|record| record.is_routine) { ROUTINE_FILES } else { FILES };
+        self.waiting.extend(records);
+        while self.waiting.len() > BUFFERED_MAX {
             self.waiting.pop_front();
             self.dropped += 1;
         }
-        let names = if record.is_routine { ROUTINE_FILES } else { FILES };
-        self.waiting.push_back(record);
         // After a failure the files are reopened and rescanned, and the buffered records are written again.
         let mut open = match self.open.take() {
             Some(open) => open,
             None => OpenLog::open(disk, names, bytes).await?,
         };
         while let Some(record) = self.waiting.front() {
-            open.append(disk, &line(open.seq + 1, self.dropped, record)).await?;
-            open.seq += 1;
+            let mut lines = line(open.seq + 1, self.dropped, record);
+            let mut count = 1;
+            while let Some(record) = self.waiting.get(count) {
+                let next = line(open.seq + 1 + count as u64, 0, record);
+                if lines.len() + next.len() > open.free_bytes().min(CHUNK_BYTES - BLOCK) {
+                    break;
+                }
+                lines.extend(next);
+                count += 1;
+            }
+            open.append(disk, &lines).await?;
+            open.seq += count as u64;
             self.dropped = 0;
-            self.waiting.pop_front();
+            self.waiting.drain(..count);
         }
         self.open = Some(open);
         Ok(())
@@ -250,6 +270,10 @@ impl OpenLog {
         // Otherwise a crash could lose the files after their lines were acknowledged.
         transfer::sync_directory(disk, &directory).await?;
         Ok(log)
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.files.get(self.current).map_or(0, |file| file.bytes.saturating_sub(self.end))
     }
 
     #[expect(clippy::indexing_slicing, reason = "the current file and the next one are among the files")]

@@ -7,6 +7,7 @@ use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
 use crate::policy::{Policies, PolicyName, RETENTION_HOLD};
 use arc_swap::ArcSwap;
+use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const RETIRED_MAX: usize = 3;
 /// An old snapshot that has missed more edits than this is dropped.
 const BEHIND_MAX: usize = 1_024;
+
+const HISTORY_MAX: usize = 64;
 
 type Index = HashMap<PolicyName, BTreeSet<Topic>>;
 
@@ -29,6 +32,8 @@ struct Published {
     topics: TopicChanges,
     /// The topics that are bound to each policy.
     index: Mutex<Index>,
+    /// For the last few snapshots that were replaced: their address, and what the next one changed.
+    history: Mutex<VecDeque<(usize, Vec<Key>)>>,
 }
 
 impl PublishedPolicies {
@@ -58,6 +63,27 @@ impl PublishedPolicies {
     /// As [`Policies::bound_to`], without visiting other bindings.
     pub fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
         self.index().get(name).into_iter().flatten().cloned().collect()
+    }
+
+    /// The definitions and bindings that may have changed since `old` was replaced, if that is still known.
+    pub(crate) fn edited_since(&self, old: &Arc<Policies>) -> Option<(Vec<PolicyName>, Vec<Topic>)> {
+        let history = self.history();
+        // No later snapshot has this address, since the caller still holds it.
+        let first = history.iter().rposition(|(address, _)| *address == Arc::as_ptr(old).addr())?;
+        let mut definitions = Vec::new();
+        let mut bindings = Vec::new();
+        for key in history.range(first..).flat_map(|(_, keys)| keys) {
+            match key {
+                Key::Definition(name) => definitions.push(name.clone()),
+                Key::Binding(topic) => bindings.push(topic.clone()),
+                Key::Global => {}
+            }
+        }
+        Some((definitions, bindings))
+    }
+
+    fn history(&self) -> MutexGuard<'_, VecDeque<(usize, Vec<Key>)>> {
+        self.0.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
@@ -130,6 +156,7 @@ impl Publisher {
 
     pub fn move_to(&mut self, readers: PublishedPolicies) {
         *readers.index() = std::mem::take(&mut self.published.index());
+        readers.history().clear();
         readers.0.policies.store(self.published.read());
         self.published = readers;
     }
@@ -159,7 +186,14 @@ impl Publisher {
         if Arc::ptr_eq(&shared.policies.load(), policies) {
             return;
         }
+        // Locked first, so that a reader of the new snapshot finds its edits.
+        let mut history = self.published.history();
         let old = shared.policies.swap(policies.clone());
+        if history.len() == HISTORY_MAX {
+            history.pop_front();
+        }
+        history.push_back((Arc::as_ptr(&old).addr(), edited.clone()));
+        drop(history);
         edited.retain(
             |key| !matches!(key, Key::Binding(topic) if old.bindings.get(topic) == policies.bindings.get(topic)),
         );

@@ -184,15 +184,30 @@ impl Store {
             reason: refused.map(|error| audit::text(&error.to_string())),
             ..AuditRecord::default()
         };
-        let unaudited = self.write_audit_record(Box::new(describe(result.as_ref().ok(), base)), permit);
+        let unaudited = self.await_audit_record(self.submit_audit_record(describe(result.as_ref().ok(), base), permit));
         result.map(|done| Audited { done, unaudited })
     }
 
+    /// Audits actions that have succeeded, with shared writes. Returns the error if a record may be missing.
+    #[doc(hidden)]
+    pub fn audit_all(&self, records: Vec<AuditRecord>) -> Option<DiskError> {
+        let mut writes = Vec::new();
+        for record in records {
+            let record = AuditRecord { actor: audit::text(&record.actor), outcome: "done", ..record };
+            writes.push(self.submit_audit_record(record, self.manifest_queue().admit_beyond_limit(Class::Control)));
+        }
+        writes.into_iter().find_map(|written| self.await_audit_record(written))
+    }
+
+    fn submit_audit_record(&self, record: AuditRecord, permit: Admitted) -> Pending<PolicyAnswer> {
+        let record = Box::new(record);
+        request(self.manifest_queue(), permit, |answer, admitted| {
+            Command::Note(AuditRequest { record, answer, admitted })
+        })
+    }
+
     /// Returns the error if the record may be missing.
-    fn write_audit_record(&self, record: Box<AuditRecord>, permit: Admitted) -> Option<DiskError> {
-        let queue = self.manifest_queue();
-        let written: Pending<PolicyAnswer> =
-            request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }));
+    fn await_audit_record(&self, written: Pending<PolicyAnswer>) -> Option<DiskError> {
         // Without a response, it is unknown whether the record was written.
         let no_response = |_| Some(DiskError::new(OperationKind::Write, "the audit log", Errno::CANCELED));
         let written =

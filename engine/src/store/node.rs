@@ -7,6 +7,7 @@ use crate::error::{AppendError, LogError, OperationError, ReadError, SnapshotErr
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{Epoch, LogId, Offset, SegmentId, Topic};
+use crate::pending::Pending;
 use crate::policy::Policies;
 use crate::segment::time::{Latest, Time};
 use crate::shard::protocol::{Class, Command};
@@ -90,7 +91,18 @@ impl Store {
 
     /// Durably applies all edits or none, without validating or auditing them.
     pub fn edit_policies(&self, edits: impl IntoIterator<Item = PolicyEdit>) -> Result<(), OperationError> {
-        self.commit(edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect())
+        self.submit_policy_edits(edits.into_iter().collect()).wait()
+    }
+
+    /// The non-blocking form of [`Store::edit_policies`]. Edits apply in the order of the calls.
+    pub fn submit_policy_edits(&self, edits: Vec<PolicyEdit>) -> Pending<Result<(), OperationError>> {
+        let entries = edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect();
+        self.manifest_queue().request(Class::Control, |answer, admitted| Command::Commit { entries, answer, admitted })
+    }
+
+    /// The definitions and bindings that may have changed since a snapshot of the stored policies, if that is known.
+    pub fn policy_edits_since(&self, old: &Arc<Policies>) -> Option<(Vec<crate::PolicyName>, Vec<Topic>)> {
+        self.published_policies()?.edited_since(old)
     }
 
     /// Rises whenever a log is created or deleted.

@@ -137,11 +137,17 @@ impl PolicyAdmin<'_> {
     /// # Errors
     /// [`PolicyError::BindingsUnavailable`].
     pub fn list(&self) -> Result<Arc<Policies>, PolicyError> {
+        crate::pending::block_on(self.list_async())
+    }
+
+    /// The non-blocking form of [`list`](Self::list).
+    #[doc(hidden)]
+    pub async fn list_async(&self) -> Result<Arc<Policies>, PolicyError> {
         let policies = self.store.node.unstored_policies.load_full().unwrap_or_else(|| self.stored());
         let Some(host) = self.store.host() else { return Ok(policies) };
         let (answer, pending) = pair();
         host.0.bindings(answer);
-        let by_host = pending.wait()?.map(|bindings| Arc::new(Policies { bindings, ..(*policies).clone() }));
+        let by_host = pending.await?.map(|bindings| Arc::new(Policies { bindings, ..(*policies).clone() }));
         self.store.key_rules().note_host(by_host.clone());
         Ok(by_host.unwrap_or(policies))
     }

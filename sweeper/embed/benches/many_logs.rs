@@ -107,8 +107,12 @@ fn roll(root: &Path, topics: usize) -> Outcome {
     Ok(())
 }
 
+fn own_policy() -> Policy {
+    Policy { max_age_ms: strandline_embed::engine::Bound::Is(3_600_000), ..Policy::default() }
+}
+
 fn create_all(node: &Strandline, names: &[String]) -> Outcome {
-    let policy = Policy::default();
+    let policy = own_policy();
     block_on(try_join_all(names.iter().map(|name| node.create_topic_async(name, 1, &policy))))?;
     Ok(())
 }
@@ -136,10 +140,13 @@ fn changes(root: &Path, topics: usize) -> Outcome {
             );
         }
         for beside in [0, topics] {
+            create_all(&node, &names(0..beside))?;
             fill(&node, beside)?;
+            // Lets their write-back end.
+            std::thread::sleep(Duration::from_secs(if beside > 0 { 45 } else { 1 }));
             let cpu = cpu_seconds()?;
             for number in 0..200 {
-                node.create_topic(&format!("{beside}-{number}"), 1, &Policy::default())?;
+                node.create_topic(&format!("{beside}-{number}"), 1, &own_policy())?;
             }
             println!(
                 "{drives} drives: {:.1} ms of CPU to create a topic beside {beside}",

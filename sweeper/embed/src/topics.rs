@@ -3,10 +3,12 @@
 use crate::policies::ACTOR;
 use crate::{Error, Log, Result, Strandline};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use strandline::Fields;
 use strandline::pending::block_on;
 use strandline::{Policy, RangeNumber, Topic};
 use strandline_sweeper::node::{NodeError, Reason};
+use strandline_sweeper::node::{QueuedCreation, QueuedDeletion};
 
 pub(crate) fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
@@ -46,15 +48,16 @@ impl Strandline {
     /// first record on. A topic that has a policy already keeps it, so a program can call this at every start; use
     /// [`Strandline::set_policy`] to change it.
     ///
-    /// After an error, a cancellation or a crash, a new topic is whole or absent.
+    /// After an error, a cancellation or a crash, a new topic is whole or absent. Concurrent calls share their commits.
     pub fn create_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
-        Ok(self.ensure_topic(topic, partitions, policy)?.into_iter().map(|log| self.wrap(log)).collect())
+        let queued = self.queue_creation(topic, partitions, policy)?;
+        Ok(self.node()?.ensure_queued(&queued)?.into_iter().map(|log| self.wrap(log)).collect())
     }
 
     /// The non-blocking form of [`Strandline::create_topic`].
     pub async fn create_topic_async(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
-        let (topic, policy) = (topic.to_owned(), policy.clone());
-        let logs = self.unblock(move |handle| handle.ensure_topic(&topic, partitions, &policy)).await?;
+        let queued = self.queue_creation(topic, partitions, policy)?;
+        let logs = self.unblock(move |handle| Ok(handle.node()?.ensure_queued(&queued)?)).await?;
         Ok(logs.into_iter().map(|log| self.wrap(log)).collect())
     }
 
@@ -77,7 +80,11 @@ impl Strandline {
     /// Durably deletes a topic, if it exists, with its own policy, keys and committed offsets. Once started, that
     /// completes after a cancellation or a crash too. Internal topics and Raft's are refused.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
-        match self.node()?.delete_topic(&topic_of(topic)?, ACTOR) {
+        self.delete_queued(&self.node()?.queue_deletion(&topic_of(topic)?, ACTOR))
+    }
+
+    fn delete_queued(&self, queued: &QueuedDeletion) -> Result<()> {
+        match self.node()?.delete_queued(queued) {
             Ok(_) | Err(NodeError::Refused(Reason::NoSuchTopic, _)) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -85,12 +92,12 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &str) -> Result<()> {
-        let topic = topic.to_owned();
-        self.unblock(move |handle| handle.delete_topic(&topic)).await
+        let queued = self.node()?.queue_deletion(&topic_of(topic)?, ACTOR);
+        self.unblock(move |handle| handle.delete_queued(&queued)).await
     }
 
-    fn ensure_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<strandline::Log>> {
-        Ok(self.node()?.ensure_topic(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR)?)
+    fn queue_creation(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Arc<QueuedCreation>> {
+        Ok(self.node()?.queue_creation(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR))
     }
 
     pub(crate) fn wrap(&self, inner: strandline::Log) -> Log {

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
+use strandline::PolicyName;
+use strandline::format::manifest::PolicyEdit;
 use strandline::outlined;
 use strandline::{LogId, Policies, RangeNumber, Topic};
 
@@ -45,6 +47,8 @@ pub struct Layout {
     pub transition: Option<usize>,
     pub topics: BTreeMap<Topic, TopicRecord>,
     pub policies: Arc<Policies>,
+    /// The bindings, ordered by policy.
+    bound: BTreeSet<(PolicyName, Topic)>,
     /// Hashes that identify the logs of deleted and discarded partitions, oldest first.
     tombstones: VecDeque<u64>,
     sorted_tombstones: BTreeSet<u64>,
@@ -171,6 +175,23 @@ impl Layout {
         self.drive_of(log).is_some_and(|drive| self.drives[drive].pending.new.contains(&Partition(log.clone())))
     }
 
+    pub fn bound_to<'a>(&'a self, name: &'a PolicyName) -> impl Iterator<Item = &'a Topic> {
+        let from = self.bound.range((name.clone(), Topic::default())..);
+        from.take_while(move |(policy, _)| policy == name).map(|(_, topic)| topic)
+    }
+
+    pub fn edit_policy(&mut self, edit: PolicyEdit) {
+        if let PolicyEdit::Bound { topic, .. } | PolicyEdit::Unbound { topic } = &edit
+            && let Some(old) = self.policies.bindings.get(topic)
+        {
+            self.bound.remove(&(old.clone(), topic.clone()));
+        }
+        if let PolicyEdit::Bound { topic, name } = &edit {
+            self.bound.insert((name.clone(), topic.clone()));
+        }
+        policies::apply(&mut self.policies, [edit]);
+    }
+
     pub fn apply(&mut self, change: &Change) {
         self.term = change.term;
         self.version = change.version;
@@ -190,7 +211,9 @@ impl Layout {
         if self.policies.levels != policies::LEVELS {
             Arc::make_mut(&mut self.policies).levels = policies::LEVELS;
         }
-        policies::apply(&mut self.policies, change.policies.iter().cloned());
+        for edit in &change.policies {
+            self.edit_policy(edit.clone());
+        }
         self.tombstones.extend(change.tombstones.iter().filter(|new| self.sorted_tombstones.insert(**new)));
         for oldest in self.tombstones.drain(..self.tombstones.len().saturating_sub(TOMBSTONES_MAX)) {
             self.sorted_tombstones.remove(&oldest);

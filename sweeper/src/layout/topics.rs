@@ -57,14 +57,13 @@ impl Layout {
     }
 
     /// Has `drives` delete a topic's logs and keys. `own_policy` is deleted too, unless another topic has it.
-    pub fn delete_topic(&self, topic: &Topic, own_policy: &str, drives: &[usize]) -> Change {
-        let mut change = self.propose();
+    pub fn delete_topic(&self, change: &mut Change, topic: &Topic, own_policy: &str, drives: &[usize]) {
         let logs = self.topics.get(topic).into_iter().flat_map(|record| record.logs(topic));
         change.tombstones.extend(logs.filter_map(|(log, _)| Some(tombstone(&log, self.incarnation_of(&log)?))));
         change.topics.insert(Name(topic.clone()), None);
         change.policies.push(PolicyEdit::Unbound { topic: topic.clone() });
         if let Some((name, _)) = self.policies.definitions.get_key_value(own_policy)
-            && self.policies.bound_to(name).iter().all(|bound| bound == topic)
+            && self.bound_to(name).all(|bound| bound == topic)
         {
             change.policies.push(PolicyEdit::Deleted { name: name.clone() });
         }
@@ -73,7 +72,6 @@ impl Layout {
             pending.deleted_topics.insert(Name(topic.clone()));
             pending.new.retain(|Partition(log)| log.topic != *topic);
         }
-        change
     }
 
     /// Prepares `drive` to join with `own`, its layout from another restore of the node. Returns the logs that it loses

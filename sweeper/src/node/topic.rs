@@ -4,6 +4,7 @@ use super::error::{NodeError, Reason, Result};
 use crate::topic_text::show;
 use strandline::audit::{self, AuditRecord};
 use strandline::{Audited, Fields, Log, Store, Topic};
+use strandline::{LogId, RangeNumber};
 
 /// Names the node in the audit log, for what it does by itself.
 pub(super) const ACTOR: &str = "node";
@@ -72,4 +73,27 @@ pub(super) fn check_leader(log: &Log) -> Result<()> {
 
 pub(super) fn no_such_topic(topic: &Topic) -> NodeError {
     Reason::NoSuchTopic.because(format!("no topic \"{}\": run `strandline ls` to list topics", show(topic)))
+}
+
+/// A request to create those of partitions `0..partitions` that are not `existing`.
+#[derive(Clone, Copy)]
+pub(super) struct NewTopic<'a> {
+    pub topic: &'a Topic,
+    pub partitions: u32,
+    pub existing: &'a [RangeNumber],
+    pub policy: &'a NewPolicy,
+    pub actor: &'a str,
+}
+
+impl NewTopic<'_> {
+    pub fn logs(&self) -> impl Iterator<Item = LogId> {
+        (0..self.partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: self.topic.clone(), range })
+    }
+}
+
+/// A request to delete a topic.
+#[derive(Clone, Debug)]
+pub(super) struct OldTopic {
+    pub topic: Topic,
+    pub actor: String,
 }

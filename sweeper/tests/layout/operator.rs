@@ -149,7 +149,9 @@ impl World {
         let drives = Vec::from_iter(self.node.layout.active().map(|(number, _)| number));
         let served = Vec::from_iter(partitions(topic).iter().filter_map(|id| self.node.served(id)));
         self.may_be_deleted.extend(self.node.layout.topics.get(topic).map(|record| record.id));
-        if self.node.commit(self.node.layout.delete_topic(topic, "", &drives)) {
+        let mut change = self.node.layout.propose();
+        self.node.layout.delete_topic(&mut change, topic, "", &drives);
+        if self.node.commit(change) {
             self.deleted.extend(served.iter().map(|(_, log)| log.incarnation));
             self.known.retain(|id, _| id.topic != *topic);
         }

@@ -1,4 +1,4 @@
-//! Applies policy changes one at a time. Each is durable before its response, and audited whether or not it succeeds.
+//! Applies policy changes in order. Each is durable before its response, and audited whether or not it succeeds.
 
 use super::Catalog;
 use crate::audit;
@@ -9,6 +9,7 @@ use crate::format::manifest::{Edit, PolicyEdit};
 use crate::host::HostBindings;
 use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
+use crate::outlined::boxed;
 use crate::pending::pair;
 use crate::policy::{
     BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FORMAT_4_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy,
@@ -16,15 +17,40 @@ use crate::policy::{
 };
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{AuditRequest, Changed, Class, Command, PolicyChange, PolicyRequest};
+use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError};
 
+/// The most tasks that share a commit and a write of the audit log.
+const GROUP_MAX: usize = 128;
+
 /// Work that writes to the audit log.
 pub enum PolicyTask {
     Change(PolicyRequest),
     Note(AuditRequest),
+}
+
+impl PolicyTask {
+    /// Whether the two have the same outcomes in either order, and go to the same audit log.
+    fn commutes_with(&self, other: &PolicyTask) -> bool {
+        use PolicyChange::{Bind, Define, Delete};
+        let (one, other) = match (self, other) {
+            (PolicyTask::Change(one), PolicyTask::Change(other)) => (&one.change, &other.change),
+            (PolicyTask::Note(one), PolicyTask::Note(other)) => {
+                return one.record.is_routine == other.record.is_routine;
+            }
+            _ => return false,
+        };
+        match (one, other) {
+            (Define { name, .. }, Define { name: other, .. }) | (Delete { name, .. }, Delete { name: other, .. }) => {
+                name != other
+            }
+            (Bind { topic, .. }, Bind { topic: other, .. }) => topic != other,
+            _ => false,
+        }
+    }
 }
 
 /// Serializes policy changes.
@@ -37,11 +63,17 @@ pub struct PolicyQueue {
 }
 
 impl PolicyQueue {
-    /// Takes the next task, or marks the worker as stopped.
-    fn next(&self) -> Option<PolicyTask> {
-        let next = self.tasks.borrow_mut().pop_front();
-        self.running.set(next.is_some());
-        next
+    /// Takes up to `limit` tasks that can run together, or marks the worker as stopped.
+    fn next_group(&self, limit: usize) -> Option<Vec<PolicyTask>> {
+        let mut tasks = self.tasks.borrow_mut();
+        self.running.set(!tasks.is_empty());
+        let mut group = vec![tasks.pop_front()?];
+        while group.len() < limit
+            && let Some(next) = tasks.pop_front_if(|next| group.iter().all(|task| task.commutes_with(next)))
+        {
+            group.push(next);
+        }
+        Some(group)
     }
 }
 
@@ -64,28 +96,47 @@ struct PolicyWorker<D> {
 
 impl<D: Disk> PolicyWorker<D> {
     async fn work(&self) {
-        while let Some(task) = self.waiting.next() {
-            let PolicyRequest { change, actor, answer, admitted } = match task {
-                PolicyTask::Change(request) => request,
-                PolicyTask::Note(AuditRequest { record, answer, admitted }) => {
-                    let unaudited = self.note(*record).await;
-                    admitted.answer(answer, Ok(Changed { unaudited }));
-                    continue;
+        while let Some(group) = self.waiting.next_group(self.group_limit()) {
+            let results = join_all(group.iter().map(|task| boxed(self.run(task)))).await;
+            let mut records = Vec::new();
+            let mut responses = Vec::new();
+            for (task, result) in group.into_iter().zip(results) {
+                match task {
+                    PolicyTask::Change(request) if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) => {
+                        request.admitted.answer(request.answer, result.map(|()| Changed::default()));
+                    }
+                    PolicyTask::Change(PolicyRequest { change, actor, answer, admitted }) => {
+                        records.push(record(&change, &actor, &result));
+                        responses.push((admitted, answer, result));
+                    }
+                    PolicyTask::Note(AuditRequest { record, answer, admitted }) => {
+                        records.push(*record);
+                        responses.push((admitted, answer, result));
+                    }
                 }
-            };
-            let result = self.apply(&change).await;
-            if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
-                admitted.answer(answer, result.map(|()| Changed::default()));
-                continue;
             }
-            let unaudited = self.note(record(&change, &actor, &result)).await;
-            // Frees queue capacity before responding.
-            admitted.answer(answer, result.map(|()| Changed { unaudited }));
+            let unaudited = self.note(records).await;
+            for (admitted, answer, result) in responses {
+                admitted.answer(answer, result.map(|()| Changed { unaudited: unaudited.clone() }));
+            }
+        }
+    }
+
+    /// A group must not pass the limit on policies, which each of its definitions checks alone.
+    fn group_limit(&self) -> usize {
+        let now = self.policies.read();
+        (POLICIES_MAX + now.bindings.len()).saturating_sub(now.definitions.len()).min(GROUP_MAX)
+    }
+
+    async fn run(&self, task: &PolicyTask) -> Result<(), PolicyError> {
+        match task {
+            PolicyTask::Change(request) => self.apply(&request.change).await,
+            PolicyTask::Note(_) => Ok(()),
         }
     }
 
     async fn apply(&self, change: &PolicyChange) -> Result<(), PolicyError> {
-        // Changes are serialized, so this snapshot stays current.
+        // No change that runs meanwhile affects what this one reads.
         let now = self.policies.read();
         check_internal(&self.env.config, &now, change)?;
         let edit = match change {
@@ -222,12 +273,14 @@ impl<D: Disk> PolicyWorker<D> {
         self.env.common.failures.note(source, u64::MAX);
     }
 
-    /// Writes an audit record. A failure is reported but does not undo the change.
-    async fn note(&self, record: AuditRecord) -> Option<DiskError> {
-        let log = if record.is_routine { &self.waiting.routine_audit } else { &self.waiting.audit };
+    /// Writes audit records. A failure is reported but does not undo the changes.
+    async fn note(&self, mut records: Vec<AuditRecord>) -> Option<DiskError> {
+        let log = if records.first()?.is_routine { &self.waiting.routine_audit } else { &self.waiting.audit };
         let mut audit = log.take();
-        let record = AuditRecord { time_ms: self.env.disk.now().wall_ms, ..record };
-        let result = audit.note(&self.env.disk, self.env.config.audit_bytes, record).await;
+        for record in &mut records {
+            record.time_ms = self.env.disk.now().wall_ms;
+        }
+        let result = audit.note_all(&self.env.disk, self.env.config.audit_bytes, records).await;
         log.replace(audit);
         let error = result.err()?;
         if error.is_failed_flush() {

@@ -227,7 +227,7 @@ impl<D: Disk> Shard<D> {
             if let Some(number) = core.logs.complete(&core.cx, created) {
                 limit_indexes(core);
                 // Segments share syncs only if they are created together, as they are by the first appends.
-                if core.logs.extends_burst(core.cx.now().boot_ns) {
+                if core.logs.extends_burst(number, core.cx.now().boot_ns) {
                     core.logs.finish_creation(number);
                 } else {
                     segments.prepare(core, number);

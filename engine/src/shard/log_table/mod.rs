@@ -197,7 +197,13 @@ impl LogTable {
     }
 
     /// Counts a creation, and returns whether it is one of many that a caller makes.
-    pub fn extends_burst(&mut self, now_ns: u64) -> bool {
+    pub fn extends_burst(&mut self, number: LogNumber, now_ns: u64) -> bool {
+        let topic = &self[number].id.topic;
+        if (BURST_LOGS as usize..=BULK_LOGS).contains(&self.creating.len())
+            && self.creating.keys().any(|id| id.topic != *topic)
+        {
+            self.streak = (BURST_LOGS + 1, now_ns);
+        }
         let (count, last_ns) = self.streak;
         let is_bulk = self.creating.len() > BULK_LOGS || count > BURST_LOGS;
         let follows = now_ns <= last_ns + BURST_GAP_NS && (self.creating.len() == 1 || is_bulk);

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod drives;
+mod grouped;
 mod health;
 mod lag;
 mod offsets;
@@ -12,6 +13,7 @@ mod topics;
 
 pub use atomic::AtomicChanges;
 pub use drives::{DriveInfo, DriveStatus};
+pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use offsets::GroupOffset;
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
@@ -49,6 +51,7 @@ struct Common {
     limits: Mutex<TopicLimits>,
     expired: Mutex<lag::Expired>,
     tables: table::Tables,
+    queues: grouped::Queues,
     reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,
     /// For the front ends' blocking calls.
     pool: Pool<4>,

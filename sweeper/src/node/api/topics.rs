@@ -1,11 +1,12 @@
 //! Requests about topics, with the checks and audit events that every front end shares.
 
 use super::Node;
+use super::grouped::{QueuedCreation, QueuedDeletion};
 use crate::internal::{self, ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC, has_internal_name};
 use crate::node::catalog::{Catalog, TopicEntry};
 use crate::node::controller::Session;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::topic::{NewPolicy, audit_creation, audit_event, check_leader, no_such_topic};
+use crate::node::topic::{NewPolicy, NewTopic, OldTopic, audit_creation, audit_event, check_leader, no_such_topic};
 use crate::sync::lock;
 use crate::topic_text::show;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,9 +120,8 @@ impl Node {
             return Err(Reason::TopicExists.because(format!("topic {name} already exists")));
         }
         self.check_partitions(0, partitions)?;
-        // There are at least as many logs as topics.
-        if let Some(limit) = limits.topics.filter(|limit| self.controller.log_count() >= *limit)
-            && block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count() >= limit
+        if let Some(limit) = limits.topics
+            && self.topics_left(1)? == 0
         {
             return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
         }
@@ -135,13 +135,30 @@ impl Node {
         self.check_partitions(existing.len(), partitions).map(|()| existing)
     }
 
-    fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
+    /// How many more partitions the limits allow.
+    pub(super) fn partitions_left(&self) -> usize {
         let limits = *lock(&self.common.limits);
         // A broker creates these with its first group.
         let is_missing =
             |name: &&'static str| limits.kafka_names && !self.stored_policies().is_internal(&internal::topic(name));
         let taken = self.controller.log_count() + [OFFSETS_TOPIC, STATE_TOPIC].into_iter().filter(is_missing).count();
-        let left = limits.logs.unwrap_or(self.store().config().logs_max).saturating_sub(taken);
+        limits.logs.unwrap_or(self.store().config().logs_max).saturating_sub(taken)
+    }
+
+    /// How many more topics the limit allows, up to `wanted`.
+    pub(super) fn topics_left(&self, wanted: usize) -> Result<usize> {
+        let limit = lock(&self.common.limits).topics.unwrap_or(usize::MAX);
+        // There are at least as many logs as topics.
+        if self.controller.log_count() + wanted <= limit {
+            return Ok(wanted);
+        }
+        let topics = block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count();
+        Ok(limit.saturating_sub(topics).min(wanted))
+    }
+
+    fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
+        let limits = *lock(&self.common.limits);
+        let left = self.partitions_left();
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
             Some(most) if wanted > most => format!("use at most {most}"),
@@ -155,10 +172,13 @@ impl Node {
 
     /// Creates a topic with partitions `0..partitions`. After an error or a crash it is whole or absent.
     pub fn create_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Audited<()>> {
+        if let Some(created) = self.create_grouped(&self.queue_creation(topic, partitions, policy, actor)) {
+            return Ok(created);
+        }
         audit_creation(&self.lead().store, true, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
             self.check_new_topic(topic, partitions, policy)?;
-            session.create(topic, partitions, &[], policy, actor)
+            session.create(NewTopic { topic, partitions, existing: &[], policy, actor })
         })
     }
 
@@ -166,12 +186,27 @@ impl Node {
     pub fn add_partitions(&self, topic: &Topic, partitions: u32, actor: &str) -> Result<Audited<()>> {
         audit_creation(&self.lead().store, false, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
-            session.create(topic, partitions, &self.check_growth(topic, partitions)?, &NewPolicy::Inherited, actor)
+            let existing = &self.check_growth(topic, partitions)?;
+            session.create(NewTopic { topic, partitions, existing, policy: &NewPolicy::Inherited, actor })
         })
     }
 
     /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
     pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
+        self.ensure_queued(&self.queue_creation(topic, partitions, policy, actor))
+    }
+
+    /// The blocking part of [`Node::ensure_topic`].
+    #[doc(hidden)]
+    pub fn ensure_queued(&self, queued: &QueuedCreation) -> Result<Vec<Log>> {
+        let NewTopic { topic, partitions, policy, actor, .. } = queued.request();
+        if self.create_grouped(queued).is_some() {
+            let logs = self.find_all(topic, (0..partitions).filter_map(RangeNumber::new))?;
+            // Otherwise it was deleted again.
+            if logs.len() == partitions as usize {
+                return Ok(logs);
+            }
+        }
         let limit = self.store().config().logs_max;
         if partitions == 0 {
             return Err(
@@ -209,7 +244,7 @@ impl Node {
                 self.check_new_topic(topic, partitions, policy)?;
             }
             self.check_policy(topic, policy)?;
-            session.create(topic, partitions, &existing, policy, actor)
+            session.create(NewTopic { topic, partitions, existing: &existing, policy, actor })
         })?;
         self.find_all(topic, wanted())
     }
@@ -263,17 +298,23 @@ impl Node {
 
     /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
     pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
+        self.delete_queued(&self.queue_deletion(topic, actor))
+    }
+
+    /// The blocking part of [`Node::delete_topic`].
+    #[doc(hidden)]
+    pub fn delete_queued(&self, queued: &QueuedDeletion) -> Result<Audited<Deleted>> {
+        if let Some(deleted) = self.delete_grouped(queued) {
+            return Ok(deleted);
+        }
+        let old @ OldTopic { topic, actor } = queued.request();
         let delete = || {
             let mut session = self.controller.change(topic)?;
             // A drive may have created an internal topic since the view was published.
             session.sync();
             let checked = self.check_deletion(topic);
             match &checked {
-                Ok(_) => {
-                    let logs = self.find_all(topic, session.partitions(topic)?).unwrap_or_default();
-                    session.delete(topic, actor)?;
-                    self.replication().forget(&logs);
-                }
+                Ok(_) => self.delete_checked(session, std::slice::from_ref(old))?,
                 Err(NodeError::Refused(Reason::NoSuchTopic, _)) => session.delete_remains(topic)?,
                 Err(_) => {}
             }
@@ -283,6 +324,16 @@ impl Node {
             let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
             AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
         })
+    }
+
+    pub(super) fn delete_checked(&self, session: Session<'_>, topics: &[OldTopic]) -> Result<()> {
+        let mut logs = Vec::new();
+        for OldTopic { topic, .. } in topics {
+            logs.extend(self.find_all(topic, session.partitions(topic)?).unwrap_or_default());
+        }
+        session.delete(topics)?;
+        self.replication().forget(&logs);
+        Ok(())
     }
 
     /// Deletes the records before an offset, and returns the log's start. Routine trims have an audit log of their own.

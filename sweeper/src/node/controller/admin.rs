@@ -313,7 +313,7 @@ impl Session<'_> {
         drop(drive);
         change.drives[number].is_retired = true;
         change.drives[number].pending = Default::default();
-        self.place_empty(&mut change, logs, 0)?;
+        self.place_empty(&mut change, logs)?;
         let changes = if is_forced { vec![change] } else { self.layout().change_members(number, change).into() };
         changes.into_iter().try_for_each(|change| self.commit(change))?;
         self.remove_drive(number);

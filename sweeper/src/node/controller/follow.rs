@@ -7,10 +7,12 @@ use crate::node::catalog::Catalog;
 use crate::node::drive::{Drive, Exclusive, is_unused};
 use crate::node::error::Result;
 use crate::node::topic::ACTOR;
+use crate::node::topic::OldTopic;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
+use strandline::outlined::boxed;
 use strandline::pending::block_on;
 use strandline::{Log, LogId, LogOptions, Offset, Policies, Topic};
 
@@ -49,6 +51,10 @@ pub(super) struct Outcome {
     pub has_created: bool,
     pub has_policies: bool,
     pub result: Result<()>,
+}
+
+fn by_node(topic: &Topic) -> OldTopic {
+    OldTopic { topic: topic.clone(), actor: ACTOR.to_owned() }
 }
 
 impl Task {
@@ -90,7 +96,7 @@ impl Task {
 
     fn delete(&self, drive: &Exclusive<'_>) -> Result<()> {
         let pending = &self.layout.drives[drive.number].pending;
-        pending.deleted_topics.iter().try_for_each(|Name(topic)| drive.delete(topic, ACTOR))?;
+        drive.delete(&Vec::from_iter(pending.deleted_topics.iter().map(|Name(topic)| by_node(topic))))?;
         if !pending.stale.is_empty() {
             let stale = drive.find_all(pending.stale.iter().map(|Partition(id)| id.clone()))?;
             stale.iter().try_for_each(Log::delete_copy)?;
@@ -124,7 +130,7 @@ impl Task {
         let Some(entry) = logs.get(&id.topic) else { return Ok(()) };
         let is_deleted = |log: &Log| log.is_open() && self.role(drive, log) == Role::Deleted;
         if self.layout.incarnation_of(id).is_none() && entry.partitions.values().all(is_deleted) {
-            return drive.delete(&id.topic, ACTOR);
+            return drive.delete(&[by_node(&id.topic)]);
         }
         Ok(logs.log(id).filter(|log| is_deleted(log)).map_or(Ok(()), Log::delete_copy)?)
     }
@@ -160,12 +166,14 @@ impl Task {
             _ => true,
         });
         drop(stored);
-        let result = edits.chunks(EDITS_PER_COMMIT).try_for_each(|some| drive.store.edit_policies(some.to_vec()));
+        let commits = Vec::from_iter(edits.chunks(EDITS_PER_COMMIT));
+        let result =
+            drive.try_all(&commits, |some| boxed(async { Ok(drive.store.submit_policy_edits(some.to_vec()).await?) }));
         drive.store.override_policies(result.is_err().then(|| {
             let mut unstored = drive.store.policies().stored();
             policies::apply(&mut unstored, edits);
             unstored
         }));
-        Ok(result?)
+        result
     }
 }

@@ -82,7 +82,8 @@ impl Controller {
     }
 
     pub fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
-        self.only().map_or_else(|| self.stored_policies().bound_to(name), |drive| drive.store.bound_to(name))
+        self.only()
+            .map_or_else(|| lock(&self.layout).bound_to(name).cloned().collect(), |drive| drive.store.bound_to(name))
     }
 
     pub fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
@@ -152,10 +153,15 @@ impl Controller {
             let served = own.unwrap_or_default().into_values().flatten().filter(is_served);
             listed.extend(served.map(|log| (log.id.clone(), log)));
         }
-        let topics = catalog.topics().filter(|(topic, _)| only.is_none_or(|only| only == *topic));
+        let topics = match only {
+            Some(topic) => Vec::from_iter(catalog.get(topic).map(|entry| (topic, entry))),
+            None => catalog.topics().collect(),
+        };
         let mut info = |log: &Log| listed.remove(log.id()).unwrap_or_else(|| log.offline_info());
         outlined::collect(
-            topics.map(|(topic, entry)| (topic.clone(), entry.partitions.values().map(&mut info).collect())),
+            topics
+                .into_iter()
+                .map(|(topic, entry)| (topic.clone(), entry.partitions.values().map(&mut info).collect())),
         )
     }
 }

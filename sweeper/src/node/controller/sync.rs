@@ -47,7 +47,7 @@ pub(super) type Creations = BTreeMap<usize, Vec<(LogId, LogOptions)>>;
 
 /// Exclusive access to a node, for one change.
 pub(in crate::node) struct Session<'a> {
-    /// The only drive, during a change to one of its topics.
+    /// The only drive, during a change to its topics.
     pub(super) local: Option<Exclusive<'a>>,
     pub(super) state: MutexGuard<'a, State>,
     controller: &'a Controller,
@@ -66,19 +66,19 @@ impl Controller {
         Session { local: None, state: lock(&self.state), controller: self }
     }
 
-    pub(super) fn is_reserved(&self, topic: &Topic) -> bool {
+    pub fn is_reserved(&self, topic: &Topic) -> bool {
         self.drives().iter().any(|drive| drive.is_reserved(topic))
     }
 
     /// Starts a change to a topic, after any deletion of it.
     pub fn change(&self, topic: &Topic) -> Result<Session<'_>> {
-        let session = loop {
+        let mut session = loop {
             self.drives().iter().for_each(|drive| drive.await_deletion(topic));
             if let Some(session) = Some(self.session()).filter(|_| !self.is_reserved(topic)) {
                 break session;
             }
         };
-        Ok(Session { local: self.only().map(|drive| drive.begin_change(topic)).transpose()?, ..session })
+        session.include(topic).map(|()| session)
     }
 
     /// Completes or undoes interrupted changes, and loads the consumer offsets.
@@ -91,6 +91,12 @@ impl Controller {
 }
 
 impl Session<'_> {
+    /// Extends the change to a topic that is not being deleted.
+    pub fn include(&mut self, topic: &Topic) -> Result<()> {
+        let Some(drive) = self.controller.only() else { return Ok(()) };
+        self.local.get_or_insert_with(|| drive.exclusive()).begin_change(topic)
+    }
+
     fn progress(&mut self, drive: &Drive) -> &mut Progress {
         self.state.drives.get_mut(&drive.number).expect("every listed drive has one")
     }
@@ -176,7 +182,7 @@ impl Session<'_> {
             match key {
                 Key::Binding(topic) => _ = dirty.insert(topic),
                 Key::Definition(name) if name.as_str() != RETENTION_HOLD => {
-                    dirty.extend(layout.policies.bound_to(&name))
+                    dirty.extend(layout.bound_to(&name).cloned())
                 }
                 _ => return self.state.dirty = None,
             }
@@ -288,7 +294,15 @@ impl Session<'_> {
         for drive in self.online() {
             let stored = drive.store.policies().stored();
             let Some(old) = self.followed(&drive).filter(|old| !Arc::ptr_eq(&old.policies, &stored)) else { continue };
-            let mut own = policies::difference(&old.policies, &stored);
+            let mut own = match drive.store.policy_edits_since(&old.policies) {
+                Some((names, topics)) => {
+                    let mut keys = BTreeSet::from([Key::Global]);
+                    keys.extend(names.into_iter().map(Key::Definition));
+                    keys.extend(topics.into_iter().map(Key::Binding));
+                    policies::difference_in(keys, &old.policies, &stored)
+                }
+                None => policies::difference(&old.policies, &stored),
+            };
             let progress = self.progress(&drive);
             // A binding also ends with the drive's last log of its topic.
             let is_open = |topic: &Topic| {

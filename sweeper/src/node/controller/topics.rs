@@ -7,15 +7,14 @@ use crate::layout::{Candidate, Change, Layout, Placement, policies};
 use crate::node::catalog::TopicId;
 use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::topic::{NewPolicy, own_policy};
+use crate::node::topic::{NewPolicy, NewTopic, OldTopic, own_policy};
 use std::collections::BTreeSet;
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::policy::{FieldError, Vocabulary};
 use strandline::{
-    Changed, Fields, LogError, LogId, LogOptions, Policy, PolicyChange, PolicyError, PolicyName, RangeNumber, Stage,
-    Topic,
+    Changed, Fields, LogError, LogId, LogOptions, Policy, PolicyChange, PolicyError, PolicyName, Stage, Topic,
 };
 
 /// A partition that a caller waits for.
@@ -28,41 +27,57 @@ pub(super) struct Wanted {
 }
 
 impl Session<'_> {
-    /// Creates those of partitions `0..partitions` that are not `existing`: all or none. A drive that fails meanwhile
-    /// creates its own when it returns.
-    pub fn create(
-        &mut self,
-        topic: &Topic,
-        partitions: u32,
-        existing: &[RangeNumber],
-        policy: &NewPolicy,
-        actor: &str,
-    ) -> Result<()> {
-        let ids = (0..partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: topic.clone(), range });
+    pub fn create(&mut self, new: NewTopic<'_>) -> Result<()> {
+        self.create_all(&[new])?.remove(0)
+    }
+
+    /// Creates all of each topic's new partitions, or none of them. A drive that fails meanwhile creates its own when it
+    /// returns.
+    pub fn create_all(&mut self, topics: &[NewTopic<'_>]) -> Result<Vec<Result<()>>> {
         if let Some(drive) = &self.local {
-            self.check_not_elsewhere(ids)?;
-            return drive.create(topic, partitions, existing, policy, actor);
+            self.check_not_elsewhere(topics.iter().flat_map(NewTopic::logs))?;
+            return Ok(drive.create(topics));
         }
         let mut change = self.begin()?;
-        let new = Vec::from_iter(ids.filter(|id| self.layout().drive_of(id).is_none()));
-        self.check_new(topic, new.len())?;
-        self.place_empty(&mut change, new, TopicId::from_seed(&crate::tiering::random().to_le_bytes()).0)?;
-        if let Some(name) = policy.name(topic).filter(|_| !self.stored_policies().bindings.contains_key(topic)) {
-            let name = PolicyName::new(&name).map_err(PolicyError::from)?;
-            if let NewPolicy::Own(fields) = policy {
-                change.policies.push(PolicyEdit::Defined {
-                    name: name.clone(),
-                    policy: self.parse(fields).map_err(PolicyError::from)?,
-                });
+        let layout = self.layout();
+        let mut placement = self.placement(&layout, &change);
+        let mut count = 0;
+        for new in topics {
+            let logs = Vec::from_iter(new.logs().filter(|id| layout.drive_of(id).is_none()));
+            count += logs.len();
+            self.check_new(new.topic, count)?;
+            let TopicId(id) = TopicId::from_seed(&crate::tiering::random().to_le_bytes());
+            for log in logs {
+                let drive = placement.next(new.topic, 0).ok_or_else(|| self.no_drive())?;
+                layout.place_empty(&mut change, log, drive, id);
             }
-            change.policies.push(PolicyEdit::Bound { topic: topic.clone(), name });
+            if !layout.policies.bindings.contains_key(new.topic) {
+                change.policies.extend(self.policy_edits(new)?);
+            }
         }
-        if !existing.is_empty()
-            && let Some((_, refusal)) = self.find_too_full(&change.policies)?
+        drop(layout);
+        self.commit(change)?;
+        self.sync();
+        Ok(topics.iter().map(|_| Ok(())).collect())
+    }
+
+    fn policy_edits(&self, new: &NewTopic<'_>) -> Result<Vec<PolicyEdit>> {
+        let mut edits = Vec::new();
+        let Some(name) = new.policy.name(new.topic) else { return Ok(edits) };
+        let name = PolicyName::new(&name).map_err(PolicyError::from)?;
+        if let NewPolicy::Own(fields) = new.policy {
+            edits.push(PolicyEdit::Defined {
+                name: name.clone(),
+                policy: self.parse(fields).map_err(PolicyError::from)?,
+            });
+        }
+        edits.push(PolicyEdit::Bound { topic: new.topic.clone(), name });
+        if !new.existing.is_empty()
+            && let Some((_, refusal)) = self.find_too_full(&edits)?
         {
             return Err(PolicyError::from(refusal).into());
         }
-        self.commit(change).map(|()| self.sync())
+        Ok(edits)
     }
 
     /// The limit is that of all drives together, so that any one can take the partitions of the others.
@@ -140,37 +155,44 @@ impl Session<'_> {
         failed.unwrap_or(Reason::BadDrive.because("no drive can take the partition: all are cordoned or too full"))
     }
 
-    /// Places partitions that start empty. If their topic is new, it gets `id`.
-    pub(super) fn place_empty(&self, change: &mut Change, logs: Vec<LogId>, id: u128) -> Result<()> {
+    /// Places partitions of existing topics anew. They start empty.
+    pub(super) fn place_empty(&self, change: &mut Change, logs: Vec<LogId>) -> Result<()> {
         let layout = self.layout();
         let mut placement = self.placement(&layout, change);
         for log in logs {
             let drive = placement.next(&log.topic, 0).ok_or_else(|| self.no_drive())?;
-            layout.place_empty(change, log, drive, id);
+            layout.place_empty(change, log, drive, 0);
         }
         Ok(())
     }
 
-    /// Ends the session once the topic is durably gone, so that other topics can change while its logs are removed.
-    pub fn delete(mut self, topic: &Topic, actor: &str) -> Result<()> {
-        let deletions = Vec::from_iter(self.drives().iter().map(|drive| drive.reserve_for_deletion(topic)));
+    /// Ends the session once the topics are durably gone, so that others can change while their logs are removed.
+    pub fn delete(mut self, topics: &[OldTopic]) -> Result<()> {
+        let deletions = Vec::from_iter(self.drives().iter().map(|drive| drive.reserve_for_deletion(topics)));
         let is_local = self.local.is_some();
         match &self.local {
-            Some(drive) => drive.delete(topic, actor)?,
-            None => self.commit_deletion(topic)?,
+            Some(drive) => drive.delete(topics)?,
+            None => self.commit_deletion(topics)?,
         }
         drop(self);
-        let results = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.finish(actor)));
+        let results = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.finish()));
         // One of several drives reports its failure as a problem.
         results.into_iter().filter(|_| is_local).collect()
     }
 
-    fn commit_deletion(&mut self, topic: &Topic) -> Result<()> {
-        self.begin()?;
-        // Any drive may have keys of the topic. An internal one is deleted only where it cannot be read.
-        let drives = self.drives();
-        let drives = drives.iter().filter(|drive| !has_internal_name(topic) || drive.is_unreadable(topic));
-        let change = self.layout().delete_topic(topic, &own_policy(topic), &Vec::from_iter(drives.map(Drive::number)));
+    fn commit_deletion(&mut self, topics: &[OldTopic]) -> Result<()> {
+        let mut change = self.begin()?;
+        for OldTopic { topic, .. } in topics {
+            // Any drive may have keys of the topic. An internal one is deleted only where it cannot be read.
+            let drives = self.drives();
+            let drives = drives.iter().filter(|drive| !has_internal_name(topic) || drive.is_unreadable(topic));
+            self.layout().delete_topic(
+                &mut change,
+                topic,
+                &own_policy(topic),
+                &Vec::from_iter(drives.map(Drive::number)),
+            );
+        }
         self.commit(change).map(|()| self.sync())
     }
 

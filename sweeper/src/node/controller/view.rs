@@ -103,7 +103,9 @@ impl Session<'_> {
         let stored = found.and_then(|(number, _)| self.drive(number).ok()).map(|drive| drive.store.policies().stored());
         let edits = stored.iter().flat_map(|stored| policies::of_topic(stored, topic));
         let unbound = PolicyEdit::Unbound { topic: topic.clone() };
-        policies::apply(&mut Arc::make_mut(&mut lock(&self.layout)).policies, [unbound].into_iter().chain(edits));
+        for edit in [unbound].into_iter().chain(edits) {
+            Arc::make_mut(&mut lock(&self.layout)).edit_policy(edit);
+        }
         view.internal.remove(topic);
         let (number, entry) = found?;
         view.internal.insert(topic.clone(), number);

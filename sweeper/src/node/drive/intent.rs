@@ -5,6 +5,7 @@
 //! later topic of the same name is never taken for it.
 
 use crate::internal::CREATION_MARKER as CREATING;
+use crate::node::topic::NewTopic;
 use crate::topic_text;
 use siphasher::sip128::SipHasher24;
 use std::ops::Bound::{Excluded, Included};
@@ -20,6 +21,13 @@ pub(super) struct Creation {
     /// One more than the topic's highest partition so far, or 0 if it is new.
     pub existing: u32,
     pub policy: Option<String>,
+}
+
+impl Creation {
+    pub fn of(new: &NewTopic<'_>) -> Creation {
+        let existing = new.existing.last().map_or(0, |last| last.get() + 1);
+        Creation { partitions: new.partitions, existing, policy: new.policy.name(new.topic) }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,23 +79,25 @@ impl Intent {
         (intent.name(&topic) == *name).then_some((topic, intent))
     }
 
-    pub fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
+    pub async fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
         let name = self.name(topic);
         self.edit(store, topic, (*self == Intent::Delete).then(|| PolicyEdit::Bound { topic: topic.clone(), name }))
+            .await
     }
 
-    pub fn clear(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
-        self.edit(store, topic, Some(PolicyEdit::Deleted { name: self.name(topic) }))
+    pub async fn clear(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
+        self.edit(store, topic, Some(PolicyEdit::Deleted { name: self.name(topic) })).await
     }
 
     /// Defining the marker first makes `then` valid in any state.
-    fn edit(&self, store: &Store, topic: &Topic, then: Option<PolicyEdit>) -> Result<(), OperationError> {
+    async fn edit(&self, store: &Store, topic: &Topic, then: Option<PolicyEdit>) -> Result<(), OperationError> {
         if store.policies().stored().levels.bindings < BINDING_LEVEL {
             return Ok(());
         }
         let mut policy = self.encode(topic);
         policy.host.insert("at_ms".to_owned(), Some(store.now().wall_ms.to_string()));
-        store.edit_policies([PolicyEdit::Defined { name: self.name(topic), policy }].into_iter().chain(then))?;
+        let defined = PolicyEdit::Defined { name: self.name(topic), policy };
+        store.submit_policy_edits([defined].into_iter().chain(then).collect()).await?;
         // An intent hides logs from the catalog.
         let [logs, _] = store.topic_changes();
         logs.note(Some(topic));

@@ -1,24 +1,31 @@
 //! The steps of creating and deleting a topic, and their recovery. One change runs at a time.
+//!
+//! A change may cover several topics. Their steps run concurrently, and so share commits. Those steps must not block.
 
 use super::Drive;
 use super::intent::{self, Creation, Intent};
 use crate::internal::has_internal_name;
 use crate::node::error::{NodeError, Result};
-use crate::node::topic::{ACTOR, NewPolicy, audit_event, own_policy};
+use crate::node::topic::{ACTOR, NewPolicy, NewTopic, OldTopic, audit_event, own_policy};
 use crate::sync::lock;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use strandline::error::ManifestError;
 use strandline::format::manifest::PolicyEdit;
+use strandline::outlined::boxed;
 use strandline::pending::block_on;
-use strandline::{Fields, Log, LogError, LogId, LogOptions, Offset, OperationError, PolicyError, RangeNumber, Topic};
+use strandline::{
+    Fields, Log, LogError, LogId, LogOptions, Offset, OperationError, PolicyChange, PolicyError, RangeNumber, Topic,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
     exclusive: Mutex<()>,
-    changing: Mutex<Option<Topic>>,
+    changing: Mutex<BTreeSet<Topic>>,
     /// The topics that have a [`Deletion`].
     deleting: Mutex<BTreeSet<Topic>>,
     deleted: Condvar,
@@ -43,44 +50,64 @@ impl Deref for Exclusive<'_> {
 
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
-        *lock(&self.state.lifecycle.changing) = None;
+        lock(&self.state.lifecycle.changing).clear();
     }
 }
 
-/// Reserves a topic, so that its logs can be deleted while other topics change.
+/// Reserves topics, so that their logs can be deleted while other topics change.
 pub(in crate::node) struct Deletion {
     drive: Drive,
-    topic: Topic,
+    topics: Vec<OldTopic>,
 }
 
 impl Deletion {
     /// Completes what [`Exclusive::delete`] has left. After an error, the drive's recovery does.
-    pub fn finish(self, actor: &str) -> Result<()> {
-        let topic = self.topic.clone();
-        let actor = actor.to_owned();
+    pub fn finish(self) -> Result<()> {
+        let mut topics = self.topics.clone();
         // Without a marker, the drive has either missed the deletion or completed it.
-        if !intent::is_deleting(&self.drive.store.policies().stored(), &topic) {
+        topics.retain(|old| self.drive.is_marked_deleted(&old.topic));
+        if topics.is_empty() {
             return Ok(());
         }
         self.drive.call(move |drive| {
-            drive.store.delete_topic(&topic)?;
+            drive.try_all(&topics, |old| boxed(async { Ok(drive.store.delete_topic_async(&old.topic).await?) }))?;
             let drive = drive.exclusive();
-            drive.remove_settings(&topic, &actor).map(|()| drive.try_purge(&topic))
+            drive.try_all(&topics, |old| boxed(drive.remove_settings(&old.topic, &old.actor)))?;
+            drive.try_purge();
+            Ok(())
         })
     }
 }
 
 impl Drop for Deletion {
     fn drop(&mut self) {
-        lock(&self.drive.state.lifecycle.deleting).remove(&self.topic);
+        for old in &self.topics {
+            lock(&self.drive.state.lifecycle.deleting).remove(&old.topic);
+        }
         self.drive.state.lifecycle.deleted.notify_all();
     }
 }
 
+type Step<'a> = LocalBoxFuture<'a, Result<()>>;
+
 impl Drive {
-    pub(in crate::node) fn reserve_for_deletion(&self, topic: &Topic) -> Deletion {
-        lock(&self.state.lifecycle.deleting).insert(topic.clone());
-        Deletion { drive: self.clone(), topic: topic.clone() }
+    /// Runs steps concurrently, each to its end.
+    fn run_all(&self, steps: Vec<Step<'_>>) -> Vec<Result<()>> {
+        block_on(stream::iter(steps).buffered(self.requests_at_once()).collect())
+    }
+
+    /// Runs a step for each item concurrently, and returns the first error.
+    pub(in crate::node) fn try_all<'a, T>(&self, items: &'a [T], step: impl Fn(&'a T) -> Step<'a>) -> Result<()> {
+        self.run_all(items.iter().map(step).collect()).into_iter().collect()
+    }
+
+    fn is_marked_deleted(&self, topic: &Topic) -> bool {
+        intent::is_deleting(&self.store.policies().stored(), topic)
+    }
+
+    pub(in crate::node) fn reserve_for_deletion(&self, topics: &[OldTopic]) -> Deletion {
+        lock(&self.state.lifecycle.deleting).extend(topics.iter().map(|old| old.topic.clone()));
+        Deletion { drive: self.clone(), topics: topics.to_vec() }
     }
 
     pub(in crate::node) fn is_reserved(&self, topic: &Topic) -> bool {
@@ -97,15 +124,8 @@ impl Drive {
         Exclusive { drive: self, _guard: lock(&self.state.lifecycle.exclusive) }
     }
 
-    /// Starts a change to a topic, after completing or undoing an interrupted one.
-    pub(in crate::node) fn begin_change(&self, topic: &Topic) -> Result<Exclusive<'_>> {
-        let drive = self.exclusive();
-        *lock(&self.state.lifecycle.changing) = Some(topic.clone());
-        drive.settle(topic).map(|()| drive)
-    }
-
     pub(in crate::node) fn is_changing(&self, topic: &Topic) -> bool {
-        if lock(&self.state.lifecycle.changing).as_ref() == Some(topic) || self.is_reserved(topic) {
+        if lock(&self.state.lifecycle.changing).contains(topic) || self.is_reserved(topic) {
             return true;
         }
         let policies = self.store.policies().stored();
@@ -140,48 +160,57 @@ impl Drive {
 }
 
 impl Exclusive<'_> {
-    /// Creates those of the partitions that are not `existing`: all or none.
-    pub fn create(
-        &self,
-        topic: &Topic,
-        partitions: u32,
-        existing: &[RangeNumber],
-        policy: &NewPolicy,
-        actor: &str,
-    ) -> Result<()> {
-        let name = policy.name(topic);
-        let creation =
-            Creation { partitions, existing: existing.last().map_or(0, |last| last.get() + 1), policy: name };
-        // A topic of this name may have been deleted directly in the store. Background work retries a failure.
-        let _ = self.purge_offsets();
-        let intent = Intent::Create(creation.clone());
-        intent.record(&self.store, topic)?;
-        let steps = || {
-            if let NewPolicy::Own(fields) = policy {
-                self.store.policies().define(&own_policy(topic), fields.clone(), actor)?;
-            }
-            self.complete(topic, &creation, actor)
-        };
-        let result = steps();
-        if result.is_err()
-            && let Err(error) = self.undo(topic, existing, &creation, actor)
-        {
-            tracing::warn!(%error, %topic, "cannot remove a partly created topic yet");
-            return result;
-        }
-        result.and(intent.clear(&self.store, topic).map_err(Into::into))
+    /// Starts a change to a topic, after completing or undoing an interrupted one.
+    pub fn begin_change(&self, topic: &Topic) -> Result<()> {
+        lock(&self.state.lifecycle.changing).insert(topic.clone());
+        self.settle(topic)
     }
 
-    fn complete(&self, topic: &Topic, creation: &Creation, actor: &str) -> Result<()> {
-        let policies = self.store.policies().stored();
-        if let Some(name) = creation.policy.as_ref().filter(|_| !policies.bindings.contains_key(topic)) {
-            // Only an existing topic can be bound, and the policy sizes the first segments.
-            let segment_bytes = policies.definitions.get(name.as_str()).and_then(|policy| self.segment_bytes(policy));
-            let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
-            self.open_all([(first, LogOptions { segment_bytes, ..LogOptions::default() })])?;
-            self.store.policies().bind(topic, name, actor)?;
+    /// Creates all of each topic's new partitions, or none of them.
+    pub fn create(&self, topics: &[NewTopic<'_>]) -> Vec<Result<()>> {
+        // A topic of this name may have been deleted directly in the store. Background work retries a failure.
+        if topics.iter().any(|new| self.had_offsets(new.topic)) {
+            let _ = self.purge_offsets();
         }
-        self.open_sized(topic, (0..creation.partitions).filter_map(RangeNumber::new))
+        let results = self.run_all(topics.iter().map(|new| boxed(self.build(new))).collect());
+        let mut conclusions = Vec::new();
+        for (new, result) in topics.iter().zip(results) {
+            let mut recorded = intent::creation(&self.store.policies().stored(), new.topic);
+            if result.is_err()
+                && let Err(error) = self.undo(new.topic, new.existing, &Creation::of(new), new.actor)
+            {
+                tracing::warn!(%error, topic = %new.topic, "cannot remove a partly created topic yet");
+                recorded = None;
+            }
+            conclusions.push(boxed(async move {
+                let Some(creation) = recorded else { return result };
+                result.and(Intent::Create(creation).clear(&self.store, new.topic).await.map_err(Into::into))
+            }));
+        }
+        self.run_all(conclusions)
+    }
+
+    async fn build(&self, new: &NewTopic<'_>) -> Result<()> {
+        Intent::Create(Creation::of(new)).record(&self.store, new.topic).await?;
+        if let NewPolicy::Own(fields) = new.policy {
+            let define = PolicyChange::Define { name: own_policy(new.topic), fields: fields.clone() };
+            self.store.policies().change(define, new.actor).await?;
+        }
+        self.complete(new.topic, &Creation::of(new), new.actor).await
+    }
+
+    async fn complete(&self, topic: &Topic, creation: &Creation, actor: &str) -> Result<()> {
+        // A snapshot that is held across a commit may have to be copied.
+        let policies = || self.store.policies().stored();
+        let is_bound = policies().bindings.contains_key(topic);
+        if !is_bound && let Some(name) = creation.policy.clone() {
+            // Only an existing topic can be bound, and the policy sizes the first segments.
+            let segment_bytes = policies().definitions.get(name.as_str()).and_then(|policy| self.segment_bytes(policy));
+            let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
+            self.open_all_async(vec![(first, LogOptions { segment_bytes, ..LogOptions::default() })]).await?;
+            self.store.policies().change(PolicyChange::Bind { topic: topic.clone(), name }, actor).await?;
+        }
+        self.open_sized(topic, (0..creation.partitions).filter_map(RangeNumber::new).collect()).await
     }
 
     /// Deletes the partitions that a creation has added, unless they were written to directly through the store.
@@ -192,7 +221,7 @@ impl Exclusive<'_> {
             }
         }
         if creation.policy == Some(own_policy(topic)) {
-            self.delete_own_policy(topic, actor)?;
+            block_on(self.delete_own_policy(topic, actor))?;
         }
         Ok(())
     }
@@ -209,22 +238,29 @@ impl Exclusive<'_> {
         self.resize(topic, block_on(self.store.ranges(topic))?)
     }
 
-    /// Deletes a topic. If it has a [`Deletion`], this only marks it as deleted, and leaves the rest to that.
-    pub fn delete(&self, topic: &Topic, actor: &str) -> Result<()> {
-        self.mark_deleted(topic)?;
-        if self.is_reserved(topic) && intent::is_deleting(&self.store.policies().stored(), topic) {
-            return Ok(());
+    /// Deletes topics. One that has a [`Deletion`] is only marked as deleted, and the rest is left to that.
+    pub fn delete(&self, topics: &[OldTopic]) -> Result<()> {
+        self.try_all(topics, |old| boxed(self.mark_deleted(&old.topic)))?;
+        let mut has_removed = false;
+        for OldTopic { topic, actor } in topics {
+            if !self.is_reserved(topic) || !self.is_marked_deleted(topic) {
+                self.remove(topic, actor)?;
+                has_removed = true;
+            }
         }
-        self.remove(topic, actor).map(|()| self.try_purge(topic))
+        if has_removed {
+            self.try_purge();
+        }
+        Ok(())
     }
 
     /// Deletes a topic, but appends no tombstones for its offsets and state.
     pub fn delete_logs(&self, topic: &Topic, actor: &str) -> Result<()> {
-        self.mark_deleted(topic).and_then(|()| self.remove(topic, actor))
+        block_on(self.mark_deleted(topic)).and_then(|()| self.remove(topic, actor))
     }
 
-    fn mark_deleted(&self, topic: &Topic) -> Result<()> {
-        match Intent::Delete.record(&self.store, topic) {
+    async fn mark_deleted(&self, topic: &Topic) -> Result<()> {
+        match Intent::Delete.record(&self.store, topic).await {
             // Deleting is what makes space in a full manifest.
             Err(error @ OperationError::Manifest(ManifestError::Full { .. })) => {
                 tracing::warn!(%error, %topic, "a crash would interrupt this deletion");
@@ -234,9 +270,9 @@ impl Exclusive<'_> {
         }
     }
 
-    fn try_purge(&self, topic: &Topic) {
+    fn try_purge(&self) {
         if let Err(error) = self.load_offsets().and_then(|()| self.purge()) {
-            tracing::info!(%error, %topic, "the deleted topic's offsets are void, and are removed later");
+            tracing::info!(%error, "a deleted topic's offsets are void, and are removed later");
         }
     }
 
@@ -249,32 +285,35 @@ impl Exclusive<'_> {
     /// Deletes a topic's logs, keys and own policy.
     fn remove(&self, topic: &Topic, actor: &str) -> Result<()> {
         self.store.delete_topic(topic)?;
-        self.remove_settings(topic, actor)
+        block_on(self.remove_settings(topic, actor))
     }
 
-    fn remove_settings(&self, topic: &Topic, actor: &str) -> Result<()> {
+    async fn remove_settings(&self, topic: &Topic, actor: &str) -> Result<()> {
         lock(&self.state.segment_bytes).remove(topic);
         // A log that was created meanwhile belongs to a new topic.
-        if intent::is_deleting(&self.store.policies().stored(), topic) {
-            self.store.edit_policies([PolicyEdit::Unbound { topic: topic.clone() }])?;
+        if self.is_marked_deleted(topic) {
+            self.store.submit_policy_edits(vec![PolicyEdit::Unbound { topic: topic.clone() }]).await?;
         }
-        self.delete_own_policy(topic, actor)
+        self.delete_own_policy(topic, actor).await
     }
 
-    pub fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
+    pub async fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
         // A supervised drive does not know whether a new topic of this name has the policy elsewhere.
         if (self.can_go_offline() && !has_internal_name(topic))
             || !self.store.policies().stored().definitions.contains_key(own_policy(topic).as_str())
         {
             return Ok(());
         }
-        let policies = self.store.policies().list()?;
-        let own = policies.definitions.get_key_value(own_policy(topic).as_str());
-        let bound = |name| {
-            if self.store.config().host.is_some() { policies.bound_to(name) } else { self.store.bound_to(name) }
+        let name = strandline::PolicyName::new(&own_policy(topic)).map_err(PolicyError::from)?;
+        let bound = match self.store.config().host {
+            Some(_) => self.store.policies().list_async().await?.bound_to(&name),
+            None => self.store.bound_to(&name),
         };
-        if let Some((name, _)) = own.filter(|(name, _)| bound(*name).is_empty()) {
-            self.store.policies().delete(name.as_str(), false, actor)?;
+        if bound.is_empty() {
+            self.store
+                .policies()
+                .change(PolicyChange::Delete { name: own_policy(topic), forced: false }, actor)
+                .await?;
         }
         Ok(())
     }
@@ -295,17 +334,17 @@ impl Exclusive<'_> {
         } else {
             creation.policy.take_if(|name| !policies.definitions.contains_key(name.as_str()));
             // A creation that cannot complete, as under a lower limit, must not keep the topic's records hidden.
-            match self.complete(topic, &creation, ACTOR) {
+            match block_on(self.complete(topic, &creation, ACTOR)) {
                 Err(NodeError::Log(error @ (LogError::TooManyLogs { .. } | LogError::ManifestFull { .. }))) => {
                     tracing::warn!(%error, %topic, "cannot add all partitions")
                 }
                 Err(NodeError::Policy(PolicyError::HostKeepsBindings { .. })) => {
-                    self.complete(topic, &Creation { policy: None, ..creation.clone() }, ACTOR)?
+                    block_on(self.complete(topic, &Creation { policy: None, ..creation.clone() }, ACTOR))?
                 }
                 result => result?,
             }
         }
-        Ok(Intent::Create(creation).clear(&self.store, topic)?)
+        Ok(block_on(Intent::Create(creation).clear(&self.store, topic))?)
     }
 }
 

@@ -64,7 +64,7 @@ impl Drive {
     }
 
     /// Leaves capacity in the store's queues for others.
-    pub(super) fn requests_at_once(&self) -> usize {
+    pub(in crate::node) fn requests_at_once(&self) -> usize {
         (self.store.config().outstanding_max / 4).clamp(1, 512)
     }
 

@@ -147,16 +147,18 @@ impl Exclusive<'_> {
         if lock(&self.state.segment_bytes).get(topic).copied() == self.wanted_bytes(topic) {
             return Ok(());
         }
-        self.open_sized(topic, partitions)
+        block_on(self.open_sized(topic, partitions))
     }
 
     /// Opens or creates logs. Those that are created together share a manifest commit.
     pub fn open_all(&self, logs: impl IntoIterator<Item = (LogId, LogOptions)>) -> Result<Vec<Log>> {
+        block_on(self.open_all_async(Vec::from_iter(logs)))
+    }
+
+    pub async fn open_all_async(&self, logs: Vec<(LogId, LogOptions)>) -> Result<Vec<Log>> {
         let mut opened = Vec::new();
-        for some in Vec::from_iter(logs).chunks(self.requests_at_once()) {
-            for log in
-                block_on(join_all(some.iter().map(|(id, options)| self.store.open_claimed(id.clone(), *options))))
-            {
+        for some in logs.chunks(self.requests_at_once()) {
+            for log in join_all(some.iter().map(|(id, options)| self.store.open_claimed(id.clone(), *options))).await {
                 opened.push(log?);
             }
         }
@@ -164,14 +166,15 @@ impl Exclusive<'_> {
     }
 
     /// Opens or creates partitions with the topic's segment size.
-    pub fn open_sized(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<()> {
+    pub async fn open_sized(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
         let wanted = self.wanted_bytes(topic);
         let was_set = lock(&self.state.segment_bytes).remove(topic).is_some();
         let options = LogOptions {
             segment_bytes: wanted.or(was_set.then_some(self.store.config().segment_bytes)),
             ..LogOptions::default()
         };
-        self.open_all(partitions.into_iter().map(|range| (LogId { topic: topic.clone(), range }, options)))?;
+        let logs = partitions.into_iter().map(|range| (LogId { topic: topic.clone(), range }, options));
+        self.open_all_async(logs.collect()).await?;
         lock(&self.state.segment_bytes).extend(wanted.map(|bytes| (topic.clone(), bytes)));
         Ok(())
     }

@@ -6,7 +6,9 @@ use super::lifecycle::Exclusive;
 use crate::internal::{self, ATOMIC_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use crate::node::error::{NodeError, Result};
 use crate::node::rows::{RawRows, Row, append_rows, compacted};
-use crate::node::topic::{ACTOR, NewPolicy, audit_creation, no_such_topic};
+use crate::node::topic::{ACTOR, NewPolicy, NewTopic, audit_creation, no_such_topic};
+use std::collections::HashSet;
+use strandline::outlined::boxed;
 use strandline::{Bound, Cleanup, Log, LogId, Policy, RangeNumber, ReadError};
 
 fn key(log: &LogId) -> Vec<u8> {
@@ -110,7 +112,9 @@ impl Exclusive<'_> {
         self.settle(&topic)?;
         let existing = Vec::from_iter(self.find_internal(name)?.map(|log| log.id().range));
         if existing.is_empty() || !self.store.policies().stored().bindings.contains_key(&topic) {
-            let create = || self.create(&topic, 1, &existing, &NewPolicy::Own(policy.into()), ACTOR);
+            let policy = &NewPolicy::Own(policy.into());
+            let new = NewTopic { topic: &topic, partitions: 1, existing: &existing, policy, actor: ACTOR };
+            let create = || self.create(&[new]).remove(0);
             audit_creation(&self.store, existing.is_empty(), &topic, 1, ACTOR, create)?;
         }
         self.find_internal(name)?.ok_or_else(|| no_such_topic(&topic))
@@ -126,23 +130,31 @@ impl Exclusive<'_> {
     pub fn purge(&self) -> Result<()> {
         let policies = self.store.policies().stored();
         self.purge_offsets()?;
+        let mut topics = Vec::new();
         for (topic, intent) in intent::all(&policies) {
-            if intent != Intent::Delete || intent::is_deleting(&policies, &topic) || self.awaits_tombstones(&topic)? {
-                continue;
+            if intent == Intent::Delete && !intent::is_deleting(&policies, &topic) && !self.awaits_tombstones(&topic)? {
+                topics.push(topic);
             }
-            if let Some(log) = self.find_internal(STATE_TOPIC)? {
-                let prefix = format!("{topic} ");
-                let is_own = |key: &Vec<u8>| {
-                    key.strip_prefix(prefix.as_bytes()).is_some_and(|rest| rest.iter().all(u8::is_ascii_digit))
-                };
-                append_rows(
-                    &log,
-                    &Vec::from_iter(self.state_rows()?.into_keys().filter(is_own).map(|key| (key, None))),
-                )?;
-            }
-            self.delete_own_policy(&topic, ACTOR)?;
-            intent.clear(&self.store, &topic)?;
         }
-        Ok(())
+        drop(policies);
+        if !topics.is_empty()
+            && let Some(log) = self.find_internal(STATE_TOPIC)?
+        {
+            let prefixes: HashSet<_> = topics.iter().map(|topic| format!("{topic} ").into_bytes()).collect();
+            let is_deleted = |key: &Vec<u8>| {
+                let digits = key.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+                prefixes.contains(&key[..key.len() - digits])
+            };
+            append_rows(
+                &log,
+                &Vec::from_iter(self.state_rows()?.into_keys().filter(is_deleted).map(|key| (key, None))),
+            )?;
+        }
+        self.try_all(&topics, |topic| {
+            boxed(async {
+                self.delete_own_policy(topic, ACTOR).await?;
+                Ok(Intent::Delete.clear(&self.store, topic).await?)
+            })
+        })
     }
 }

@@ -23,6 +23,7 @@ use crate::sync::lock;
 use futures_util::future::BoxFuture;
 use repair::rewind;
 use rows::{Groups, encode};
+use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use strandline::outlined::boxed_send;
@@ -53,7 +54,7 @@ struct State {
     /// `None` before the first commit.
     table: Option<Arc<Materialized<Groups>>>,
     /// For each partition with rows, the log that they are about. `None` if that was gone when they were loaded.
-    logs: HashMap<LogId, Option<Log>>,
+    logs: BTreeMap<LogId, Option<Log>>,
     /// Corrections that are applied in memory and have to be written before any commit.
     unwritten: Vec<Row>,
     /// The store's count of log changes and the count of logs with rows, when all of those were last looked up.
@@ -415,6 +416,14 @@ impl Drive {
     pub(in crate::node) fn offsets_position(&self) -> Result<Offset> {
         let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
         block_on(table.catch_up()).map(|()| lock(&table.view).position)
+    }
+
+    /// Whether rows may exist for a topic of this name.
+    pub(super) fn had_offsets(&self, topic: &strandline::Topic) -> bool {
+        let state = lock(&self.state.offsets.state);
+        let first = LogId { topic: topic.clone(), range: Default::default() };
+        state.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic)
+            || state.with_groups(|groups| groups.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic))
     }
 
     /// Whether a deleted log still has rows.

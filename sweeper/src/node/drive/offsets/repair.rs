@@ -214,19 +214,23 @@ impl Exclusive<'_> {
             gone.iter().try_for_each(|id| self.store.find(&id.topic, id.range).map(drop))?;
             // Commits that were submitted before the deletion need tombstones too.
             table.apply_submitted()?;
-            rows.extend(
-                lock(&table.view)
-                    .rows
-                    .iter()
-                    .filter(|(_, id, _)| gone.contains(id))
-                    .map(|(group, id, _)| encode(group, id, None)),
-            );
+            for id in &gone {
+                rows.extend(
+                    lock(&table.view).rows.logs.get(id).into_iter().flatten().map(|group| encode(group, id, None)),
+                );
+            }
             append_rows(&table.log, &rows)?;
             block_on(table.catch_up())?;
         }
         let mut state = lock(&self.state.offsets.state);
         state.unwritten.clear();
-        gone.iter().for_each(|id| drop(state.logs.remove(id)));
+        for id in &gone {
+            state.logs.remove(id);
+            state.resolved = None;
+            if let Some(table) = &state.table {
+                lock(&table.view).rows.forget(id);
+            }
+        }
         Ok(())
     }
 }

@@ -93,7 +93,7 @@ impl Committed {
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub rows: BTreeMap<String, BTreeMap<LogId, Committed>>,
-    /// Every log that has had a row, with the groups that have one now.
+    /// The logs that have had a row, with the groups that have one now.
     pub logs: BTreeMap<LogId, BTreeSet<String>>,
     /// For the logs whose replicas have asked.
     pub feeds: HashMap<LogId, Feed>,
@@ -151,6 +151,14 @@ impl Rows for Groups {
 }
 
 impl Groups {
+    /// Drops what is left of a deleted log once it has no rows.
+    pub(super) fn forget(&mut self, log: &LogId) {
+        if self.logs.get(log).is_none_or(BTreeSet::is_empty) {
+            self.logs.remove(log);
+            self.feeds.remove(log);
+        }
+    }
+
     fn note_change(&mut self, group: &str, log: &LogId) {
         if let Some(feed) = self.feeds.get_mut(log) {
             feed.note(group, self.logs.get(log).map_or(0, BTreeSet::len));
