@@ -313,9 +313,8 @@ fn save_cursor(store: &Store, cursor: &ScrubCursor) {
 
 /// The local segments that remain in a round, sorted by ID.
 fn remaining(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
-    let inventory = store.inventory().map_err(ScrubSkip::Inventory)?;
-    let logs = inventory.into_values().flatten();
-    let segments = logs.flat_map(|log| {
+    let logs = strandline::pending::block_on(store.list_logs()).map_err(ScrubSkip::Inventory)?;
+    let segments = logs.into_iter().flat_map(|log| {
         let scrubbed = log.segments.iter().filter(|segment| {
             matches!(segment.state, SegmentState::Sealed | SegmentState::Active) && !segment.is_remote()
         });

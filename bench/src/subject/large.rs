@@ -51,7 +51,7 @@ pub fn generate(root: &Path, segments: u32) -> Result<()> {
             );
             std::fs::create_dir(root.join(layout::directory_name(&SegmentId { log: id.clone(), seq }).as_str()))?;
         }
-        state.logs.insert(id, log);
+        state.logs.insert(id, log.into());
     }
     // The size that the manifest would have grown to in a real store.
     let bytes = (2 * page::bytes_at_most(state.reserved_bytes()) / 7 * 8)

@@ -55,6 +55,8 @@ pub mod cooperate;
 #[doc(hidden)]
 pub mod crc;
 #[doc(hidden)]
+pub mod heap;
+#[doc(hidden)]
 pub mod prefetch;
 
 /// Whether this is a debug build. The crates above use it in place of `debug_assert!`, which the workspace's test profile

@@ -47,6 +47,11 @@ impl Target {
 pub struct Patch(pub Vec<(Position, Vec<u8>)>);
 
 impl Patch {
+    /// The bytes that an entry adds, with the segment's header if it is the first.
+    pub fn bytes_of(entry: &Entry) -> usize {
+        entry.length + if entry.position == DATA_START { BLOCK } else { 0 }
+    }
+
     /// Adds an entry's batches, or those that verify if it is not intact.
     pub fn add(&mut self, journal: &JournalHeader, target: &Target, (entry, data): (&Entry, &[u8]), is_intact: bool) {
         if is_intact {
@@ -82,7 +87,9 @@ impl Patch {
                 size,
                 look_ahead,
             };
-            self.0.push((Position(0), header.encode().to_vec()));
+            self.0.reserve_exact(1);
+            self.0.push((Position(0), [&header.encode()[..], data].concat()));
+            return;
         }
         match self.0.last_mut() {
             Some((start, bytes)) if start.plus(bytes.len()) == at => bytes.extend_from_slice(data),

@@ -133,7 +133,7 @@ impl<D: Disk> Pass<'_, D> {
                 }
                 if !data.is_empty() && !defers {
                     patches.entry(entry.uid).or_default().add(header, target, (&entry, data), !is_corrupt);
-                    buffered += data.len();
+                    buffered += Patch::bytes_of(&entry);
                 }
             }
             if buffered >= self.config.write_back_bytes() {
@@ -184,7 +184,9 @@ impl<D: Disk> Pass<'_, D> {
         while entries.peek().is_some() {
             let mut space = self.config.write_back_bytes() / 2;
             let group = Vec::from_iter(std::iter::from_fn(|| {
-                entries.next_if(|_| space > 0).inspect(|(_, entry)| space = space.saturating_sub(entry.length))
+                entries
+                    .next_if(|_| space > 0)
+                    .inspect(|(_, entry)| space = space.saturating_sub(Patch::bytes_of(entry)))
             }));
             let ranges = Vec::from_iter(group.iter().map(|(at, entry)| *at..at.plus(entry.length)));
             let mut patches = BTreeMap::<Uid, Patch>::new();

@@ -126,11 +126,7 @@ impl Backlog {
     /// takes.
     #[inline]
     pub fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
-        assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
-        if self.resident == 0 {
-            self.start = start;
-        }
-        (self.bytes, self.resident) = (self.bytes + entry.len(), self.resident + entry.len());
+        self.extend(start, entry.len());
         let before = self.memory;
         self.writer.take_if(|writer| writer.remaining() < entry.len());
         let writer = self.writer.get_or_insert_with(|| {
@@ -151,6 +147,32 @@ impl Backlog {
             self.is_in_tail_cache = true;
         }
         self.memory - before
+    }
+
+    /// Like [`Backlog::push`], for a batch that stays in its producer's buffer.
+    pub fn adopt(&mut self, page: Page, pool: &PagePool, tail: Option<&TailCache>) -> usize {
+        self.extend(page.start, page.length());
+        self.writer = None;
+        if let Some(last) = self.pages.back_mut() {
+            last.closed_at = pool.clock;
+        }
+        if let Some(tail) = tail {
+            tail.push(page.clone());
+        }
+        let memory = page.memory();
+        self.memory += memory;
+        self.pages.push_back(page);
+        memory
+    }
+
+    #[inline]
+    fn extend(&mut self, start: Cursor, bytes: usize) {
+        assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
+        if self.resident == 0 {
+            self.start = start;
+        }
+        self.bytes += bytes;
+        self.resident += bytes;
     }
 
     pub fn into_pages(self) -> VecDeque<Page> {
@@ -215,7 +237,7 @@ impl Backlog {
         self.free_pages(image, free);
         if self.resident == 0 {
             self.start = Cursor { lsn: NO_LSN, position: image.span.end, offset: end };
-            self.pages.shrink_to(4);
+            self.pages = VecDeque::new();
         }
     }
 
@@ -280,10 +302,7 @@ impl Image {
     /// The position and header of each batch, including empty ones, of an image that is in memory.
     pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
         let data = self.span.clone();
-        let all = self
-            .pages
-            .iter()
-            .flat_map(|page| page.headers(0).map(|(at, header)| (page.start.position.plus(at), header)));
+        let all = self.pages.iter().flat_map(Page::batches);
         all.filter(move |(position, ..)| data.contains(position))
     }
 
@@ -300,10 +319,9 @@ impl Image {
         };
         put(self.span.start, self.prefix.as_ref().expect("a job reads the prefix first"));
         let pages = &self.pages[self.pages.partition_point(|page| page.end() <= from)..];
-        pages
-            .iter()
-            .take_while(|page| page.start.position < to)
-            .for_each(|page| put(page.start.position, page.bytes.as_slice()));
+        for page in pages.iter().take_while(|page| page.start.position < to) {
+            page.write(self.uid, &mut put);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The offsets that the application has pinned in a log.
 
 use crate::id::Offset;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The pins of one log, shared between callers and the shard. The append path never takes the lock.
@@ -11,7 +11,7 @@ pub struct Pins(Mutex<PinTable>);
 #[derive(Debug, Default)]
 struct PinTable {
     next: u64,
-    from: HashMap<u64, Offset>,
+    from: BTreeMap<u64, Offset>,
 }
 
 impl Pins {

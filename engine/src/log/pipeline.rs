@@ -10,12 +10,14 @@ use crate::id::{LogId, Offset};
 use crate::scheduler::observer::Arrival;
 use std::collections::VecDeque;
 use strandline_disk::Position;
-use strandline_disk::prefetch::prefetch;
 
 /// How far a store timestamp may be ahead of the clock, in ms.
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 /// After this many batches in a row that overlapped no other, their producer is taken to wait for each.
 const SEQUENTIAL_BATCHES: u8 = 16;
+
+/// Longer queues stay with their logs, or all spare ones would grow to that size.
+const SPARE_SLOTS_MAX: usize = 16;
 
 /// The points at which accepted batches were dropped. Earlier receipts are void from there on.
 #[derive(Clone, Default)]
@@ -58,6 +60,11 @@ struct FlushState {
     through: Offset,
     dirty_since_ns: Option<u64>,
 }
+
+/// A shard's empty queues. A log has its own only while it has appends, so they stay in the CPU's cache, and idle logs
+/// take no memory for them.
+#[derive(Default)]
+pub struct SpareQueues(Vec<(VecDeque<Queued>, VecDeque<Flight>)>);
 
 /// `A` is the admission permit that a waiter holds.
 pub struct Pipeline<A> {
@@ -252,10 +259,25 @@ impl<A> Pipeline<A> {
         Receipt { first, end: first.plus(u64::from(records)), store_time_ms, level, losses: self.losses.count }
     }
 
-    /// Prefetches the first slot of each queue, which the next batch and write use if the queues are empty.
-    pub(super) fn prefetch(&self) {
-        prefetch(self.queued.as_slices().0.as_ptr());
-        prefetch(self.flights.as_slices().0.as_ptr());
+    #[inline]
+    pub fn borrow_queues(&mut self, spare: &mut SpareQueues) {
+        if self.queued.capacity() == 0
+            && self.flights.is_empty()
+            && let Some(queues) = spare.0.pop()
+        {
+            (self.queued, self.flights) = queues;
+        }
+    }
+
+    #[inline]
+    pub fn return_queues(&mut self, spare: &mut SpareQueues) {
+        if self.queued.is_empty() && self.flights.is_empty() && self.queued.capacity() <= SPARE_SLOTS_MAX {
+            let flights = std::mem::take(&mut self.flights);
+            // A durable marker borrows none.
+            if self.queued.capacity() > 0 {
+                spare.0.push((std::mem::take(&mut self.queued), flights));
+            }
+        }
     }
 
     #[inline]

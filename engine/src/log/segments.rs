@@ -33,7 +33,7 @@ pub enum Growth {
 pub struct SegmentList {
     closed: VecDeque<Closed>,
     active: Option<Box<Active>>,
-    idle: Option<IdleSegment>,
+    idle: Option<Box<IdleSegment>>,
     clean: bool,
     reopening: bool,
     growth: Growth,
@@ -73,7 +73,7 @@ impl SegmentList {
     }
 
     pub fn idle(&self) -> Option<&IdleSegment> {
-        self.idle.as_ref()
+        self.idle.as_deref()
     }
 
     /// The idle segment's entry among the closed ones.
@@ -153,13 +153,16 @@ impl SegmentList {
 
     pub fn push_idle(&mut self, closed: Closed, idle: IdleSegment) {
         self.push(closed);
-        self.idle = Some(idle);
+        self.idle = Some(Box::new(idle));
     }
 
     /// Installs the active segment, in place of the idle one if there is one.
     pub fn activate(&mut self, active: Active) {
         if let Some(idle) = self.idle.take() {
             self.index_of(idle.seq).and_then(|index| self.closed.remove(index));
+            if self.closed.is_empty() {
+                self.closed.shrink_to_fit();
+            }
         }
         self.active = Some(Box::new(active));
     }

@@ -70,7 +70,6 @@ impl<A> Log<A> {
 
     /// Prefetches the memory outside this struct that an append touches.
     pub fn prefetch_for_append(&self) {
-        self.appends.prefetch();
         // Following a pointer in it would wait for this very prefetch.
         self.segments.active().inspect(|active| prefetch(*active));
     }

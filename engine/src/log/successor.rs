@@ -11,9 +11,9 @@ use strandline_disk::DiskError;
 pub enum Successor {
     None,
     Preparing,
-    Ready(PreparedFile),
+    Ready(Box<PreparedFile>),
     /// Preparation failed at this boot time (ns) and will be retried.
-    Failed(Unprepared, u64),
+    Failed(Box<Unprepared>, u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum Unprepared {
 pub struct NextSegment {
     state: Successor,
     /// The preallocated file, if its descriptor was closed (*parked*). `state` is then `None`, or shows the reopening.
-    parked: Option<Unopened>,
+    parked: Option<Box<Unopened>>,
     seq: Option<Seq>,
 }
 
@@ -41,7 +41,7 @@ impl NextSegment {
 
     /// The preallocated file, if its descriptor is closed.
     pub fn parked(&self) -> Option<&Unopened> {
-        self.parked.as_ref()
+        self.parked.as_deref()
     }
 
     /// The number of the next file to create; `None` when the numbers are used up.
@@ -58,14 +58,14 @@ impl NextSegment {
     }
 
     pub fn set_parked(&mut self, file: Option<Unopened>) {
-        self.parked = file;
+        self.parked = file.map(Box::new);
     }
 
     /// Installs a preallocated file. Returns the parked file that it replaces, if that is a different one.
     pub fn set_ready(&mut self, prepared: PreparedFile) -> Option<Unopened> {
-        let replaced = self.parked.take().filter(|parked| parked.uid != prepared.uid);
+        let replaced = self.release_parked().filter(|parked| parked.uid != prepared.uid);
         self.seq = prepared.id.seq.next();
-        self.state = Successor::Ready(prepared);
+        self.state = Successor::Ready(Box::new(prepared));
         replaced
     }
 
@@ -79,20 +79,21 @@ impl NextSegment {
 
     pub fn take_ready(&mut self) -> Option<PreparedFile> {
         let Successor::Ready(prepared) = &self.state else { return None };
-        let prepared = prepared.clone();
+        let prepared = PreparedFile::clone(prepared);
         self.state = Successor::None;
         Some(prepared)
     }
 
     pub fn release_parked(&mut self) -> Option<Unopened> {
-        self.parked.take()
+        self.parked.take().map(|parked| *parked)
     }
 
     /// Closes the preallocated file's descriptor, and keeps the file for later. Returns how many descriptors that
     /// frees.
     pub fn park(&mut self) -> usize {
         let Successor::Ready(prepared) = &self.state else { return 0 };
-        (self.parked, self.state) = (Some(Unopened::from(prepared)), Successor::None);
+        self.set_parked(Some(Unopened::from(&**prepared)));
+        self.state = Successor::None;
         1
     }
 }

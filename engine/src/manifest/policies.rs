@@ -126,7 +126,7 @@ impl State {
 }
 
 /// Relies on a topic's logs being adjacent in the map, ordered by partition.
-fn has_a_log(logs: &BTreeMap<LogId, LogRecord>, topic: &Topic) -> bool {
+fn has_a_log(logs: &BTreeMap<LogId, Arc<LogRecord>>, topic: &Topic) -> bool {
     let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
     logs.range(first..).next().is_some_and(|(log, _)| log.topic == *topic)
 }

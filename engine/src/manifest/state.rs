@@ -15,7 +15,8 @@ pub struct State {
     /// How often the store has been opened.
     pub life: Life,
     /// The logs.
-    pub logs: BTreeMap<LogId, LogRecord>,
+    /// A copy of the state shares the records until they change.
+    pub logs: BTreeMap<LogId, Arc<LogRecord>>,
     /// Files that are pending removal.
     pub released: BTreeMap<Uid, ReleasedRecord>,
     /// The policies and bindings.
@@ -169,7 +170,7 @@ impl State {
                 if self.logs.contains_key(log) {
                     return Err(format!("log {log} is created twice"));
                 }
-                self.logs.insert(log.clone(), LogRecord::default());
+                self.logs.insert(log.clone(), Arc::default());
             }
             Edit::Prepared { .. } => self.prepare(edit)?,
             Edit::Live { segment, base, opened_at_ms } => {
@@ -226,7 +227,7 @@ impl State {
     }
 
     pub(super) fn log(&mut self, log: &LogId) -> Result<&mut LogRecord, String> {
-        self.logs.get_mut(log).ok_or_else(|| format!("log {log} was never created"))
+        self.logs.get_mut(log).map(Arc::make_mut).ok_or_else(|| format!("log {log} was never created"))
     }
 
     /// Looks up the log for an edit in `epoch`, and checks that its epoch does not decrease.
@@ -301,7 +302,7 @@ impl State {
     fn release(&mut self, edit: &Edit) {
         let Edit::Released { segment, uid, generation, reason, hold_until_ms } = edit else { return };
         if let Some(log) = self.logs.get_mut(&segment.log) {
-            let LogRecord { segments, clean, .. } = log;
+            let LogRecord { segments, clean, .. } = Arc::make_mut(log);
             if let Some(record) = segments.get(&segment.seq).filter(|record| record.uid == *uid) {
                 self.remote.release(record);
                 segments.remove(&segment.seq);

@@ -100,7 +100,7 @@ struct SendableShare {
     life: crate::id::Life,
     edits: Edits,
     common: Arc<CommonState>,
-    logs: Vec<(LogId, crate::manifest::state::LogRecord)>,
+    logs: Vec<(LogId, Arc<crate::manifest::state::LogRecord>)>,
 }
 
 type OpeningShard = (mpsc::Receiver<Result<Ready, OpenError>>, ShardThread);

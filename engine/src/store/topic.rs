@@ -19,6 +19,14 @@ pub type Inventory = BTreeMap<Topic, Vec<LogInfo>>;
 /// Logs that are created together share a manifest commit.
 const CREATED_AT_ONCE: usize = 512;
 
+fn by_topic(logs: Vec<LogInfo>) -> Inventory {
+    let mut inventory = Inventory::new();
+    for log in logs {
+        inventory.entry(log.id.topic.clone()).or_insert_with(|| Vec::with_capacity(1)).push(log);
+    }
+    inventory
+}
+
 impl Store {
     /// Opens partitions `0..ranges` of a topic, durably creating any that are missing.
     ///
@@ -60,6 +68,12 @@ impl Store {
     /// # Errors
     /// As [`Store::inventory`].
     pub async fn inventory_async(&self) -> Result<Inventory, OperationError> {
+        self.list_logs().await.map(by_topic)
+    }
+
+    /// Like [`Store::inventory_async`], as one ordered list, which takes less memory.
+    #[doc(hidden)]
+    pub async fn list_logs(&self) -> Result<Vec<LogInfo>, OperationError> {
         // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
         self.common().services.note_space_use(false);
         self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
@@ -73,21 +87,22 @@ impl Store {
             answer,
             admitted,
         }))
+        .map(by_topic)
     }
 
     async fn collect_inventory(
         &self,
         command: impl Fn(Answer<Result<Vec<LogInfo>, OperationError>>, Admitted) -> Command,
-    ) -> Result<Inventory, OperationError> {
-        let mut inventory = Inventory::new();
+    ) -> Result<Vec<LogInfo>, OperationError> {
+        let mut logs = Vec::new();
         let requests: Vec<_> = self.queues().map(|queue| queue.request(Class::Maintenance, &command)).collect();
         for pending in requests {
-            for log in pending.await? {
-                inventory.entry(log.id.topic.clone()).or_default().push(log);
-            }
+            let mut more = pending.await?;
+            more.append(&mut logs);
+            logs = more;
         }
-        inventory.values_mut().for_each(|logs| outlined::sort_by_key(logs, |log| log.id.range));
-        Ok(inventory)
+        logs.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+        Ok(logs)
     }
 
     /// The topics, with the partitions of each.
@@ -221,14 +236,14 @@ impl Store {
     /// # Errors
     /// [`OperationError`].
     pub fn stored_bytes(&self, segment: &SegmentId) -> Result<Option<u64>, OperationError> {
-        let logs = self.inventory()?.remove(&segment.log.topic).unwrap_or_default();
+        let logs = self.inventory_of([segment.log.clone()].into())?.remove(&segment.log.topic).unwrap_or_default();
         let log = logs.into_iter().find(|log| log.id == segment.log);
         let found = log.and_then(|log| log.segments.into_iter().find(|info| info.seq == segment.seq));
         Ok(found.map(|info| info.byte_size))
     }
 
     fn test_each(&self, logs: &[LogId], test: impl Fn(&LogInfo) -> bool) -> Result<Vec<bool>, OperationError> {
-        let inventory = self.inventory()?;
+        let inventory = self.inventory_of(logs.into())?;
         let find = |id: &LogId| inventory.get(&id.topic)?.iter().find(|log| log.id == *id);
         Ok(logs.iter().map(|id| find(id).is_some_and(&test)).collect())
     }

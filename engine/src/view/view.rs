@@ -170,7 +170,8 @@ impl View {
     /// follows the roll.
     async fn apply_unrecorded_rolls(&self, state: &mut State) {
         for (id, log) in state.logs.iter_mut().filter(|(_, log)| log.clean.is_none()) {
-            let prepared = log.segments.iter_mut().filter(|(_, record)| record.stage == Stage::Prepared);
+            let prepared =
+                std::sync::Arc::make_mut(log).segments.iter_mut().filter(|(_, record)| record.stage == Stage::Prepared);
             for (seq, record) in prepared {
                 let segment = SegmentId { log: id.clone(), seq: *seq };
                 let Ok(file) = self.open_replayed(&segment, record.uid, record.generation).await else { continue };

@@ -89,7 +89,7 @@ impl Entry {
 #[derive(Clone, Debug)]
 pub struct Entries {
     payload: SharedSlice,
-    fields: std::vec::IntoIter<Fields>,
+    fields: smallvec::IntoIter<[Fields; 1]>,
 }
 
 impl Entries {
@@ -101,7 +101,8 @@ impl Entries {
         let payload = batch.shared_unpacked()?;
         let mut records = batch.records();
         let length = records.left();
-        let mut fields = Vec::with_capacity((batch.record_count() as usize).min(length / RECORD_HEADER_BYTES));
+        let mut fields =
+            smallvec::SmallVec::with_capacity((batch.record_count() as usize).min(length / RECORD_HEADER_BYTES));
         loop {
             let start = length - records.left();
             let Some(record) = records.next().transpose()? else {

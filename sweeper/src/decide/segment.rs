@@ -128,7 +128,8 @@ impl KeptLog {
     pub fn new(info: &LogInfo, effective: Effective) -> KeptLog {
         let start = info.bounds.start;
         let kept = info.segments.iter().filter(|segment| segment.end > start || segment.base >= start);
-        let segments = kept.map(Segment::from).collect();
+        let mut segments = Vec::with_capacity(info.segments.len());
+        segments.extend(kept.map(Segment::from));
         KeptLog {
             id: info.id.clone(),
             segments,

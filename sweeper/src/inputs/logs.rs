@@ -7,14 +7,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
+use strandline::pending::block_on;
 use strandline::policy::RetentionRules;
-use strandline::{Inventory, LogId, LogInfo, OperationError, Policies, PolicyError, PolicyName, Stage, Store, Topic};
+use strandline::{LogId, LogInfo, OperationError, Policies, PolicyError, PolicyName, Stage, Store, Topic};
 
 /// The holder name under which reports show the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
 
 /// Batches that exceed a tiny limit share segments of up to this size.
 const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
+/// Listing one topic costs about as much as this many logs in a full listing.
+const FEW_FRACTION: usize = 64;
 
 /// Why a retention or compaction pass was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -107,7 +111,7 @@ impl Snapshot {
 
     /// The state of a segment, if it exists.
     pub(crate) fn state(&self, id: &SegmentId) -> Option<State> {
-        let log = self.logs.iter().find(|log| log.id == id.log)?;
+        let log = &self.logs[self.logs.binary_search_by(|log| log.id.cmp(&id.log)).ok()?];
         log.segments.iter().rfind(|segment| segment.seq == id.seq).map(|segment| segment.state)
     }
 }
@@ -126,24 +130,50 @@ impl Source<'_> {
     /// Reads the policies and the inventory once each.
     pub(crate) fn read(&self) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
-        self.resolve(&policies, self.store.inventory()?)
+        self.resolve(&policies, block_on(self.store.list_logs())?)
+    }
+
+    /// Reads at least the logs of the compacted topics.
+    pub(crate) fn read_compacted(&self) -> Result<Snapshot, Skip> {
+        let policies = self.store.policies().list()?;
+        let topics = Vec::from_iter(policies.bindings.keys().filter(|topic| policies.cleanup(topic).compacts()));
+        let are_few = topics.len() < self.store.log_count() / FEW_FRACTION;
+        if !are_few || policies.global.cleanup.is_some_and(strandline::Cleanup::compacts) {
+            return self.resolve(&policies, block_on(self.store.list_logs())?);
+        }
+        let mut infos = Vec::new();
+        for topic in topics {
+            infos.extend(self.list_topic(topic)?);
+        }
+        self.resolve(&policies, infos)
+    }
+
+    fn list_topic(&self, topic: &Topic) -> Result<Vec<LogInfo>, OperationError> {
+        let mut infos = Vec::new();
+        // A shard lists each request in one turn.
+        for ranges in block_on(self.store.ranges(topic))?.chunks(512) {
+            let logs = ranges.iter().map(|range| LogId { topic: topic.clone(), range: *range });
+            infos.extend(self.store.inventory_of(logs.collect())?.into_values().flatten());
+        }
+        Ok(infos)
     }
 
     /// Reads those of `logs` that still exist.
     pub(crate) fn read_logs(&self, logs: impl IntoIterator<Item = LogId>) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
-        self.resolve(&policies, self.store.inventory_of(logs.into_iter().collect())?)
+        let inventory = self.store.inventory_of(logs.into_iter().collect())?;
+        self.resolve(&policies, inventory.into_values().flatten().collect())
     }
 
     /// Reads one topic as if it were bound to `policy`.
     pub(crate) fn read_as(&self, topic: &Topic, policy: &PolicyName) -> Result<Snapshot, Skip> {
-        let (mut policies, mut inventory) = (self.store.policies().list()?, self.store.inventory()?);
+        let mut policies = self.store.policies().list()?;
+
         Arc::make_mut(&mut policies).bindings.insert(topic.clone(), policy.clone());
-        inventory.retain(|other, _| other == topic);
-        self.resolve(&policies, inventory)
+        self.resolve(&policies, self.list_topic(topic)?)
     }
 
-    fn resolve(&self, policies: &Policies, inventory: Inventory) -> Result<Snapshot, Skip> {
+    fn resolve(&self, policies: &Policies, infos: Vec<LogInfo>) -> Result<Snapshot, Skip> {
         let Policies { definitions, bindings, .. } = policies;
         self.store.policies().note_enforced();
         let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
@@ -152,8 +182,8 @@ impl Source<'_> {
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
         let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
         let is_kafka = |topic: &&Topic| policies.rules(topic, defaults.0) == RetentionRules::Kafka;
-        let rules = TopicRules(inventory.keys().filter(is_kafka).cloned().collect());
-        let infos: Vec<LogInfo> = inventory.into_values().flatten().collect();
+        let rules = TopicRules(infos.iter().map(|log| &log.id.topic).filter(is_kafka).cloned().collect());
+
         let mut pause = yield_every(1024);
         let logs = infos.iter().map(|info| {
             info.segments.iter().for_each(|_| pause(&()));

@@ -65,8 +65,9 @@ impl CatalogPublisher {
     /// Turns the manifest's state into the next catalog.
     pub fn draft(&self, mut state: State, policies: &Policies, defaults: DefaultRetention, copies: &Copies) -> State {
         for (id, log) in &mut state.logs {
+            let log = std::sync::Arc::make_mut(log);
             if policies.is_copied(&id.topic, defaults) {
-                *log = copies.entry(id, log, self.catalog.logs.get(id));
+                *log = copies.entry(id, log, self.catalog.logs.get(id).map(AsRef::as_ref));
                 continue;
             }
             // The rewrites of other compacted topics are never uploaded.

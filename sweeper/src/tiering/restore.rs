@@ -79,13 +79,14 @@ pub async fn restored_state(bucket: &dyn Bucket, mode: RestoreMode) -> Result<(S
             true => Claim { tokens: [0; 2], is_read_only, ..owner.claim(bucket) },
             false => owner.seize(bucket).await?,
         });
-        for log in state.logs.values_mut() {
+        for log in state.logs.values_mut().map(std::sync::Arc::make_mut) {
             log.begin_restored_epoch();
             // Only records below the high watermark are uploaded, but the catalog may have an earlier value of it.
             log.replica.high_watermark = log.replica.high_watermark.and(Some(log.sealed_end()));
         }
         // A Raft node must not rejoin without its latest votes and entries.
         for (_, log) in state.logs.iter_mut().filter(|(id, _)| is_read_only || state.policies.is_raft(&id.topic)) {
+            let log = std::sync::Arc::make_mut(log);
             log.fence = Some(match log.segments.values().next_back().map(|last| last.stage) {
                 Some(Stage::Sealed { closing, .. }) => closing.end,
                 _ => log.start,

@@ -29,6 +29,7 @@ impl<D: Disk> Catalog<D> {
                 let claim =
                     state.remote.claim.clone().map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
                 let remote = RemoteState { claim, ..RemoteState::default() };
+                let logs = logs.into_iter().map(|(id, record)| (id, record.into())).collect();
                 let state = State { life, logs, policies, clock_sure_ms, remote, ..State::default() };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;

@@ -45,7 +45,7 @@ pub struct Inventories {
 
 impl Inventories {
     pub fn start<D: Disk>(&mut self, core: &Core<D>, answer: Reply<Vec<LogInfo>>, admitted: Admitted) {
-        self.requests.push_back(Request { next: 0, listed: Vec::new(), answer, admitted });
+        self.requests.push_back(Request { next: 0, listed: Vec::with_capacity(core.logs.len()), answer, admitted });
         self.step(core, true);
     }
 
@@ -62,8 +62,9 @@ impl Inventories {
         let (now_ns, mut budget) = (cx.now().boot_ns, STEP_SEGMENTS);
         let Some(request) = self.requests.front_mut().filter(|_| at_once || self.due_ns <= now_ns) else { return };
         self.due_ns = if cx.common.services.scheduler.is_busy(now_ns) { now_ns + PAUSE_NS } else { now_ns };
-        while budget > 0 && request.next < logs.numbers().len() {
-            let (number, log) = (LogNumber(request.next), &logs[LogNumber(request.next)]);
+        while budget > 0 && request.next < logs.slots() {
+            let number = logs.number_in(request.next);
+            let log = &logs[number];
             request.next += 1;
             if !log.meta.is_deleted() {
                 budget = budget.saturating_sub(4 + log.segments.closed().len());
@@ -71,7 +72,7 @@ impl Inventories {
             }
         }
         if let Some(Request { listed, answer, admitted, .. }) =
-            self.requests.pop_front_if(|request| request.next == logs.numbers().len())
+            self.requests.pop_front_if(|request| request.next == logs.slots())
         {
             // A log that was recreated meanwhile must not appear twice.
             let live = listed.into_iter().filter(|(number, _)| !logs[*number].meta.is_deleted());

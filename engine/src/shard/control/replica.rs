@@ -125,8 +125,9 @@ pub fn schedule_watermark<D: Disk>(Core { logs, cx, .. }: &mut Core<D>, number: 
     }
 }
 
-pub fn checkpoint_watermarks<D: Disk>(core: &mut Core<D>) {
-    let replicated = core.logs.numbers().filter(|number| core.logs[*number].shared.replica.high_watermark().is_some());
+pub fn checkpoint_watermarks<D: Disk>(core: &mut Core<D>, slots: std::ops::Range<usize>) {
+    let numbers = slots.map(|slot| core.logs.number_in(slot));
+    let replicated = numbers.filter(|number| core.logs[*number].shared.replica.high_watermark().is_some());
     save_watermarks(core, replicated.collect());
 }
 

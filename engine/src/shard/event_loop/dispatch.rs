@@ -30,11 +30,13 @@ const PREFETCH_FROM_LOGS: usize = 256;
 /// Commands whose cache misses overlap.
 const PREFETCH_GROUP: usize = 8;
 
+const WATERMARKS_PER_TURN: usize = 512;
+
 impl<D: Disk> Shard<D> {
     /// Dispatches queued commands and returns how many. It stops at a frame's worth of appends, so that callers get
     /// their acknowledgements in order, and prepare their next batches while the rest is written.
     pub(super) fn receive(&mut self) -> usize {
-        let (has_many_logs, mut count) = (self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS, 0);
+        let (has_many_logs, mut count) = (self.core.logs.slots() >= PREFETCH_FROM_LOGS, 0);
         if self.commands.is_empty()
             && let Some((bytes, since)) = self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger())
         {
@@ -139,9 +141,21 @@ impl<D: Disk> Shard<D> {
     }
 
     fn prepare_inventory(&mut self) {
-        checkpoint_watermarks(&mut self.core);
         self.segments.unblock_retention(&mut self.core);
         self.segments.release_unused(&mut self.core);
+        self.watermark_round.get_or_insert(0);
+        self.continue_watermark_round();
+    }
+
+    pub(super) fn continue_watermark_round(&mut self) {
+        let Some(first) = self.watermark_round.take() else { return };
+        let end = self.core.logs.slots().min(first + WATERMARKS_PER_TURN);
+        checkpoint_watermarks(&mut self.core, first..end);
+
+        if end < self.core.logs.slots() {
+            self.watermark_round = Some(end);
+            self.core.cx.woken().set();
+        }
     }
 
     fn begin_closing(&mut self, answer: Answer<Result<(), CloseError>>) {

@@ -87,8 +87,7 @@ impl<D: Disk> Shard<D> {
         let mut until_ns = limit_ns.min(now_ns + FIRST_CALLER_PAUSES * pause_ns);
         // Staging as they arrive overlaps with the callers, but several small batches of a log are cheaper as one entry.
         let is_copy_bound = acknowledged.bytes >= expected * COPY_BOUND_BYTES && !acknowledged.is_bulk();
-        let stages_early =
-            self.writer.stages_early() && (is_copy_bound || expected < 2 * self.core.logs.numbers().len());
+        let stages_early = self.writer.stages_early() && (is_copy_bound || expected < 2 * self.core.logs.slots());
         while now_ns < until_ns && !self.writer.has_full_frame(&self.core) {
             let count = self.receive();
             received += count;

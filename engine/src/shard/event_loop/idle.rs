@@ -49,6 +49,8 @@ impl<D: Disk> Shard<D> {
         }
         self.writer.run_background(&mut self.core);
         self.segments.upkeep.advance(&mut self.core);
+        self.continue_watermark_round();
+        self.segments.continue_release(&mut self.core);
         self.inventories.step(&self.core, follows_commit);
         self.segments.checkpoint(&self.core, self.writer.appended_bytes());
     }

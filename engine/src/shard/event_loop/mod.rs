@@ -38,6 +38,8 @@ pub struct Shard<D: Disk> {
     catalog: Option<Catalog<D>>,
     control: Control,
     inventories: Inventories,
+    /// The next slot whose high watermark is saved, in the round that an inventory starts.
+    watermark_round: Option<usize>,
     writer: Writer,
     segments: Segments,
     reader: ShardReader,
@@ -177,7 +179,7 @@ impl<D: Disk> Shard<D> {
         {
             return false;
         }
-        checkpoint_watermarks(core);
+        checkpoint_watermarks(core, 0..core.logs.slots());
         core.logs.numbers().for_each(|number| self.segments.record_clean(core, number));
         self.segments.checkpoint_for_close(core, self.writer.appended_bytes());
         if core.cx.has_tasks() {

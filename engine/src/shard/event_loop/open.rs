@@ -32,6 +32,9 @@ use crate::shard::writer::Writer;
 use std::sync::Arc;
 use strandline_disk::Disk;
 
+/// Recovering this many logs leaves tens of MiB of free heap.
+const TRIM_FROM_LOGS: usize = 8_192;
+
 /// One shard's part of an opening store.
 #[derive(Debug)]
 pub struct Share<D> {
@@ -41,7 +44,7 @@ pub struct Share<D> {
     /// Present only for the shard that owns the manifest and commits the others' edits.
     pub manifest: Option<Manifest<D>>,
     pub common: Arc<CommonState>,
-    pub logs: Vec<(LogId, LogRecord)>,
+    pub logs: Vec<(LogId, Arc<LogRecord>)>,
 }
 
 /// Opens a single-shard store. Released files wait for a [`crate::removal::workers::remover::Remover`].
@@ -103,6 +106,11 @@ pub async fn open_logs<D: Disk>(
         report.absorb(part);
     }
     segments.note_scanned(report.scanned_bytes);
+    core.cx.common.replayed().durable_ends.shrink_to_fit();
+    core.cx.common.replayed().indexes.shrink_to_fit();
+    if core.logs.len() >= TRIM_FROM_LOGS {
+        strandline_disk::heap::trim();
+    }
     let clamped = clamp_replicas(&mut core);
     if !clamped.is_empty()
         && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit_entries(clamped)).await
@@ -126,6 +134,7 @@ pub async fn open_logs<D: Disk>(
             deferred: Default::default(),
             has_reservations: false,
             closer: None,
+            watermark_round: None,
             inventories: Default::default(),
         },
         report,

@@ -1,6 +1,6 @@
 //! Passes the logs of a shard that stops to its successor.
 
-use super::{LogTable, Slot};
+use super::LogTable;
 use crate::log::Log;
 use crate::outlined;
 use crate::shard::protocol::handover::{Handover, Survivor};
@@ -27,7 +27,9 @@ impl LogTable {
     pub fn take_over(&mut self, queue: &Queue, logs: impl Iterator<Item = Box<Log<Admitted>>>) -> Vec<LogNumber> {
         // A copy, since this shard may yet fail to start.
         let mut survivors: BTreeMap<_, _> = queue.handover().logs.clone();
-        self.slots.resize_with(queue.handover().numbers, || Slot { log: None, scheduled: false });
+        for _ in 0..queue.handover().numbers {
+            self.add_slot();
+        }
         let numbers = Vec::from_iter(logs.map(|mut log| {
             let survivor = survivors.get(&log.id).filter(|old| old.shared.is_continued_by(&log.shared)).cloned();
             let Some(Survivor { number, shared, options, losses }) = survivor else { return self.insert(log) };
@@ -35,8 +37,7 @@ impl LogTable {
             log.options = options;
             log.appends.losses = losses;
             log.continue_from(shared);
-            self.numbers.insert(log.id.clone(), number);
-            self.slots[number.0].log = Some(log);
+            self.place(number, log);
             number
         }));
         survivors.values().for_each(|deleted| deleted.shared.close());

@@ -32,13 +32,17 @@ const BURST_GAP_NS: u64 = 20_000_000;
 pub type Created = (LogId, Result<Option<NonZeroU64>, ManifestError>);
 
 struct Slot {
+    /// That of its present or last log.
+    number: LogNumber,
     log: Option<Box<Log<Admitted>>>,
     scheduled: bool,
 }
 
-/// Numbers are never reused: a late request for a freed log finds a deleted placeholder.
+/// Slots are reused, but numbers are not: a late request for a freed log finds a deleted placeholder.
 pub struct LogTable {
     slots: Vec<Slot>,
+    /// The next number of each free slot.
+    free: Vec<LogNumber>,
     placeholder: Box<Log<Admitted>>,
     numbers: BTreeMap<LogId, LogNumber>,
     creating: HashMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
@@ -46,7 +50,8 @@ pub struct LogTable {
     streak: (u32, u64),
     /// Deleted logs, with the state that callers' handles keep alive.
     deleted: VecDeque<(LogNumber, Weak<SharedLog>)>,
-    ready: VecDeque<LogNumber>,
+    /// The scheduled slots.
+    ready: VecDeque<usize>,
     mailbox: Mailbox<Created>,
 }
 
@@ -55,14 +60,20 @@ impl std::ops::Index<LogNumber> for LogTable {
 
     #[inline]
     fn index(&self, number: LogNumber) -> &Log<Admitted> {
-        self.slots[number.0].log.as_deref().unwrap_or(&self.placeholder)
+        match &self.slots[number.slot()] {
+            Slot { number: own, log: Some(log), .. } if *own == number => log,
+            _ => &self.placeholder,
+        }
     }
 }
 
 impl std::ops::IndexMut<LogNumber> for LogTable {
     #[inline]
     fn index_mut(&mut self, number: LogNumber) -> &mut Log<Admitted> {
-        self.slots[number.0].log.as_deref_mut().unwrap_or(&mut self.placeholder)
+        match &mut self.slots[number.slot()] {
+            Slot { number: own, log: Some(log), .. } if *own == number => log,
+            _ => &mut self.placeholder,
+        }
     }
 }
 
@@ -72,12 +83,33 @@ impl LogTable {
         let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
         placeholder.delete();
         let (slots, numbers, creating, streak, deleted, ready, mailbox) = Default::default();
-        LogTable { slots, placeholder, numbers, creating, streak, deleted, ready, mailbox }
+        LogTable { slots, free: Vec::new(), placeholder, numbers, creating, streak, deleted, ready, mailbox }
     }
 
-    /// Every number assigned so far.
-    pub fn numbers(&self) -> impl ExactSizeIterator<Item = LogNumber> + use<> {
-        (0..self.slots.len()).map(LogNumber)
+    /// The number of each slot. This visits them all.
+    pub fn numbers(&self) -> std::vec::IntoIter<LogNumber> {
+        Vec::from_iter(self.slots.iter().map(|slot| slot.number)).into_iter()
+    }
+
+    pub fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn number_in(&self, slot: usize) -> LogNumber {
+        self.slots[slot].number
+    }
+
+    fn add_slot(&mut self) -> LogNumber {
+        let number = LogNumber(self.slots.len());
+        self.slots.push(Slot { number, log: None, scheduled: false });
+        number
+    }
+
+    fn place(&mut self, number: LogNumber, log: Box<Log<Admitted>>) {
+        self.numbers.insert(log.id.clone(), number);
+        let slot = &mut self.slots[number.slot()];
+        assert!(slot.log.replace(log).is_none(), "two logs share a slot");
+        slot.number = number;
     }
 
     /// The number of live logs.
@@ -102,17 +134,16 @@ impl LogTable {
 
     pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
         log.shared.set_end_known(log.health.unreadable().is_none());
-        let number = LogNumber(self.slots.len());
-        self.numbers.insert(log.id.clone(), number);
-        self.slots.push(Slot { log: Some(log), scheduled: false });
+        let number = self.free.pop().unwrap_or_else(|| self.add_slot());
+        self.place(number, log);
         number
     }
 
     /// Queues a log for the event loop to run its operations and stage its appends.
     #[inline]
     pub fn schedule(&mut self, number: LogNumber) {
-        if !std::mem::replace(&mut self.slots[number.0].scheduled, true) {
-            self.ready.push_back(number);
+        if !std::mem::replace(&mut self.slots[number.slot()].scheduled, true) {
+            self.ready.push_back(number.slot());
         }
     }
 
@@ -127,8 +158,14 @@ impl LogTable {
         self.ready.len()
     }
 
+    pub fn all_scheduled(&self) -> Vec<LogNumber> {
+        self.ready.iter().map(|slot| self.number_in(*slot)).collect()
+    }
+
     pub fn pop_scheduled(&mut self) -> Option<LogNumber> {
-        self.ready.pop_front().inspect(|number| self.slots[number.0].scheduled = false)
+        let slot = &mut self.slots[self.ready.pop_front()?];
+        slot.scheduled = false;
+        Some(slot.number)
     }
 
     /// Rejects a log's queued appends after the first `kept`.
@@ -245,7 +282,8 @@ impl LogTable {
             if has_handles || self.has_work(number) || is_in_use(number) {
                 self.deleted.push_back((number, handles));
             } else {
-                self.slots[number.0].log = None;
+                self.slots[number.slot()].log = None;
+                self.free.extend(number.successor());
                 freed.push(number);
             }
         }
@@ -254,9 +292,9 @@ impl LogTable {
 
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self) {
-        for (number, Slot { log, scheduled }) in self.numbers().zip(&self.slots) {
-            let queued = self.ready.iter().filter(|ready| **ready == number).count();
-            assert_eq!(queued, usize::from(*scheduled), "log {} is not queued as marked", number.0);
+        for (number, Slot { log, scheduled, .. }) in self.numbers().zip(&self.slots) {
+            let queued = self.ready.iter().filter(|ready| **ready == number.slot()).count();
+            assert_eq!(queued, usize::from(*scheduled), "log {} is not queued as marked", number.slot());
             let Some(log) = log else { continue };
             let is_named = self.numbers.get(&log.id) == Some(&number);
             let is_deleted = self.deleted.iter().any(|(deleted, _)| *deleted == number);
@@ -265,7 +303,7 @@ impl LogTable {
             let bounds = log.shared.bounds();
             assert!(bounds.end <= log.appends.durable_end(), "{} shows records that are not durable", log.id);
         }
-        assert!(self.numbers.values().all(|number| self.slots[number.0].log.is_some()), "a named log was freed");
+        assert!(self.numbers.values().all(|number| self.slots[number.slot()].log.is_some()), "a named log was freed");
     }
 
     fn has_work(&self, number: LogNumber) -> bool {
@@ -276,7 +314,7 @@ impl LogTable {
             || gate.has_background_tasks()
             || gate.is_exclusive()
             || gate.has_waiting()
-            || self.slots[number.0].scheduled
+            || self.slots[number.slot()].scheduled
     }
 }
 

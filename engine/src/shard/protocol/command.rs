@@ -19,9 +19,24 @@ use crate::segment::time::Time;
 use std::sync::Arc;
 use std::time::Duration;
 
+const SLOT_BITS: u32 = 28;
+
 /// The number of a log in its shard. Never reused while the store is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogNumber(pub usize);
+
+impl LogNumber {
+    /// Its index in the shard's table. The higher bits count the earlier logs in that slot.
+    #[inline]
+    pub fn slot(self) -> usize {
+        self.0 & ((1 << SLOT_BITS) - 1)
+    }
+
+    /// The number of the next log in its slot.
+    pub(crate) fn successor(self) -> Option<LogNumber> {
+        self.0.checked_add(1 << SLOT_BITS).map(LogNumber)
+    }
+}
 
 pub type AppendAnswer = Result<Receipt, AppendError>;
 

@@ -19,7 +19,7 @@ pub struct Survivor {
 
 #[derive(Default)]
 pub struct Handover {
-    /// The count of log numbers that were ever assigned.
+    /// The count of slots in the table of logs.
     pub numbers: usize,
     pub logs: BTreeMap<LogId, Survivor>,
     /// Whether a running shard has taken the logs over.

@@ -49,7 +49,9 @@ impl<D: Disk> Recovery<'_, D> {
                 record.stage = Stage::Live(opening);
                 return Ok(Some((seq, record)));
             }
-            Ok(PreparedScan::Empty(Some(prepared))) => recovered.log.next.set_state(Successor::Ready(prepared)),
+            Ok(PreparedScan::Empty(Some(prepared))) => {
+                recovered.log.next.set_state(Successor::Ready(Box::new(prepared)))
+            }
             Ok(PreparedScan::Empty(None)) => {
                 recovered
                     .report

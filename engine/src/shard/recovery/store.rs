@@ -54,7 +54,7 @@ pub struct Opened<D> {
     pub store: StoreId,
     pub life: Life,
     /// Its logs, in the order of their ids.
-    pub logs: Vec<(LogId, LogRecord)>,
+    pub logs: Vec<(LogId, Arc<LogRecord>)>,
     /// Released files that can be removed now.
     pub released: Vec<FileRelease>,
     pub common: Arc<CommonState>,
@@ -210,7 +210,7 @@ pub fn elapsed<D: Disk>(disk: &D, started_ns: u64) -> Duration {
 pub async fn recover_all<D: Disk>(
     recovery: &Recovery<'_, D>,
     edits: &Edits,
-    logs: Vec<(LogId, LogRecord)>,
+    logs: Vec<(LogId, Arc<LogRecord>)>,
 ) -> Result<Vec<Recovered>, OpenError> {
     let most = recovery.config.descriptors_of_a_shard() / 2 / DESCRIPTORS_OF_A_RECOVERY;
     let at_once = RECOVERED_AT_ONCE.min(most).max(1);

@@ -7,7 +7,7 @@ use crate::log::preallocation::BYTES_MIN;
 use crate::segment::{checkpoint, index};
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, LogNumber, shard_of};
+use crate::shard::protocol::{Admitted, shard_of};
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError};
 
@@ -59,10 +59,10 @@ impl Segments {
             this.state = State::Collecting(0, Vec::new());
         }
         let State::Collecting(next, records) = &mut this.state else { return };
-        let end = (*next + LOGS_PER_TURN).min(core.logs.numbers().len());
+        let end = (*next + LOGS_PER_TURN).min(core.logs.slots());
         (std::mem::replace(next, end)..end)
-            .for_each(|number| encode(records, &core.logs[LogNumber(number)], INTERVAL_BYTES));
-        if end == core.logs.numbers().len() {
+            .for_each(|slot| encode(records, &core.logs[core.logs.number_in(slot)], INTERVAL_BYTES));
+        if end == core.logs.slots() {
             let records = std::mem::take(records);
             this.write(core, records);
         } else if !core.cx.has_tasks() {

@@ -22,6 +22,8 @@ use strandline_disk::{BLOCK, Disk, DiskError, Errno, OperationKind, files};
 const SHARE_BYTES_MIN: u64 = 32 << 10;
 const RELEASE_INTERVAL_NS: u64 = 1_000_000_000;
 
+const RELEASED_PER_TURN: usize = 512;
+
 impl Segments {
     /// Makes sure that `length` more bytes of the active segment are allocated.
     pub(super) fn allocate<D: Disk>(
@@ -95,12 +97,24 @@ impl Segments {
         let now_ns = core.cx.now().boot_ns;
         if core.cx.common.services.gauge.stage() == Stage::Calm
             || now_ns < self.release_after_ns
+            || !self.to_release.is_empty()
             || core.cx.is_closing()
         {
             return;
         }
         self.release_after_ns = now_ns + RELEASE_INTERVAL_NS;
-        for number in core.logs.numbers() {
+        self.to_release = 0..core.logs.slots();
+        self.continue_release(core);
+    }
+
+    /// Continues [`Segments::release_unused`] with some logs.
+    pub fn continue_release<D: Disk>(&mut self, core: &mut Core<D>) {
+        if self.to_release.len() > RELEASED_PER_TURN {
+            core.cx.woken().set();
+        }
+        for _ in 0..RELEASED_PER_TURN {
+            let Some(slot) = self.to_release.next().filter(|_| !core.cx.is_closing()) else { return };
+            let number = core.logs.number_in(slot);
             let log = &mut core.logs[number];
             let is_busy = log.gate.is_exclusive()
                 || log.gate.has_waiting()

@@ -76,6 +76,8 @@ pub struct Segments {
     preparing: Cell<usize>,
     /// The earliest time for freeing unused allocation again.
     release_after_ns: u64,
+    /// The slots that this has yet to visit.
+    to_release: std::ops::Range<usize>,
     checkpoints: checkpoint::Checkpoints,
     mailbox: Mailbox<(LogNumber, SegmentCompletion)>,
 }
@@ -96,8 +98,19 @@ impl Segments {
 
     /// Drops what is left of a freed log.
     pub fn forget<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
-        self.failed_seals.retain(|(log, _), _| *log != number);
+        self.prune_failed_seals(&core.logs, number);
         self.shrink_next(core); // The queue may have been waiting for this log's retry timer.
+    }
+
+    /// Forgets the failed seals of a log's segments that are gone, and returns the others.
+    fn prune_failed_seals(&mut self, logs: &LogTable, number: LogNumber) -> Vec<Seq> {
+        let own = self.failed_seals.range((number, Seq::default())..).take_while(|((log, _), _)| *log == number);
+        let (kept, gone): (Vec<Seq>, _) =
+            own.map(|((_, seq), _)| *seq).partition(|seq| logs[number].segments.get(*seq).is_some());
+        for seq in gone {
+            self.failed_seals.remove(&(number, seq));
+        }
+        kept
     }
 
     pub fn completion(&self) -> Option<(LogNumber, SegmentCompletion)> {

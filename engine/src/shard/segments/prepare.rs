@@ -99,7 +99,7 @@ impl Segments {
                     tracing::warn!(log = %log.id, %refusal, "the application rejected the next segment")
                 }
             }
-            log.next.set_state(Successor::Failed(cause, core.cx.now().boot_ns));
+            log.next.set_state(Successor::Failed(Box::new(cause), core.cx.now().boot_ns));
         }
         // Otherwise the file cache would have to search for it.
         let is_early = core.cx.descriptors.are_scarce() && log.backlog.has_used_journal() && !log.appends.has_queued();

@@ -119,7 +119,7 @@ impl Segments {
         match next.state() {
             Successor::Preparing => {}
             Successor::Failed(cause, at_ns) if core.cx.now().boot_ns.saturating_sub(*at_ns) < RETRY_NS => {
-                return match cause.clone() {
+                return match Unprepared::clone(cause) {
                     Unprepared::Disk(source) => rejection(&core.cx, log, source),
                     Unprepared::Host(refusal) => {
                         NoSpace::Rejected(AppendError::Host { log, reason: refusal.to_string() })

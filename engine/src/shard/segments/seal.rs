@@ -173,9 +173,8 @@ impl Segments {
     /// With `for_retention`, the log's oldest segment is sealed without a footer if the disk is still full.
     pub fn retry_seals<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, for_retention: bool) {
         let log = &core.logs[number];
-        self.failed_seals.retain(|(other, seq), _| *other != number || log.segments.get(*seq).is_some());
-        let due = self.failed_seals.iter().filter(|((other, _), error)| *other == number && error.is_retryable());
-        let due: Vec<Seq> = due.map(|((_, seq), _)| *seq).collect();
+        let mut due = self.prune_failed_seals(&core.logs, number);
+        due.retain(|seq| self.failed_seals[&(number, *seq)].is_retryable());
         if due.is_empty() || (log.health.is_failed() && !log.health.is_resumable()) || core.cx.is_closing() {
             return;
         }

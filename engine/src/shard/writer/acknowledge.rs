@@ -15,7 +15,7 @@ use crate::shard::segments::Segments;
 use crate::shard::segments::idle::schedule_mark;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use strandline_disk::prefetch::prefetch;
+
 use strandline_disk::{BLOCK, Disk};
 
 /// This many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
@@ -94,12 +94,10 @@ impl Writer {
                 if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {
                     core.cx.publish();
                 }
-                let ahead = |count: usize| frame.members.get(index + count).map(|(number, _)| &core.logs[*number]);
-                ahead(4).inspect(|log| prefetch(*log));
-                ahead(2).inspect(|log| log.prefetch_for_append()).inspect(|log| log.shared.prefetch_for_commit());
-                ahead(1)
-                    .and_then(|log| log.appends.flights().front())
-                    .inspect(|flight| prefetch(flight.staged.as_ptr()));
+                // The log's own state is still cached from staging.
+                if let Some((ahead, _)) = frame.members.get(index + 4) {
+                    core.logs[*ahead].shared.prefetch_for_commit();
+                }
                 self.complete_flight(core, segments, WriteDone { number, at, end, result: result.clone(), started_ns });
             }
         }
@@ -163,7 +161,8 @@ impl Writer {
             }
             self.spare_lists.push(flight.staged);
         }
-        let log = &core.logs[number];
+        let log = &mut core.logs[number];
+        log.appends.return_queues(&mut self.spare_queues);
         needs_flush |= log.has_unflushed() && log.appends.is_flush_urgent();
         if needs_flush {
             self.request_flush(&mut core.logs, number);

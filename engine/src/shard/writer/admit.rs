@@ -60,6 +60,7 @@ impl Writer {
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
         // A delay from back-pressure must not be blamed on background I/O.
         let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
+        log.appends.borrow_queues(&mut self.spare_queues);
         log.appends.enqueue(
             Queued { batch, receipt, arrival, start_ns, awaits_space, previous_store_time_ms, repairs, ticket },
             now.boot_ns,

@@ -158,7 +158,7 @@ impl Gatherer {
 
     #[inline]
     fn turn(&self, number: LogNumber) -> Option<Turn> {
-        if self.is_empty() { None } else { *self.turns.get(number.0)? }
+        if self.is_empty() { None } else { *self.turns.get(number.slot())? }
     }
 
     /// Whether waiting is likely to take a write of `bytes` past `break_even`, or to save a whole write.
@@ -205,10 +205,10 @@ impl Gatherer {
         };
         let due_ns = appends.queued().front().map_or(0, |first| first.start_ns.saturating_add(wait_ns));
         let bytes = appends.queued_bytes();
-        if self.turns.len() <= number.0 {
-            self.turns.resize(number.0 + 1, None);
+        if self.turns.len() <= number.slot() {
+            self.turns.resize(number.slot() + 1, None);
         }
-        let before = self.turns[number.0].replace(Turn { due_ns, gains, appends: appends.queued().len(), bytes });
+        let before = self.turns[number.slot()].replace(Turn { due_ns, gains, appends: appends.queued().len(), bytes });
         self.waiting_appends = self.waiting_appends + appends.queued().len() - before.map_or(0, |turn| turn.appends);
         self.waiting_bytes = self.waiting_bytes + bytes - before.map_or(0, |turn| turn.bytes);
         if before.is_none_or(|turn| turn.due_ns != due_ns) {
@@ -218,7 +218,7 @@ impl Gatherer {
     }
 
     pub fn remove(&mut self, number: LogNumber) {
-        if let Some(turn) = self.turns.get_mut(number.0).and_then(Option::take) {
+        if let Some(turn) = self.turns.get_mut(number.slot()).and_then(Option::take) {
             self.by_due.remove(&(turn.due_ns, number));
             self.waiting_appends -= turn.appends;
             self.waiting_bytes -= turn.bytes;
@@ -245,8 +245,8 @@ impl Gatherer {
     }
 
     #[cfg(feature = "simulation")]
-    pub fn check_invariants(&self) {
-        let turns = self.turns.iter().enumerate().filter_map(|(number, turn)| Some((LogNumber(number), (*turn)?)));
+    pub fn check_invariants(&self, logs: &crate::shard::log_table::LogTable) {
+        let turns = self.turns.iter().enumerate().filter_map(|(slot, turn)| Some((logs.number_in(slot), (*turn)?)));
         assert_eq!(self.by_due, turns.clone().map(|(number, turn)| (turn.due_ns, number)).collect());
         assert_eq!(self.waiting_appends, turns.clone().map(|(_, turn)| turn.appends).sum::<usize>());
         assert_eq!(

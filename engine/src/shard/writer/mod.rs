@@ -22,6 +22,7 @@ pub use acknowledge::Acknowledged;
 pub use admit::refusal;
 
 use crate::config::CheckedConfig;
+use crate::log::SpareQueues;
 use crate::log::rate::Rate;
 use crate::log::{Log, Staged};
 use crate::route::{Load, Plan};
@@ -93,6 +94,7 @@ pub struct Writer {
     observer: Observer,
     // Reused, so that a commit does not allocate.
     spare_lists: Vec<Vec<Staged>>,
+    spare_queues: SpareQueues,
     /// Payload buffers that were copied and go back to the pool.
     spent: Vec<Vec<u8>>,
     mailbox: Mailbox<WriterCompletion>,
@@ -199,6 +201,7 @@ impl Writer {
 
     /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
     pub fn run_background<D: Disk>(&mut self, core: &mut Core<D>) {
+        self.journal.renew_ends(core);
         let write_back_ns = self.write_back.run(core, &self.mailbox, &self.journal, self.last_commit_ns);
         let last_commit_ns = if self.direct.is_busy() { core.cx.now().boot_ns } else { self.last_commit_ns };
         self.deadline_ns =
@@ -213,7 +216,7 @@ impl Writer {
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self, logs: &LogTable) {
         self.journal.check_invariants();
-        self.gatherer.check_invariants();
+        self.gatherer.check_invariants(logs);
         self.write_back.check_invariants(logs, self.journal.tail());
     }
 

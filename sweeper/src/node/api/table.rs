@@ -87,7 +87,9 @@ impl Node {
         let log = self.ensure(&mut session, topic, 1, &policy, actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
         let table = {
             let mut tables = lock(&self.common.tables.0);
-            tables.retain(|_, table| table.strong_count() > 0);
+            if tables.len() == tables.capacity() {
+                tables.retain(|_, table| table.strong_count() > 0);
+            }
             let open = tables.get(topic).and_then(Weak::upgrade).filter(|table| table.log.is_same(&log));
             let table = open.unwrap_or_else(|| Materialized::new(log));
             tables.insert(topic.clone(), Arc::downgrade(&table));

@@ -54,8 +54,8 @@ fn open_store(options: Options) -> Result<Opened> {
     owner.load_atomic_writes(&drive)?;
     owner.recover();
     drive.check_host();
-    if let Ok(inventory) = drive.store.inventory() {
-        drive.check_files(&Vec::from_iter(inventory.values().flatten()));
+    if let Ok(logs) = strandline::pending::block_on(drive.store.list_logs()) {
+        drive.check_files(&Vec::from_iter(&logs));
     }
     Ok((owner, drive))
 }

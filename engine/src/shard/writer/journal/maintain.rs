@@ -13,6 +13,7 @@ use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, transfer};
 
 /// After a failure, the first commit that is this much later triggers another attempt.
 const RETRY_NS: u64 = 1_000_000_000;
+const RENEWED_PER_TURN: usize = 256;
 const FILL_IDLE_NS: u64 = 20_000_000;
 const FILL_PIECE_BYTES: u64 = 256 << 10;
 /// The bytes zeroed at once between commits. Large enough to delay fewer than 1% of unbatched appends.
@@ -129,7 +130,7 @@ impl Journal {
         {
             self.maintenance.checkpointed_commit_ns = last_commit_ns;
             // The recorded ends are about to be overwritten. If they alone filled the ring, this would never stop.
-            if has_commits || ((core.logs.numbers().len() * ENTRY_BYTES) as u64) < header.capacity / 2 {
+            if has_commits || ((core.logs.slots() * ENTRY_BYTES) as u64) < header.capacity / 2 {
                 self.note_all_durable(core);
             }
             self.checkpoint(cx, mailbox, tail, false);
@@ -208,8 +209,20 @@ impl Journal {
         !self.maintenance.is_running
     }
 
-    fn note_all_durable<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
-        for number in logs.numbers() {
+    fn note_all_durable<D: Disk>(&mut self, core: &Core<D>) {
+        let first = if self.ends.renewal.is_empty() { 0 } else { self.ends.renewal.start };
+        self.ends.renewal = first..first + core.logs.slots();
+        self.renew_ends(core);
+    }
+
+    /// Continues [`Journal::note_all_durable`] with some logs.
+    pub fn renew_ends<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+        if self.ends.renewal.len() > RENEWED_PER_TURN {
+            cx.woken().set();
+        }
+        for _ in 0..RENEWED_PER_TURN {
+            let Some(slot) = self.ends.renewal.next() else { return };
+            let number = logs.number_in(slot % logs.slots());
             let log = &logs[number];
             if log.backlog.resident_bytes() == 0
                 && !log.segments.is_clean()

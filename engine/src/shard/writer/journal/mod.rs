@@ -82,9 +82,12 @@ struct OpenFrame {
 /// nothing follows them.
 #[derive(Default)]
 struct PendingEnds {
-    queue: VecDeque<LogNumber>,
+    /// Their slots.
+    queue: VecDeque<usize>,
     is_queued: Vec<bool>,
     since_ns: u64,
+    /// The slots that are still to be queued again after a checkpoint. They wrap around.
+    renewal: Range<usize>,
 }
 
 #[derive(Default)]
@@ -210,15 +213,15 @@ impl Journal {
 
     /// Queues the log's durable end to be recorded in one of the next frames.
     pub fn note_durable(&mut self, number: LogNumber, now_ns: u64) {
-        let PendingEnds { queue, is_queued, since_ns } = &mut self.ends;
-        if is_queued.len() <= number.0 {
-            is_queued.resize(number.0 + 1, false);
+        let PendingEnds { queue, is_queued, since_ns, .. } = &mut self.ends;
+        if is_queued.len() <= number.slot() {
+            is_queued.resize(number.slot() + 1, false);
         }
-        if self.ring.is_some() && !std::mem::replace(&mut is_queued[number.0], true) {
+        if self.ring.is_some() && !std::mem::replace(&mut is_queued[number.slot()], true) {
             if queue.is_empty() {
                 *since_ns = now_ns;
             }
-            queue.push_back(number);
+            queue.push_back(number.slot());
         }
     }
 
@@ -303,9 +306,10 @@ impl Journal {
     fn add_ends(&mut self, logs: &LogTable) {
         let wanted = if self.open.members.is_empty() { usize::MAX } else { self.open.members.len() + EXTRA_ENDS };
         for _ in 0..wanted.min(self.space().len() / ENTRY_BYTES) {
-            let Some(number) = self.ends.queue.pop_front() else { break };
-            self.ends.is_queued[number.0] = false;
-            let (log, end) = (&logs[number], logs[number].appends.durable_end());
+            let Some(slot) = self.ends.queue.pop_front() else { break };
+            self.ends.is_queued[slot] = false;
+            let log = &logs[logs.number_in(slot)];
+            let end = log.appends.durable_end();
             let active = log.active_in_manifest().map(|active| active.uid);
             if let Some(uid) = active.or_else(|| Some(log.segments.idle()?.file.uid)) {
                 self.open.builder.push(Entry { uid, position: DATA_START, length: 0, epoch: log.meta.epoch(), end });

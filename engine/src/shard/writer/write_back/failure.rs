@@ -150,7 +150,9 @@ impl WriteBack {
     /// Rejects the appends that wait for a job which got no descriptor.
     fn reject_blocked<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, source: &DiskError) {
         let awaited = self.awaited.take(&number);
-        for number in core.logs.numbers().filter(|other| self.is_saturated || awaited == Some(*other)) {
+        // A log that waits for the buffer stays scheduled.
+        let blocked = if self.is_saturated { core.logs.all_scheduled() } else { Vec::new() };
+        for number in blocked.into_iter().chain(awaited) {
             if core.logs[number].appends.has_queued() {
                 let error = AppendError::Rouse { log: core.logs[number].id.clone(), source: source.clone() };
                 core.reject_queued(number, &core.cx.descriptors.explain_append(error));

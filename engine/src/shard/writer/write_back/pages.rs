@@ -80,18 +80,25 @@ impl Pages {
     }
 
     fn free(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
-        self.unlisted.drain(..).for_each(|page| self.pool.put(page));
+        for page in self.unlisted.drain(..) {
+            recycle(page, &mut self.pool, payloads);
+        }
         while self.is_over_budget(logs)
             && let Some(Reverse(oldest)) = self.cached.pop()
         {
             self.cached_bytes -= oldest.memory;
-            logs[oldest.number].shared.tail.evict_through(oldest.first, oldest.address, |page| {
-                if page.is_payload() {
-                    payloads.extend(Arc::into_inner(page.bytes).map(|bytes| bytes.into_buffer()));
-                } else {
-                    self.pool.put(page);
-                }
-            });
+            logs[oldest.number]
+                .shared
+                .tail
+                .evict_through(oldest.first, oldest.address, |page| recycle(page, &mut self.pool, payloads));
         }
+    }
+}
+
+fn recycle(page: Page, pool: &mut PagePool, payloads: &mut Vec<Vec<u8>>) {
+    if page.is_payload() {
+        payloads.extend(Arc::into_inner(page.bytes).map(|bytes| bytes.into_buffer()));
+    } else {
+        pool.put(page);
     }
 }

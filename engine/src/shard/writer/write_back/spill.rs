@@ -196,9 +196,9 @@ impl WriteBack {
         let Some(ring) = self.spill.ring.clone().filter(|_| !self.spill.is_running) else { return };
         let bytes_max =
             if is_behind { ring.header.frame_bytes } else { ring.header.frame_bytes.min(PACED_FRAME_BYTES) };
-        let (mut members, mut bytes, count) = (Vec::new(), FRAME_HEADER_BYTES, core.logs.numbers().len());
+        let (mut members, mut bytes, count) = (Vec::new(), FRAME_HEADER_BYTES, core.logs.slots());
         for _ in 0..count.min(SCANNED_MAX) {
-            let number = LogNumber(self.spill.cursor % count);
+            let number = core.logs.number_in(self.spill.cursor % count);
             let log = &mut core.logs[number];
             if log.backlog.lsn().is_some_and(|lsn| lsn < completed && self.waiting.contains_key(&(lsn, number)))
                 && self.spill.accepts(log)
@@ -214,7 +214,7 @@ impl WriteBack {
                 bytes += length + ENTRY_BYTES;
                 members.push(Member { number, entry, image });
             }
-            self.spill.cursor = number.0 + 1;
+            self.spill.cursor = number.slot() + 1;
         }
         if members.is_empty() {
             return core.cx.woken().set(); // The next turn looks further.
