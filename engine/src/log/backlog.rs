@@ -126,7 +126,11 @@ impl Backlog {
     /// takes.
     #[inline]
     pub fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
-        self.extend(start, entry.len());
+        assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
+        if self.resident == 0 {
+            self.start = start;
+        }
+        (self.bytes, self.resident) = (self.bytes + entry.len(), self.resident + entry.len());
         let before = self.memory;
         self.writer.take_if(|writer| writer.remaining() < entry.len());
         let writer = self.writer.get_or_insert_with(|| {
@@ -147,32 +151,6 @@ impl Backlog {
             self.is_in_tail_cache = true;
         }
         self.memory - before
-    }
-
-    /// Like [`Backlog::push`], for a batch that stays in its producer's buffer.
-    pub fn adopt(&mut self, page: Page, pool: &PagePool, tail: Option<&TailCache>) -> usize {
-        self.extend(page.start, page.length());
-        self.writer = None;
-        if let Some(last) = self.pages.back_mut() {
-            last.closed_at = pool.clock;
-        }
-        if let Some(tail) = tail {
-            tail.push(page.clone());
-        }
-        let memory = page.memory();
-        self.memory += memory;
-        self.pages.push_back(page);
-        memory
-    }
-
-    #[inline]
-    fn extend(&mut self, start: Cursor, bytes: usize) {
-        assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
-        if self.resident == 0 {
-            self.start = start;
-        }
-        self.bytes += bytes;
-        self.resident += bytes;
     }
 
     pub fn into_pages(self) -> VecDeque<Page> {
@@ -302,7 +280,10 @@ impl Image {
     /// The position and header of each batch, including empty ones, of an image that is in memory.
     pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
         let data = self.span.clone();
-        let all = self.pages.iter().flat_map(Page::batches);
+        let all = self
+            .pages
+            .iter()
+            .flat_map(|page| page.headers(0).map(|(at, header)| (page.start.position.plus(at), header)));
         all.filter(move |(position, ..)| data.contains(position))
     }
 
@@ -319,9 +300,10 @@ impl Image {
         };
         put(self.span.start, self.prefix.as_ref().expect("a job reads the prefix first"));
         let pages = &self.pages[self.pages.partition_point(|page| page.end() <= from)..];
-        for page in pages.iter().take_while(|page| page.start.position < to) {
-            page.write(self.uid, &mut put);
-        }
+        pages
+            .iter()
+            .take_while(|page| page.start.position < to)
+            .for_each(|page| put(page.start.position, page.bytes.as_slice()));
     }
 }
 

@@ -4,7 +4,6 @@ use super::backlog::Cursor;
 use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::{BatchHeader, HEADER_BYTES};
 use crate::id::Offset;
-use crate::id::Uid;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -47,7 +46,7 @@ impl Page {
         Page { start, closed_at: u64::MAX, bytes: Arc::new(AppendOnly::new(bytes, PageMeta::default())) }
     }
 
-    /// A batch in its producer's buffer.
+    /// A batch in its producer's buffer. Only readers can use such a page.
     pub fn of_payload(position: Position, header: BatchHeader, buffer: Vec<u8>, payload_start: usize) -> Page {
         let meta = PageMeta { header: Some(Box::new((header, payload_start))), ..PageMeta::default() };
         Page {
@@ -62,36 +61,7 @@ impl Page {
     }
 
     pub fn end(&self) -> Position {
-        self.start.position.plus(self.length())
-    }
-
-    /// Its length in the segment.
-    pub fn length(&self) -> usize {
-        match self.bytes.meta.header.as_deref() {
-            Some((header, _)) => header.total_length(),
-            None => self.bytes.as_slice().len(),
-        }
-    }
-
-    /// Passes its bytes to `put`, as they belong in the segment `uid`.
-    pub fn write(&self, uid: Uid, mut put: impl FnMut(Position, &[u8])) {
-        let at = self.start.position;
-        let Some((header, payload_start)) = self.bytes.meta.header.as_deref() else {
-            return put(at, self.bytes.as_slice());
-        };
-        let payload = &self.bytes.as_slice()[*payload_start..][..header.payload_bytes as usize];
-        let unpadded = HEADER_BYTES + payload.len();
-        put(at, &header.encode(uid, at));
-        put(at.plus(HEADER_BYTES), payload);
-        put(at.plus(unpadded), &[0; HEADER_BYTES][..header.total_length() - unpadded]);
-    }
-
-    /// The position and header of each batch, including empty ones.
-    pub fn batches(&self) -> Vec<(Position, BatchHeader)> {
-        match self.bytes.meta.header.as_deref() {
-            Some((header, _)) => vec![(self.start.position, *header)],
-            None => self.headers(0).map(|(at, header)| (self.start.position.plus(at), header)).collect(),
-        }
+        self.start.position.plus(self.bytes.as_slice().len())
     }
 
     pub fn memory(&self) -> usize {
@@ -104,7 +74,7 @@ impl Page {
 
     /// The index and header of each batch, including empty ones, from index `at` on.
     #[inline]
-    fn headers(&self, mut at: usize) -> impl Iterator<Item = (usize, BatchHeader)> {
+    pub fn headers(&self, mut at: usize) -> impl Iterator<Item = (usize, BatchHeader)> {
         let bytes = self.bytes.as_slice();
         std::iter::from_fn(move || {
             let header = BatchHeader::decode_trusted(bytes.get(at..)?)?;

@@ -29,9 +29,6 @@ const PAD_FRACTION: usize = 8;
 const GATHERED_FRACTION: u32 = 10;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
-
-/// The same for a backlog.
-const BACKLOG_ADOPTS_FROM_BYTES: usize = 4 << 10;
 /// A smaller direct write among other logs is cached only if its log was read. That saves memory.
 const CACHE_UNREAD_FROM_BYTES: usize = 192 << 10;
 /// Batches of this size wake the shard during a commit, if enough are in flight for another frame.
@@ -49,21 +46,15 @@ impl Writer {
         let (count, length) = select_batches(log, space.len());
         let fills_another = self.router.outstanding() >= 2 * PIPELINE_BYTES && length >= count * WAKE_FROM_BYTES;
         self.demand.pipelining |= are_large(count, length) || fills_another;
-        let adopts = length >= count * BACKLOG_ADOPTS_FROM_BYTES && fill_their_buffers(log, count, length);
-        let mut adopted = Vec::new();
-        let staged = self.spare_lists.pop().unwrap_or_default();
-        let mut flight = encode_batches(cx, log, count, space, staged, |position, header, batch| {
-            if adopts {
-                adopted.push(Page::of_payload(position, *header, batch.buffer, batch.payload_start.into()));
-            } else {
-                self.spent.push(payloads::trimmed(batch.buffer));
-            }
-        });
+        let mut flight =
+            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, batch| {
+                self.spent.push(payloads::trimmed(batch.buffer))
+            });
         if count == 0 {
             encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight);
         }
         let (position, length) = (start.position, flight.end.since(start.position) as usize);
-        self.write_back.push(cx, (log, number), start, &space[..length], adopted);
+        self.write_back.push(cx, (log, number), start, &space[..length], count == 0);
         let level = flight.level().unwrap_or(Level::Durable);
         self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset }, level);
         log.appends.begin_write(Flight { entry: Some(start), durable: true, ..flight });
@@ -256,12 +247,6 @@ fn pipeline_share(log: &Log<Admitted>, active: &Active) -> usize {
     }
     let outstanding = log.appends.queued_bytes() + active.staged_end().since(active.written_end()) as usize;
     (outstanding / 5).max(2 * PIPELINE_BYTES)
-}
-
-/// Whether the buffers of the next batches waste no more of the write-back buffer than pages would.
-fn fill_their_buffers(log: &Log<Admitted>, count: usize, length: usize) -> bool {
-    let capacity: usize = log.appends.queued().iter().take(count).map(|queued| queued.batch.buffer.capacity()).sum();
-    capacity <= length + length / 4
 }
 
 /// Whether a few more batches like these would be worth a pipelined write.

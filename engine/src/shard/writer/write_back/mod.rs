@@ -13,10 +13,8 @@ mod spill;
 use super::WriterCompletion;
 use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
-use crate::format::batch::HEADER_BYTES;
 use crate::log::Log;
 use crate::log::backlog::{Cursor, Image, NO_LSN};
-use crate::log::page::Page;
 use crate::log::rate::Rate;
 use crate::log::spilled::Spilled;
 use crate::route::Plan;
@@ -171,7 +169,7 @@ impl WriteBack {
         !self.is_busy() && self.waiting.is_empty() && !(self.spill.has_file() && self.spill.is_empty())
     }
 
-    /// Adds a journal entry to a log's backlog: the `adopted` buffers of its batches, or else a copy.
+    /// Adds a journal entry to a log's backlog.
     #[inline]
     pub fn push<D: Disk>(
         &mut self,
@@ -179,7 +177,7 @@ impl WriteBack {
         (log, number): (&mut Log<Admitted>, LogNumber),
         start: Cursor,
         entry: &[u8],
-        adopted: Vec<Page>,
+        is_mark: bool,
     ) {
         if log.backlog.resident_bytes() == 0 {
             let (spilled, key) = ((NO_LSN, number), (start.lsn, number));
@@ -187,19 +185,13 @@ impl WriteBack {
                 self.held.insert(key);
             } else {
                 // A durable marker means that the log is idle, so its backlog is due, unless it can be spilled.
-                let is_due = entry.len() == HEADER_BYTES && !self.spill.has_file();
+                let is_due = is_mark && !self.spill.has_file();
                 self.waiting.insert(key, if is_due { 0 } else { cx.now().boot_ns });
             }
         }
         let tail = log.is_cached.get().then_some(&log.shared.tail);
         self.pages.pool.clock += tail.map_or(0, |_| entry.len() as u64);
-        if adopted.is_empty() {
-            self.memory += log.backlog.push(start, entry, &mut self.pages.pool, tail);
-        }
-        for mut page in adopted {
-            page.start.lsn = start.lsn;
-            self.memory += log.backlog.adopt(page, &self.pages.pool, tail);
-        }
+        self.memory += log.backlog.push(start, entry, &mut self.pages.pool, tail);
         let bytes = log.backlog.bytes();
         if bytes < BEFORE_ROLL_BYTES || log.backlog.is_large {
             return;
