@@ -5,6 +5,7 @@ mod enforcement;
 mod fields;
 mod internal;
 mod named;
+mod queue;
 mod ratio;
 mod rules;
 mod setters;
@@ -25,6 +26,7 @@ pub use named::{
     FORMAT_6_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName,
     PolicyNameError, RETENTION_HOLD, TopicPolicy,
 };
+pub use queue::{BACKLOG_FIELD, CONSUMED_FIELD};
 pub use ratio::{RATIO_MAX, Ratio};
 pub use rules::{RULES_FIELD, RetentionRules};
 pub use tiering::{TIERING_FIELDS, Tiering};

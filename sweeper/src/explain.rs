@@ -25,16 +25,25 @@ pub(crate) struct Explainer<'a> {
 impl Explainer<'_> {
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
-        let snapshot = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
+        let snapshot =
+            self.limits.source(self.store, self.pins).read_logs([log.clone()])?.with_oversized_sealed(self.store);
         let found = snapshot.logs.iter().zip(&snapshot.infos).find(|(kept, _)| kept.id == *log);
         Ok(found.map(|(kept, info)| {
-            let explained = decide::explain_under(
+            let mut explained = decide::explain_under(
                 snapshot.rules.of(&kept.id),
                 kept,
                 &now,
                 &self.schedule,
                 write_rate(self.store, kept, info, &now),
             );
+            if let Some(consumed) = snapshot.rules.consumed.get(log) {
+                for (segment, explained) in kept.segments.iter().zip(&mut explained.segments) {
+                    explained.window.earliest_ms = Some(now.ms);
+                    if segment.end > consumed.end {
+                        explained.pins.push((consumed.holder.to_string(), 0));
+                    }
+                }
+            }
             let backoff = self.backoff.lock().of(log).copied();
             LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, backoff), ..explained }
         }))

@@ -88,6 +88,15 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
+    /// Drops what the workers remember of a deleted topic.
+    pub(crate) fn forget(&self, topic: &strandline::Topic) {
+        self.backoff.lock().retain(|log| log.topic != *topic);
+        self.retention.edit_counts(|counts| {
+            counts.expired.remove(topic);
+            counts.unresolved.remove(topic);
+        });
+    }
+
     /// Starts the workers. Each runs its first pass immediately.
     ///
     /// ```

@@ -3,8 +3,8 @@
 use crate::inert_configs::{self, Kind};
 use crate::produce_rules::{self, AFTER_MS, BEFORE_MS, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_TYPE};
 use std::fmt;
-use strandline::policy::RULES_FIELD;
 use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
+use strandline::policy::{BACKLOG_FIELD, CONSUMED_FIELD, RULES_FIELD};
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, Store, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Origin, Setting};
@@ -50,7 +50,7 @@ const CLEANUP: &str = "cleanup.policy";
 const DELETE_FIRST: &str = "delete,compact";
 
 /// Each topic config's Kafka name, policy field and type.
-pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
+pub(crate) const SETTINGS: [(&str, &str, Kind); 21] = [
     (COMPRESSION, COMPRESSION, Kind::Text),
     (MESSAGE_BYTES, MESSAGE_BYTES, Kind::Int),
     (TIMESTAMP_TYPE, TIMESTAMP_TYPE, Kind::Text),
@@ -58,6 +58,8 @@ pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
     (BEFORE_MS, BEFORE_MS, Kind::Long),
     (AFTER_MS, AFTER_MS, Kind::Long),
     (RULES_FIELD, RULES_FIELD, Kind::Text),
+    (CONSUMED_FIELD, CONSUMED_FIELD, Kind::Boolean),
+    ("backlog.max.bytes", BACKLOG_FIELD, Kind::Long),
     (CLEANUP, "cleanup", Kind::List),
     ("delete.retention.ms", "delete_retention_ms", Kind::Long),
     ("local.retention.bytes", "remote.local_max_bytes", Kind::Long),
@@ -265,8 +267,11 @@ pub(crate) fn describe(
 ) -> Vec<ConfigEntry> {
     // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
     let (stored, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
+    // Kafka has no such configs, so they are listed only where they are set.
+    let is_set = |field: &str| stored.fields.host.contains_key(field) || stored.global.host.contains_key(field);
     SETTINGS
         .iter()
+        .filter(|(_, field, _)| ![CONSUMED_FIELD, BACKLOG_FIELD].contains(field) || is_set(field))
         .map(|(name, field, kind)| {
             let short = short_segment_ms(stored).filter(|_| *name == SEGMENT_MS);
             let short_from = |from| short.filter(|(_, source)| *source == from).map(|(ms, _)| ms.to_string());

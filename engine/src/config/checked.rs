@@ -117,6 +117,19 @@ impl Config {
         Ok(CheckedConfig(self, Extras::default()))
     }
 
+    /// Raises `batch_bytes_max` to at least `bytes`, and the sizes that depend on it.
+    #[doc(hidden)]
+    pub fn allow_batches_of(&mut self, bytes: u32) {
+        self.batch_bytes_max = self.batch_bytes_max.max(bytes);
+        // `check` refuses a larger batch.
+        let on_disk =
+            (u64::from(self.batch_bytes_max.min(64 << 20)) + HEADER_BYTES as u64).next_multiple_of(BLOCK as u64);
+        self.commit_bytes_max = self.commit_bytes_max.max(on_disk as u32 + 3 * BLOCK as u32);
+        self.segment_bytes = self.segment_bytes.max(segment_bytes_for(on_disk).next_power_of_two());
+        self.outstanding_bytes_max = self.outstanding_bytes_max.max(2 * on_disk as usize);
+        self.arena_bytes = self.arena_bytes.max(arena_bytes_for(self.commit_bytes_max.into()) as usize);
+    }
+
     fn check_descriptors(&self) -> Result<(), ConfigError> {
         let idle_ms = self.idle_close_after.map_or(1, |after| after.as_millis().try_into().unwrap_or(u64::MAX));
         in_range("idle_close_after (ms)", idle_ms, 1, u64::MAX / 1_000_000)?;

@@ -1,5 +1,6 @@
 //! Error types, one per kind of operation. Messages name the cause and, where possible, the fix.
 
+mod backlog;
 mod manifest;
 mod operation;
 mod orphan;
@@ -308,8 +309,8 @@ pub enum AppendError {
         /// The log.
         log: LogId,
     },
-    /// The application refused to register the next segment.
-    #[error("log {log}: the application refused to register the next segment: {reason}")]
+    /// The application refused to register the next segment, or the [backlog is full](AppendError::is_backlog_full).
+    #[error("log {log}: {}{reason}", backlog::context_of(reason))]
     Host {
         /// The log.
         log: LogId,

@@ -24,6 +24,38 @@ pub struct Record<'a> {
     pub timestamp_ms: Option<i64>,
 }
 
+impl<'a> Record<'a> {
+    /// A record with only a value.
+    #[must_use]
+    pub fn new(value: &'a (impl AsRef<[u8]> + ?Sized)) -> Record<'a> {
+        Record { value: Some(value.as_ref()), ..Record::default() }
+    }
+
+    /// A record that deletes a key from a compacted topic.
+    #[must_use]
+    pub fn tombstone(key: &'a (impl AsRef<[u8]> + ?Sized)) -> Record<'a> {
+        Record::default().with_key(key)
+    }
+
+    /// Sets the key.
+    #[must_use]
+    pub fn with_key(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Record<'a> {
+        Record { key: Some(key.as_ref()), ..self }
+    }
+
+    /// Sets the headers.
+    #[must_use]
+    pub fn with_headers(self, headers: &'a [Header<'a>]) -> Record<'a> {
+        Record { headers, ..self }
+    }
+
+    /// Sets the client timestamp, in Unix milliseconds.
+    #[must_use]
+    pub fn with_timestamp_ms(self, timestamp_ms: i64) -> Record<'a> {
+        Record { timestamp_ms: Some(timestamp_ms), ..self }
+    }
+}
+
 /// A record header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header<'a> {

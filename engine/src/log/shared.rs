@@ -132,6 +132,11 @@ impl SharedLog {
         self.refusals.load(Ordering::Acquire)
     }
 
+    pub fn mark_deleted(&self) {
+        self.access.is_deleted.store(true, Ordering::Release);
+        self.close();
+    }
+
     /// Routes all further reads to the shard, which reports that the log is closed or deleted.
     pub fn close(&self) {
         self.open.store(false, Ordering::Release);

@@ -34,6 +34,8 @@ pub struct Log<A> {
     pub gate: OperationGate,
     /// Whether all its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
     pub is_cached: Cell<bool>,
+    /// Its backlog is within its limit at this count of policy changes, until it has accepted this many bytes.
+    pub next_limit_check: Cell<(u64, u64)>,
     /// What other threads see.
     pub shared: Arc<SharedLog>,
 }
@@ -54,6 +56,7 @@ impl<A> Log<A> {
             health,
             gate,
             is_cached,
+            next_limit_check: Cell::default(),
             shared,
         };
         log.appends.reset_to(log.meta.start());
@@ -277,7 +280,7 @@ impl<A> Log<A> {
     /// Marks the log deleted and forgets its files.
     pub fn delete(&mut self) {
         self.meta.delete();
-        self.shared.close();
+        self.shared.mark_deleted();
         self.segments.clear();
         self.next.clear();
         self.appends.void_receipts(Offset(0));

@@ -97,6 +97,7 @@ impl Enforcement {
             matches!(policy.max_age_ms, Bound::Is(_))
                 || matches!(policy.max_bytes, Bound::Is(_))
                 || policy.cleanup.is_some_and(Cleanup::compacts)
+                || policy.expires_consumed() == Some(true)
         };
         let mut bound = policies.bindings.values().filter_map(|name| policies.definitions.get(name));
         !self.is_enforced.load(Relaxed) && (removes(&self.defaults().under(&policies.global)) || bound.any(removes))

@@ -2,8 +2,8 @@
 //! share these checks. Validation is strict, and each error names the field, its value and the fix.
 
 use super::{
-    Bound, Cleanup, FORMAT_3_LEVEL, FORMAT_4_LEVEL, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules,
-    tiering,
+    BACKLOG_FIELD, Bound, CONSUMED_FIELD, Cleanup, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_6_LEVEL, Policy, RATIO_MAX,
+    RULES_FIELD, Ratio, TIERING_FIELDS, rules, tiering,
 };
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -43,7 +43,11 @@ const OWN: [(&str, u32); 8] = [
 ];
 
 fn own_fields<'a>() -> impl Iterator<Item = (&'a str, u32)> {
-    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([(RULES_FIELD, FORMAT_4_LEVEL)])
+    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([
+        (RULES_FIELD, FORMAT_4_LEVEL),
+        (CONSUMED_FIELD, FORMAT_6_LEVEL),
+        (BACKLOG_FIELD, FORMAT_6_LEVEL),
+    ])
 }
 
 /// Whether `name` is a built-in policy field other than the [`TIERING_FIELDS`].
@@ -261,7 +265,9 @@ impl Fields {
                 Some((CLEANUP, _)) => policy.cleanup = Some(cleanup(name, value)?),
                 Some((DIRTY_RATIO, _)) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
                 Some((RULES_FIELD, _)) => drop(policy.host.insert(name.clone(), rules::parse(value)?)),
-                Some((_, FORMAT_3_LEVEL)) => drop(policy.host.insert(name.clone(), tiering::parse(name, value)?)),
+                Some((_, FORMAT_3_LEVEL | FORMAT_6_LEVEL)) => {
+                    drop(policy.host.insert(name.clone(), tiering::parse(name, value)?))
+                }
                 Some((own, _)) => *bound_of(&mut policy, own) = bound(name, value)?,
             }
         }
@@ -272,9 +278,13 @@ impl Fields {
 /// Checks the constraints that remain once each field is well-formed.
 fn check_constraints(policy: Policy) -> Result<Policy, FieldError> {
     policy.check_tiering(None)?;
-    if let Some(rules) = policy.rules().filter(|_| policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()) {
+    let later =
+        [RULES_FIELD, CONSUMED_FIELD, BACKLOG_FIELD].into_iter().find_map(|name| policy.host.get_key_value(name));
+    if policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()
+        && let Some((field, value)) = later
+    {
         let reason = "the policy has too many fields to be stored: remove one".to_owned();
-        return Err(FieldError::Host { field: RULES_FIELD.to_owned(), value: rules.name().to_owned(), reason });
+        return Err(FieldError::Host { field: field.clone(), value: value.clone().unwrap_or_default(), reason });
     }
     if let Bound::Is(value) = policy.segment_max_age_ms
         && value < SEGMENT_MAX_AGE_MS_MIN

@@ -1,5 +1,6 @@
 //! The policy fields of tiered storage. [`Policy`] cannot grow, so they are kept as text in [`Policy::host`].
 
+use super::CONSUMED_FIELD;
 use super::{Bound, Cleanup, DefaultRetention, FieldError, FieldValue, Policies, Policy};
 use crate::id::Topic;
 use std::time::Duration;
@@ -66,12 +67,12 @@ impl Policy {
         self.with_text(LOCAL_MAX_BYTES, bytes)
     }
 
-    fn with_text(mut self, field: &str, value: impl ToString) -> Policy {
+    pub(super) fn with_text(mut self, field: &str, value: impl ToString) -> Policy {
         self.host.insert(field.to_owned(), Some(value.to_string()));
         self
     }
 
-    fn bound(&self, field: &str) -> Bound {
+    pub(super) fn bound(&self, field: &str) -> Bound {
         let parse = |text: &Option<String>| text.as_ref().and_then(|text| text.parse().ok());
         self.host.get(field).map_or(Bound::Inherit, |text| parse(text).map_or(Bound::Off, Bound::Is))
     }
@@ -92,18 +93,18 @@ impl Policy {
     }
 }
 
-/// Validates one of [`TIERING_FIELDS`], and returns its stored form.
+/// Validates one of [`TIERING_FIELDS`] or of the fields of queues, and returns its stored form.
 pub(super) fn parse(field: &str, value: &FieldValue) -> Result<Option<String>, FieldError> {
     let (FieldValue::Text(text) | FieldValue::Other(text)) = value else {
         return match value {
             FieldValue::Off => Ok(None),
-            FieldValue::Number(number) if field != ENABLED => Ok(Some(number.to_string())),
+            FieldValue::Number(number) if !matches!(field, ENABLED | CONSUMED_FIELD) => Ok(Some(number.to_string())),
             _ => Err(invalid(field, value)),
         };
     };
     // `Fields::from` gives the stored text, since an application's own field may have the same name.
     let is_valid = match field {
-        ENABLED => ["true", "false"].contains(&text.as_str()),
+        ENABLED | CONSUMED_FIELD => ["true", "false"].contains(&text.as_str()),
         _ => text.parse::<u64>().is_ok_and(|number| number.to_string() == *text),
     };
     if is_valid { Ok(Some(text.clone())) } else { Err(invalid(field, value)) }
@@ -112,7 +113,9 @@ pub(super) fn parse(field: &str, value: &FieldValue) -> Result<Option<String>, F
 fn invalid(field: &str, value: &FieldValue) -> FieldError {
     let (field, value) = (field.to_owned(), super::fields::shown(&value.to_string()));
     match field.as_str() {
-        ENABLED => FieldError::Host { field, value: value.replace('"', ""), reason: "use true or false".to_owned() },
+        ENABLED | CONSUMED_FIELD => {
+            FieldError::Host { field, value: value.replace('"', ""), reason: "use true or false".to_owned() }
+        }
         _ => FieldError::NotANumber { field, value },
     }
 }

@@ -31,6 +31,9 @@ struct State {
     last_seal_ns: u64,
     current_until_ns: u64,
     requested_ns: Option<u64>,
+    /// Whether a log was trimmed or consumed, and whether one was near its backlog limit, since the last pass began.
+    has_consumption: bool,
+    has_long_backlog: bool,
 }
 
 impl Sweeps {
@@ -43,8 +46,36 @@ impl Sweeps {
     pub fn note_retention_pass(&self, started_ns: u64, now_ns: u64) {
         let mut state = self.state();
         state.requested_ns = None;
-        if started_ns >= state.last_seal_ns {
+        if started_ns >= state.last_seal_ns && !state.has_consumption {
             state.current_until_ns = now_ns + CURRENT_NS;
+        }
+    }
+
+    /// Precedes a pass that reads all logs.
+    pub fn begin_retention_pass(&self) {
+        let mut state = self.state();
+        // Without consumption this pass cannot shorten the backlog.
+        state.has_long_backlog &= !std::mem::take(&mut state.has_consumption);
+    }
+
+    #[must_use]
+    pub fn has_consumption(&self) -> bool {
+        self.state().has_consumption
+    }
+
+    /// Notes a trim, or a commit in a topic with retention by consumption.
+    pub fn note_consumption(&self) {
+        let mut state = self.state();
+        state.current_until_ns = 0;
+        if !std::mem::replace(&mut state.has_consumption, true) && state.has_long_backlog {
+            notify(state, Demand::Sealed);
+        }
+    }
+
+    pub(crate) fn note_long_backlog(&self) {
+        let mut state = self.state();
+        if !std::mem::replace(&mut state.has_long_backlog, true) {
+            notify(state, Demand::Sealed);
         }
     }
 

@@ -298,13 +298,23 @@ impl Log {
         self.shared.is_open()
     }
 
-    pub(super) async fn submit_when_room(&self, mut batch: Batch, place: AppendPosition) -> Appending {
+    /// Like [`Log::append_when_room`], but acknowledges at `level`.
+    #[doc(hidden)]
+    pub async fn append_with_when_room(&self, batch: Batch, level: Level) -> Result<Receipt, AppendError> {
+        self.outcome(self.submit_with_when_room(batch, level, AppendPosition::Next).await).await
+    }
+
+    pub(super) fn submit_when_room(&self, batch: Batch, place: AppendPosition) -> impl Future<Output = Appending> {
+        self.submit_with_when_room(batch, Level::Durable, place)
+    }
+
+    async fn submit_with_when_room(&self, mut batch: Batch, level: Level, place: AppendPosition) -> Appending {
         if let Some(error) = self.prepare(&mut batch, place) {
             return failed_append(error);
         }
         let mut listener = None;
         loop {
-            match self.queue.append(self.number, batch, Level::Durable, place) {
+            match self.queue.append(self.number, batch, level, place) {
                 Ok(pending) => return pending,
                 Err(overloaded) => batch = overloaded.batch,
             }

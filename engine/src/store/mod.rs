@@ -18,6 +18,7 @@ mod node;
 mod operations;
 mod orphans;
 mod policies;
+mod queues;
 mod reclaim;
 mod removing;
 mod reopen;

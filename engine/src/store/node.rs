@@ -34,6 +34,7 @@ type TakeSnapshot = fn(&Store, &str, &str) -> Option<Result<Audited<Snapshot>, S
 #[derive(Default)]
 pub(super) struct NodeHooks {
     state: OnceLock<Arc<dyn Any + Send + Sync>>,
+    consumers: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub claim: OnceLock<Claim>,
     pub snapshot: OnceLock<TakeSnapshot>,
     /// The policies to enforce while the manifest cannot take them.
@@ -87,6 +88,11 @@ impl Store {
     /// The state that all `Node` handles of this store share.
     pub fn node_state<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
         self.node.state.get_or_init(|| Arc::new(T::default())).clone().downcast().expect("only Node has such state")
+    }
+
+    /// Through this, retention finds the node's consumer offsets.
+    pub fn consumer_link<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        self.node.consumers.get_or_init(|| Arc::new(T::default())).clone().downcast().expect("only the sweeper has one")
     }
 
     /// Durably applies all edits or none, without validating or auditing them.

@@ -86,13 +86,34 @@ impl AtomicWrite {
 }
 
 impl Strandline {
-    /// Durably makes all changes or none, also across a crash, and returns the offsets of the appends. If a condition does
-    /// not hold, the error [`is_conflict`](crate::Error::is_conflict). Partitions with a [role](Log::role) must be leaders, and the
-    /// call waits for their replicas.
+    /// Durably makes all changes or none, also across a crash, and returns the offsets of the appends. If a condition
+    /// does not hold, the error [`is_conflict`](crate::Error::is_conflict). Partitions with a [role](Log::role) must be
+    /// leaders, and the call waits for their replicas.
     ///
-    /// A reader can see one log's part a moment before another's. After [`Error::Unconfirmed`](crate::Error::Unconfirmed),
-    /// a close or a cancellation, the write may still take effect, and an empty write waits until it has been tried.
-    /// After any other error it never does.
+    /// A reader can see one log's part a moment before another's. After
+    /// [`Error::Unconfirmed`](crate::Error::Unconfirmed), a close or a cancellation, the write may still take effect,
+    /// and an empty write waits until it has been tried. After any other error it never does.
+    ///
+    /// ```
+    /// # use strandline_embed::{AtomicWrite, Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let seen = store.table("seen")?;
+    /// let mut batch = log.batch();
+    /// batch.push(&Record::new("placed"))?;
+    /// let mut write = AtomicWrite::default();
+    /// write.expect_row(&seen, "request-7", None).put(&seen, "request-7", "yes").append(&log, batch);
+    /// assert_eq!(store.write(write.clone())?[0], 0..1);
+    /// assert!(store.write(write).unwrap_err().is_conflict());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Conflict`](crate::ErrorKind::Conflict) if a condition does not hold, and
+    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if a drive fails or the replicas do not confirm it in time. Its
+    /// parts can be refused as in [`Log::append_batch`], [`Table::put`] and [`Strandline::commit`].
     #[inline]
     pub fn write(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
         block_on(self.write_async(write))

@@ -23,6 +23,10 @@ impl Batch {
     }
 
     /// Copies a record into the batch. If it does not fit, the batch is unchanged.
+    ///
+    /// # Errors
+    ///
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the batch would have too many bytes or records.
     #[inline]
     pub fn push(&mut self, record: &Record<'_>) -> Result<()> {
         Ok(self.records.push(record)?)

@@ -87,6 +87,21 @@ impl Builder {
         self
     }
 
+    /// Allows messages of this size, with 64 KiB more for a key and headers. It raises the limit on batches, and the
+    /// sizes of writes, segments and buffers that depend on it. A batch has at most 64 MiB, and by default 1 MiB.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// let store = Strandline::builder(directory.path().join("data")).message_bytes_max(2 << 20).open()?;
+    /// store.log("images", 0)?.append(vec![0_u8; 2 << 20])?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn message_bytes_max(self, bytes: usize) -> Builder {
+        let batch_bytes = bytes.saturating_add(64 << 10).try_into().unwrap_or(u32::MAX);
+        self.configure(move |config| config.allow_batches_of(batch_bytes))
+    }
+
     /// Keeps records at least this long, in topics without a policy that says otherwise. By default nothing expires.
     ///
     /// Segments roll at a quarter of this age, but no sooner than after a minute, so that quiet logs expire too.
@@ -144,6 +159,20 @@ impl Builder {
     ///
     /// Fails at once with [`Error::AlreadyOpen`](crate::Error::AlreadyOpen) if this process has the store open. For
     /// another process it waits up to [`Config::lock_wait`].
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// let store = Strandline::builder(directory.path().join("data")).retention_bytes(1 << 30).open()?;
+    /// store.log("events", 0)?.append("hello")?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid setting, [`Corrupt`](crate::ErrorKind::Corrupt) for a
+    /// corrupt manifest, and [`Limit`](crate::ErrorKind::Limit) if the process has too little memory or too few file
+    /// descriptors. It also fails if the store is in use or its directory cannot be created.
     pub fn open(self) -> Result<Strandline> {
         let (root, plan) = self.resolve()?;
         Ok(Strandline::new(root.claim()?, plan.start()?))

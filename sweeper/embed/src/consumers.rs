@@ -30,12 +30,32 @@ impl Log {
 }
 
 impl Strandline {
-    /// Durably stores the next offset that a consumer group will read. It is deleted with its topic, and does not hold back
-    /// retention. The first commit creates the topic `__consumer_offsets`. On a [leader](Log::become_leader), this waits for
-    /// the replicas.
+    /// Durably stores the next offset that a consumer group will read. It is deleted with its topic, and does not hold
+    /// back the age and size limits. The first commit creates the topic `__consumer_offsets`. On a
+    /// [leader](Log::become_leader), this waits for the replicas.
     ///
-    /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated since,
-    /// the offset of the truncation is stored instead.
+    /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated
+    /// since, the offset of the truncation is stored instead.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let offset = log.append("order")?;
+    /// assert_eq!(store.committed("billing", &log)?, None);
+    /// store.commit("billing", &log, offset + 1)?;
+    /// assert_eq!(store.committed("billing", &log)?, Some(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the group's name is too long or reserved.
+    /// - [`Limit`](crate::ErrorKind::Limit) if a new group would exceed [`groups_max`](crate::Builder::groups_max).
+    /// - [`Full`](crate::ErrorKind::Full) if the disk is full.
+    /// - [`NotLeader`](crate::ErrorKind::NotLeader) on a replica.
+    /// - [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if the replicas do not confirm it in time.
     #[inline]
     pub fn commit(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
         block_on(self.commit_async(group, log, offset))
@@ -53,14 +73,84 @@ impl Strandline {
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
     /// restore. Blocks only on a replica, or if the offsets were unreadable when the store opened.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the offsets on the partition's drive cannot be loaded. A deleted topic gives `None`.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         let node = self.node()?;
+        // The offsets under its name are now those of its successor.
+        if log.inner.is_deleted() {
+            return Ok(None);
+        }
         node.require_offsets_of(log.inner.id())?;
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
     }
 
-    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders. If it has
-    /// no others, this fails with [`Error::NotLeader`].
+    /// The non-blocking form of [`Strandline::committed`].
+    pub async fn committed_async(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        let group = group.to_owned();
+        let log = log.clone();
+        self.unblock(move |handle| handle.committed(&group, &log)).await
+    }
+
+    /// Durably makes a group one of a topic's groups before its first commit. With [retention by
+    /// consumption](crate::Policy::with_expires_consumed), it holds every partition that it has not committed, until it
+    /// is [deleted](Strandline::delete_consumer_group). Committed offsets stay, so a program can call this at every
+    /// start.
+    ///
+    /// If other nodes lead some of the topic's partitions, call it on those too.
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let queue = Policy::default().with_expires_consumed(true).with_backlog_max_bytes(64 << 20);
+    /// let jobs = store.create_topic("jobs", 1, &queue)?.remove(0);
+    /// store.register_consumer_group("workers", "jobs")?;
+    /// store.register_consumer_group("audit", "jobs")?;
+    /// jobs.append("resize")?;
+    /// store.commit("workers", &jobs, 1)?;
+    /// assert_eq!(jobs.offsets(), 0..1); // "audit" still holds the record
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the topic does not exist, and those of [`Strandline::commit`]. The
+    /// group may then be registered in only some partitions, so repeat the call.
+    #[inline]
+    pub fn register_consumer_group(&self, group: &str, topic: &str) -> Result<()> {
+        block_on(self.register_consumer_group_async(group, topic))
+    }
+
+    /// The non-blocking form of [`Strandline::register_consumer_group`].
+    pub async fn register_consumer_group_async(&self, group: &str, topic: &str) -> Result<()> {
+        let id = crate::topics::topic_of(topic)?;
+        let entry = self.unblock(move |handle| Ok(handle.node()?.topic(&id)?)).await?;
+        let entry = entry.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition: 0 })?;
+        let mut logs = Vec::from_iter(entry.partitions.values().cloned());
+        if logs.iter().any(|log| log.check_leader().is_ok()) {
+            logs.retain(|log| log.check_leader().is_ok());
+        }
+        for some in logs.chunks(256) {
+            futures_util::future::try_join_all(some.iter().map(|log| self.register_in(group.to_owned(), log.clone())))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn register_in(&self, group: String, log: strandline::Log) -> Result<()> {
+        let confirmation = self.call(|node| async move { Ok(node.register_group(&group, &log).await?) }).await?;
+        Ok(confirmation.wait().await?)
+    }
+
+    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders. If it
+    /// has no others, this fails with [`Error::NotLeader`].
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) while any drive is offline, and those of [`Strandline::commit`].
     #[inline]
     pub fn delete_consumer_group(&self, group: &str) -> Result<()> {
         block_on(self.delete_consumer_group_async(group))

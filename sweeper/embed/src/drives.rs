@@ -20,6 +20,12 @@ impl Strandline {
         Ok(self.services()?.node.add_drive(directory.as_ref(), ACTOR)?.done)
     }
 
+    /// The non-blocking form of [`Strandline::add_drive`].
+    pub async fn add_drive_async(&self, directory: impl AsRef<Path>) -> Result<usize> {
+        let directory = directory.as_ref().to_owned();
+        self.unblock(|handle| handle.add_drive(directory)).await
+    }
+
     /// Like [`Strandline::with`], on the drive that has a partition. If the partition is missing, the
     /// call can create it on the store that it gets. Fails with a [retryable](Error::is_retryable) error if the drive
     /// is offline.
@@ -27,6 +33,29 @@ impl Strandline {
         let services = self.services()?;
         let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };
         call_on(&services.node.drive_of(&log).unwrap_or_else(|_| services.node.lead()), call)
+    }
+
+    /// Like [`Strandline::with_drive_of`], on another thread.
+    pub async fn with_drive_of_async<T: Send + 'static>(
+        &self,
+        topic: &str,
+        partition: u32,
+        call: impl FnOnce(&Store, &Sweeper) -> T + Send + 'static,
+    ) -> Result<T> {
+        let handle = self.clone();
+        let topic = topic.to_owned();
+        let running = self.node()?.unblock_application(move || handle.with_drive_of(&topic, partition, call));
+        running.await
+    }
+
+    /// Like [`Strandline::with_each_drive`], on another thread.
+    pub async fn with_each_drive_async<T: Send + 'static>(
+        &self,
+        call: impl FnMut(&Store, &Sweeper) -> T + Send + 'static,
+    ) -> Result<Vec<Result<T>>> {
+        let handle = self.clone();
+        let running = self.node()?.unblock_application(move || handle.with_each_drive(call));
+        running.await
     }
 
     /// Like [`Strandline::with`], on each of the [drives](Strandline::drives) in turn. An offline one gives an error.

@@ -81,6 +81,10 @@ pub enum Error {
     /// A new leader does not know yet which of its records are acknowledged. The scan can be repeated.
     #[error("{0}")]
     NotReadable(String),
+    /// The partition has reached its [backlog limit](crate::Policy::with_backlog_max_bytes). Nothing was written, and the
+    /// call can be repeated once records were consumed or trimmed.
+    #[error(transparent)]
+    BacklogFull(AppendError),
 }
 
 impl From<AppendError> for Error {
@@ -89,6 +93,7 @@ impl From<AppendError> for Error {
             AppendError::Fenced { until, .. } if StoredRole::from_fence(until).is_some() => {
                 Error::NotLeader(error.to_string())
             }
+            error if error.is_backlog_full() => Error::BacklogFull(error),
             error => Error::Append(error),
         }
     }
@@ -149,7 +154,7 @@ impl Error {
         )
     }
 
-    /// Whether the same call may succeed later: the store is overloaded, a drive is being recovered, or a read needs a
+    /// Whether the same call may succeed later: the store is overloaded, a backlog is full, a drive is being recovered, or a read needs a
     /// bucket that is unavailable. An append that was in flight when its drive failed may have been stored even so. A disk
     /// that is almost full does not count, since someone has to free space.
     #[must_use]
@@ -168,6 +173,7 @@ impl Error {
             )) => is_device(source),
             Error::DriveOffline(_)
             | Error::NotReadable(_)
+            | Error::BacklogFull(_)
             | Error::Append(AppendError::ShardGone)
             | Error::Log(LogError::ShardGone)
             | Error::Policy(PolicyError::ShardGone)

@@ -106,6 +106,20 @@ impl Strandline {
     /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`].
     /// Streams from [`Log::follow`](crate::Log::follow) end, and other calls fail with an error that
     /// [`Error::is_closed`]. In an `on_ready` callback it returns at once, and the store closes in the background.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// store.close()?;
+    /// assert!(log.append("late").unwrap_err().is_closed());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Closed`] if a clone has closed it already. After [`Error::Close`], durable records are still safe.
     pub fn close(self) -> Result<()> {
         let services = self.take()?;
         if services.is_on_shard_thread() {

@@ -18,13 +18,18 @@
 //!
 //! Each call that waits for the disk has an `_async` form that works on any runtime, and [`Log::follow`] is a `Stream`.
 //!
+//! The `# Errors` sections name each call's usual [`ErrorKind`]s. Besides those, a call can fail with
+//! [`ErrorKind::Closed`] after a close, [`ErrorKind::Unavailable`] while its drive is offline, and
+//! [`ErrorKind::Deleted`] on a handle of a deleted topic.
+//!
 //! | To | Use |
 //! |---|---|
 //! | create, open and list topics | [`Strandline::create_topic`], [`existing_log`](Strandline::existing_log), [`topics`](Strandline::topics) |
 //! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
-//! | read, seek and trim | [`Log::records`], [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
+//! | read, seek and trim | [`Log::read`], [`records`](Log::records), [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
 //! | read many partitions from one task | [`Subscription`] |
 //! | store consumer offsets | [`Strandline::commit`], [`committed`](Strandline::committed) |
+//! | keep a queue | [`Policy::with_expires_consumed`], [`with_backlog_max_bytes`](Policy::with_backlog_max_bytes), [`Strandline::register_consumer_group`] |
 //! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
 //! | change several logs, rows and offsets atomically | [`AtomicWrite`], [`Strandline::write`] |
 //! | replicate partitions | [`Log::become_leader`], [`become_replica`](Log::become_replica), [`append_replicated`](Log::append_replicated), [`Strandline::fetch_request`] |
@@ -48,10 +53,12 @@ mod entry;
 mod error;
 mod fetch;
 mod handle;
+mod kind;
 mod log;
 mod monitoring;
 mod multi;
 mod policies;
+mod read;
 mod records;
 mod roles;
 mod root;
@@ -66,13 +73,14 @@ pub use consumers::Lag;
 pub use entry::{Entries, Entry};
 pub use error::{Error, Result};
 pub use handle::Strandline;
+pub use kind::ErrorKind;
 pub use log::Log;
 pub use records::{Follow, Records};
 pub use roles::Role;
 pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;
-pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record, SharedSlice};
+pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
 pub use strandline_kafka as kafka;
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;

@@ -4,6 +4,7 @@ use crate::cursors::Cursors;
 use crate::{Batch, Follow, Records, Result, Strandline};
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
+use strandline::Level;
 use strandline::pending::block_on;
 use strandline::{AppendError, Appending, BatchError, Offset, OperationError, Overloaded, ReadError, Record, Time};
 
@@ -35,6 +36,25 @@ impl Log {
     }
 
     /// Durably appends a value, and returns its offset.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// assert_eq!(log.append("first")?, 0);
+    /// assert_eq!(log.append("second")?, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - [`TooLarge`](crate::ErrorKind::TooLarge) if the record does not fit a batch.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if it has no key and the topic is compacted.
+    /// - [`Full`](crate::ErrorKind::Full) if the disk is full.
+    /// - [`BacklogFull`](crate::ErrorKind::BacklogFull) if the partition has reached its backlog limit.
+    /// - [`NotLeader`](crate::ErrorKind::NotLeader) on a replica.
+    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the drive has failed. The record may have been stored.
     pub fn append(&self, value: impl AsRef<[u8]>) -> Result<u64> {
         self.append_record(&Record { value: Some(value.as_ref()), ..Record::default() })
     }
@@ -45,6 +65,20 @@ impl Log {
     }
 
     /// Like [`Log::append`], with a key, timestamp or headers. A record without a value is a tombstone.
+    ///
+    /// ```
+    /// # use strandline_embed::{Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// log.append_record(&Record::new("online").with_key("device-7"))?;
+    /// log.append_record(&Record::tombstone("device-7"))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Log::append`].
     pub fn append_record(&self, record: &Record<'_>) -> Result<u64> {
         Ok(self.inner.append_blocking(self.batch_of_one(record)?)?.first.0)
     }
@@ -56,6 +90,25 @@ impl Log {
 
     /// Starts an append, for pipelining. If too many are in flight, the error
     /// [`is_overloaded`](crate::Error::is_overloaded).
+    ///
+    /// ```
+    /// # use strandline_embed::{Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let first = log.submit(&Record::new("first"))?;
+    /// let second = log.submit(&Record::new("second"))?;
+    /// first.wait()?;
+    /// second.wait()?;
+    /// assert_eq!(log.offsets(), 0..2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the record does not fit a batch, and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store is overloaded. The returned append reports all other
+    /// failures.
     #[inline]
     pub fn submit(&self, record: &Record<'_>) -> Result<Appending> {
         self.start(self.batch_of_one(record)?)
@@ -68,6 +121,22 @@ impl Log {
     }
 
     /// Durably appends all records of a batch or none, and returns their offsets.
+    ///
+    /// ```
+    /// # use strandline_embed::{Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let mut batch = log.batch();
+    /// batch.push(&Record::new("debit"))?;
+    /// batch.push(&Record::new("credit"))?;
+    /// assert_eq!(log.append_batch(batch)?, 0..2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Log::append`], and [`Invalid`](crate::ErrorKind::Invalid) for an empty batch.
     pub fn append_batch(&self, batch: Batch) -> Result<Range<u64>> {
         let receipt = self.inner.append_blocking(batch.build()?)?;
         Ok(receipt.first.0..receipt.end.0)
@@ -79,8 +148,73 @@ impl Log {
         Ok(receipt.first.0..receipt.end.0)
     }
 
+    /// Like [`Log::append_batch`], but returns at a weaker `level`. The records become durable, and only then readable,
+    /// within [`Config::flush_interval`](crate::Config::flush_interval). A crash before that may lose them.
+    ///
+    /// ```
+    /// # use strandline_embed::{Level, Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let mut batch = log.batch();
+    /// batch.push(&Record::new("sample"))?;
+    /// let offsets = log.append_with(batch, Level::Accepted)?;
+    /// assert_eq!(log.flush()?, offsets.end);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Log::append_batch`], until the batch has reached `level`.
+    #[inline]
+    pub fn append_with(&self, batch: Batch, level: Level) -> Result<Range<u64>> {
+        block_on(self.append_with_async(batch, level))
+    }
+
+    /// The non-blocking form of [`Log::append_with`].
+    pub async fn append_with_async(&self, batch: Batch, level: Level) -> Result<Range<u64>> {
+        let receipt = self.inner.append_with_when_room(batch.build()?, level).await?;
+        Ok(receipt.first.0..receipt.end.0)
+    }
+
+    /// Makes all earlier appends durable, and returns the log's durable end. A full disk can drop appends that were
+    /// only [accepted](Level::Accepted), and the end is then lower than theirs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log rejects appends after a failed write.
+    #[inline]
+    pub fn flush(&self) -> Result<u64> {
+        block_on(self.flush_async())
+    }
+
+    /// The non-blocking form of [`Log::flush`].
+    pub async fn flush_async(&self) -> Result<u64> {
+        let info = self.inner.unless_offline(self.inner.stats()).await.unwrap_or(Err(OperationError::ShardGone))?;
+        match info.failed {
+            Some(latch) => Err(AppendError::Latched { log: info.id, latch: Box::new(latch) }.into()),
+            None => Ok(info.bounds.end.0),
+        }
+    }
+
     /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`. Otherwise the error
     /// [`is_conflict`](crate::Error::is_conflict).
+    ///
+    /// ```
+    /// # use strandline_embed::{Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let mut batch = log.batch();
+    /// batch.push(&Record::new("created"))?;
+    /// assert_eq!(log.append_at(0, batch.clone())?, 0..1);
+    /// assert!(log.append_at(0, batch).unwrap_err().is_conflict());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Conflict`](crate::ErrorKind::Conflict) if the log ends at another offset, and those of [`Log::append_batch`].
     #[inline]
     pub fn append_at(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
         block_on(self.append_at_async(expected, batch))
@@ -97,9 +231,25 @@ impl Log {
         self.start(batch.build()?)
     }
 
-    /// The records from exactly `from` to the log's current end. The iterator blocks on reads. If the store
-    /// closes first, it ends with an error, so that a partial scan is never taken for a complete one. A new leader
-    /// first waits for its replicas, and fails with [`Error::NotReadable`](crate::Error::NotReadable) if they take too long.
+    /// The records from exactly `from` to the log's current end. The iterator blocks on reads. If the store closes
+    /// first, it ends with an error, so that a partial scan is never taken for a complete one. A new leader first waits
+    /// for its replicas, and fails with [`Error::NotReadable`](crate::Error::NotReadable) if they take too long.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// log.append("hello")?;
+    /// for record in log.records(log.offsets().start) {
+    ///     assert_eq!(record?.value(), Some(&b"hello"[..]));
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The iterator yields those of [`Log::read`], also if retention or a truncation overtakes it.
     pub fn records(&self, from: u64) -> Records {
         Records(self.records_async(from))
     }
@@ -110,6 +260,22 @@ impl Log {
     }
 
     /// A stream of the records from exactly `from` on, which waits for new ones until the store closes.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// let mut records = log.follow(0).blocking(); // in a task, await `next` on the stream instead
+    /// log.append("hello")?;
+    /// assert_eq!(records.next().expect("the store is open")?.offset(), 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The stream yields [`OutOfRange`](crate::ErrorKind::OutOfRange) if retention or a truncation overtakes it, and
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data.
     pub fn follow(&self, from: u64) -> Follow {
         Follow::new(self, from, None)
     }
@@ -123,6 +289,21 @@ impl Log {
     }
 
     /// The offset of the first record that was appended at or after `time`, or else the log's end.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// log.append("hello")?;
+    /// let hour_ago = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
+    /// assert_eq!(log.offset_at(hour_ago)?, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the search reaches corrupt data.
     #[inline]
     pub fn offset_at(&self, time: SystemTime) -> Result<u64> {
         block_on(self.offset_at_async(time))
@@ -147,6 +328,23 @@ impl Log {
 
     /// Durably deletes the records before an offset, and returns the log's new start. Internal topics and Raft's are
     /// refused.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// log.append("done")?;
+    /// let next = log.append("pending")?;
+    /// log.trim(next)?;
+    /// assert_eq!(log.offsets(), 1..2);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`OutOfRange`](crate::ErrorKind::OutOfRange) past the log's end, [`NotLeader`](crate::ErrorKind::NotLeader) on a
+    /// replica, and [`Invalid`](crate::ErrorKind::Invalid) for a topic that is refused.
     #[inline]
     pub fn trim(&self, before: u64) -> Result<u64> {
         block_on(self.trim_async(before))
@@ -162,7 +360,7 @@ impl Log {
         Ok(trimmed.unwrap_or(Err(OperationError::ShardGone))?.0)
     }
 
-    /// The engine's log, for weaker acknowledgement levels.
+    /// The engine's log, for sealing, pinning and repair.
     #[must_use]
     pub fn engine(&self) -> &strandline::Log {
         &self.inner

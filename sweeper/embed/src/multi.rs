@@ -11,6 +11,23 @@ impl Strandline {
     ///
     /// Batches for the same log keep their order. This is not a transaction: each batch succeeds or fails by itself,
     /// and after a crash each log has a prefix of its batches.
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let inboxes = store.create_topic("inboxes", 2, &Policy::default())?;
+    /// let mut batch = inboxes[0].batch();
+    /// batch.push(&Record::new("hello"))?;
+    /// for offsets in store.append_many([(&inboxes[0], batch.clone()), (&inboxes[1], batch)]) {
+    ///     assert_eq!(offsets?, 0..1);
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Each result can have those of [`Log::append_batch`].
     #[inline]
     pub fn append_many<'a>(&self, batches: impl IntoIterator<Item = (&'a Log, Batch)>) -> Vec<Result<Range<u64>>> {
         block_on(self.append_many_async(batches))

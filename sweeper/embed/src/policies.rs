@@ -13,6 +13,21 @@ impl Strandline {
     ///
     /// A policy without `cleanup` ends the topic's compaction, unless it is open as a table. To change one field, start
     /// from [`Strandline::policy`].
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # store.create_topic("jobs", 1, &Policy::default())?;
+    /// let policy = store.policy("jobs")?.with_expires_consumed(true);
+    /// store.set_policy("jobs", &policy)?;
+    /// assert_eq!(store.policy("jobs")?.expires_consumed(), Some(true));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic does not exist, and with [`Invalid`](crate::ErrorKind::Invalid) for an invalid field.
     pub fn set_policy(&self, topic: &str, policy: &Policy) -> Result<()> {
         Ok(self.node()?.set_policy(&topic_of(topic)?, policy.into(), ACTOR)?)
     }
@@ -24,6 +39,10 @@ impl Strandline {
     }
 
     /// The policy of an existing topic. Fields that it inherits from the store's defaults are unset.
+    ///
+    /// # Errors
+    ///
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the topic does not exist, or is bound to an undefined policy.
     pub fn policy(&self, topic: &str) -> Result<Policy> {
         let (node, topic) = (self.node()?, topic_of(topic)?);
         node.topic(&topic)?.ok_or_else(|| PolicyError::NoSuchTopic { topic: topic.clone() })?;

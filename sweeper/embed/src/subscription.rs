@@ -74,6 +74,11 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
 
     /// The next batches of a log, up to 1 MiB as stored and 16 MiB decompressed. There are none at its end, or for an
     /// unknown key. An error does not move the position.
+    ///
+    /// # Errors
+    ///
+    /// [`OutOfRange`](crate::ErrorKind::OutOfRange) if the position is outside the log, and
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data.
     #[inline]
     pub fn read(&mut self, key: &K) -> Result<Vec<Entries>> {
         strandline::pending::block_on(self.read_async(key))

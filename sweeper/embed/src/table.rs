@@ -5,6 +5,7 @@ use crate::roles::not_readable;
 use crate::topics::topic_of;
 use crate::{AtomicWrite, Error, Log, Result, Strandline};
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
 use strandline::pending::block_on;
 
 /// A map over a compacted topic, for metadata that fits in memory. Cheap to clone. Reads see every acknowledged write,
@@ -18,6 +19,23 @@ pub struct Table {
 
 impl Strandline {
     /// Opens a topic as a table, and reads all its rows. A missing topic is created; an existing one must be compacted.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let owners = store.table("owners")?;
+    /// owners.put("orders", "node-1")?;
+    /// assert_eq!(owners.get("orders")?, Some(b"node-1".to_vec()));
+    /// owners.delete("orders")?;
+    /// assert!(owners.rows()?.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the topic's cleanup policy is not `compact`,
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if its rows are corrupt, and those of [`Strandline::create_topic`].
     pub fn table(&self, topic: &str) -> Result<Table> {
         Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, store: self.clone() })
     }
@@ -37,6 +55,11 @@ impl Table {
     }
 
     /// The value of a key.
+    ///
+    /// # Errors
+    ///
+    /// [`Deleted`](crate::ErrorKind::Deleted) if the topic was deleted, and [`NotLeader`](crate::ErrorKind::NotLeader)
+    /// if a new leader's replicas take too long. Loading new rows can fail as in [`Log::read`].
     #[inline]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         block_on(self.get_async(key))
@@ -49,6 +72,10 @@ impl Table {
     }
 
     /// A copy of all rows.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Table::get`].
     #[inline]
     pub fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         block_on(self.rows_async())
@@ -60,7 +87,71 @@ impl Table {
         Ok(self.inner.rows().await?)
     }
 
+    /// A copy of the rows whose keys are in a range. Its cost does not depend on the other rows.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let timers = store.table("timers")?;
+    /// timers.put("09:00", "open")?;
+    /// timers.put("17:00", "close")?;
+    /// assert_eq!(timers.range(b"08:00".to_vec()..b"12:00".to_vec())?.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Table::get`].
+    #[inline]
+    pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        block_on(self.range_async(keys))
+    }
+
+    /// The non-blocking form of [`Table::range`].
+    pub async fn range_async<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        self.await_readable().await?;
+        Ok(self.inner.range(keys.start_bound().map(K::as_ref), keys.end_bound().map(K::as_ref)).await?)
+    }
+
+    /// A copy of the rows whose keys start with `prefix`. Its cost does not depend on the other rows.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let state = store.table("state")?;
+    /// state.put("queue/jobs", "open")?;
+    /// state.put("user/ada", "admin")?;
+    /// assert_eq!(state.prefix("queue/")?.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Table::get`].
+    #[inline]
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        block_on(self.prefix_async(prefix))
+    }
+
+    /// The non-blocking form of [`Table::prefix`].
+    pub async fn prefix_async(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let start = prefix.as_ref().to_vec();
+        let end = match start.iter().rposition(|byte| *byte < u8::MAX) {
+            Some(last) => Bound::Excluded([&start[..last], &[start[last] + 1]].concat()),
+            None => Bound::Unbounded,
+        };
+        self.range_async((Bound::Included(start), end)).await
+    }
+
     /// Durably sets a key.
+    ///
+    /// # Errors
+    ///
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the row does not fit a batch, [`Full`](crate::ErrorKind::Full) if
+    /// the disk is full, [`NotLeader`](crate::ErrorKind::NotLeader) on a replica, and
+    /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if the replicas do not confirm it in time.
     #[inline]
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.put_async(key, value))
@@ -72,6 +163,10 @@ impl Table {
     }
 
     /// Durably deletes a key.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Table::put`].
     #[inline]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.delete_async(key))
@@ -83,6 +178,20 @@ impl Table {
     }
 
     /// Durably replaces the value of a key if it is `expected`, and returns whether it was. `None` means absent.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let owners = store.table("owners")?;
+    /// assert!(owners.compare_and_set("orders", None, Some("node-1".as_bytes()))?);
+    /// assert!(!owners.compare_and_set("orders", None, Some("node-2".as_bytes()))?);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Table::put`]. Finding another value is not an error.
     #[inline]
     pub fn compare_and_set(
         &self,

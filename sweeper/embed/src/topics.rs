@@ -20,6 +20,20 @@ pub(crate) fn range_of(partition: u32) -> Result<RangeNumber> {
 
 impl Strandline {
     /// Opens one partition of a topic, creating it durably if it is missing.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let log = store.log("events", 0)?;
+    /// assert_eq!(log.offsets(), 0..0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid name or number. Creating a partition can fail with
+    /// [`Limit`](crate::ErrorKind::Limit) or [`Full`](crate::ErrorKind::Full).
     #[inline]
     pub fn log(&self, topic: &str, partition: u32) -> Result<Log> {
         block_on(self.log_async(topic, partition))
@@ -32,6 +46,19 @@ impl Strandline {
     }
 
     /// Opens one partition of a topic, or fails with [`Error::NotFound`].
+    ///
+    /// ```
+    /// # use strandline_embed::{ErrorKind, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// assert_eq!(store.existing_log("missing", 0).unwrap_err().kind(), ErrorKind::NotFound);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`NotFound`](crate::ErrorKind::NotFound) for a missing partition, and [`Invalid`](crate::ErrorKind::Invalid) for
+    /// an invalid name or number.
     #[inline]
     pub fn existing_log(&self, topic: &str, partition: u32) -> Result<Log> {
         block_on(self.existing_log_async(topic, partition))
@@ -49,6 +76,22 @@ impl Strandline {
     /// [`Strandline::set_policy`] to change it.
     ///
     /// After an error, a cancellation or a crash, a new topic is whole or absent. Concurrent calls share their commits.
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let day = Policy::default().with_max_age(std::time::Duration::from_secs(86_400));
+    /// let partitions = store.create_topic("orders", 4, &day)?;
+    /// partitions[3].append("placed")?;
+    /// assert_eq!(store.topics()?["orders"], [0, 1, 2, 3]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid name or policy, [`Limit`](crate::ErrorKind::Limit) for too
+    /// many partitions, and [`Full`](crate::ErrorKind::Full) if the manifest has no space.
     pub fn create_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
         let queued = self.queue_creation(topic, partitions, policy)?;
         Ok(self.node()?.ensure_queued(&queued)?.into_iter().map(|log| self.wrap(log)).collect())
@@ -79,6 +122,20 @@ impl Strandline {
 
     /// Durably deletes a topic, if it exists, with its own policy, keys and committed offsets. Once started, that
     /// completes after a cancellation or a crash too. Internal topics and Raft's are refused.
+    ///
+    /// ```
+    /// # use strandline_embed::{ErrorKind, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let log = store.log("events", 0)?;
+    /// store.delete_topic("events")?;
+    /// assert_eq!(log.append("late").unwrap_err().kind(), ErrorKind::Deleted);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid name or a topic that is refused.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
         self.delete_queued(&self.node()?.queue_deletion(&topic_of(topic)?, ACTOR))
     }

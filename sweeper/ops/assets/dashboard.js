@@ -9,12 +9,13 @@ const HORIZON = [
   ["by_size", "at size limit"], ["held", "held back"], ["stays", "never"],
 ];
 const FIELDS = [
-  ["retention.max_age_ms", "Retention time", "time"], ["retention.max_bytes", "Retention size per range", "bytes"],
+  ["retention.max_age_ms", "Retention time", "time"], ["retention.max_bytes", "Retention size per partition", "bytes"],
   ["retention.segment_max_age_ms", "Segment roll time", "time"], ["cleanup", "Cleanup policy", "cleanup"],
   ["min_cleanable_dirty_ratio", "Min. dirty ratio", "share"], ["min_compaction_lag_ms", "Min. compaction lag", "time"],
   ["max_compaction_lag_ms", "Max. compaction lag", "time"], ["delete_retention_ms", "Tombstone retention", "time"],
   ["remote.enabled", "Tiered storage", "switch"], ["remote.local_max_age_ms", "Local retention time", "time"],
-  ["remote.local_max_bytes", "Local size per range", "bytes"],
+  ["remote.local_max_bytes", "Local size per partition", "bytes"],
+  ["retention.consumed", "Expire consumed records", "switch"], ["backlog.max_bytes", "Backlog limit per partition", "bytes"],
 ];
 const TIMES = ["d", "h", "min", "s", "ms"], SIZES = ["TiB", "GiB", "MiB", "KiB", "B"];
 const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40, w: 6048e5, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12 };

@@ -108,6 +108,8 @@ impl IntentLog {
 
     /// Sets the underlying log, once its topic exists.
     pub fn set_log(&self, log: &Log) {
+        // The logs of a write decide whether it has space. A queue's commits do, even on a full disk.
+        log.allow_on_full_disk();
         *lock(&self.log) = Some(log.clone());
     }
 

@@ -52,7 +52,7 @@ impl fmt::Display for SizeReason {
     }
 }
 
-/// Why a segment expires. At least one field is set.
+/// Why a segment expires. At least one field is set. With neither reason, it was consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Reasons {
     /// By age.
@@ -67,7 +67,7 @@ impl fmt::Display for Reasons {
             (Some(age), Some(size)) => write!(f, "{age}; {size}"),
             (Some(age), None) => age.fmt(f),
             (None, Some(size)) => size.fmt(f),
-            (None, None) => f.write_str("no reason"),
+            (None, None) => f.write_str("every consumer group has committed past it"),
         }
     }
 }

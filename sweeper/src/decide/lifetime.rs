@@ -6,13 +6,13 @@ use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
+use super::segment_decision::Rules;
 use super::segment_decision::{Fate, fates_under};
 use super::warning::{Warning, WriteRate, warnings};
 use std::fmt;
 use strandline::LogId;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
-use strandline::policy::RetentionRules;
 
 /// How often the sweep runs and how long a seal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,8 +62,15 @@ pub struct SegmentExplained {
     pub roll: Roll,
     /// When it can expire.
     pub window: Window,
-    /// Holder and byte limit of each pin that covers it.
+    /// Holder and byte limit of each pin that covers it. Under retention by consumption, the consumer that it waits
+    /// for is listed too, with a limit of 0, since that holds nothing against the age and size limits.
     pub pins: Vec<(String, u64)>,
+}
+
+/// Whether one of [`SegmentExplained::pins`] stands for a consumer.
+#[must_use]
+pub fn is_consumer_hold(holder: &str, bytes_max: u64) -> bool {
+    bytes_max == 0 && holder.starts_with("consumer ")
 }
 
 impl fmt::Display for SegmentExplained {
@@ -73,7 +80,13 @@ impl fmt::Display for SegmentExplained {
             write!(f, "; {}", self.roll)?;
         }
         for (holder, bytes_max) in &self.pins {
-            write!(f, "; {holder} pins up to {bytes_max} bytes of expired segments")?;
+            if is_consumer_hold(holder, *bytes_max) {
+                write!(f, "; it waits for {holder}")?;
+            } else if *bytes_max == u64::MAX {
+                write!(f, "; {holder} pins it")?;
+            } else {
+                write!(f, "; {holder} pins up to {bytes_max} bytes of expired segments")?;
+            }
         }
         Ok(())
     }
@@ -140,11 +153,11 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
 /// Explains each segment of a log and checks its policy for likely mistakes.
 #[must_use]
 pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, write_rate: Option<WriteRate>) -> LogExplained {
-    explain_under(RetentionRules::default(), log, now, schedule, write_rate)
+    explain_under(Rules::default(), log, now, schedule, write_rate)
 }
 
 pub(crate) fn explain_under(
-    rules: RetentionRules,
+    rules: Rules,
     log: &KeptLog,
     now: &Now,
     schedule: &Schedule,

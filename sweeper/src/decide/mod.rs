@@ -54,6 +54,8 @@ pub use guard::{LiveSet, Skipped, check_authority};
 pub use key_map::{HashedKey, KeyMap, MapIsFull};
 pub use key_scan::Prediction;
 pub(crate) use lifetime::explain_under;
+#[doc(hidden)]
+pub use lifetime::is_consumer_hold;
 pub use lifetime::{
     LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, explain_segment,
     record_lives_at_most_ms,
@@ -70,6 +72,7 @@ pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };
 pub use segment::{KeptLog, Pin, Segment, State};
+pub(crate) use segment_decision::Rules;
 pub use segment_decision::{Fate, Stay, fates};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};

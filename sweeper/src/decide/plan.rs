@@ -4,6 +4,7 @@ use super::clock::{Hold, Now};
 use super::expired::Reasons;
 use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
+use super::segment_decision::Rules;
 use super::segment_decision::{Fate, fates_under};
 use std::fmt;
 use strandline::cooperate::yield_every;
@@ -95,6 +96,9 @@ impl fmt::Display for HeldBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             HeldBy::Behind(seq) => write!(f, "blocked by older segment {seq}"),
+            HeldBy::Pin { holder, bytes, bytes_max: u64::MAX } => {
+                write!(f, "pinned by {holder}, retaining {bytes} bytes")
+            }
             HeldBy::Pin { holder, bytes, bytes_max } => {
                 write!(f, "pinned by {holder}, retaining {bytes} of at most {bytes_max} bytes")
             }
@@ -137,11 +141,11 @@ struct Queue<'a> {
 /// Logs are served round-robin, one segment at a time, so one log's backlog cannot starve another.
 #[must_use]
 pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
-    plan_under(|_| RetentionRules::default(), logs, now, caps, turn)
+    plan_under(|_| Rules::default(), logs, now, caps, turn)
 }
 
 pub(crate) fn plan_under(
-    rules: impl Fn(&LogId) -> RetentionRules,
+    rules: impl Fn(&LogId) -> Rules,
     logs: &[KeptLog],
     now: &Now,
     caps: &Caps,
@@ -172,7 +176,7 @@ pub(crate) fn plan_under(
 
 /// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments, rolls and future seal
 /// times to `plan`.
-fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
+fn judge<'a>(rules: Rules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = Vec::new();
     for (segment, fate) in fates_under(rules, log, now) {
@@ -188,7 +192,7 @@ fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan
             Fate::Stays(_) => {}
         }
         if segment.state == State::Sealed
-            && rules != RetentionRules::Kafka
+            && rules.limits != RetentionRules::Kafka
             && let Some(ahead) = segment.known_sealed_at_ms().and_then(|ms| stamp_ahead(ms, now))
         {
             plan.stamps_ahead.push((id(segment), ahead));

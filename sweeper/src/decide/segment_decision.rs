@@ -5,6 +5,7 @@ use super::effective::Resolution;
 use super::expired::{Expiry, Reasons, expired_under};
 use super::segment::{KeptLog, Pin, Segment, State};
 use std::fmt;
+use strandline::Offset;
 use strandline::cooperate::yield_every;
 use strandline::id::Seq;
 use strandline::outlined;
@@ -61,6 +62,9 @@ impl fmt::Display for Fate {
         match self {
             Fate::Expire(reasons) => write!(f, "due: {reasons}"),
             Fate::HeldBehind { by, reasons } => write!(f, "blocked by older segment {by}; due: {reasons}"),
+            Fate::Pinned { holder, bytes, bytes_max: u64::MAX, reasons } => {
+                write!(f, "pinned by {holder}, retaining {bytes} bytes; due: {reasons}")
+            }
             Fate::Pinned { holder, bytes, bytes_max, reasons } => {
                 write!(f, "pinned by {holder}, retaining {bytes} of at most {bytes_max} bytes; due: {reasons}")
             }
@@ -86,13 +90,33 @@ impl fmt::Display for Stay {
 /// The decision for each segment of a log, oldest first, before the per-pass limits.
 #[must_use]
 pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
-    fates_under(RetentionRules::default(), log, now)
+    fates_under(Rules::default(), log, now)
 }
 
-pub(super) fn fates_under<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
+/// What retention knows about a log beyond [`KeptLog`], which cannot grow.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Rules {
+    pub limits: RetentionRules,
+    /// The records below this offset expire by consumption.
+    pub consumed: Offset,
+}
+
+pub(super) fn fates_under<'a>(rules: Rules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
     outlined::sort_by_key(&mut segments, |segment| segment.seq);
-    let due = expired_under(rules, &log.segments, now, &log.effective);
+    let mut due = expired_under(rules.limits, &log.segments, now, &log.effective);
+    if rules.consumed > Offset(0) {
+        let consumed =
+            segments.iter().filter(|segment| segment.state == State::Sealed && segment.end <= rules.consumed);
+        let others = consumed.filter(|segment| due.binary_search_by_key(&segment.seq, |expiry| expiry.seq).is_err());
+        let others = Vec::from_iter(others.map(|segment| Expiry {
+            seq: segment.seq,
+            byte_size: segment.byte_size,
+            reasons: Reasons { age: None, size: None },
+        }));
+        due.extend(others);
+        outlined::sort_by_key(&mut due, |expiry| expiry.seq);
+    }
 
     let matches = |pair: &(&&Segment, &Expiry)| pair.0.seq == pair.1.seq;
     let prefix = segments.iter().zip(&due).take_while(matches).count();

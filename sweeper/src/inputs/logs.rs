@@ -1,9 +1,11 @@
 //! Reads each log with its effective policy and pins. Passes, `explain` and previews all start here, so they agree.
 
+use super::consumers::{Consumed, ConsumerLink};
 use super::pins::PinBoard;
 use super::policy::in_force;
 use crate::decide::{self, KeptLog, Pin, State};
 use std::collections::BTreeSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
@@ -52,13 +54,18 @@ pub(crate) struct Snapshot {
     pub(crate) rules: TopicRules,
 }
 
-/// The topics under Kafka's retention rules.
 #[derive(Debug)]
-pub(crate) struct TopicRules(BTreeSet<Topic>);
+pub(crate) struct TopicRules {
+    /// The topics under Kafka's retention rules.
+    kafka: BTreeSet<Topic>,
+    /// The logs with retention by consumption.
+    pub(crate) consumed: HashMap<LogId, Consumed>,
+}
 
 impl TopicRules {
-    pub(crate) fn of(&self, log: &LogId) -> RetentionRules {
-        if self.0.contains(&log.topic) { RetentionRules::Kafka } else { RetentionRules::Strandline }
+    pub(crate) fn of(&self, log: &LogId) -> decide::Rules {
+        let limits = if self.kafka.contains(&log.topic) { RetentionRules::Kafka } else { RetentionRules::Strandline };
+        decide::Rules { limits, consumed: self.consumed.get(log).map(|consumed| consumed.end).unwrap_or_default() }
     }
 }
 
@@ -88,7 +95,7 @@ impl Snapshot {
         let is_short = store.pressure().stage != Stage::Calm;
         let follows_limits = store.policies().default_retention().follows_max_bytes;
         let mark = |log: &mut KeptLog| {
-            if self.rules.of(&log.id) == RetentionRules::Kafka {
+            if self.rules.of(&log.id).limits == RetentionRules::Kafka {
                 return mark_expired(log, store.now().wall_ms);
             }
             let max = log.effective.max_bytes.value.filter(|_| log.effective.cleanup.value.deletes())?;
@@ -133,13 +140,15 @@ impl Source<'_> {
         self.resolve(&policies, block_on(self.store.list_logs())?)
     }
 
-    /// Reads at least the logs of the compacted topics.
+    /// Reads the logs of the compacted topics.
     pub(crate) fn read_compacted(&self) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
         let topics = Vec::from_iter(policies.bindings.keys().filter(|topic| policies.cleanup(topic).compacts()));
         let are_few = topics.len() < self.store.log_count() / FEW_FRACTION;
         if !are_few || policies.global.cleanup.is_some_and(strandline::Cleanup::compacts) {
-            return self.resolve(&policies, block_on(self.store.list_logs())?);
+            let mut infos = block_on(self.store.list_logs())?;
+            infos.retain(|info| policies.cleanup(&info.id.topic).compacts());
+            return self.resolve(&policies, infos);
         }
         let mut infos = Vec::new();
         for topic in topics {
@@ -173,6 +182,21 @@ impl Source<'_> {
         self.resolve(&policies, self.list_topic(topic)?)
     }
 
+    fn consumed(&self, policies: &Policies, infos: &[LogInfo]) -> HashMap<LogId, Consumed> {
+        let has_records = |info: &&LogInfo| info.bounds.start < info.bounds.end;
+        let queues = Vec::from_iter(
+            infos.iter().filter(has_records).map(|info| &info.id).filter(|id| policies.expires_consumed(&id.topic)),
+        );
+        // An application may have declared a field of that name before it existed.
+        if queues.is_empty()
+            || self.store.config().host_fields.iter().any(|name| name == strandline::policy::CONSUMED_FIELD)
+        {
+            return HashMap::new();
+        }
+        let consumed = ConsumerLink::of(self.store).consumed(self.store, &queues, self.pass_ms > 0);
+        queues.into_iter().cloned().zip(consumed).collect()
+    }
+
     fn resolve(&self, policies: &Policies, infos: Vec<LogInfo>) -> Result<Snapshot, Skip> {
         let Policies { definitions, bindings, .. } = policies;
         self.store.policies().note_enforced();
@@ -182,7 +206,8 @@ impl Source<'_> {
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
         let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
         let is_kafka = |topic: &&Topic| policies.rules(topic, defaults.0) == RetentionRules::Kafka;
-        let rules = TopicRules(infos.iter().map(|log| &log.id.topic).filter(is_kafka).cloned().collect());
+        let kafka = infos.iter().map(|log| &log.id.topic).filter(is_kafka).cloned().collect();
+        let rules = TopicRules { kafka, consumed: self.consumed(policies, &infos) };
 
         let mut pause = yield_every(1024);
         let logs = infos.iter().map(|info| {
@@ -205,7 +230,7 @@ impl Source<'_> {
         super::timestamps::apply(
             self.store,
             self.pass_ms,
-            logs.iter_mut().filter(|log| rules.0.contains(&log.id.topic)),
+            logs.iter_mut().filter(|log| rules.kafka.contains(&log.id.topic)),
         )?;
         Ok(Snapshot { logs, infos, unresolved, rules })
     }

@@ -5,6 +5,7 @@ pub(crate) mod authority;
 #[doc(hidden)]
 pub mod backups;
 pub mod clock;
+pub(crate) mod consumers;
 pub(crate) mod deregistration;
 pub mod last_run;
 pub(crate) mod logs;

@@ -39,6 +39,11 @@ impl PinBoard {
         self.pins().get(log).into_iter().flat_map(BTreeMap::values).map(bounded).collect()
     }
 
+    /// Removes the pins of a deleted log.
+    pub(crate) fn forget(&self, log: &LogId) {
+        self.pins().remove(log);
+    }
+
     fn pins(&self) -> MutexGuard<'_, HashMap<LogId, BTreeMap<String, Pin>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

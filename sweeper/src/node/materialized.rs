@@ -65,6 +65,9 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     /// Applies everything that is durable now.
     pub async fn catch_up(self: &Arc<Self>) -> error::Result<()> {
+        if self.log.is_deleted() {
+            return Err(ReadError::Deleted { log: self.log.id().clone() }.into());
+        }
         let end = self.readable_end();
         while !self.has_reached(end) {
             let before = lock(&self.view).position;

@@ -3,11 +3,14 @@
 //! The store durably records each expiry before it deletes any data.
 
 use super::deferred::{Deferred, is_capped};
+use super::listed::Listed;
+use super::queues::{self, DrainedRolls};
 use super::report::{Failure, Report, RetentionCounts, RollTimer, SegmentOperation};
 use super::shorten;
 use crate::decide::{self, Caps, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
 use crate::inputs::clock::SharedClock;
+use crate::inputs::consumers::ConsumerLink;
 pub use crate::inputs::logs::Skip;
 use crate::inputs::logs::{Snapshot, Source};
 use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
@@ -23,9 +26,6 @@ use strandline::{Log, LogId, OperationError, Store};
 
 /// How long a pass waits for seals that the store retries on a full disk.
 const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
-
-/// The logs whose segments expire concurrently, and so share manifest commits.
-const LOGS_AT_ONCE: usize = 256;
 
 /// While the per-pass limits defer work, all logs are listed at least this often.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,6 +93,7 @@ pub struct Sweep {
     turn: Turn,
     /// The logs that failed in the last pass.
     failing: BTreeSet<LogId>,
+    drained: DrainedRolls,
     deferred: Option<Deferred>,
     /// The last listing of all logs, if they were more than a pass can serve.
     listing: Option<Listing>,
@@ -127,6 +128,7 @@ impl Sweep {
             turn: Turn::default(),
             failing: BTreeSet::new(),
             deferred: None,
+            drained: DrainedRolls::default(),
             listing: None,
         }
     }
@@ -175,6 +177,8 @@ impl Sweep {
         let source = Source { pass_ms: if limits.dry_run { 0 } else { now.ms }, ..limits.source(store, &self.pins) };
         let (started, started_ns) = (Instant::now(), store.now().boot_ns);
         let cap = limits.caps.segments_per_pass;
+        let listed = Listed::now(store);
+        let guard = ConsumerLink::of(store).begin_pass();
         let mut kept = match &mut deferred {
             Some(deferred) => source.read_logs(deferred.take_logs(cap))?,
             None => source.read().inspect(|all| {
@@ -188,12 +192,12 @@ impl Sweep {
             (kept, failures) = seal_for_space(&source, &rolled)?;
             rolled.retain(|segment| failures.iter().all(|failure| failure.segment != *segment));
         }
-        let cuts = if limits.dry_run { Vec::new() } else { shorten::choose(store, &mut kept) };
+        let cuts = if limits.dry_run { Vec::new() } else { shorten::choose(listed, &mut kept) };
         let timers = changed_timers(&kept);
         let mut plan = kept.plan(&now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
         let mut report = Report {
-            unresolved: kept.unresolved,
+            unresolved: std::mem::take(&mut kept.unresolved),
             dry_run: limits.dry_run,
             rolled,
             failures,
@@ -203,11 +207,7 @@ impl Sweep {
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
         let approval = Approval::request(store, &due, deadline);
-        let expire = approved_prefix(
-            expire,
-            |segment| approval.check(segment),
-            |segment, error| report.note_kept(segment, error),
-        );
+        let expire = approved_prefix(expire, |segment| approval.check(segment), &mut report);
         if limits.dry_run {
             expire.into_iter().for_each(|planned| report.note_expired(planned));
             report.rolled.extend(roll.into_iter().map(|(segment, _)| segment));
@@ -216,25 +216,29 @@ impl Sweep {
         }
         self.turn = plan.turn;
         let deregistration = approval.deregister(store, &expire, deadline);
-        let expire = approved_prefix(
-            expire,
-            |segment| deregistration.check(segment),
-            |segment, error| report.note_kept(segment, error),
-        );
-        self.expire(store, expire, &mut report);
+        let expire = approved_prefix(expire, |segment| deregistration.check(segment), &mut report);
+        self.expire(listed, expire, &mut report);
+        queues::trim_consumed(listed, &mut kept, &mut report);
+        drop(guard);
+        self.drained.roll(listed, &kept.infos, cap, &mut report);
         shorten::apply(store, &cuts, deadline);
-        roll_all(store, roll.into_iter().map(|(segment, _)| segment), &mut report);
-        set_timers(store, timers, &mut report);
+        roll_all(
+            store,
+            roll.into_iter().map(|(segment, _)| segment).filter(|due| listed.is_current(&due.log)),
+            &mut report,
+        );
+        set_timers(store, timers.into_iter().filter(|timer| listed.is_current(&timer.log)).collect(), &mut report);
         report.removal = store.counters().removal;
         Ok(report)
     }
 
     /// Expires segments, and reports the backlog to the scheduler.
-    fn expire(&mut self, store: &Store, expire: Vec<Planned>, report: &mut Report) {
+    fn expire(&mut self, listed: Listed<'_>, expire: Vec<Planned>, report: &mut Report) {
+        let store = listed.store;
         let scheduler = store.scheduler();
         let due_bytes = total_bytes(&expire) + deferred_bytes(report, &self.failing);
         scheduler.backlog(Work::Expiry, |backlog| backlog.set(due_bytes, store.now().boot_ns));
-        carry_out_expiries(store, expire, report);
+        carry_out_expiries(listed, expire, report);
         scheduler.backlog(Work::Expiry, |backlog| backlog.complete(total_bytes(&report.expired), store.now().boot_ns));
         self.failing = failing_logs(report);
     }
@@ -259,6 +263,7 @@ impl Pass for Sweep {
 
     fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let started_ns = store.now().boot_ns;
+        store.scheduler().sweeps.begin_retention_pass();
         let report = Sweep::pass(self, store, at, limits);
         store.scheduler().sweeps.note_retention_pass(started_ns, store.now().boot_ns);
         report
@@ -281,7 +286,7 @@ impl Pass for Sweep {
     }
 
     fn found_work(report: &Report) -> bool {
-        !report.dry_run && !report.expired.is_empty()
+        !report.dry_run && (!report.expired.is_empty() || !report.per_topic.is_empty())
     }
 
     /// True if the per-pass limits deferred work, unless all of it is in logs that failed.
@@ -303,7 +308,7 @@ impl Pass for Sweep {
 fn approved_prefix(
     planned: Vec<Planned>,
     check: impl Fn(&SegmentId) -> Result<(), Refused>,
-    mut on_refused: impl FnMut(SegmentId, Refused),
+    report: &mut Report,
 ) -> Vec<Planned> {
     let (mut approved, mut stopped) = (Vec::new(), None::<LogId>);
     for planned in planned {
@@ -314,7 +319,7 @@ fn approved_prefix(
             Ok(()) => approved.push(planned),
             Err(error) => {
                 stopped = Some(planned.segment.log.clone());
-                on_refused(planned.segment, error);
+                report.note_kept(planned.segment, error);
             }
         }
     }
@@ -326,11 +331,10 @@ fn total_bytes(segments: &[Planned]) -> u64 {
 }
 
 /// Expires a plan's segments, which are grouped by log.
-fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) {
+fn carry_out_expiries(listed: Listed<'_>, expire: Vec<Planned>, report: &mut Report) {
     let logs = Vec::from_iter(expire.chunk_by(|one, next| one.segment.log == next.segment.log));
-    // Other jobs share the queue's capacity.
-    let at_once = (store.config().outstanding_max / 4).clamp(1, LOGS_AT_ONCE);
-    let expiries = stream::iter(&logs).map(|segments| expire_log(store, segments)).buffered(at_once);
+    // Concurrent expiries share manifest commits.
+    let expiries = stream::iter(&logs).map(|segments| expire_log(listed, segments)).buffered(listed.logs_at_once());
     for (segments, result) in logs.iter().zip(block_on(expiries.collect::<Vec<_>>())) {
         let expired = result.as_ref().err().map_or(segments.len(), |(index, _)| *index);
         segments[..expired].iter().for_each(|planned| report.note_expired(planned.clone()));
@@ -341,9 +345,13 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
 }
 
 /// Expires one log's segments oldest first. Stops at the first failure to avoid a hole, and returns its index.
-async fn expire_log(store: &Store, segments: &[Planned]) -> Result<(), (usize, Refused)> {
+async fn expire_log(listed: Listed<'_>, segments: &[Planned]) -> Result<(), (usize, Refused)> {
     let LogId { topic, range } = &segments[0].segment.log;
-    let log: Result<Option<Log>, _> = store.find_async(topic, *range).await;
+    let log: Result<Option<Log>, _> = listed.store.find_async(topic, *range).await;
+    if matches!(&log, Ok(Some(log)) if !listed.has(log)) {
+        let reason = "its topic has changed during the pass".to_owned();
+        return Err((0, OperationError::Host { segment: segments[0].segment.clone(), reason }.into()));
+    }
     for (index, planned) in segments.iter().enumerate() {
         let result = match &log {
             Ok(Some(log)) => log.expire_segment(planned.segment.seq, planned.end).await,
@@ -397,7 +405,6 @@ fn changed_timers(snapshot: &Snapshot) -> Vec<RollTimer> {
     timers.collect()
 }
 
-/// Updates the engine's roll timers, ignoring deleted logs.
 fn roll_all(store: &Store, segments: impl Iterator<Item = SegmentId>, report: &mut Report) {
     for segment in segments {
         match roll_one(store, &segment) {
@@ -407,6 +414,7 @@ fn roll_all(store: &Store, segments: impl Iterator<Item = SegmentId>, report: &m
     }
 }
 
+/// Updates the engine's roll timers, ignoring deleted logs.
 fn set_timers(store: &Store, timers: Vec<RollTimer>, report: &mut Report) {
     for timer in timers {
         let age = timer.segment_max_age_ms.map(Duration::from_millis);
@@ -472,7 +480,7 @@ mod tests {
             planned(&whole, 1),
         ];
         let mut report = Report::new(Now::trusted(1), &Plan::default());
-        carry_out_expiries(&store, plan.to_vec(), &mut report);
+        carry_out_expiries(Listed::now(&store), plan.to_vec(), &mut report);
         let expired: Vec<_> = report.expired.iter().map(|planned| &planned.segment).collect();
         assert_eq!(expired, [&plan[0].segment, &plan[1].segment, &plan[5].segment, &plan[6].segment], "{report}");
         let failures: Vec<_> = report.failures.iter().map(|one| (&one.segment, one.reply().label())).collect();

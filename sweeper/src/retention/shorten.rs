@@ -1,6 +1,7 @@
 //! Shortens a segment that was written under a higher size limit, where expiring it whole would leave less than half of
 //! the new limit. Applies only to stores with `follows_max_bytes`, which size segments by their topic's limit.
 
+use super::listed::Listed;
 use crate::decide::{KeptLog, Segment, State};
 use crate::inputs::approval::Approval;
 use crate::inputs::logs::Snapshot;
@@ -21,7 +22,8 @@ pub(super) struct Cut {
 }
 
 /// Chooses the segments to shorten. In `snapshot` they shrink to fit the limit, so that only older ones expire.
-pub(super) fn choose(store: &Store, snapshot: &mut Snapshot) -> Vec<Cut> {
+pub(super) fn choose(listed: Listed<'_>, snapshot: &mut Snapshot) -> Vec<Cut> {
+    let store = listed.store;
     // A rewrite needs space.
     if !store.policies().default_retention().follows_max_bytes || store.pressure().stage != Stage::Calm {
         return Vec::new();
@@ -30,8 +32,8 @@ pub(super) fn choose(store: &Store, snapshot: &mut Snapshot) -> Vec<Cut> {
         .logs
         .iter_mut()
         .zip(&snapshot.infos)
-        .filter(|(log, _)| snapshot.rules.of(&log.id) != RetentionRules::Kafka && oversized(log).is_some());
-    let cuts = stream::iter(logs).map(|(log, info)| choose_in(store, log, info)).buffered(LOGS_AT_ONCE);
+        .filter(|(log, _)| snapshot.rules.of(&log.id).limits != RetentionRules::Kafka && oversized(log).is_some());
+    let cuts = stream::iter(logs).map(|(log, info)| choose_in(listed, log, info)).buffered(LOGS_AT_ONCE);
     block_on(cuts.filter_map(std::future::ready).collect())
 }
 
@@ -49,7 +51,7 @@ fn oversized(log: &KeptLog) -> Option<(usize, u64)> {
     None
 }
 
-async fn choose_in(store: &Store, kept: &mut KeptLog, info: &LogInfo) -> Option<Cut> {
+async fn choose_in(listed: Listed<'_>, kept: &mut KeptLog, info: &LogInfo) -> Option<Cut> {
     let limit = kept.effective.max_bytes.value?;
     let (index, newer) = oversized(kept)?;
     let segment = kept.segments[index].clone();
@@ -57,7 +59,7 @@ async fn choose_in(store: &Store, kept: &mut KeptLog, info: &LogInfo) -> Option<
     if !is_local || kept.pins.iter().any(|pin| pin.from < segment.end) {
         return None;
     }
-    let log = store.find_async(&kept.id.topic, kept.id.range).await.ok()??;
+    let log = listed.find(&kept.id).await.ok()??;
     // Aim for three quarters of the limit. If batches are under a quarter of it, at least half of it remains.
     let start = tail_start(&log, &segment, limit - limit / 4 - newer).await;
     let is_same = |now: &strandline::SegmentInfo| now.seq == segment.seq && now.byte_size == segment.byte_size;

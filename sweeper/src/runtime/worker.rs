@@ -190,6 +190,10 @@ impl<P: Pass> Worker<P> {
         self.0.changed.notify_all();
     }
 
+    pub(crate) fn edit_counts(&self, edit: impl FnOnce(&mut P::Counts)) {
+        edit(&mut self.0.state().metrics.counts);
+    }
+
     /// Replaces the interval and settings, and requests an immediate pass.
     pub fn reschedule(&self, every: Every<P::Limits>) {
         *self.0.every.lock().unwrap_or_else(PoisonError::into_inner) = every;

@@ -46,7 +46,7 @@ proptest! {
         for expiry in &found {
             prop_assert_eq!(expiry.reasons.age.is_some(), age.contains(&expiry.seq.get()));
             prop_assert_eq!(expiry.reasons.size.is_some(), size.contains(&expiry.seq.get()));
-            prop_assert_ne!(expiry.reasons.to_string(), "no reason");
+            prop_assert!(expiry.reasons.age.is_some() || expiry.reasons.size.is_some());
         }
     }
 

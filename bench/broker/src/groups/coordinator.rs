@@ -313,7 +313,8 @@ impl Groups {
         let used = BTreeSet::from_iter(locked(&self.all).groups.keys().cloned());
         locked(&self.all).groups.retain(|_, group| !group.is_unused());
         let all = node.groups();
-        let old = locked(&self.expiry).take_due(&all, now, |group| used.contains(group) || self.has_members(group));
+        let old = locked(&self.expiry)
+            .take_due(&all, now, |group| used.contains(group) || self.has_members(group) || node.holds_queue(group));
         for group in old {
             if let Err(error) = self.delete(node, &group).await {
                 tracing::warn!(group, ?error, "cannot delete expired offsets");

@@ -22,6 +22,14 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
+    pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, answer: Reply<Offset>) {
+        let log = self.log();
+        if epoch != log.meta.epoch() {
+            return answer.give(Ok(log.meta.start()));
+        }
+        self.trim(log.held_from().map_or(start, |held| held.min(start)), answer);
+    }
+
     pub fn shorten(&mut self, start: Offset, answer: Reply<Offset>) {
         let log = self.log();
         if log.is_pinned_below(start) || start > log.appends.durable_end() {

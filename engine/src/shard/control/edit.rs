@@ -70,6 +70,10 @@ impl<D: Disk> Runner<'_, D> {
             }
             Change::Trim(start, answer) => {
                 self.log_mut().trim(start);
+                let log = self.log();
+                if start == log.appends.end() && (log.segments.active().is_some() || log.segments.idle().is_some()) {
+                    self.core.cx.common.services.scheduler.sweeps.note_consumption();
+                }
                 self.invalidate_caches(Some(start));
                 answer.give(Ok(start));
                 schedule_erasure(self.core, self.number);

@@ -147,7 +147,9 @@ impl Control {
 fn overtakes_appends(log: &Log<Admitted>, operation: &Operation) -> bool {
     let awaits_space = log.appends.queued().front().is_some_and(|first| first.awaits_space);
     match operation {
-        Operation::DeleteSegment { end: Some(_), .. } | Operation::Evict { .. } => true,
+        Operation::DeleteSegment { end: Some(_), .. } | Operation::ExpireRecords { .. } | Operation::Evict { .. } => {
+            true
+        }
         Operation::Trim { start, .. } => awaits_space && *start <= log.appends.durable_end(),
         Operation::Seal { at: None, .. } => awaits_space,
         _ => false,

@@ -132,6 +132,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Replica { change, answer } => self.change_replica(change, answer),
             Operation::Trim { start, answer } => self.trim(start, answer),
             Operation::Shorten { start, answer } => self.shorten(start, answer),
+            Operation::ExpireRecords { start, epoch, answer } => self.expire_records(start, epoch, answer),
             Operation::DeleteSegment { seq, end, answer } => self.delete_segment(seq, end, answer),
             Operation::Quarantine { seq, uid, hold_until_ms, answer } => {
                 self.quarantine(seq, uid, hold_until_ms.max(1), answer)

@@ -40,7 +40,7 @@ impl LogTable {
             self.place(number, log);
             number
         }));
-        survivors.values().for_each(|deleted| deleted.shared.close());
+        survivors.values().for_each(|deleted| deleted.shared.mark_deleted());
         queue.handover().is_adopted = true;
         numbers
     }

@@ -265,6 +265,12 @@ pub enum Operation {
         start: Offset,
         answer: Answer<OperationResult<Offset>>,
     },
+    /// Trims consumed records, unless they are pinned or the log was truncated since `epoch`.
+    ExpireRecords {
+        start: Offset,
+        epoch: crate::id::Epoch,
+        answer: Answer<OperationResult<Offset>>,
+    },
     DeleteSegment {
         seq: Seq,
         /// If set, the segment is kept unless it still ends here.
@@ -345,9 +351,10 @@ impl Operation {
     /// Responds with `error`.
     pub fn refuse(self, error: OperationError) {
         match self {
-            Operation::Fence { answer, .. } | Operation::Trim { answer, .. } | Operation::Shorten { answer, .. } => {
-                answer.give(Err(error))
-            }
+            Operation::Fence { answer, .. }
+            | Operation::Trim { answer, .. }
+            | Operation::Shorten { answer, .. }
+            | Operation::ExpireRecords { answer, .. } => answer.give(Err(error)),
             Operation::Unfence { answer }
             | Operation::DeleteSegment { answer, .. }
             | Operation::KeepCleaned { answer, .. }
@@ -376,6 +383,7 @@ impl Operation {
         match self {
             Operation::DeleteSegment { .. }
             | Operation::Shorten { .. }
+            | Operation::ExpireRecords { .. }
             | Operation::Quarantine { .. }
             | Operation::RestampSeal { .. }
             | Operation::KeepCleaned { .. }

@@ -52,6 +52,8 @@ pub struct Creator<D> {
     pub expected: u64,
     /// How much of a new file to allocate.
     pub allocation: u64,
+    /// Whether the log may use space below the hard threshold.
+    pub frees_space: bool,
 }
 
 impl<D: Disk> Creator<D> {
@@ -147,7 +149,7 @@ impl<D: Disk> Creator<D> {
             return Ok(Some((header, file, true)));
         }
         let services = &self.env.common.services;
-        if services.gauge.stage() == Stage::Hard {
+        if services.gauge.stage() == Stage::Hard && !self.frees_space {
             // Leave the remaining space for work that frees some.
             return Err(DiskError::new(
                 OperationKind::Allocate,
@@ -200,7 +202,7 @@ impl<D: Disk> Creator<D> {
     /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
     /// and many rolls since could use up the space that compaction needs.
     fn was_below_hard_limit(&self) -> bool {
-        let hard = self.env.common.services.gauge.read().marks.hard;
+        let hard = self.env.common.services.gauge.read().marks.hard / if self.frees_space { 2 } else { 1 };
         hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.allocation) < hard)
     }
 

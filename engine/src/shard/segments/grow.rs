@@ -67,6 +67,7 @@ impl Segments {
     fn grow<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) {
         let (logs, env) = (core.logs.len() as u64, core.cx.env());
         let step = preallocation::headroom(&core.logs[number], core.logs.len());
+        let shared = core.logs[number].shared.clone();
         let segments = &mut core.logs[number].segments;
         let Some(active) = segments.active() else { return };
         let (uid, size, allocated, end) =
@@ -80,8 +81,10 @@ impl Segments {
             let (file, services) = (file.await?, &env.common.services);
             services.note_space_use(false);
             // The gauge is up to a second old, and many files can grow in that time.
-            let (free, hard) =
-                (env.disk.space().map_or(u64::MAX, |space| space.free), services.gauge.read().marks.hard);
+            let (free, hard) = (
+                env.disk.space().map_or(u64::MAX, |space| space.free),
+                shared.access.least_free(services.gauge.read().marks.hard),
+            );
             if free < hard {
                 return Err(DiskError::new(OperationKind::Allocate, file.path().clone(), Errno::NOSPC));
             }

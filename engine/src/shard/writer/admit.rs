@@ -8,7 +8,6 @@ use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
 use crate::log::payloads::PREFETCH_BYTES;
 use crate::log::{AppendPosition, Level, Log, Queued, STAMP_AHEAD_MAX_MS, Waiting};
-use crate::removal::space::pressure::Stage;
 use crate::scheduler::observer::Arrival;
 use crate::shard::context::Context;
 use crate::shard::core::Core;
@@ -30,11 +29,13 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        let awaits_space = core.cx.common.services.gauge.stage() == Stage::Hard;
+        let awaits_space = throttle::lacks_space(&core.cx, log);
         if let Some(error) = rejection(&core.cx, log, place, batch.span, awaits_space) {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
-                core.cx.queue.faults.note_append(&log.shared, &error);
+                if !error.is_backlog_full() {
+                    core.cx.queue.faults.note_append(&log.shared, &error);
+                }
             }
             return core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
         }
@@ -110,7 +111,7 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
 
 /// Why the log would reject an ordinary append now.
 pub fn refusal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
-    rejection(cx, log, AppendPosition::Next, 1, cx.common.services.gauge.stage() == Stage::Hard)
+    rejection(cx, log, AppendPosition::Next, 1, throttle::lacks_space(cx, log))
 }
 
 #[inline]
@@ -149,6 +150,8 @@ fn rejection<D: Disk>(
             AppendError::Overtaking { log: id() }
         }
         _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),
-        _ => return None,
+        // A copy or a part of an atomic write is committed already.
+        _ if place.offset().is_some() => return None,
+        _ => return super::backlog_limit::check(cx, log),
     })
 }

@@ -4,6 +4,7 @@
 mod accept;
 mod acknowledge;
 mod admit;
+mod backlog_limit;
 mod direct;
 mod drain;
 mod encode;

@@ -36,13 +36,25 @@ impl Throttle {
     }
 }
 
+/// Whether the disk is too full for a log's appends.
+#[inline]
+pub fn lacks_space<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+    let gauge = &cx.common.services.gauge;
+    if gauge.stage() != Stage::Hard {
+        return false;
+    }
+    let Pressure { free, marks, .. } = gauge.read();
+    let least = log.shared.access.least_free(marks.hard);
+    least == marks.hard || free < least
+}
+
 /// Whether the log's next append cannot be staged now. It is then either rejected or tried again by a timer.
 #[inline]
 pub fn must_wait<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     let log = &core.logs[number];
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;
-    if first.awaits_space && core.cx.common.services.gauge.stage() == Stage::Hard {
+    if first.awaits_space && lacks_space(&core.cx, log) {
         let error = almost_full(&core.cx, log);
         wait_for_space(core, number, &error);
         return true;

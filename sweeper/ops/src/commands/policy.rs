@@ -220,7 +220,7 @@ fn value(name: &str, text: &str) -> Result<FieldValue, String> {
         "cleanup" => Ok(FieldValue::Text(
             Vec::from_iter(word.split(',').map(str::trim).collect::<std::collections::BTreeSet<_>>()).join(","),
         )),
-        "remote.enabled" => Ok(FieldValue::Text(match word.as_str() {
+        "remote.enabled" | "retention.consumed" => Ok(FieldValue::Text(match word.as_str() {
             "on" | "yes" | "1" => "true".to_owned(),
             "off" | "no" | "0" => "false".to_owned(),
             _ => word,

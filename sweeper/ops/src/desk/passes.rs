@@ -148,6 +148,10 @@ impl AdminService {
 
     pub(super) fn explain(&self, topic: &str, range: u32) -> Result<Explained, OpsError> {
         let id = AdminService::log_id(topic, range)?;
+        if self.store.policies().stored().is_queue(&id.topic) {
+            // The explanation says so if they stay unknown.
+            _ = self.node().require_offsets();
+        }
         let explained = match &self.sweeper {
             Some(sweeper) => sweeper.explain_log(&id)?,
             None => {
@@ -158,6 +162,7 @@ impl AdminService {
         let mut log = explained_log(&explained.ok_or_else(|| AdminService::no_such_log(&id))?);
         let policies = self.store.policies().list()?;
         let defaults = self.store.policies().default_retention();
+        log.fields.extend(super::policies::queue_fields(&policies, &id.topic));
         log.fields.extend(super::policies::rules_field(&policies, &id.topic, defaults));
         reword_for_kafka_rules(
             policies.rules(&id.topic, defaults),
@@ -242,7 +247,13 @@ fn describe_fate(segment: &SegmentExplained) -> String {
         roll => text.push_str(&format!("; {roll}")),
     }
     for (holder, bytes_max) in &segment.pins {
-        text.push_str(&format!("; {holder} may pin up to {} of expired segments starting here", bytes(*bytes_max)));
+        if strandline_sweeper::decide::is_consumer_hold(holder, *bytes_max) {
+            text.push_str(&format!("; it waits for {holder}"));
+        } else if *bytes_max == u64::MAX {
+            text.push_str(&format!("; {holder} pins it"));
+        } else {
+            text.push_str(&format!("; {holder} may pin up to {} of expired segments starting here", bytes(*bytes_max)));
+        }
     }
     text
 }

@@ -5,7 +5,7 @@ use crate::error::OpsError;
 use crate::topic_text::show;
 use crate::wire::{self, Applied, Done, Field, field_text};
 use strandline::policy::Ratio;
-use strandline::policy::{DefaultRetention, RULES_FIELD};
+use strandline::policy::{BACKLOG_FIELD, CONSUMED_FIELD, DefaultRetention, RULES_FIELD};
 use strandline::{Changed, Fields, Policies, PolicyChange, Topic, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::in_force;
@@ -183,7 +183,8 @@ pub(crate) fn of_topic(
         others.retain(|field| !is_tiering(field));
         fields.extend(super::tiers::fields(all, topic, defaults));
     }
-    others.retain(|field| field.field != RULES_FIELD);
+    others.retain(|field| ![RULES_FIELD, CONSUMED_FIELD, BACKLOG_FIELD].contains(&field.field.as_str()));
+    fields.extend(queue_fields(all, topic));
     fields.extend(rules_field(all, topic, defaults));
     if let Some(value) = settings.and_then(|settings| settings.spread_by())
         && others.iter().all(|field| field.field != "spread_by")
@@ -222,6 +223,20 @@ fn application_fields(stored: &TopicPolicy) -> Vec<Field> {
         fields.extend(layer.host.iter().map(|(name, value)| (name, Field::text(name, value.as_ref(), origin))));
     }
     fields.into_values().collect()
+}
+
+/// Those of a topic's queue fields that something sets.
+pub(super) fn queue_fields(all: &Policies, topic: &Topic) -> Vec<Field> {
+    let mut fields = application_fields(&all.get(topic));
+    fields.retain(|field| [CONSUMED_FIELD, BACKLOG_FIELD].contains(&field.field.as_str()));
+    for field in &mut fields {
+        if field.field == BACKLOG_FIELD {
+            field.value = all.backlog_max_bytes(topic).map(Applied::Number);
+        } else {
+            *field = Field::text(CONSUMED_FIELD, Some(all.is_queue(topic)), &field.origin);
+        }
+    }
+    fields
 }
 
 /// A topic's `retention.rules`, unless nothing sets them.

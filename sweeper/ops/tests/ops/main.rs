@@ -5,6 +5,7 @@ mod browser;
 mod common;
 mod server;
 
+mod adapters;
 mod atomic;
 mod backup_routine;
 mod cli_read;
@@ -37,6 +38,7 @@ mod operations;
 mod parameters;
 mod policies;
 mod policy_changes;
+mod queues;
 mod reattach;
 mod record_views;
 mod reexports;

@@ -44,3 +44,45 @@ fn the_builder_sets_the_limit_on_groups() {
         node.close().expect("closed");
     }
 }
+
+/// All requests are queued before the first is served, so the groups do not depend on the machine's speed.
+#[test]
+fn concurrent_topic_changes_share_commits_and_keep_their_own_outcomes() {
+    use strandline_sweeper::node::{NewPolicy, Node};
+    for drives in [1, 3] {
+        let host = Host::new();
+        let config = strandline::Config { logs_max: 400, ..strandline::Config::new(host.path("a")) };
+        let node = Node::open_drives(strandline::Options::new(config), &[host.path("b"), host.path("c")][..drives - 1])
+            .expect("opened");
+        let topics =
+            Vec::from_iter((0..205).map(|number| strandline::Topic::new(format!("t{number}")).expect("a name")));
+        let policy = NewPolicy::Own(Policy::default().with_max_bytes(1 << 30).into());
+        let invalid = node.queue_creation(&topics[0], 1, &NewPolicy::Named("undefined".to_owned()), "test");
+        let queued = Vec::from_iter(
+            [&topics[0]].into_iter().chain(&topics).map(|topic| node.queue_creation(topic, 2, &policy, "test")),
+        );
+        let created = Vec::from_iter(queued.iter().map(|queued| node.ensure_queued(queued).is_ok()));
+        assert_eq!(created, Vec::from_iter((0..206).map(|index| index <= 200)), "the limit holds");
+        drop(invalid);
+        assert_eq!(node.stored_policies().bindings.len(), 200);
+        assert_eq!(node.stored_policies().definitions.len(), 200);
+
+        let queued = Vec::from_iter(topics.iter().map(|topic| node.queue_deletion(topic, "test")));
+        assert_eq!(node.delete_queued(&queued[0]).expect("deleted").done.partitions, 2);
+        assert!(node.topic(&topics[100]).expect("listed").is_none(), "the first caller deletes for the others");
+        assert_eq!(queued.iter().filter(|queued| node.delete_queued(queued).is_ok()).count(), 200);
+        assert!(
+            node.catalog().expect("listed").topics().next().is_none() && node.stored_policies().definitions.is_empty()
+        );
+        let files =
+            (0..4).map(|file| std::fs::read_to_string(host.path(&format!("a/audit/{file}.jsonl"))).expect("read"));
+        let audit = String::from_iter(files);
+        for event in ["topic_created", "topic_deleted"] {
+            assert_eq!(
+                audit.lines().filter(|line| line.contains(event) && line.contains("\"done\"")).count(),
+                200,
+                "{event}"
+            );
+        }
+    }
+}

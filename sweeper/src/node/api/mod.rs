@@ -6,6 +6,7 @@ mod grouped;
 mod health;
 mod lag;
 mod offsets;
+mod queues;
 mod replication;
 mod settings;
 mod table;

@@ -93,12 +93,17 @@ impl Node {
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
         let mut turns = Vec::new();
+        let mut effect = None;
         for (log, new) in changes {
+            effect = effect.max(self.queue_effect(group, log, new.as_ref().map(|new| new.offset)));
             turns.extend(self.replication().order_commit(log, group, new.as_ref().map_or(-1, |new| new.offset)).await?);
         }
         let commits =
             Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes, Author::Consumer)));
-        join_all(commits).await.into_iter().collect()
+        let results = join_all(commits).await;
+        drop(turns);
+        self.apply_queue_effect(effect).await;
+        results.into_iter().collect()
     }
 
     /// Returns the changes by drive.
@@ -213,8 +218,14 @@ impl Node {
 
     /// Reports an offset that the application stores itself, for [`Node::group_offsets`]. Does not block.
     pub fn report_offset(&self, group: &str, log: &Log, offset: u64) {
+        if log.is_deleted() {
+            return;
+        }
         let reported = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
-        lock(&self.common.reported).insert((group.to_owned(), log.id().clone()), reported);
+        let mut all = lock(&self.common.reported);
+        if all.insert((group.to_owned(), log.id().clone()), reported).is_none() && all.len().is_power_of_two() {
+            all.retain(|_, offset| !offset.log.is_deleted());
+        }
     }
 
     /// Forgets the offsets that were reported for a group. Does not block.

@@ -7,6 +7,7 @@ use crate::node::rows::{RawRows, batch_of, compacted};
 use crate::node::topic::{NewPolicy, no_such_topic};
 use crate::sync::lock;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use strandline::pending::{Pending, pair};
@@ -149,6 +150,16 @@ impl Table {
     /// A copy of all rows.
     pub async fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.clone())
+    }
+
+    /// A copy of the rows whose keys are within the bounds.
+    pub async fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        self.0.catch_up().await?;
+        let view = lock(&self.0.view);
+        // A map panics on bounds that are in the wrong order.
+        let from = view.rows.values.range::<[u8], _>((start, Bound::Unbounded));
+        let rows = from.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(start, end), key.as_slice()));
+        Ok(strandline::outlined::collect(rows.map(|(key, value)| (key.clone(), value.clone()))))
     }
 
     /// Durably sets a key, or deletes it with `None`.

@@ -331,7 +331,11 @@ impl Node {
         for OldTopic { topic, .. } in topics {
             logs.extend(self.find_all(topic, session.partitions(topic)?).unwrap_or_default());
         }
-        session.delete(topics)?;
+        session.delete(topics, &logs)?;
+        // A drive that is away deletes its logs when it returns.
+        for log in logs.iter().filter(|log| !log.is_available()) {
+            log.mark_deleted();
+        }
         self.replication().forget(&logs);
         Ok(())
     }

@@ -8,6 +8,7 @@
 mod admin;
 mod atomic;
 mod bucket;
+mod consumers;
 mod discovery;
 mod drain;
 mod files;

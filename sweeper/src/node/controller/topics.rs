@@ -167,12 +167,18 @@ impl Session<'_> {
     }
 
     /// Ends the session once the topics are durably gone, so that others can change while their logs are removed.
-    pub fn delete(mut self, topics: &[OldTopic]) -> Result<()> {
+    pub fn delete(mut self, topics: &[OldTopic], logs: &[strandline::Log]) -> Result<()> {
         let deletions = Vec::from_iter(self.drives().iter().map(|drive| drive.reserve_for_deletion(topics)));
         let is_local = self.local.is_some();
         match &self.local {
             Some(drive) => drive.delete(topics)?,
             None => self.commit_deletion(topics)?,
+        }
+        // Before a successor can have pins.
+        for sweeper in self.drives().iter().filter_map(Drive::sweeper) {
+            for log in logs {
+                sweeper.pins().forget(log.id());
+            }
         }
         drop(self);
         let results = Vec::from_iter(deletions.into_iter().map(|deletion| deletion.finish()));

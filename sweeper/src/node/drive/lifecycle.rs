@@ -290,6 +290,11 @@ impl Exclusive<'_> {
 
     async fn remove_settings(&self, topic: &Topic, actor: &str) -> Result<()> {
         lock(&self.state.segment_bytes).remove(topic);
+        lock(&self.state.files.decrypted).remove(topic);
+        self.forget_doubts(topic);
+        if let Some(sweeper) = self.sweeper() {
+            sweeper.forget(topic);
+        }
         // A log that was created meanwhile belongs to a new topic.
         if self.is_marked_deleted(topic) {
             self.store.submit_policy_edits(vec![PolicyEdit::Unbound { topic: topic.clone() }]).await?;

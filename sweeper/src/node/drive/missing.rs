@@ -23,7 +23,7 @@ pub(super) struct Files {
     /// Files that are gone although they can still be read, through an open descriptor or a cache.
     pub unlinked: Mutex<BTreeMap<SegmentId, PathBuf>>,
     /// The topics whose keys were tried. Keys are loaded when the store opens, so once is enough.
-    decrypted: Mutex<BTreeSet<Topic>>,
+    pub decrypted: Mutex<BTreeSet<Topic>>,
     /// The topics whose keys are only in memory.
     pub keyless: Mutex<Vec<Topic>>,
     /// The findings of recovery whose segments were repaired or deleted since.

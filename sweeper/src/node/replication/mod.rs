@@ -6,6 +6,7 @@
 
 mod apply;
 mod confirm;
+mod consumed;
 mod fetcher;
 mod ledger;
 mod linker;

@@ -117,13 +117,22 @@ pub(in crate::node) struct Term {
     resolver: Arc<Signal>,
     defect: Option<Defect>,
     state: Mutex<State>,
+    pub(super) consumption: Mutex<Consumption>,
+}
+
+/// How far all groups have read, by the commits that the in-sync replicas have.
+#[derive(Default)]
+pub(super) struct Consumption {
+    pub end: Offset,
+    /// A later end, and what the replicas need for it.
+    pub next: Option<(Offset, Wanted)>,
 }
 
 impl Term {
     pub(super) fn new(log: Log, epoch: u64, ledger: Ledger, resolver: Arc<Signal>, defect: Option<Defect>) -> Term {
         assert_eq!(log.leader_epoch(), epoch, "the epoch of {} is durable before its term", log.id());
         let state = Mutex::new(State { ledger, ..State::default() });
-        Term { inherited: log.latest(), log, epoch, resolver, defect, state }
+        Term { inherited: log.latest(), log, epoch, resolver, defect, state, consumption: Mutex::default() }
     }
 
     /// What the leader itself has.

@@ -4,6 +4,7 @@
 //! write. They get their tombstones before anything is committed for a new topic of that name. A row also has the log's
 //! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
 
+mod consumed;
 mod feed;
 mod repair;
 mod replicas;
@@ -359,6 +360,9 @@ impl Drive {
                 }
                 None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
             }
+        }
+        if let Some(table) = &state.table {
+            self.allow_queue_commits(&table.log, changes);
         }
         let has_copies =
             |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);

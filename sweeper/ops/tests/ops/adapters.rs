@@ -1,0 +1,130 @@
+//! The calls of the facade that a broker's storage interface needs.
+
+use crate::atomic::batch;
+use crate::host::{ALL, Host, is_online};
+use crate::node::until;
+use strandline_embed::{AtomicWrite, Codec, ErrorKind, Level, Policy, Record, Strandline};
+use strandline_sweeper::decide::Pin;
+
+#[test]
+fn a_read_stops_at_its_count_or_its_bytes() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let log = node.log("t", 0).expect("created");
+    for (records, codec) in [(1, Codec::None), (7, Codec::Lz4), (2, Codec::None)] {
+        let mut batch = log.batch().compressed(codec);
+        for _ in 0..records {
+            batch.push(&Record::new(&[7; 97]).with_key("key")).expect("it fits");
+        }
+        log.append_batch(batch).expect("stored");
+        log.engine().seal().wait().expect("sealed");
+    }
+    for from in 0..=10 {
+        for count in [0, 1, 3, usize::MAX] {
+            for bytes in [0, 199, 200, 850, usize::MAX] {
+                let read =
+                    Vec::from_iter(log.read(from, count, bytes).expect("read").iter().map(|entry| entry.offset()));
+                assert_eq!(
+                    read,
+                    Vec::from_iter((from..10).take(count).take((bytes / 100).max(1))),
+                    "{count} records, {bytes} bytes"
+                );
+            }
+        }
+    }
+    log.trim(2).expect("trimmed");
+    for from in [1, 11] {
+        assert_eq!(log.read(from, 1, 1).expect_err("outside").kind(), ErrorKind::OutOfRange);
+    }
+}
+
+#[test]
+fn a_table_has_ranges_and_prefixes() {
+    let host = Host::new();
+    let table = host.open(&["a"]).table("t").expect("created");
+    let keys: [&[u8]; 7] = [b"", b"a", b"a\xff", b"a\xff\0", b"b", b"\xff", b"\xff\xff"];
+    for key in keys {
+        table.put(key, "value").expect("stored");
+    }
+    for from in keys {
+        assert!(table.prefix(from).expect("read").keys().eq(keys.iter().filter(|key| key.starts_with(from))));
+        for to in keys {
+            assert!(
+                table
+                    .range(from.to_vec()..to.to_vec())
+                    .expect("read")
+                    .keys()
+                    .eq(keys.iter().filter(|key| (from..to).contains(*key)))
+            );
+        }
+    }
+}
+
+#[test]
+fn one_setting_allows_large_messages_and_refusals_have_kinds() {
+    let host = Host::new();
+    assert_eq!(
+        Strandline::builder(host.path("a")).message_bytes_max(usize::MAX).open().expect_err("too large").kind(),
+        ErrorKind::Invalid
+    );
+    let node = Strandline::builder(host.path("a")).message_bytes_max(10 << 20).groups_max(1).open().expect("opened");
+    let log = node.log("t", 0).expect("created");
+    let message = "x".repeat(10 << 20);
+    let mut write = AtomicWrite::default();
+    write.append(&log, batch(&log, &message)).commit("group", &log, 0);
+    node.write(write).expect("stored");
+    assert!(log.read(0, 1, 1).expect("read")[0].value() == Some(message.as_bytes()));
+    assert_eq!(log.append(message.repeat(2)).expect_err("refused").kind(), ErrorKind::TooLarge);
+    assert_eq!(node.commit("second", &log, 0).expect_err("refused").kind(), ErrorKind::Limit);
+    assert_eq!(node.register_consumer_group("group", "none").expect_err("refused").kind(), ErrorKind::NotFound);
+    assert_eq!(log.append_with(batch(&log, "soon"), Level::Accepted).expect("accepted"), 1..2);
+    assert_eq!((log.flush().expect("durable"), log.offsets()), (2, 0..2));
+}
+
+#[test]
+fn nothing_of_a_deleted_topic_reaches_its_successor() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let old = node.create_topic("t", 1, &Policy::default().with_backlog_max_bytes(1)).expect("created").remove(0);
+    node.register_consumer_group("old", "t").expect("registered");
+    let pins = node.with(|_, sweeper| sweeper.pins().clone()).expect("open");
+    pins.hold(old.engine().id(), Pin { holder: "reader".to_owned(), from: Default::default(), bytes_max: 1 << 30 });
+    node.delete_topic("t").expect("deleted");
+
+    let new = node.create_topic("t", 1, &Policy::default().with_expires_consumed(true)).expect("created").remove(0);
+    for _ in 0..2 {
+        new.append("record").expect("stored");
+    }
+    node.commit("new", &new, 1).expect("committed");
+    until(|| new.offsets() == (1..2));
+    assert_eq!(node.committed("new", &old).expect("known"), None);
+    for error in [
+        old.append("x").err(),
+        old.read(0, 1, 1).err(),
+        old.trim(0).err(),
+        old.readable_bytes().err(),
+        node.commit("new", &old, 0).err(),
+    ] {
+        assert_eq!(error.as_ref().expect("refused").kind(), ErrorKind::Deleted, "{error:?}");
+    }
+}
+
+#[test]
+fn a_table_that_is_deleted_while_its_drive_is_away_has_no_rows() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    let table = node.table("t").expect("created");
+    table.put("key", "value").expect("stored");
+    assert!(table.get("key").expect("read").is_some());
+    let root = node.with_drive_of("t", 0, |store, _| store.config().root.clone()).expect("online");
+    let drive = ALL.iter().find(|drive| root.ends_with(drive)).expect("a drive");
+    host.unmount(drive);
+    until(|| !is_online(&node));
+    node.delete_topic("t").expect("deleted");
+    assert_eq!(table.get("key").expect_err("deleted").kind(), ErrorKind::Deleted);
+    let successor = node.table("t").expect("created");
+    host.mount(drive);
+    until(|| is_online(&node));
+    assert_eq!(table.put("key", "late").expect_err("deleted").kind(), ErrorKind::Deleted);
+    assert_eq!(successor.get("key").expect("read"), None);
+}

@@ -1,0 +1,63 @@
+//! What a drive's offsets say about retention by consumption.
+
+use crate::inputs::consumers::{Consumed, Holder};
+use crate::node::drive::Drive;
+use crate::sync::lock;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use strandline::pending::block_until;
+use strandline::{Log, LogId, Offset, Topic};
+
+/// The pass of another drive waits no longer for this one.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+
+impl Drive {
+    /// Applies all durable commits. Returns false if the offsets are unknown, or are copied from another store as a log.
+    pub(in crate::node) fn has_current_offsets(&self) -> bool {
+        if !self.store.is_available() || !self.has_offsets() || self.check_offsets_final().is_err() {
+            return false;
+        }
+        let Some(table) = self.offsets_table() else { return true };
+        let is_applied = matches!(block_until(table.catch_up(), Some(Instant::now() + CATCH_UP_WAIT)), Some(Ok(())));
+        is_applied && !lock(&self.state.offsets.state).may_follow()
+    }
+
+    /// Adds the groups that have a row for any of its partitions of a topic.
+    pub(in crate::node) fn add_groups_of(&self, topic: &Topic, all: &mut BTreeSet<String>) {
+        let state = lock(&self.state.offsets.state);
+        let first = LogId { topic: topic.clone(), range: Default::default() };
+        state.with_groups(|groups| {
+            for (id, names) in groups.logs.range(first..).take_while(|(id, _)| id.topic == *topic) {
+                if state.log(id).is_some() {
+                    all.extend(names.iter().cloned());
+                }
+            }
+        });
+    }
+
+    /// The lowest position of `groups` in a partition.
+    pub(in crate::node) fn consumed(&self, id: &LogId, groups: &BTreeSet<String>) -> Consumed {
+        let position = |group: &String| match self.committed(group, id) {
+            // A commit past the end says nothing about the records that came later.
+            Some(row) if row.reached => Offset(row.offset.max(0) as u64),
+            _ => Offset(0),
+        };
+        match groups.iter().map(|group| (position(group), group)).min() {
+            Some((end, group)) => Consumed { end, holder: Holder::Group(group.clone()) },
+            None => Consumed { end: Offset(0), holder: Holder::NoGroup },
+        }
+    }
+
+    /// A queue's consumers must be able to commit on a full disk, or it would stay full.
+    pub(super) fn allow_queue_commits(&self, offsets: &Log, changes: &[(Log, Option<super::Committed>)]) {
+        let policies = self.store.policies().stored();
+        if changes.iter().any(|(log, _)| policies.is_queue(&log.id().topic)) {
+            offsets.allow_on_full_disk();
+        }
+    }
+
+    pub(in crate::node::drive) fn forget_doubts(&self, topic: &Topic) {
+        lock(&self.state.offsets.state).in_doubt.retain(|(_, log)| log.topic != *topic);
+        lock(&self.state.offsets.ends).retain(|log, _| log.topic != *topic);
+    }
+}

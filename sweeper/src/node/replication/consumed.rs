@@ -1,0 +1,74 @@
+//! Keeps retention by consumption from passing the commits that a leader's replicas have. After a failover, the groups
+//! continue from those.
+
+use super::Replication;
+use super::term::{Progress, Term, Wanted};
+use crate::inputs::consumers::{Consumed, Holder};
+use crate::sync::lock;
+use std::time::{Duration, Instant};
+use strandline::pending::block_until;
+use strandline::{Log, Offset};
+
+/// How long a pass waits for replicas. A later pass finds the answers of slower ones.
+const REPLICA_WAIT: Duration = Duration::from_millis(250);
+
+impl Replication {
+    /// Lowers each end, which was just read from the leader's offsets, to what its replicas have confirmed.
+    pub(in crate::node) fn limit_to_replicated(&self, leaders: Vec<(Log, &mut Consumed)>, is_pass: bool) {
+        let mut asked = Vec::new();
+        for (log, consumed) in leaders.into_iter().filter(|(log, consumed)| consumed.end > log.earliest()) {
+            match self.term_of(&log) {
+                Ok(Some(term)) => {
+                    let wanted = if is_pass { ask(&term, consumed.end) } else { None };
+                    asked.push((term, wanted, consumed));
+                }
+                _ => *consumed = Consumed::default(),
+            }
+        }
+        let deadline = Instant::now() + REPLICA_WAIT;
+        for (term, wanted, consumed) in asked {
+            if let Some(wanted) = wanted {
+                block_until(term.confirm(wanted), Some(deadline));
+            }
+            let end = confirmed_end(&term);
+            // A report asks nothing, and removes nothing.
+            let is_likely = !is_pass && term.is_confirmed(&all_commits(&term));
+            if end < consumed.end && !is_likely {
+                *consumed = Consumed { end, holder: Holder::Replicas };
+                if is_pass && let Ok(drive) = self.drive_of(term.log.id()) {
+                    drive.store.scheduler().sweeps.note_consumption();
+                }
+            }
+        }
+    }
+}
+
+fn all_commits(term: &Term) -> Wanted {
+    Wanted { progress: Progress { end: Offset(0), ..term.current() }, ..Wanted::default() }
+}
+
+/// Asks the replicas to confirm the commits up to `end`, unless an earlier question is open.
+fn ask(term: &Term, end: Offset) -> Option<Wanted> {
+    confirmed_end(term);
+    let mut consumption = lock(&term.consumption);
+    if end <= consumption.end {
+        // A group may have moved back.
+        consumption.end = end;
+        consumption.next = None;
+        return None;
+    }
+    if consumption.next.is_some() {
+        return None;
+    }
+    // A commit can be read before it is counted. This also shows that the replicas have no later leader.
+    term.log.note_commit();
+    Some(consumption.next.insert((end, all_commits(term))).1.clone())
+}
+
+fn confirmed_end(term: &Term) -> Offset {
+    let mut consumption = lock(&term.consumption);
+    if let Some((end, _)) = consumption.next.take_if(|(_, wanted)| term.is_confirmed(wanted)) {
+        consumption.end = end;
+    }
+    consumption.end
+}

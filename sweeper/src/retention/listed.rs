@@ -1,0 +1,36 @@
+//! Opens the logs that a pass has listed, and never their successors of the same name.
+
+use strandline::{Log, LogId, OperationError, Store};
+
+#[derive(Clone, Copy)]
+pub(super) struct Listed<'a> {
+    pub store: &'a Store,
+    log_changes: u64,
+}
+
+impl<'a> Listed<'a> {
+    /// Call it before listing the logs.
+    pub fn now(store: &'a Store) -> Listed<'a> {
+        Listed { store, log_changes: store.log_changes() }
+    }
+
+    /// Other jobs share the queue's capacity.
+    pub fn logs_at_once(self) -> usize {
+        (self.store.config().outstanding_max / 4).clamp(1, 256)
+    }
+
+    /// Whether a log that was just opened is certain to be the listed one.
+    pub fn has(self, log: &Log) -> bool {
+        self.is_current(log.id())
+    }
+
+    /// Whether the log of this name is still the listed one.
+    pub fn is_current(self, id: &LogId) -> bool {
+        let [changes, _] = self.store.topic_changes();
+        !changes.may_include(&id.topic, self.log_changes)
+    }
+
+    pub async fn find(self, id: &LogId) -> Result<Option<Log>, OperationError> {
+        Ok(self.store.find_for_reading(&id.topic, id.range).await?.filter(|log| self.has(log)))
+    }
+}
