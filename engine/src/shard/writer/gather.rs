@@ -63,6 +63,7 @@ struct Turn {
     due_ns: u64,
     /// Whether it waits for more batches, and not only for a write slot.
     gains: bool,
+    has_caller: bool,
     appends: usize,
     bytes: usize,
 }
@@ -82,6 +83,8 @@ pub struct Gatherer {
     extra_slots: usize,
     /// About how long a log can wait before enough is waiting behind it.
     reach_ns: u64,
+    /// When an append last arrived or was acknowledged.
+    active_ns: u64,
 }
 
 fn accepted_wait_max_ns(config: &CheckedConfig) -> u64 {
@@ -105,6 +108,11 @@ impl Gatherer {
     #[inline]
     pub fn note_written(&mut self, bytes: usize) {
         self.load.written_bytes += bytes;
+    }
+
+    #[inline]
+    pub fn note_activity(&mut self, now_ns: u64) {
+        self.active_ns = now_ns;
     }
 
     pub fn note_commit(&mut self, ns: u64) {
@@ -208,7 +216,13 @@ impl Gatherer {
         if self.turns.len() <= number.slot() {
             self.turns.resize(number.slot() + 1, None);
         }
-        let before = self.turns[number.slot()].replace(Turn { due_ns, gains, appends: appends.queued().len(), bytes });
+        let before = self.turns[number.slot()].replace(Turn {
+            due_ns,
+            gains,
+            has_caller: appends.has_queued_caller(),
+            appends: appends.queued().len(),
+            bytes,
+        });
         self.waiting_appends = self.waiting_appends + appends.queued().len() - before.map_or(0, |turn| turn.appends);
         self.waiting_bytes = self.waiting_bytes + bytes - before.map_or(0, |turn| turn.bytes);
         if before.is_none_or(|turn| turn.due_ns != due_ns) {
@@ -240,6 +254,12 @@ impl Gatherer {
         Some((number, due_ns))
     }
 
+    /// When an idle drive takes the next log early. A caller that awaits its appends in order sends no more until then.
+    pub fn stalled_at_ns(&self) -> u64 {
+        let next = self.by_due.first().and_then(|(_, number)| self.turn(*number));
+        if next.is_some_and(|turn| turn.has_caller) { self.active_ns + self.wait_ns } else { u64::MAX }
+    }
+
     pub fn next_due_ns(&self) -> u64 {
         self.by_due.first().map_or(u64::MAX, |(due_ns, _)| *due_ns)
     }
@@ -254,5 +274,21 @@ impl Gatherer {
             turns.map(|(_, turn)| turn.bytes).sum::<usize>(),
             "the waiting bytes are miscounted"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_waiting_caller_ends_a_long_wait_when_nothing_arrives() {
+        for (has_caller, expected) in [(true, 1_200), (false, u64::MAX)] {
+            let mut gatherer = Gatherer { wait_ns: 200, ..Gatherer::default() };
+            gatherer.by_due.insert((WAIT_MAX_NS, LogNumber(0)));
+            gatherer.turns.push(Some(Turn { due_ns: WAIT_MAX_NS, gains: true, has_caller, appends: 1, bytes: 1 }));
+            gatherer.note_activity(1_000);
+            assert_eq!(gatherer.stalled_at_ns(), expected);
+        }
     }
 }

@@ -179,9 +179,12 @@ impl Writer {
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
-    pub fn end_round<D>(&mut self, core: &mut Core<D>) {
+    pub fn end_round<D: Disk>(&mut self, core: &mut Core<D>) {
         self.acceptor.resume(core);
         let Core { logs, cx, .. } = core;
+        if self.admitted_bytes > 0 {
+            self.gatherer.note_activity(cx.now().boot_ns);
+        }
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
         self.write_back.pages.evict(logs, &mut self.spent);
@@ -234,6 +237,10 @@ impl Writer {
         self.appended_bytes
     }
 
+    fn stalled_at_ns(&self) -> u64 {
+        if self.is_committing() || self.admitted_bytes > 0 { u64::MAX } else { self.gatherer.stalled_at_ns() }
+    }
+
     /// Whether logs wait for their turn.
     pub fn is_gathering(&self) -> bool {
         self.router.plan.saves_bandwidth()
@@ -242,7 +249,8 @@ impl Writer {
     pub fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
         // Without a free slot, the next completion gives the turn.
         let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot();
-        let turn_ns = if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns() };
+        let turn_ns =
+            if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns().min(self.stalled_at_ns()) };
         let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
         self.deadline_ns.min(held_ns).min(if has_turn { turn_ns } else { u64::MAX })
     }
@@ -294,6 +302,7 @@ impl Writer {
         if self.acknowledged.appends == 0 {
             return Acknowledged::default();
         }
+        self.gatherer.note_activity(now_ns);
         self.gatherer.note_written(self.acknowledged.bytes);
         self.written.add(self.acknowledged.bytes, now_ns);
         self.meter.traffic.appends += self.acknowledged.appends as u64;

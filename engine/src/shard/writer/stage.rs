@@ -78,7 +78,7 @@ impl Writer {
             return None;
         }
         let now_ns = cx.now().boot_ns;
-        let may_wait = self.router.plan.direct_share > 0.0 && gather::may_wait(cx);
+        let may_wait = self.router.plan.direct_share > 0.0 && gather::may_wait(cx) && now_ns < self.stalled_at_ns();
         let slots = cx.config.outstanding_max + cx.ledger().freed_early();
         let (number, due_ns) = self.gatherer.pop(now_ns, may_wait, slots)?;
         // A deliberate wait is no part of the latency that background work is held to.
