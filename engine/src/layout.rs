@@ -34,6 +34,8 @@ pub const TRASH_DIRECTORY: &str = "trash";
 
 /// The directory of the audit log.
 pub const AUDIT_DIRECTORY: &str = "audit";
+/// Marks the directory of a restore until that is complete. The store does not open meanwhile.
+pub const RESTORING_FILE: &str = "strandline.restoring";
 /// Reserved space that lets removal proceed on a full disk.
 pub const RESERVE_FILE: &str = "strandline.reserve";
 

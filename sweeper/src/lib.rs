@@ -40,9 +40,9 @@ pub mod units;
 
 pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;
-#[doc(hidden)]
-pub use inputs::backups;
 pub use inputs::policy::{applied, applied_of, in_force, short_roll};
+#[doc(hidden)]
+pub use inputs::{audit, backups};
 pub use inputs::{clock, last_run, pins, reply};
 #[doc(inline)]
 pub use orphans::confirmed;

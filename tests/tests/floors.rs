@@ -23,7 +23,7 @@ const OPS: [&[&str]; 5] = [
     &["desk"],
     &["dashboard", "http"],
     &["startup"],
-    &["cli", "client", "commands", "offline_inventory", "print", "serve", "store_handle"],
+    &["cli", "client", "commands", "offline_inventory", "print", "serve", "store_handle", "target"],
 ];
 
 type Names = &'static [&'static str];

@@ -234,6 +234,10 @@ impl CheckedConfig {
         self
     }
 
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.1.is_restoring
+    }
+
     /// How many stores, one per drive, share the process's resources.
     pub(crate) fn drives(&self) -> usize {
         self.1.drives.max(1)

@@ -70,6 +70,7 @@ pub(super) struct Extras {
     pub retention: DefaultRetention,
     pub write_route: WriteRoute,
     pub drives: usize,
+    pub is_restoring: bool,
     pub bucket: Option<ByAddress<dyn Bucket>>,
     pub keys: Option<ByAddress<dyn KeyProvider>>,
     #[cfg(feature = "simulation")]
@@ -112,6 +113,13 @@ impl Options {
     /// Starts from `config`, with defaults for the rest.
     pub fn new(config: Config) -> Options {
         Options { config, extras: Extras::default() }
+    }
+
+    /// Lets the restore that is creating the store open it.
+    #[doc(hidden)]
+    pub fn restoring(mut self, is_restoring: bool) -> Options {
+        self.extras.is_restoring = is_restoring;
+        self
     }
 
     /// Changes the wrapped [`Config`].

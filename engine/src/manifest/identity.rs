@@ -85,7 +85,14 @@ async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, Op
 /// [`OpenError::NotAStore`] if it holds anything but the remains of an interrupted creation, or a disk error.
 pub async fn prepare_root<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<(), OpenError> {
     let root = disk.root();
-    let ours = [layout::ID_FILE, layout::PROBE_FILE, layout::MANIFEST_DIRECTORY, FORMAT_FILE_NEW, "lost+found"];
+    let ours = [
+        layout::ID_FILE,
+        layout::PROBE_FILE,
+        layout::MANIFEST_DIRECTORY,
+        layout::RESTORING_FILE,
+        FORMAT_FILE_NEW,
+        "lost+found",
+    ];
     let mut padding = Vec::new();
     for other in disk.list(&root)?.iter().filter(|entry| !ours.iter().any(|name| entry.name == **name)) {
         let entry = other.name.to_string_lossy().into_owned();

@@ -134,6 +134,11 @@ impl Log {
         (cuts != self.shared.cuts()).then(|| self.shared.lowest_cut_since(cuts)).flatten()
     }
 
+    /// The epoch that its batches get, which grows with each truncation or restore.
+    pub fn own_epoch(&self) -> u64 {
+        self.shared.lineage.epoch().0
+    }
+
     /// Whether it was ever truncated or restored.
     pub fn was_rewound(&self) -> bool {
         self.cuts() > 0 || self.shared.lineage.epoch().0 > 0

@@ -98,7 +98,7 @@ tests:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
               summary: 'Records were deleted before a group read them'
-              description: 'Run `strandline doctor` for the groups. Lengthen the retention, or delete unused groups.'
+              description: 'Run `strandline doctor` for the groups. Lengthen the retention. If a group has left the topic, run `strandline group delete GROUP --topic TOPIC`.'
   - interval: 1m
     input_series:
       - series: 'strandline_consumer_lag{instance="a"}'

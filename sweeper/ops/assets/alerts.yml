@@ -62,6 +62,13 @@ groups:
         annotations:
           summary: 'There has been no complete backup for 36 hours'
           description: 'Run `journalctl -u strandline-backup` for the cause, or run the backup by hand.'
+      - alert: StrandlineCertificateExpiring
+        expr: strandline_certificate_remaining_seconds < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The TLS certificate has expired, or will within two weeks'
+          description: 'Renew the certificate, and restart the broker.'
       - alert: StrandlineCommitsSlow
         expr: strandline_commit_p99_seconds > 0.1
         for: 10m
@@ -171,7 +178,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Records were deleted before a group read them'
-          description: 'Run `strandline doctor` for the groups. Lengthen the retention, or delete unused groups.'
+          description: 'Run `strandline doctor` for the groups. Lengthen the retention. If a group has left the topic, run `strandline group delete GROUP --topic TOPIC`.'
       - alert: StrandlineConsumerLag
         expr: sum without (partition) (strandline_consumer_lag) > 1000 and sum without (partition) (delta(strandline_consumer_lag[10m])) >= 0
         for: 15m

@@ -100,6 +100,7 @@ function figures() {
     figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", room.stage === "hard"),
     figure("Spare pool", bytes(store.spare_bytes), `${count(store.spare_files, "file")} ready for reuse`),
     figure("Quarantine", bytes(store.trash_bytes), count(store.orphans_in_all, "orphan")),
+    figure("Backup age", store.backup_age_ms == null ? "no backup" : time(store.backup_age_ms), "since the last complete one", store.backup_age_ms > 36 * 3600e3),
     ...(remote ? [
       figure("In the bucket", bytes(remote.uploaded_bytes), `${bytes(remote.remote_only_bytes)} only there${remote.is_read_only ? ", read-only" : ""}`),
       figure("Upload backlog", bytes(remote.backlog_bytes), remote.backlog_bytes ? `oldest ${time(remote.backlog_age_ms)}` : "all sealed data is uploaded", remote.error),
@@ -211,7 +212,7 @@ function expiryBar(horizon) {
 
 function retentionText({ max_age_ms: age, max_bytes: size, cleanup }) {
   if (cleanup === "compact") return "latest value per key";
-  const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per range` : null];
+  const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per partition` : null];
   const limits = parts.filter(Boolean).join(", or ");
   return [cleanup?.includes("compact") && "latest value per key", limits].filter(Boolean).join("; ") || "no limit";
 }
@@ -341,7 +342,8 @@ async function restore(orphan, button) {
 /// A node with one drive shows no table.
 function drives() {
   if (!changed("drives", store.drives)) return;
-  const cells = (drive) => [make("td", {}, `${drive.number}: ${visible(drive.path)}`), make("td", { data: "Status" }, drive.status),
+  const cells = (drive) => [make("td", {}, `${drive.number}: ${visible(drive.path)}`), make("td", { data: "Status" },
+    drive.status === "offline" ? make("strong", { className: "bad" }, drive.status) : drive.status),
     numberCell("Partitions", drive.partitions), numberCell("Free", drive.total_bytes ? `${bytes(drive.free_bytes)} of ${bytes(drive.total_bytes)}` : "unknown"),
     numberCell("Appended", bytes(drive.appended_bytes)), numberCell("Recoveries", drive.recoveries)];
   const titles = ["Drive", "Status", "#Partitions", "#Free", "#Appended", "#Recoveries"];

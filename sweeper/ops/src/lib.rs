@@ -24,6 +24,7 @@ mod restoring;
 pub mod serve;
 pub mod startup;
 mod store_handle;
+mod target;
 pub mod wire;
 
 #[doc(inline)]

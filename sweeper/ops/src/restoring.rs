@@ -109,11 +109,11 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     Ok(restored)
 }
 
-/// Copies the manifest, the keys and the identity file, and then the format marker.
+/// Copies the manifest, the keys, the audit trail and the identity file, and then the format marker.
 fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
-    for directory in [MANIFEST_DIRECTORY, KEYS_DIRECTORY] {
+    for directory in [MANIFEST_DIRECTORY, KEYS_DIRECTORY, strandline::layout::AUDIT_DIRECTORY] {
         let (source, own) = (from.join(directory), to.join(directory));
-        if directory == KEYS_DIRECTORY && !source.try_exists()? {
+        if directory != MANIFEST_DIRECTORY && !source.try_exists()? {
             continue;
         }
         make_directory(&own)?;
@@ -134,13 +134,40 @@ fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
     sync(to)
 }
 
-pub(crate) fn make_root(to: &Path) -> Result<(), OpsError> {
+/// Runs `restore` while its directories are marked, so that no store opens in them before it has succeeded.
+pub(crate) fn while_marked<T>(roots: &[PathBuf], restore: impl FnOnce() -> Result<T, OpsError>) -> Result<T, OpsError> {
+    let failed = |error| OpsError::new(Exit::Failed, "not_restored", format!("cannot mark the restore: {error}"));
+    let marker = |root: &Path| root.join(SavedLayout::INCOMPLETE_FILE);
+    let new = Vec::from_iter(roots.iter().filter(|root| !root.exists()));
+    for root in roots {
+        make_root(root)?;
+    }
+    for root in roots {
+        fs::write(marker(root), []).and_then(|()| sync(root)).and_then(|()| sync(parent(root))).map_err(failed)?;
+    }
+    let result = restore();
+    // A restore that was refused leaves nothing behind.
+    if result.is_ok() || roots.iter().all(|root| is_unused(root).unwrap_or(false)) {
+        for root in roots {
+            fs::remove_file(marker(root)).and_then(|()| sync(root)).map_err(failed)?;
+            if result.is_err() && new.contains(&root) {
+                fs::remove_dir(root).map_err(failed)?;
+            }
+        }
+    }
+    result
+}
+
+fn make_root(to: &Path) -> Result<(), OpsError> {
     let taken = |why: &dyn fmt::Display| {
         OpsError::new(Exit::Refused, "taken", format!("--to {}: {why}; use a new or empty directory", to.display()))
     };
     match make_directory(to) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => match is_unused(to) {
             Ok(true) => Ok(()),
+            Ok(false) if to.join(SavedLayout::INCOMPLETE_FILE).exists() => {
+                Err(taken(&"an unfinished restore has left files in it"))
+            }
             Ok(false) => Err(taken(&"directory is not empty")),
             Err(error) => Err(taken(&error)),
         },

@@ -11,11 +11,11 @@ use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline::layout::{FORMAT_FILE, ID_FILE};
+use strandline::layout::{FORMAT_FILE, ID_FILE, SNAPSHOT_FILE};
 use strandline::{AuditEvent, Audited, Config, OpenError, OperationError, Store};
 use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
-use strandline_sweeper::node::{Discovery, Node, NodeError, TopicLimits};
+use strandline_sweeper::node::{Discovery, Node, NodeError, SavedLayout, TopicLimits};
 
 /// How long to wait for the store lock. A process that has just exited releases it within this time.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
@@ -60,20 +60,20 @@ impl StoreHandle {
         StoreHandle::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
     }
 
-    /// Like [`StoreHandle::open`], for a request that any drive of the node can serve.
-    pub(crate) fn open_any_drive(cli: &Cli) -> Result<StoreHandle, OpsError> {
-        let cli = &at_present_drive(cli);
-        let root = cli.root()?;
-        Client::find(root)
-            .or_else(|| other_drive(root))
-            .map_or_else(|| StoreHandle::open(cli), |client| Ok(StoreHandle::Socket(client)))
-    }
-
     /// Temporarily opens a stopped store.
     ///
     /// # Errors
     /// As [`StoreHandle::open`].
     pub fn open_files(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
+        StoreHandle::open_stopped(root, settings, false)
+    }
+
+    /// Opens a store that this process is restoring.
+    pub(crate) fn open_restoring(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
+        StoreHandle::open_stopped(root, settings, true)
+    }
+
+    fn open_stopped(root: &Path, settings: &Settings, is_restoring: bool) -> Result<StoreHandle, OpsError> {
         let (logs_max, mut settings) = (settings.config.logs_max, settings.clone());
         settings.config = Config {
             root: root.to_owned(),
@@ -89,7 +89,7 @@ impl StoreHandle {
         let advice = format!(
             " that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work"
         );
-        let node = open_node(root, &settings).map_err(|error| match error {
+        let node = open_node(root, &settings, is_restoring).map_err(|error| match error {
             NodeError::Open(error) => open_error(root, error, &advice),
             error => error.into(),
         })?;
@@ -98,7 +98,8 @@ impl StoreHandle {
         drives.iter().for_each(|drive| drive.store().policies().note_enforced());
         let own = drives.iter().find(|drive| Store::id_at(root).is_ok_and(|id| id == Some(drive.store().id())));
         let service = AdminService::new(node.store().clone(), None, settings.schedule()).with_settings(settings);
-        let service = own.map_or(service.clone(), |drive| service.on(drive));
+        let retired = format!("the drive at {} is retired: use the --root of another drive", root.display());
+        let service = service.on(own.ok_or(OpsError::new(Exit::Failed, "drive_offline", retired))?);
         let mut limits = TopicLimits::default();
         limits.logs = Some(logs_max);
         service.node().set_limits(limits);
@@ -185,13 +186,6 @@ impl StoreHandle {
     }
 }
 
-/// Points `--root` at one of the configured drives if it has no store.
-pub(crate) fn at_present_drive(cli: &Cli) -> Cli {
-    let listed = cli.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
-    let present = cli.root.iter().chain(&listed).find(|path| check_store(path).is_ok());
-    Cli { root: present.or(cli.root.as_ref()).cloned(), ..cli.clone() }
-}
-
 /// The server of another drive of the same node.
 fn other_drive(root: &Path) -> Option<Client> {
     Discovery::of(root)
@@ -203,8 +197,8 @@ fn other_drive(root: &Path) -> Option<Client> {
 
 /// Opens the store at `root` and the other drives of its node. Configured directories that are not drives yet are
 /// ignored.
-fn open_node(root: &Path, settings: &Settings) -> Result<Node, NodeError> {
-    let options = with_kafka_layout(settings);
+fn open_node(root: &Path, settings: &Settings, is_restoring: bool) -> Result<Node, NodeError> {
+    let options = with_kafka_layout(settings).restoring(is_restoring);
     if matches!(Discovery::of(root), Ok(None)) {
         return Ok(Node::attach(Arc::new(Store::open_with(options)?), None));
     }
@@ -247,8 +241,12 @@ pub(crate) fn sized_for(cli: &Cli, settings: Settings, root: &Path) -> Settings 
 pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
     for name in [FORMAT_FILE, ID_FILE] {
         std::fs::symlink_metadata(root.join(name)).map_err(|error| {
-            let message =
-                format!("{} is not a store ({name}: {error}): pass the store directory with --root", root.display());
+            let why = if root.join(SNAPSHOT_FILE).exists() || root.join(SavedLayout::FILE).exists() {
+                "it is a backup or snapshot, which `strandline restore` makes a store of".to_owned()
+            } else {
+                format!("{name}: {error}")
+            };
+            let message = format!("{} is not a store ({why}): pass the store directory with --root", root.display());
             OpsError::new(Exit::Usage, "no_store", message)
         })?;
     }

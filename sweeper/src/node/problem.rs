@@ -19,7 +19,15 @@ impl Problem {
     /// Whether the node as a whole is unhealthy, rather than some of its data.
     #[must_use]
     pub fn is_critical(&self) -> bool {
-        matches!(self.code, "drive_failed" | "disk_full" | "shard_gone" | "worker_unhealthy" | "encryption_unavailable")
+        matches!(
+            self.code,
+            "drive_failed"
+                | "disk_full"
+                | "shard_gone"
+                | "worker_unhealthy"
+                | "encryption_unavailable"
+                | "certificate_expired"
+        )
     }
 }
 

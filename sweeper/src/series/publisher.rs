@@ -56,7 +56,19 @@ impl Publisher {
             Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
         }
         let mut totals = std::mem::take(&mut self.totals);
-        stores.for_each(|(store, sweeper)| totals.add(store.id().0, || self.publish_store(store, sweeper)));
+        let mut unresolved = None;
+        for (store, sweeper) in stores {
+            totals.add(store.id().0, || self.publish_store(store, sweeper));
+            if let Some(sweeper) = sweeper {
+                let topics = unresolved.get_or_insert_with(std::collections::BTreeSet::new);
+                topics.extend(
+                    sweeper.retention().health().last_report.iter().flat_map(|report| report.unresolved.clone()),
+                );
+            }
+        }
+        if let Some(topics) = unresolved {
+            s::UNRESOLVED.set(topics.len() as u64, &[]);
+        }
         totals.send();
         self.totals = totals;
     }

@@ -184,6 +184,7 @@ series! {
     SCRUBBED: Counter "strandline_scrubbed_bytes_total" [] "Bytes read by scrubbing.";
     DAMAGED: Counter "strandline_scrub_damaged_total" [] "Corrupt regions found, counted again in each scrub.";
     SCRUB_NEXT: Gauge "strandline_scrub_next_round_timestamp_seconds" [] "Unix time at which the next scrub is due.";
+    CERTIFICATE_LEFT: Gauge "strandline_certificate_remaining_seconds" [] "Time until the broker's TLS certificate expires, or 0 after that. Absent without TLS.";
     BACKUP_AGE: Gauge "strandline_backup_age_seconds" [] "Age of the last complete `strandline backup`, or of the first attempt if there is none. Absent before that.";
     REMOTE_BYTES: Gauge "strandline_remote_bytes" [] "Logical size of the segments in the bucket.";
     REMOTE_ONLY: Gauge "strandline_remote_only_bytes" [] "Logical size of the segments that have no local copy.";

@@ -71,7 +71,6 @@ impl Workers {
         s::ROLLED_BY_AGE.set(counts.rolled, &[]);
         s::BACKLOG.set(counts.backlog_bytes.try_into().unwrap_or(u64::MAX), &[]);
         let last = sweeper.retention().health().last_report;
-        s::UNRESOLVED.set(last.as_ref().map_or(0, |report| report.unresolved.len() as u64), &[]);
         s::CLOCK_HELD.set(last.is_some_and(|report| report.clock_held.is_some()).into(), &[]);
     }
 

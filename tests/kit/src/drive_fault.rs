@@ -13,6 +13,10 @@ pub enum DriveFault {
     Offline,
     /// A file takes all free space.
     Full,
+    /// Its file system has had an error, and refuses writes from then on.
+    ReadOnly,
+    /// An empty directory has taken the place of its own.
+    Replaced,
 }
 
 /// Two file systems of equal size.
@@ -50,6 +54,14 @@ impl TwoDrives {
         match fault {
             DriveFault::Hung => assert!(freeze(drive, "--freeze")),
             DriveFault::Offline => std::fs::rename(drive.root(), drive.at("away")).expect("renamed"),
+            DriveFault::ReadOnly => {
+                let remounted = Command::new("mount").args(["-o", "remount,abort"]).arg(drive.at("")).output();
+                assert!(remounted.is_ok() && std::fs::write(drive.at("probe"), "x").is_err());
+            }
+            DriveFault::Replaced => {
+                std::fs::rename(drive.root(), drive.at("away")).expect("renamed");
+                std::fs::create_dir(drive.root()).expect("created");
+            }
             DriveFault::Full => {
                 let file = std::fs::File::create(drive.at("filler")).expect("created");
                 let filled = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, 1 << 30);
@@ -65,7 +77,8 @@ impl Drop for Faulty<'_> {
         let Faulty(drive, fault) = *self;
         match fault {
             DriveFault::Hung => _ = freeze(drive, "--unfreeze"),
-            DriveFault::Offline => _ = std::fs::rename(drive.at("away"), drive.root()),
+            DriveFault::ReadOnly => {}
+            DriveFault::Offline | DriveFault::Replaced => _ = std::fs::rename(drive.at("away"), drive.root()),
             DriveFault::Full => _ = std::fs::remove_file(drive.at("filler")),
         }
     }

@@ -10,7 +10,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use strandline::layout::{SNAPSHOT_FILE, directory_name};
 use strandline::view::View;
-use strandline_sweeper::node::SavedLayout;
 
 /// The copy that is being made. The next run continues an interrupted one.
 const PARTIAL: &str = ".partial";
@@ -41,11 +40,11 @@ struct ListedBackup {
 }
 
 /// The ID of the store or node that was backed up, and whether it is a node.
-fn origin(backup: &Path) -> Option<(u128, bool)> {
+pub(crate) fn origin(backup: &Path) -> Option<(u128, bool)> {
     match crate::metadata::read(backup) {
         Ok(listing) => Some((listing.store.0, false)),
         Err(_) if backup.join(SNAPSHOT_FILE).exists() => None,
-        Err(_) => Some((SavedLayout::read(backup).ok()??.0.first_store()?, true)),
+        Err(_) => Some((super::NodeBackup::read(backup).ok()??.layout.0.first_store()?, true)),
     }
 }
 
@@ -65,8 +64,14 @@ impl Destination {
         Ok(BTreeSet::from_iter(paths.into_iter().filter_map(parse)).into_iter().collect())
     }
 
+    /// The latest copy of `part` to share files with. Its backup may lack another drive.
+    pub fn latest(&self, part: &str) -> io::Result<Option<PathBuf>> {
+        let mut parts = self.list()?.into_iter().map(|backup| backup.path.join(part));
+        Ok(parts.rfind(|path| path.join(SNAPSHOT_FILE).is_file()))
+    }
+
     /// Returns the subdirectory `part` of each complete backup that has one, oldest first.
-    pub fn earlier(&self, part: &str) -> io::Result<Vec<PathBuf>> {
+    fn earlier(&self, part: &str) -> io::Result<Vec<PathBuf>> {
         let complete = self.list()?.into_iter().filter(|backup| backup.is_complete);
         let parts = complete.map(|backup| backup.path.join(part).components().collect::<PathBuf>());
         Ok(parts.filter(|path| path.join(SNAPSHOT_FILE).is_file()).collect())
@@ -109,12 +114,12 @@ impl Destination {
         fs::rename(self.partial(), &path).and_then(|()| sync(&self.path)).map(|()| path)
     }
 
-    /// Deletes and returns the backups older than the last `keep` complete ones of the same store as `latest`. The
-    /// backups of other stores stay, and so do those of a node if `latest` is of one drive.
-    pub fn prune(&self, latest: &Path, keep: usize) -> io::Result<Vec<PathBuf>> {
+    /// Deletes and returns the backups older than the last `keep` complete ones with this [`origin`]. The
+    /// backups of other stores stay, and so do those of a node if `of` is one drive.
+    pub fn prune(&self, of: Option<(u128, bool)>, keep: usize) -> io::Result<Vec<PathBuf>> {
         let pruned = self.path.join(PRUNED);
         remove(&pruned)?;
-        let Some((id, is_node)) = origin(latest) else { return Ok(Vec::new()) };
+        let Some((id, is_node)) = of else { return Ok(Vec::new()) };
         let mut own = self.list()?;
         own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
         let is_sound = |backup: &&ListedBackup| backup.is_complete && !backup.path.join(CORRUPT_FILE).exists();

@@ -1,13 +1,15 @@
 //! `audit`: prints the audit log. It reads the files, so the store may be running.
 
+use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
+use crate::target::{Target, present};
 use crate::text::{escaped, instant};
 use clap::Args;
 use serde_json::{Map, Value};
-use std::io::{ErrorKind, Read};
+use std::collections::BTreeSet;
 use std::path::Path;
-use strandline::audit::{FILE_BYTES_MAX, FILES, ROUTINE_FILES};
+use strandline_sweeper::audit::{Content, KINDS, Line};
 
 /// Print the audit log, oldest record first.
 #[derive(Args)]
@@ -21,32 +23,84 @@ pub(super) struct Audit {
     event: Option<String>,
 }
 
-impl Audit {
-    pub(super) fn run(&self, root: &Path, as_json: bool) -> Result<Exit, OpsError> {
-        crate::store_handle::check_store(root)?;
-        let mut routine = Vec::new();
-        let (mut records, mut exit) = (Vec::new(), Exit::Well);
-        for name in FILES.iter().chain(&ROUTINE_FILES) {
-            let path = root.join(strandline::layout::AUDIT_DIRECTORY).join(name);
-            let mut bytes = Vec::new();
-            if let Err(error) =
-                std::fs::File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes))
-                && error.kind() != ErrorKind::NotFound
-            {
-                return Err(OpsError::new(Exit::Failed, "disk", format!("{}: {error}", path.display())));
-            }
-            for line in bytes.trim_ascii_end().split(|byte| matches!(byte, b'\n' | 0)).filter(|line| !line.is_empty()) {
-                match serde_json::from_slice::<Map<String, Value>>(line) {
-                    Ok(record) if ROUTINE_FILES.contains(name) => routine.push(record),
-                    Ok(record) => records.push(record),
-                    Err(_) => {
-                        eprintln!("{}: skipped a torn or corrupt record", path.display());
-                        exit = Exit::Found;
+/// The records in one directory.
+#[derive(Default)]
+struct Records {
+    /// Those that the store has written, in order.
+    own: Vec<Line>,
+    copies: Vec<Line>,
+    is_damaged: bool,
+}
+
+impl Records {
+    fn read(root: &Path) -> Result<Records, OpsError> {
+        if !root.join(strandline::layout::SNAPSHOT_FILE).exists() {
+            crate::store_handle::check_store(root)?;
+        }
+        let path = |name| escaped(&root.join(strandline::layout::AUDIT_DIRECTORY).join(name).to_string_lossy());
+        let read = |name| {
+            Content::read(root, name)
+                .map_err(|error| OpsError::new(Exit::Failed, "disk", format!("{}: {error}", path(name))))
+        };
+        let mut records = Records::default();
+        for files in KINDS {
+            let mut own = Vec::new();
+            for name in files.own {
+                for line in read(name)?.lines() {
+                    if line.is_none() {
+                        eprintln!("{}: skipped a torn or corrupt record", path(name));
+                        records.is_damaged = true;
                     }
+                    own.extend(line);
                 }
             }
+            own.sort_by_key(|line| line.seq);
+            records.own = merged(records.own, own);
+            records.copies.extend(read(files.copy)?.lines().flatten());
         }
-        let mut records = merged(records, routine);
+        Ok(records)
+    }
+}
+
+impl Audit {
+    /// Prints the trail of the whole node, or with `all_drives` that of each drive in turn.
+    pub(super) fn run(&self, cli: &Cli, target: &Target, all_drives: bool) -> Result<Exit, OpsError> {
+        let drives = target.drives().unwrap_or_default();
+        let mut all = Vec::from_iter(present(&drives).map(|root| (root, Records::read(root))));
+        if all.is_empty() {
+            all.push((cli.root()?, Records::read(cli.root()?)));
+        }
+        let readable = || all.iter().flat_map(|(_, records)| records);
+        let mut inherited = BTreeSet::from_iter(readable().flat_map(|records| records.copies.clone()));
+        for line in readable().flat_map(|records| &records.own) {
+            inherited.remove(line);
+        }
+        // The records that exist only as copies are listed with the first drive.
+        if let Some(first) = all.iter_mut().flat_map(|(_, records)| records).next() {
+            first.own = merged(Vec::from_iter(inherited), std::mem::take(&mut first.own));
+        }
+        let print = |only: Option<&Path>| {
+            let mut lines = Vec::new();
+            let mut exit = Ok(Exit::Well);
+            for (_, records) in all.iter().filter(|(root, _)| only.is_none_or(|only| only == *root)) {
+                match records {
+                    Ok(records) => {
+                        lines = merged(lines, records.own.clone());
+                        if records.is_damaged {
+                            exit = exit.and(Ok(Exit::Found));
+                        }
+                    }
+                    Err(error) => exit = Err(error.clone()),
+                }
+            }
+            self.print(&lines, cli.json).and(exit)
+        };
+        if all_drives { super::scope::on_all(cli, target, |cli| print(cli.root.as_deref())) } else { print(None) }
+    }
+
+    fn print(&self, lines: &[Line], as_json: bool) -> Result<(), OpsError> {
+        let mut records: Vec<Map<String, Value>> =
+            lines.iter().flat_map(|line| serde_json::from_str(&line.text)).collect();
         records.retain(|record| {
             self.event.as_ref().is_none_or(|event| record.get("event").is_some_and(|own| *own == event.to_lowercase()))
         });
@@ -54,7 +108,7 @@ impl Audit {
         for record in records.split_off(records.len().saturating_sub(self.last.unwrap_or(usize::MAX))) {
             if as_json { print_json(&record) } else { print_text(&line(record)) }?;
         }
-        Ok(exit)
+        Ok(())
     }
 }
 
@@ -66,18 +120,13 @@ fn line(mut record: Map<String, Value>) -> String {
     format!("{}\t{columns}\t{}\n", instant(time.as_u64().unwrap_or(0)), details.join(" "))
 }
 
-type Records = Vec<Map<String, Value>>;
-
-/// Interleaves the two logs by time. Each keeps its own order, even where the clock went back.
-fn merged(mut records: Records, mut routine: Records) -> Records {
-    let number = |record: &Map<String, Value>, key| record.get(key).and_then(Value::as_u64);
-    records.sort_by_key(|record| number(record, "seq"));
-    routine.sort_by_key(|record| number(record, "seq"));
-    let mut routine = routine.into_iter().peekable();
+/// Interleaves two logs by time. Each keeps its own order, even where the clock went back.
+fn merged(first: Vec<Line>, second: Vec<Line>) -> Vec<Line> {
+    let mut second = second.into_iter().peekable();
     let mut all = Vec::new();
-    for record in records {
-        all.extend(std::iter::from_fn(|| routine.next_if(|next| number(next, "time_ms") < number(&record, "time_ms"))));
-        all.push(record);
+    for line in first {
+        all.extend(std::iter::from_fn(|| second.next_if(|next| next.time_ms < line.time_ms)));
+        all.push(line);
     }
-    all.into_iter().chain(routine).collect()
+    all.into_iter().chain(second).collect()
 }

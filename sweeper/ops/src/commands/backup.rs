@@ -1,7 +1,7 @@
 //! `backup`: takes a snapshot, copies it to a new directory, verifies the copy and deletes the snapshot.
 
 use super::key_usage;
-use super::scope::{self, DriveRoot};
+use super::scope;
 use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
@@ -10,7 +10,9 @@ use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::restoring::sync;
-use crate::store_handle::{StoreHandle, at_present_drive, check_store};
+use crate::store_handle::{StoreHandle, check_store};
+use crate::target::{self, DriveRoot, Target};
+use crate::text::read_duration;
 use crate::text::{bytes, count, read_bytes};
 use crate::wire::{DamageKind, RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Args;
@@ -23,6 +25,7 @@ use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::remote::Location;
 use strandline_sweeper::node::SavedLayout;
@@ -39,6 +42,12 @@ pub(super) struct Backup {
     /// After a complete backup, delete those that are older than the last N complete ones.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
+    /// Take no backup, and only delete what --keep would. This makes space in a full destination.
+    #[arg(long, requires = "keep")]
+    prune_only: bool,
+    /// How long to wait for a store that is locked without an admin socket, as while its broker starts.
+    #[arg(long, default_value = "1min", value_name = "TIME", value_parser = read_duration)]
+    wait: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -92,15 +101,71 @@ struct Run<'a> {
 
 impl Backup {
     fn failed(&self, error: io::Error) -> OpsError {
-        let message = format!("cannot back up to {}: {error}; earlier backups are intact", self.destination.display());
+        let mut message =
+            format!("cannot back up to {}: {error}; earlier backups are intact", self.destination.display());
+        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            message += ". The destination needs space for one backup more than it keeps. To delete all but the latest, run \
+                this command once with `--prune-only --keep 1`, and then with a lower --keep. If that frees too little, \
+                delete the backups named *.incomplete, or enlarge the destination";
+        }
         OpsError::new(Exit::Failed, "not_backed_up", message)
     }
 
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, cli: &Cli, target: &Target, all_drives: bool) -> Result<Exit, OpsError> {
+        let cli = &if all_drives { target.for_node(cli) } else { cli.clone() };
+        check_store(cli.root()?)?;
+        let drives = if all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
+        let node = all_drives.then(|| scope::layout(cli)).flatten().and_then(|node| node.layout.first_store());
+        if let Some(keep) = self.keep.filter(|_| self.prune_only) {
+            return self.prune(cli, node, keep.get());
+        }
+        // From now on the age grows on every drive, even on one that is never backed up.
+        for root in target::present(&drives).filter(|root| backups::last_ms(root).is_none()) {
+            _ = backups::record(root, clock::read().wall_ms);
+        }
+        if node.is_some() {
+            return self.run_on_all(cli, target, &drives);
+        }
+        self.run_on_one(cli).inspect(|_| scope::note_one_drive(target, scope::USE_ALL_DRIVES))
+    }
+
+    /// Deletes old backups of the `node` with this ID, or else of the store at `--root`.
+    fn prune(&self, cli: &Cli, node: Option<u128>, keep: usize) -> Result<Exit, OpsError> {
         let root = cli.root()?;
-        check_store(root)?;
+        let destination = self.lock(&[root])?;
+        let id = node.or(strandline::Store::id_at(root).map_err(|error| self.failed(error))?.map(|id| id.0));
+        let pruned =
+            remove(&destination.partial()).and_then(|()| destination.prune(id.map(|id| (id, node.is_some())), keep));
+        let done = format!("deleted {}", count(pruned.map_err(|error| self.failed(error))?.len() as u64, "backup"));
+        print(cli, &crate::wire::Done { done, unaudited: None }).map(|()| Exit::Well)
+    }
+
+    /// Retries while a process that is starting or stopping has the store.
+    fn connect(&self, open: impl Fn() -> Result<StoreHandle, OpsError>) -> Result<StoreHandle, OpsError> {
+        let started = Instant::now();
+        let mut has_waited = false;
+        loop {
+            let error = match open() {
+                Ok(handle) => return Ok(handle),
+                Err(error) => error,
+            };
+            // The drives of a node begin to listen one after another.
+            let is_busy = error.exit == Exit::InUse || (has_waited && error.code == "drive_offline");
+            if !is_busy || started.elapsed() >= Duration::from_millis(self.wait) {
+                return Err(error);
+            }
+            if !has_waited {
+                eprintln!("The store is locked. Waiting for its process to start or exit (see --wait).");
+            }
+            has_waited = true;
+            std::thread::sleep(Duration::from_millis(250));
+        }
+    }
+
+    fn run_on_one(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        let root = cli.root()?;
         let run = self.begin(cli, vec![root])?;
-        let taken = run.take_snapshots(StoreHandle::open(cli), |handle, name| {
+        let taken = run.take_snapshots(self.connect(|| StoreHandle::open(cli)), |handle, name| {
             handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name })
         });
         let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
@@ -111,14 +176,12 @@ impl Backup {
 
     /// Backs up every drive into a directory each, with the same assignment of partitions to drives. An offline drive
     /// leaves the backup incomplete.
-    pub(super) fn run_on_all(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let cli = &at_present_drive(cli);
-        let Some(drives) = scope::drives(cli)? else { return self.run(cli) };
-        let run = self.begin(cli, drives.iter().filter_map(|drive| drive.require().ok()).collect())?;
-        let taken = run.take_snapshots(StoreHandle::open_any_drive(cli), |handle, name| {
+    fn run_on_all(&self, cli: &Cli, target: &Target, drives: &[DriveRoot]) -> Result<Exit, OpsError> {
+        let run = self.begin(cli, target::present(drives).collect())?;
+        let taken = run.take_snapshots(self.connect(|| StoreHandle::open(&target.for_node(cli))), |handle, name| {
             handle.perform(Operation::SnapshotNode { name })
         });
-        let report = run.finish(taken.and_then(|taken| run.copy_all(cli, &drives, taken)))?;
+        let report = run.finish(taken.and_then(|taken| run.copy_all(cli, drives, taken)))?;
         print(cli, &report)?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
@@ -126,11 +189,6 @@ impl Backup {
     fn begin<'a>(&'a self, cli: &Cli, roots: Vec<&'a Path>) -> Result<Run<'a>, OpsError> {
         let failed = |error| self.failed(error);
         let started_ms = clock::read().wall_ms;
-        // Record an initial time, so that the backup age grows even if no backup ever succeeds.
-        roots
-            .iter()
-            .filter(|root| backups::last_ms(root).is_none())
-            .for_each(|root| _ = backups::record(root, started_ms));
         let destination = self.lock(&roots)?;
         let hash = Sha256::digest(destination.path.as_os_str().as_bytes());
         let id = String::from_iter(hash[..6].iter().map(|byte| format!("{byte:02x}")));
@@ -214,7 +272,8 @@ impl Run<'_> {
             for error in self.roots.iter().filter_map(|root| backups::record(root, self.started_ms).err()) {
                 eprintln!("warning: cannot record the backup's time for the metrics: {error}");
             }
-            let pruned = self.options.keep.map(|keep| self.destination.prune(&report.path, keep.get()));
+            let pruned =
+                self.options.keep.map(|keep| self.destination.prune(crate::backups::origin(&report.path), keep.get()));
             report.pruned = pruned.transpose().map_err(failed)?.unwrap_or_default();
         }
         removed.map(|()| report)
@@ -242,7 +301,7 @@ impl Run<'_> {
         }
         let mut parts = Vec::new();
         for (number, root, source, taken) in sources {
-            let report = self.copy(&scope::at(cli, root), &source, &part_name(number), &taken)?;
+            let report = self.copy(&target::at(cli, root), &source, &part_name(number), &taken)?;
             all.is_complete &= report.is_complete;
             all.segments += report.segments;
             all.copied_bytes += report.copied_bytes;
@@ -270,7 +329,7 @@ impl Run<'_> {
         let listed = crate::metadata::read(&source.path)?.logs.into_iter().flat_map(|log| log.segments);
         let listed = Vec::from_iter(listed.filter(|segment| segment.location != Location::Remote));
         let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !cli.json);
-        copier.mirror(&listed, self.destination.earlier(part).map_err(failed)?.pop().as_deref()).map_err(failed)?;
+        copier.mirror(&listed, self.destination.latest(part).map_err(failed)?.as_deref()).map_err(failed)?;
         let mut found = verify_segments(cli, &path, &[], None, None)?;
         // The damage may be in a file of an earlier run.
         if !found.damage.is_empty() && copier.shared_bytes > 0 {

@@ -20,7 +20,7 @@ pub(super) enum DriveCommand {
 
 impl DriveCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let handle = StoreHandle::open_any_drive(cli)?;
+        let handle = StoreHandle::open(cli)?;
         let DriveCommand::Change(mut change) = self else {
             let exit = list(cli, &handle.perform::<Vec<DriveInfo>>(Operation::Drives {})?)?;
             return handle.close().map(|()| exit);

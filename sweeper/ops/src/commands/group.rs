@@ -24,6 +24,9 @@ pub(super) enum GroupCommand {
     Delete {
         /// Group name.
         group: String,
+        /// Delete only its offsets in this topic. The group may have members that read other topics.
+        #[arg(long)]
+        topic: Option<String>,
         /// Do not ask. Required without a terminal.
         #[arg(long, short)]
         yes: bool,
@@ -59,7 +62,14 @@ impl GroupCommand {
         match self {
             GroupCommand::List { group: None } => list(cli, &client),
             GroupCommand::List { group: Some(group) } => list_one(cli, &client, &name(&group)?),
-            GroupCommand::Delete { group, yes } => {
+            GroupCommand::Delete { group, topic: Some(topic), yes } => {
+                prompt::require(
+                    yes,
+                    &format!("This permanently deletes the offsets of group {group} in topic {topic}."),
+                )?;
+                super::topic::perform(cli, Operation::DeleteOffsets { group: name(&group)?, topic }).map(drop)
+            }
+            GroupCommand::Delete { group, topic: None, yes } => {
                 prompt::require(yes, &format!("This permanently deletes the committed offsets of group {group}."))?;
                 super::topic::perform(cli, Operation::DeleteGroup { group: name(&group)? }).map(drop)
             }

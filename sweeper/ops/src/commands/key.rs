@@ -38,7 +38,7 @@ impl KeyCommand {
                     unaudited: None,
                 }
             }
-            KeyCommand::Rotate { no_generate } => rotate(cli, !no_generate)?,
+            KeyCommand::Rotate { no_generate } => rotate(&crate::target::for_node(cli)?, !no_generate)?,
         };
         print(cli, &done).map(|()| Exit::Well)
     }

@@ -25,8 +25,7 @@ impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let mut listing = None;
-        let node =
-            super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open_any_drive(cli)).transpose()?;
+        let node = super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open(cli)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
             Some(client) => crate::store_handle::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,

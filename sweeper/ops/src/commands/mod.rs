@@ -44,6 +44,7 @@ use crate::cli::{Cli, Command};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::store_handle::StoreHandle;
+use crate::target::{Target, for_node};
 use clap::{Args, CommandFactory, FromArgMatches, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -112,18 +113,26 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
     let (root, config) = (matches.get_one("root").cloned(), matches.get_one("config").cloned());
     let cli = &Cli { root, config, json: matches.get_flag("json"), command: Command::Doctor(doctor::Doctor {}) };
     let all_drives = matches.try_get_one("all-drives").is_ok_and(|flag| flag == Some(&true));
-    let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| match all_drives {
-        true => scope::on_all(cli, run),
-        false => run(cli).inspect(|_| scope::note_one_drive(cli, scope::USE_ALL_DRIVES)),
+    let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| {
+        let target = Target::resolve(cli)?;
+        if all_drives {
+            return scope::on_all(cli, &target, run);
+        }
+        run(cli).inspect(|_| scope::note_one_drive(&target, scope::USE_ALL_DRIVES))
     };
     match matches.subcommand().map(|(name, args)| (name, args, args.subcommand())) {
         Some(("audit", args, _)) => {
             let audit = audit::Audit::from_arg_matches(args).map_err(usage)?;
-            per_drive(&|cli| audit.run(cli.root()?, cli.json))
+            audit.run(cli, &Target::resolve(cli)?, all_drives)
         }
         Some(("reattach", args, _)) => {
             let exit = reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(cli.root()?, cli.json);
-            exit.inspect(|_| scope::note_one_drive(cli, "Each file system has its own lost+found."))
+            if exit.is_ok()
+                && let Ok(target) = Target::resolve(cli)
+            {
+                scope::note_one_drive(&target, "Each file system has its own lost+found.");
+            }
+            exit
         }
         Some(("orphans", _, Some(("confirm", args)))) => {
             let confirm = confirm::Confirm::from_arg_matches(args).map_err(usage)?;
@@ -135,27 +144,28 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
                 topic: text("topic").unwrap_or_default(),
                 policy: text("policy"),
             };
-            topic::perform(&Cli::from_arg_matches(matches).map_err(usage)?, binding)
+            topic::perform(&for_node(cli)?, binding)
         }
         Some((name, ..)) if ExtraCommand::has_subcommand(name) => {
             match ExtraCommand::from_arg_matches(matches).map_err(usage)? {
-                ExtraCommand::Backup(backup) if all_drives => backup.run_on_all(cli),
-                ExtraCommand::Backup(backup) => per_drive(&|cli| backup.run(cli)),
-                ExtraCommand::Drive(drive) => drive.run(cli),
-                ExtraCommand::DebugBundle(bundle) => bundle.run(cli),
-                ExtraCommand::Topic(topic) => topic.run(cli),
-                ExtraCommand::Seal(seal) => seal.run(cli),
-                ExtraCommand::Group(group) => group.run(cli),
-                ExtraCommand::Replication(replication) => replication.run(cli),
+                ExtraCommand::Backup(backup) => backup.run(cli, &Target::resolve(cli)?, all_drives),
+                ExtraCommand::Drive(drive) => drive.run(&for_node(cli)?),
+                ExtraCommand::DebugBundle(bundle) => bundle.run(&for_node(cli)?),
+                ExtraCommand::Topic(topic) => topic.run(&for_node(cli)?),
+                ExtraCommand::Seal(seal) => seal.run(&for_node(cli)?),
+                ExtraCommand::Group(group) => group.run(&for_node(cli)?),
+                ExtraCommand::Replication(replication) => replication.run(&for_node(cli)?),
                 ExtraCommand::Key(key) => key.run(cli),
                 ExtraCommand::MoveBucket => per_drive(&bucket::move_bucket),
             }
         }
         _ => match &Cli::from_arg_matches(matches).map_err(usage)? {
             Cli { command: Command::Snapshot(snapshot::SnapshotCommand::Take { name }), .. } if all_drives => {
-                snapshot::take_all(cli, name)
+                snapshot::take_all(&for_node(cli)?, name)
             }
-            cli if all_drives && scope::is_per_drive(&cli.command) => scope::on_all(cli, run_at_root),
+            cli if all_drives && scope::is_per_drive(&cli.command) => {
+                scope::on_all(cli, &Target::resolve(cli)?, run_at_root)
+            }
             cli => run(cli),
         },
     }

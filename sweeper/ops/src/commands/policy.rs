@@ -167,9 +167,7 @@ fn list(cli: &Cli) -> Result<Policies, OpsError> {
     let root = cli.root()?;
     match Client::find(root) {
         Some(client) => StoreHandle::Socket(client).request(AdminRequest::Policies {}),
-        None if super::scope::layout(cli).is_some() => {
-            StoreHandle::open_any_drive(cli)?.request(AdminRequest::Policies {})
-        }
+        None if super::scope::layout(cli).is_some() => StoreHandle::open(cli)?.request(AdminRequest::Policies {}),
         None => Ok(desk::policies_to_wire(&View::open(root)?.read()?.state.policies)),
     }
 }

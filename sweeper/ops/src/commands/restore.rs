@@ -108,11 +108,16 @@ pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Buc
 impl Restore {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         if let Some(source) = NodeSource::find(self, cli)? {
-            return source.restore(self, cli);
+            let damage = source.damage.clone();
+            return Ok(super::scope::report_damage(&damage, source.restore(self, cli)?));
         }
         let part = Part { options: self, source: &self.snapshot, to: &self.to[0], all_logs: None };
-        let mut report = part.restore(cli, &part.check(cli)?, |_| Ok(()))?;
-        report.not_restored.extend(super::restore_node::other_drives(&part, cli));
+        let checked = part.check(cli)?;
+        let report = crate::restoring::while_marked(&self.to, || {
+            let mut report = part.restore(cli, &checked, |_| Ok(()))?;
+            report.not_restored.extend(super::restore_node::other_drives(&part, cli));
+            Ok(report)
+        })?;
         report.print(cli)
     }
 }
@@ -209,7 +214,7 @@ impl Part<'_> {
         LastRun::copy(store.unwrap_or(from), self.to);
         let knows_defaults = cli.config.is_some() || LastRun::read(self.to).is_some();
         let settings = with_last_run(cli, settings.clone(), self.to);
-        let handle = StoreHandle::open_files(self.to, &sized_for(cli, settings, self.to))?;
+        let handle = StoreHandle::open_restoring(self.to, &sized_for(cli, settings, self.to))?;
         let StoreHandle::Local(service) = &handle else { unreachable!("it was opened here") };
         if self.options.take_over && !self.source.contains("://") {
             match erased_term {
@@ -225,10 +230,6 @@ impl Part<'_> {
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
-        if crate::restoring::is_unused(self.to).is_ok_and(|is_unused| !is_unused) {
-            let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
-            return Err(OpsError::new(Exit::Refused, "taken", message));
-        }
         let mode = if self.options.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
         tiering::restore(settings.options().configure(|config| config.root = self.to.to_owned()), mode)?;
         Ok(Restored { root: self.to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })

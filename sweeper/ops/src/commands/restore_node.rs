@@ -2,14 +2,15 @@
 
 use super::bucket::refusal;
 use super::restore::{Part, Restore, bucket_of, download, drives_in_bucket};
-use crate::backups::{part_name, remove};
+use crate::backups::{NodeBackup, latest_layout, remove};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, actor};
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::restoring::{is_unused, make_root, restore, sync};
+use crate::restoring::{is_unused, restore, while_marked};
 use crate::settings::Settings;
-use crate::store_handle::{StoreHandle, at_present_drive, sized_for};
+use crate::store_handle::{StoreHandle, sized_for};
+use crate::target::for_node;
 use crate::text::{count, escaped};
 use crate::wire::Done;
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ pub(super) struct NodeSource {
     layout: SavedLayout,
     /// The directory or URL of each drive in the source, by drive number.
     parts: BTreeMap<usize, String>,
+    /// The copies of the layout that could not be used.
+    pub damage: Vec<String>,
 }
 
 fn usage(message: String) -> OpsError {
@@ -74,13 +77,9 @@ impl NodeSource {
     /// `None` if one store is to be restored as it is.
     pub fn find(options: &Restore, cli: &Cli) -> Result<Option<NodeSource>, OpsError> {
         let source = &options.snapshot;
-        let read = |directory: &Path| SavedLayout::read(directory).map_err(NodeError::from);
+
         let is_directory = source.contains('/') && !source.contains("://");
-        let backup = if is_directory && !Path::new(source).join(SNAPSHOT_FILE).exists() {
-            read(Path::new(source))?
-        } else {
-            None
-        };
+        let backup = if is_directory { NodeBackup::read(Path::new(source)).map_err(NodeError::from)? } else { None };
         if backup.is_none() && options.to.len() == 1 && options.drive.is_none() {
             return Ok(None);
         }
@@ -95,17 +94,16 @@ impl NodeSource {
                 format!("{}/{}", source.trim_end_matches('/'), drive.prefix).trim_end_matches('/').to_owned()
             };
             parts.extend(saved.iter().flat_map(|saved| saved.0.active()).map(|(number, drive)| (number, url(drive))));
-            saved
+            saved.map(|saved| (saved, Vec::new()))
         } else if is_directory {
-            let numbers = backup.iter().flat_map(|saved| saved.0.active()).map(|(number, _)| number);
-            directories.extend(numbers.map(|number| (number, Path::new(source).join(part_name(number)))));
-            backup
+            directories.extend(backup.iter().flat_map(NodeBackup::parts));
+            backup.map(|backup| (backup.layout, backup.damage))
         } else {
-            let found = Discovery::of(at_present_drive(cli).root()?)?;
+            let found = Discovery::of(for_node(cli)?.root()?)?;
             let drives = found.iter().flat_map(Discovery::drives);
             directories.extend(drives.map(|(number, root, _)| (number, root.join(SNAPSHOTS_DIRECTORY).join(source))));
-            let saved = directories.values().map(|directory| read(directory)).collect::<Result<Vec<_>, _>>()?;
-            saved.into_iter().flatten().max_by_key(|saved| saved.0.number())
+            let taken = Vec::from_iter(directories.values().filter(|directory| directory.exists()).cloned());
+            latest_layout(&taken).map_err(NodeError::from)?
         };
         directories.retain(|_, directory: &mut PathBuf| directory.join(SNAPSHOT_FILE).exists());
         parts.extend(directories.iter().map(|(number, directory)| (*number, directory.to_string_lossy().into_owned())));
@@ -114,7 +112,8 @@ impl NodeSource {
                 "{source} does not record a node with several drives: restore each drive with one --to, without --drive"
             ))
         };
-        Ok(Some(NodeSource { layout: layout.ok_or_else(missing)?, parts }))
+        let (layout, damage) = layout.ok_or_else(missing)?;
+        Ok(Some(NodeSource { layout, parts, damage }))
     }
 
     pub fn restore(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
@@ -146,10 +145,10 @@ impl NodeSource {
             };
             return Err(OpsError::new(Exit::Refused, "taken", format!("--to {}: {advice}", to.display())));
         }
-        match options.drive {
+        while_marked(&options.to, || match options.drive {
             Some(number) => self.restore_drive(options, cli, number),
             None => self.restore_all(options, cli),
-        }
+        })
     }
 
     fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
@@ -165,14 +164,10 @@ impl NodeSource {
         let parts = Vec::from_iter(targets.map(|(source, to)| Part { options, source, to, all_logs }));
         let checked = parts.iter().map(|part| part.check(cli)).collect::<Result<Vec<_>, _>>()?;
         let mut drives = Vec::new();
-        options.to.iter().try_for_each(|to| make_root(to))?;
-        options.to.iter().try_for_each(|to| set_incomplete(to, true))?;
+
         for ((number, part), checked) in self.parts.keys().zip(&parts).zip(&checked) {
             let to = part.to;
-            // A store is created from a bucket only in an empty directory. The others stay marked meanwhile.
-            set_incomplete(to, !is_url)?;
-            let report = part.restore(cli, checked, |_| set_incomplete(to, false))?;
-            set_incomplete(to, true)?;
+            let report = part.restore(cli, checked, |_| Ok(()))?;
             if !cli.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
                 report.print(cli)?;
@@ -182,7 +177,7 @@ impl NodeSource {
         let absent = Vec::from_iter(
             self.layout.0.active().map(|(number, _)| number).filter(|number| !self.parts.contains_key(number)),
         );
-        options.to.iter().try_for_each(|to| set_incomplete(to, false))?;
+
         self.layout.assemble(&options.to)?;
         for url in left {
             eprintln!("warning: {} belongs to a drive that was added after the backup; delete it", escaped(&url));
@@ -244,7 +239,7 @@ impl NodeSource {
     /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
     fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
         let saved = &self.layout.0;
-        let running = at_present_drive(cli).root.and_then(|root| Discovery::of(&root).ok()?).map(|found| found.layout);
+        let running = for_node(cli).ok().and_then(|cli| super::scope::layout(&cli)).map(|found| found.layout);
         let current = running.as_ref().filter(|current| current.first_store() == saved.first_store()).unwrap_or(saved);
         let record = current.active().find(|(own, _)| *own == number).map(|(_, record)| record);
         let record =
@@ -259,8 +254,8 @@ impl NodeSource {
             let part = Part { options, source, to, all_logs: None };
             let mut report =
                 part.restore(cli, &part.check(cli)?, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
-            if source.contains("://") {
-                // A snapshot brings its own. Without one, a node that starts here would not know what it lacks.
+            if !matches!(SavedLayout::read(to), Ok(Some(_))) {
+                // A bucket's drive brings none. Without one, a node that starts here would not know what it lacks.
                 self.layout.write(to).map_err(NodeError::from)?;
             }
             let left = moved.values().flatten().filter(|_| has_bucket);
@@ -280,7 +275,7 @@ impl NodeSource {
         let settings = cli.settings()?;
         create_empty(settings.options().configure(|config| config.root.clone_from(to)), record.store)?;
         import(&settings)?;
-        let handle = StoreHandle::open_files(to, &sized_for(cli, settings, to))?;
+        let handle = StoreHandle::open_restoring(to, &sized_for(cli, settings, to))?;
         if options.hold_retention {
             handle.request::<Done>(crate::ask::AdminRequest::DefinePolicy {
                 name: strandline::policy::RETENTION_HOLD.to_owned(),
@@ -311,17 +306,10 @@ impl NodeSource {
     }
 }
 
-/// Durably sets or clears the marker that stops a node from starting on an incomplete directory.
-fn set_incomplete(directory: &Path, is_incomplete: bool) -> Result<(), OpsError> {
-    let file = directory.join(SavedLayout::INCOMPLETE_FILE);
-    let changed = if is_incomplete { std::fs::write(file, []) } else { remove(&file) };
-    Ok(changed.and_then(|()| sync(directory)).map_err(NodeError::from)?)
-}
-
 /// Copies partitions from another drive's snapshot into the store at `to`.
 fn import(cli: &Cli, settings: &Settings, source: &str, to: &Path, logs: &[LogId]) -> Result<(), OpsError> {
     let donor = to.join(DONOR_DIRECTORY);
-    let open = |root: &Path| StoreHandle::open_files(root, &sized_for(cli, settings.clone(), root));
+    let open = |root: &Path| StoreHandle::open_restoring(root, &sized_for(cli, settings.clone(), root));
     let copy = || {
         let target = open(to)?;
         let source = restore(Path::new(source), &donor).and_then(|_| open(&donor))?;

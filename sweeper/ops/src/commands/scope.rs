@@ -5,31 +5,10 @@ use crate::cli::{Cli, Command};
 use crate::desk::{self, OnDrive};
 use crate::error::{Exit, OpsError};
 use crate::print::{capture, print_json, print_text};
+use crate::target::{self, DriveRoot, Target, at};
 use crate::text::escaped;
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
 use strandline_sweeper::node::Discovery;
-
-/// The directory of a drive.
-pub(super) struct DriveRoot {
-    pub number: usize,
-    pub path: PathBuf,
-    is_present: bool,
-}
-
-impl DriveRoot {
-    pub fn require(&self) -> Result<&Path, OpsError> {
-        let absent = || OpsError::new(Exit::Failed, "drive_offline", format!("drive {} is offline", self.number));
-        self.is_present.then_some(&*self.path).ok_or_else(absent)
-    }
-}
-
-/// The drives of the node at `--root`, or `None` if that is a store of its own.
-pub(super) fn drives(cli: &Cli) -> Result<Option<Vec<DriveRoot>>, OpsError> {
-    let root =
-        |(number, path, is_present): (usize, &Path, bool)| DriveRoot { number, path: path.to_owned(), is_present };
-    Ok(Discovery::of(cli.root()?)?.map(|found| found.drives().map(root).collect()))
-}
 
 /// The drive layout (the assignment of partitions to drives) at `--root`. If there is one, the files under `--root` are
 /// only a part of the node.
@@ -37,18 +16,13 @@ pub(super) fn layout(cli: &Cli) -> Option<Discovery> {
     Discovery::of(cli.root.as_ref()?).ok()?
 }
 
-pub(super) fn at(cli: &Cli, root: &Path) -> Cli {
-    Cli { root: Some(root.to_owned()), ..cli.clone() }
-}
-
-/// Prints a note if `--root` is one of several drives.
-pub(super) fn note_one_drive(cli: &Cli, remedy: &str) {
-    let drive = match cli.root.as_deref().map(Discovery::of) {
-        Some(Ok(Some(found))) => found.own_number().map_or("one drive".to_owned(), |number| format!("drive {number}")),
-        Some(Err(_)) => "one drive".to_owned(),
-        _ => return,
-    };
-    eprintln!("This covers only {drive}. {remedy}");
+/// Prints a note if the target is one of several drives.
+pub(super) fn note_one_drive(target: &Target, remedy: &str) {
+    match target {
+        Target::Drive { number, .. } => eprintln!("This covers only drive {number}. {remedy}"),
+        Target::Detached(..) => eprintln!("This covers only one drive. {remedy}"),
+        _ => {}
+    }
 }
 
 pub(super) const USE_ALL_DRIVES: &str = "Add --all-drives to cover the node.";
@@ -65,6 +39,10 @@ pub(super) fn is_per_drive(command: &Command) -> bool {
 /// Runs a command without `--all-drives` on the drives that it is about.
 pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     if let Command::Dump(dump) = &cli.command {
+        let cli = &match Target::resolve(cli) {
+            Ok(node @ Target::Node(_)) => node.for_node(cli),
+            _ => cli.clone(),
+        };
         let found = layout(cli);
         let of_topic = |found: &Discovery| {
             Some(at(cli, found.paths_of(&desk::topic(&dump.what).ok()?).get(&dump.range.unwrap_or(0))?))
@@ -78,24 +56,45 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
         };
         return run(found.and_then(|found| of_topic(&found).or_else(|| of_segment(&found))).as_ref().unwrap_or(cli));
     }
-    if !is_per_drive(&cli.command) {
+    if matches!(
+        cli.command,
+        Command::Config(_) | Command::Completions(_) | Command::Man(_) | Command::Serve(_) | Command::Restore(_)
+    ) {
         return run(cli);
     }
-    // For compatibility, JSON output stays a single document.
-    match drives(cli).ok().flatten().filter(|_| !cli.json) {
-        Some(drives) => on_each(cli, &drives, run),
-        None => {
-            note_one_drive(cli, USE_ALL_DRIVES);
+    if !is_per_drive(&cli.command) {
+        return run(&target::for_node(cli)?);
+    }
+    match Target::resolve(cli)? {
+        // For compatibility, JSON output is that of the named drive.
+        Target::Drive { drives, .. } | Target::Node(drives) if !cli.json => on_each(cli, &drives, run),
+        backup @ Target::NodeBackup(_) => on_all(cli, &backup, run),
+        target => {
+            note_one_drive(&target, USE_ALL_DRIVES);
             run(cli)
         }
     }
 }
 
 /// Runs a command with `--all-drives`. Its JSON has the same form for any number of drives.
-pub(super) fn on_all(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
-    let cli = &crate::store_handle::at_present_drive(cli);
-    let only = DriveRoot { number: 0, path: cli.root()?.to_owned(), is_present: true };
-    on_each(cli, &drives(cli)?.unwrap_or(vec![only]), run)
+pub(super) fn on_all(
+    cli: &Cli,
+    target: &Target,
+    run: impl Fn(&Cli) -> Result<Exit, OpsError>,
+) -> Result<Exit, OpsError> {
+    let exit = on_each(cli, &target.drives()?, run)?;
+    Ok(match target {
+        Target::NodeBackup(backup) => report_damage(&backup.damage, exit),
+        _ => exit,
+    })
+}
+
+/// Prints damage that did not stop a command, and returns the command's exit code.
+pub(super) fn report_damage(damage: &[String], exit: Exit) -> Exit {
+    for line in damage {
+        eprintln!("warning: {}", escaped(line));
+    }
+    if exit == Exit::Well && !damage.is_empty() { Exit::Found } else { exit }
 }
 
 /// Runs the command on each drive. Returns the highest exit code of the drives that it applies to.

@@ -95,7 +95,7 @@ impl SnapshotCommand {
 
 /// Takes a snapshot of every drive, with the same topics in all.
 pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open_any_drive(cli)?;
+    let handle = StoreHandle::open(cli)?;
     let drives: Vec<OnDrive<SnapshotTaken>> = handle.perform(Operation::SnapshotNode { name: name.to_owned() })?;
     let describe = |drive: &OnDrive<SnapshotTaken>| {
         let outcome = drive

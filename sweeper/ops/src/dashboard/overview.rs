@@ -40,6 +40,7 @@ pub struct Overview {
 struct OverviewResponse<'a> {
     at_ms: u64,
     backend: &'a str,
+    backup_age_ms: Option<u64>,
     warnings: Vec<String>,
     /// Free disk space and its thresholds.
     room: Pressure,
@@ -147,6 +148,7 @@ impl Overview {
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
             consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
+            backup_age_ms: service.node().backup_age_ms(),
             drives: service.node().drives(),
             backend: &capabilities.backend,
             warnings: service.warnings_of(&logs, quarantined.len()),

@@ -102,6 +102,29 @@ impl AdminService {
         Ok(super::done(format!("group {group:?} is deleted"), unaudited))
     }
 
+    pub(super) fn delete_offsets(&self, group: &str, name: &str, actor: &str) -> Result<Done, OpsError> {
+        let topic = topic(name)?;
+        let name = show(&topic);
+        let delete = || {
+            if self.node().is_assigned(group, &topic) {
+                let message = format!("members of group {group:?} read topic {name}: stop them first");
+                return Err(OpsError::new(Exit::Refused, "group_active", message));
+            }
+            if block_on(self.node().delete_offsets(group, &topic))? == 0 {
+                let message =
+                    format!("the store has no offsets of group {group:?} in topic {name}: run `strandline group list`");
+                return Err(OpsError::new(Exit::Refused, "no_such_group", message));
+            }
+            Ok(())
+        };
+        let record = |_: Option<&()>, base| AuditRecord {
+            group: Some(audit::text(group)),
+            ..audit_event("group_offsets_deleted", &topic, base)
+        };
+        let Audited { unaudited, .. } = self.store.audited_as(actor, delete, record)?;
+        Ok(super::done(format!("the offsets of group {group:?} in topic {name} are deleted"), unaudited))
+    }
+
     fn commit(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
         if let Some(application) = &self.application {
             return application.commit_offsets(group, topic, offsets);

@@ -44,6 +44,10 @@ pub(crate) enum Operation {
     DeleteGroup {
         group: String,
     },
+    DeleteOffsets {
+        group: String,
+        topic: String,
+    },
     /// Binds or unbinds a topic even if that ends its compaction.
     ForceBinding {
         topic: String,
@@ -193,6 +197,7 @@ impl AdminService {
             Operation::AddPartitions { topic, partitions } => Done(self.add_partitions(&topic, partitions, actor)?),
             Operation::SetTopic { topic, set, inherit } => Done(self.set_topic(&topic, set, &inherit, actor)?),
             Operation::DeleteGroup { group } => Done(self.delete_group(&group, actor)?),
+            Operation::DeleteOffsets { group, topic } => Done(self.delete_offsets(&group, &topic, actor)?),
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
             Operation::Drives {} => Response::Drives(self.node().drives()),

@@ -185,7 +185,7 @@ fn an_offline_command_keeps_preallocated_segments() {
     let preallocated = || {
         let view = strandline::view::View::open(&dir.root()).expect("a store");
         let logs = view.read().expect("a manifest").state.logs.into_values();
-        let segments = logs.flat_map(|log| log.segments.into_values());
+        let segments = logs.flat_map(|log| log.segments.clone().into_values());
         segments.filter(|segment| segment.opening().is_none()).map(|segment| segment.uid).collect::<Vec<_>>()
     };
     let before = preallocated();

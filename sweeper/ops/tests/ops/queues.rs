@@ -48,7 +48,7 @@ fn a_drained_segment_is_freed_at_most_so_often_and_its_end_and_epoch_survive() {
     let store = open();
     let log = log_of(&store);
     fill(&log);
-    log.engine().truncate(strandline::Offset(5)).wait().expect("truncated");
+    log.engine().truncate_to(strandline::Offset(5)).wait().expect("truncated");
     let mut sweep = Sweep::new(SharedClock::of(&store));
     for round in 0..4 {
         log.trim(log.append("x").expect("stored") + 1).expect("trimmed");

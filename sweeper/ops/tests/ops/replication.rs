@@ -145,7 +145,7 @@ fn records_rows_and_offsets_survive_a_failover_whatever_drives_either_side_has()
     assert!(poll(lost.as_mut()).is_none() && poll(lost_commit.as_mut()).is_none());
     let timed_out = logs[0][0].append_replicated(batch(&logs[0][0], "lost"), SHORT).expect_err("no replica");
     assert!(matches!(&timed_out, Error::Unconfirmed(why) if why.contains("[1]")), "{timed_out}");
-    logs[0][0].engine().flush().wait().expect("durable");
+    strandline::pending::block_on(logs[0][0].engine().flush()).expect("durable");
     assert_eq!((logs[0][0].offsets(), logs[0][0].replica_lag().expect("a leader")), (0..2, [(1, 1)].into()));
     assert_eq!(tables[0].get("k").expect("read"), Some(b"swapped".into()));
     assign(2, 1, &logs[1], &logs[0]);

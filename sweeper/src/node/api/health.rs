@@ -6,10 +6,12 @@ use crate::node::drive::Drive;
 use crate::node::problem::{Problem, Problems};
 use crate::node::ticker::Ticker;
 use crate::schedule::Schedule;
+use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline::LogInfo;
 
+const DAY_MS: u64 = 86_400_000;
 const TICK: Duration = Duration::from_secs(1);
 /// The problems that need a listing of all segments are logged once per this many ticks.
 const LISTING_TICKS: u64 = 300;
@@ -18,7 +20,30 @@ impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
-        [self.controller.problems(Drive::failures), self.replication().problems()].concat()
+        [self.controller.problems(Drive::failures), self.replication().problems(), self.certificate_problems()].concat()
+    }
+
+    /// Sets when the broker's TLS certificate expires, in Unix milliseconds. That is a problem from two weeks before.
+    pub fn set_certificate_expiry(&self, at_ms: u64) {
+        *lock(&self.common.certificate_expiry_ms) = Some(at_ms);
+    }
+
+    fn certificate_problems(&self) -> Vec<Problem> {
+        let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) else { return Vec::new() };
+        let (code, what) = match at_ms.saturating_sub(self.store().now().wall_ms).div_ceil(DAY_MS) {
+            0 => ("certificate_expired", "has expired, so clients cannot connect".to_owned()),
+            days @ 1..=14 => ("certificate_expiring", format!("expires within {}", crate::count::count(days, "day"))),
+            _ => return Vec::new(),
+        };
+        vec![Problem { code, message: format!("The TLS certificate {what}. Renew it, and restart the broker.") }]
+    }
+
+    /// The age of the oldest of the drives' last backups, or `None` if no backup was ever attempted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backup_age_ms(&self) -> Option<u64> {
+        let times = self.on_each_drive(|drive| Ok(crate::inputs::backups::last_ms(&drive.store.config().root)));
+        Some(self.store().now().wall_ms.saturating_sub(times.into_iter().flatten().flatten().min()?))
     }
 
     /// Everything that an operator must act on, the most urgent first. Each stays listed until it is resolved.
@@ -46,6 +71,7 @@ impl Node {
         let list = |drive: &Drive| drive.call(|drive| Ok(drive.problems())).unwrap_or_else(|_| drive.failures());
         let mut all = Problems(self.controller.problems(|drive| known(drive).unwrap_or_else(|| list(drive))));
         all.0.extend(self.replication().problems());
+        all.0.extend(self.certificate_problems());
         all.add("consumers", self.consumer_warnings());
         all.0.extend(self.controller.warnings());
         all.0

@@ -73,6 +73,17 @@ impl Node {
         };
     }
 
+    /// Whether a member of a group reads a topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_assigned(&self, group: &str, topic: &Topic) -> bool {
+        lock(&self.common.expired).assigned.get(group).is_some_and(|topics| topics.contains(topic))
+    }
+
+    pub(super) fn forget_expired(&self, group: &str, topic: &Topic) {
+        lock(&self.common.expired).recent.retain(|(other, log), _| other != group || log.topic != *topic);
+    }
+
     /// Notes where a group has begun to read. Until it commits, it has skipped the records before that on purpose.
     #[doc(hidden)]
     pub fn set_start(&self, group: &str, log: &Log, offset: u64) {
@@ -131,6 +142,9 @@ impl Node {
         self.count_all_expired();
         series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
         self.publish_replication();
+        if let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) {
+            series::CERTIFICATE_LEFT.set(at_ms.saturating_sub(self.store().now().wall_ms) / 1_000, &[]);
+        }
         series::GROUPS.set(self.groups().len() as u64, &[]);
         series::GROUPS_MAX.set(self.groups_max() as u64, &[]);
     }
@@ -141,7 +155,7 @@ impl Node {
             format!("{group:?} ({} of {})", count(loss.offsets, "offset"), name(log))
         };
         let overtaken = listed(lock(&self.common.expired).recent.iter().map(describe)).map(|groups| {
-            format!("Records were deleted before these groups read them: {groups}. Lengthen the retention, or delete an unused group with `strandline group delete`.")
+            format!("Records were deleted before these groups read them: {groups}. Lengthen the retention. If a group has left the topic, run `strandline group delete GROUP --topic TOPIC`.")
         });
         let limit = self.groups_max();
         let full = (self.groups().len() >= limit).then(|| {

@@ -52,6 +52,7 @@ struct Common {
     limits: Mutex<TopicLimits>,
     expired: Mutex<lag::Expired>,
     tables: table::Tables,
+    certificate_expiry_ms: Mutex<Option<u64>>,
     queues: grouped::Queues,
     reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,
     /// For the front ends' blocking calls.

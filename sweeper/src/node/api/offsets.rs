@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
-    /// the positions on each. Those on an offline drive succeed if they are unchanged.
+    /// the positions on each. Those on an offline or full drive succeed if they are unchanged.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
         let mut turns = Vec::new();
@@ -147,7 +147,7 @@ impl Node {
     #[doc(hidden)]
     pub async fn delete_replicated_group(&self, group: &str) -> Result<Confirmation> {
         let drives = self.controller.drives();
-        if let Some(drive) = drives.iter().find(|drive| drive.can_go_offline() && !drive.store.is_available()) {
+        if let Some(drive) = drives.iter().find(|drive| !drive.store.is_available()) {
             return Err(drive.offline());
         }
         if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
@@ -168,7 +168,28 @@ impl Node {
         for (log, _) in &changes {
             confirmation.add(log)?;
         }
-        let mut rest = &changes[..];
+        self.commit_in_chunks(group, &changes).await?;
+        Ok(confirmation.of_commits())
+    }
+
+    /// Durably deletes a group's offsets in one topic. Returns the number of partitions that had one.
+    pub async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<usize> {
+        let node = self.clone();
+        let name = topic.clone();
+        let load = move || {
+            let entry = node.topic(&name)?.ok_or_else(|| crate::node::topic::no_such_topic(&name))?;
+            entry.partitions.values().try_for_each(|log| node.require_offsets_of(log.id()))
+        };
+        self.unblock(load).await?;
+        let own = self.committed_by(group).into_iter().filter(|(log, _)| log.id().topic == *topic);
+        let changes = Vec::from_iter(own.map(|(log, _)| (log, None)));
+        self.commit_in_chunks(group, &changes).await?;
+        self.forget_expired(group, topic);
+        Ok(changes.len())
+    }
+
+    async fn commit_in_chunks(&self, group: &str, changes: &[Change]) -> Result<()> {
+        let mut rest = changes;
         let mut count = 256;
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(count.min(rest.len()));
@@ -177,7 +198,7 @@ impl Node {
                 result => rest = result.map(|()| later)?,
             }
         }
-        Ok(confirmation.of_commits())
+        Ok(())
     }
 
     /// A group's position in a partition. Does not block.

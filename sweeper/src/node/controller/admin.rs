@@ -11,7 +11,6 @@ use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::problem::{listed, name};
 use crate::node::root::create_directories;
-use crate::sync::lock;
 use crate::tiering::regain_prefix;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,6 +35,7 @@ impl Controller {
             if let Some(error) = &found.error {
                 return Err(refusal(path, &error.to_string()));
             }
+            super::open::check_complete(path)?;
             if let Some(number) = found.store.and_then(|store| self.layout().find(store)) {
                 return session.readmit(number, &found, discards).map(|()| number);
             }
@@ -46,7 +46,7 @@ impl Controller {
             if let Some(lacking) = self.lacking() {
                 return Err(refusal(path, &lacking));
             }
-            lock(&self.options).get_or_insert_with(|| only.store.config().clone().into());
+            self.options.lock().get_or_insert_with(|| only.store.config().clone().into());
             let record = self.prepare(&sole_layout(only)?, found)?;
             session.convert(only).and_then(|()| session.join(record))
         })
@@ -209,11 +209,11 @@ impl Session<'_> {
         let logs = drive.catalog()?;
         // If the second write fails, the next start must not find a layout that has fallen behind.
         files::encode(&Layout::default())?.write(&drive.store.config().root, None, Default::default())?;
-        *lock(&self.layout) = Arc::new(layout);
+        *self.layout.lock() = Arc::new(layout);
         if let Some(sweeper) = drive.sweeper() {
-            *lock(&self.workers) = Some(Some((sweeper.schedule(), sweeper.pins().clone())));
+            *self.workers.lock() = Some(Some((sweeper.schedule(), sweeper.pins().clone())));
         }
-        *lock(&self.view) = Arc::new(View::starting_at(drive.version().iter().sum::<u64>() + 1));
+        *self.view.lock() = Arc::new(View::starting_at(drive.version().iter().sum::<u64>() + 1));
         self.supervise(drive, logs)?;
         self.publish();
         self.activate()

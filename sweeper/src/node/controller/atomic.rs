@@ -4,7 +4,6 @@ use super::Controller;
 use crate::atomic::{Drives, Participant, Write};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
-use crate::sync::lock;
 use std::sync::Weak;
 
 impl Drives for Weak<Controller> {
@@ -21,7 +20,7 @@ impl Drives for Weak<Controller> {
     fn is_retired(&self, number: usize) -> bool {
         self.upgrade().is_some_and(|controller| {
             controller.only().is_some()
-                || lock(&controller.layout).drives.get(number).is_none_or(|drive| drive.is_retired)
+                || controller.layout.lock().drives.get(number).is_none_or(|drive| drive.is_retired)
         })
     }
 

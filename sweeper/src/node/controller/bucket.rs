@@ -26,7 +26,7 @@ pub(super) struct Uploads {
 impl Controller {
     /// The node's bucket, or `None` while another node may be the bucket's owner.
     async fn own_bucket(&self) -> Option<Arc<dyn Bucket>> {
-        let bucket = lock(&self.options).clone()?.check().ok()?.bucket().cloned()?;
+        let bucket = self.options.lock().clone()?.check().ok()?.bucket().cloned()?;
         let mut owned = Vec::new();
         for drive in self.online().iter().filter(|_| self.is_confirmed()) {
             owned.extend(owns_prefix(&drive.store).await.ok()?);

@@ -7,7 +7,6 @@ use crate::layout::Partition;
 use crate::node::drive::{Author, Drive};
 use crate::node::error::{Reason, Result};
 use crate::node::problem::{listed, name};
-use crate::sync::lock;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::Ordering::SeqCst;
@@ -20,7 +19,7 @@ const STEP_BYTES: u64 = 16 << 30;
 impl Session<'_> {
     /// Returns how many partitions have moved. It fails after the others if one is missing or has failed.
     pub fn drain(&mut self, source: &Drive) -> Result<usize> {
-        if lock(&self.workers).is_some() {
+        if self.workers.lock().is_some() {
             return Err(Reason::BadDrive.because("draining needs a stopped node: stop it, and run this again"));
         }
         source.check_atomic_writes()?;

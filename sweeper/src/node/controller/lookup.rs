@@ -6,7 +6,6 @@ use crate::node::catalog::{Catalog, TopicEntry};
 use crate::node::drive::{Drive, Topics};
 use crate::node::error::Result;
 use crate::node::topic::no_such_topic;
-use crate::sync::lock;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use strandline::id::StoreId;
@@ -18,7 +17,7 @@ impl Controller {
     /// The ID of the node's first store.
     pub fn id(&self) -> StoreId {
         self.only()
-            .map_or_else(|| StoreId(lock(&self.layout).first_store().unwrap_or_default()), |drive| drive.store.id())
+            .map_or_else(|| StoreId(self.layout.lock().first_store().unwrap_or_default()), |drive| drive.store.id())
     }
 
     /// The version of the current catalog.
@@ -64,7 +63,7 @@ impl Controller {
 
     /// The number of a drive's partitions.
     pub fn count_on(&self, drive: &Drive) -> usize {
-        self.only().map_or_else(|| lock(&self.layout).count_on(drive.number), |drive| drive.store.log_count())
+        self.only().map_or_else(|| self.layout.lock().count_on(drive.number), |drive| drive.store.log_count())
     }
 
     /// Whether a drive's log is the current one for its partition, rather than a stale copy.
@@ -73,7 +72,7 @@ impl Controller {
     }
 
     pub fn stored_policies(&self) -> Arc<Policies> {
-        self.only().map_or_else(|| lock(&self.layout).policies.clone(), |drive| drive.store.policies().stored())
+        self.only().map_or_else(|| self.layout.lock().policies.clone(), |drive| drive.store.policies().stored())
     }
 
     /// All policies, with the application's bindings, if it manages them.
@@ -83,7 +82,7 @@ impl Controller {
 
     pub fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
         self.only()
-            .map_or_else(|| lock(&self.layout).bound_to(name).cloned().collect(), |drive| drive.store.bound_to(name))
+            .map_or_else(|| self.layout.lock().bound_to(name).cloned().collect(), |drive| drive.store.bound_to(name))
     }
 
     pub fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
@@ -122,11 +121,11 @@ impl Controller {
 
     /// Creates a partition together with the others that were requested by then.
     pub(super) fn create_soon(&self, wanted: Wanted) -> impl Future<Output = Result<Log>> + Send + use<> {
-        lock(&self.wanted).push(wanted.clone());
+        self.wanted.lock().push(wanted.clone());
         let controller = self.shared();
         self.lookups.run(move || {
             let id = wanted.id.clone();
-            let all = std::mem::take(&mut *lock(&controller.wanted));
+            let all = std::mem::take(&mut *controller.wanted.lock());
             let mut session = controller.change(&id.topic)?;
             session.create_wanted(all, wanted)?;
             session.find_all([id.clone()])?.pop().ok_or_else(|| no_such_topic(&id.topic))

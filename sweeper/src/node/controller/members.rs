@@ -58,7 +58,7 @@ pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
     let drive = Drive::new(0, store, attachment.state.clone());
     let mut known = lock(&attachment.owner);
     let owner = known.upgrade().unwrap_or_else(|| {
-        let drives = Mutex::new([drive.clone()].into());
+        let drives = Arc::<[Drive]>::from([drive.clone()]).into();
         Owner::new(Controller {
             drives,
             first: Some(drive.clone()),
@@ -115,7 +115,7 @@ impl Drop for Owner {
             // The second heartbeat records that the drives have stored the first.
             (0..2).for_each(|_| self.session().heartbeat());
         }
-        let drives = std::mem::take(&mut *lock(&self.drives)).to_vec();
+        let drives = std::mem::take(&mut *self.drives.lock()).to_vec();
         close_each(drives, Drive::stop_threads);
     }
 }
@@ -164,7 +164,7 @@ impl Supervisor for Weak<Controller> {
         drive.delete_marked_logs().map_err(io::Error::other)?;
         let mut deleted = std::collections::BTreeSet::<Name>::new();
         loop {
-            let layout = lock(&controller.layout);
+            let layout = controller.layout.lock();
             let pending = layout.drives.get(drive.number).filter(|_| controller.is_confirmed());
             let due = pending.map(|record| &record.pending.deleted_topics - &deleted).unwrap_or_default();
             if due.is_empty() {
@@ -185,22 +185,22 @@ impl Controller {
     /// Starts the workers of each drive, now or when it is first online.
     pub fn start(&self, sweeping: Sweeping) -> Result<()> {
         let mut session = self.session();
-        let sweeping = lock(&self.workers).take().flatten().or(sweeping);
-        *lock(&self.workers) = Some(sweeping.clone());
+        let sweeping = self.workers.lock().take().flatten().or(sweeping);
+        *self.workers.lock() = Some(sweeping.clone());
         session.sync();
         self.only().map_or(Ok(()), |drive| drive.start(sweeping))
     }
 
     pub fn stop(&self) {
-        *lock(&self.workers) = None;
+        *self.workers.lock() = None;
         let stop = |drive: Drive| if drive.can_go_offline() { drive.stop_workers() } else { drive.stop_threads() };
         close_each(self.drives().to_vec(), stop);
         self.upload_layout();
     }
 
     pub fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
-        lock(&self.options).iter_mut().for_each(|options| *options = options.clone().default_retention(retention));
-        lock(&self.workers).iter_mut().flatten().for_each(|(current, _)| *current = schedule);
+        self.options.lock().iter_mut().for_each(|options| *options = options.clone().default_retention(retention));
+        self.workers.lock().iter_mut().flatten().for_each(|(current, _)| *current = schedule);
         for drive in self.drives().iter() {
             drive.store.policies().set_default_retention(retention);
             drive.sweeper().inspect(|sweeper| sweeper.reschedule(schedule));
@@ -208,7 +208,7 @@ impl Controller {
     }
 
     pub(super) fn options_for(&self, record: &DriveRecord, drives: usize) -> Result<Options> {
-        let options = lock(&self.options).clone().expect("set before there is a layout");
+        let options = self.options.lock().clone().expect("set before there is a layout");
         let options = options.one_of(drives).configure(|config| config.root.clone_from(&record.path));
         let remote = options.clone().check().map_err(OpenError::from)?.bucket().cloned();
         Ok(remote.into_iter().fold(options, |options, remote| options.remote(below(remote, &record.prefix))))
@@ -219,11 +219,18 @@ impl Controller {
         self.has_layout.store(true, SeqCst);
         let controller = self.shared();
         let thread = Ticker::start("strandline-layout", SYNC_INTERVAL, move |ticks| {
+            let mut mirrors = super::audit::Mirror::all();
+            let mut copy_audit_records = || mirrors.iter_mut().for_each(|mirror| mirror.sync(&controller.online()));
             for tick in ticks {
                 let mut session = controller.session();
                 session.sync();
-                tick.is_multiple_of(HEARTBEAT_TICKS).then(|| session.heartbeat());
+                if tick.is_multiple_of(HEARTBEAT_TICKS) {
+                    session.heartbeat();
+                }
+                drop(session);
+                copy_audit_records();
             }
+            copy_audit_records();
         })?;
         *lock(&self.owner.upgrade().expect("the caller holds it").thread) = Some(thread);
         Ok(())
@@ -291,7 +298,7 @@ impl Session<'_> {
         let Ok(drive) = self.drive(number) else { return };
         self.replace_drive(number, None);
         self.state.drives.remove(&number);
-        lock(&self.health).drives.remove(&number);
+        self.health.lock().drives.remove(&number);
         drive.store.suspend();
         close_each(vec![drive], Drive::remove);
     }
@@ -299,7 +306,7 @@ impl Session<'_> {
     fn replace_drive(&mut self, number: usize, new: Option<&Drive>) {
         let mut drives = Vec::from_iter(self.drives().iter().filter(|old| old.number != number).chain(new).cloned());
         outlined::sort_by_key(&mut drives, Drive::number);
-        *lock(&self.drives) = drives.into();
+        *self.drives.lock() = drives.into();
         self.state.dirty = None;
     }
 }

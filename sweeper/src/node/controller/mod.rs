@@ -7,12 +7,14 @@
 
 mod admin;
 mod atomic;
+mod audit;
 mod bucket;
 mod consumers;
 mod discovery;
 mod drain;
 mod files;
 mod follow;
+mod locks;
 mod lookup;
 mod members;
 mod open;
@@ -38,7 +40,7 @@ use super::topic::no_such_topic;
 use crate::inputs::pins::PinBoard;
 use crate::layout::Layout;
 use crate::schedule::Schedule;
-use crate::sync::lock;
+use locks::Ranked;
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -48,6 +50,8 @@ use strandline::{LogId, Options};
 /// The sweeper's settings, if the drives get one.
 pub(super) type Sweeping = Option<(Schedule, PinBoard)>;
 
+/// The locks are taken in this order: `state`, `wanted`, `workers`, `options`, `layout`, `view`, `health`, `drives`.
+/// Only `state` is held while a drive works, and a drive's own locks come after it.
 #[derive(Debug, Default)]
 pub(super) struct Controller {
     own: Weak<Controller>,
@@ -55,25 +59,25 @@ pub(super) struct Controller {
     /// What the node's handles share.
     pub attached: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
     /// The drives that are not retired, by number.
-    drives: Mutex<Arc<[Drive]>>,
+    drives: Ranked<7, Arc<[Drive]>>,
     /// The drive of a node that was opened without a layout.
     first: Option<Drive>,
     has_layout: AtomicBool,
     /// The store options of every drive, apart from its directory and prefix.
-    options: Mutex<Option<Options>>,
+    options: Ranked<3, Option<Options>>,
     /// Set while the node is started.
-    workers: Mutex<Option<Sweeping>>,
+    workers: Ranked<2, Option<Sweeping>>,
     /// Locked during any change.
     state: Mutex<sync::State>,
-    layout: Mutex<Arc<Layout>>,
+    layout: Ranked<4, Arc<Layout>>,
     /// Whether a majority has agreed that the layout is the latest.
     is_confirmed: AtomicBool,
-    view: Mutex<Arc<view::View>>,
+    view: Ranked<5, Arc<view::View>>,
     changes: TopicChanges,
-    health: Mutex<problems::Health>,
+    health: Ranked<6, problems::Health>,
     uploads: bucket::Uploads,
     /// The partitions that callers wait for. They are created together.
-    wanted: Mutex<Vec<topics::Wanted>>,
+    wanted: Ranked<1, Vec<topics::Wanted>>,
     /// For lookups that wait for a change.
     lookups: SerialThread,
     atomic: crate::atomic::Coordinator,
@@ -87,7 +91,7 @@ impl Controller {
     }
 
     pub fn drives(&self) -> Arc<[Drive]> {
-        lock(&self.drives).clone()
+        self.drives.lock().clone()
     }
 
     fn online(&self) -> Vec<Drive> {
@@ -95,7 +99,7 @@ impl Controller {
     }
 
     pub fn drive(&self, number: usize) -> Result<Drive> {
-        let drive = lock(&self.drives).iter().find(|drive| drive.number == number).cloned();
+        let drive = self.drives.lock().iter().find(|drive| drive.number == number).cloned();
         drive.ok_or_else(|| Reason::BadDrive.because(format!("no drive {number}: run `strandline drive list`")))
     }
 
@@ -104,14 +108,14 @@ impl Controller {
         if let Some(drive) = self.only() {
             return Ok(drive.clone());
         }
-        let placed = lock(&self.layout).drive_of(log);
+        let placed = self.layout.lock().drive_of(log);
         let number = placed.or_else(|| self.view().internal.get(&log.topic).copied());
         self.drive(number.ok_or_else(|| no_such_topic(&log.topic))?)
     }
 
     /// The current drive layout. Do not hold it during a commit, which would then have to copy it.
     fn layout(&self) -> Arc<Layout> {
-        lock(&self.layout).clone()
+        self.layout.lock().clone()
     }
 
     fn is_confirmed(&self) -> bool {
@@ -120,7 +124,7 @@ impl Controller {
 
     fn has_majority(&self) -> bool {
         let online = Vec::from_iter(self.online().iter().map(Drive::number));
-        self.is_confirmed() && lock(&self.layout).is_majority(&online)
+        self.is_confirmed() && self.layout.lock().is_majority(&online)
     }
 
     fn shared(&self) -> Arc<Controller> {

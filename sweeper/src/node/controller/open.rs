@@ -6,7 +6,6 @@ use crate::node::drive::Drive;
 use crate::node::error::{Reason, Result};
 use crate::node::root::create_directories;
 use crate::node::topic::ACTOR;
-use crate::sync::lock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,13 +24,19 @@ pub(in crate::node) fn open(options: Options, others: &[PathBuf]) -> Result<Open
         check_complete(&root)?;
         return open_store(options);
     }
-    match Discovery::from_directories(read_all(&[&[root], others].concat()))? {
-        Ok(found) => with_added(open_drives(options, &found)?, &new_directories(found)),
+    match Discovery::from_directories(read_all(&[std::slice::from_ref(&root), others].concat()))? {
+        Ok(found) => {
+            // One unfinished drive stays offline, but a node whose restore was interrupted does not start.
+            if found.directories.first().is_some_and(|first| first.copy.is_some()) {
+                check_complete(&root)?;
+            }
+            with_added(open_drives(options, &found)?, &new_directories(found))
+        }
         Err(all) => form(options, all),
     }
 }
 
-fn check_complete(path: &Path) -> Result<()> {
+pub(super) fn check_complete(path: &Path) -> Result<()> {
     if !path.join(SavedLayout::INCOMPLETE_FILE).exists() {
         return Ok(());
     }
@@ -49,7 +54,7 @@ fn open_store(options: Options) -> Result<Opened> {
             "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",
         ));
     }
-    *lock(&owner.options) = Some(options);
+    *owner.options.lock() = Some(options);
     // An append could otherwise take the offsets of an unfinished write.
     owner.load_atomic_writes(&drive)?;
     owner.recover();

@@ -6,7 +6,6 @@ use crate::count::count;
 use crate::node::drive::Drive;
 use crate::node::error::{Reason, Result};
 use crate::node::problem::{Problem, Problems, listed, name};
-use crate::sync::lock;
 use std::collections::{BTreeMap, HashMap};
 use strandline::LogId;
 
@@ -29,7 +28,7 @@ impl Controller {
     pub fn problems(&self, of: impl Fn(&Drive) -> Vec<Problem>) -> Vec<Problem> {
         if let Some(drive) = self.only() {
             let mut all = Problems(of(drive));
-            all.add("partition_missing", lock(&self.health).lacking.as_ref().map(|(text, _)| text.clone()));
+            all.add("partition_missing", self.health.lock().lacking.as_ref().map(|(text, _)| text.clone()));
             return all.0;
         }
         let each = Vec::from_iter(self.drives().iter().map(|drive| (drive.name(), of(drive))));
@@ -74,7 +73,7 @@ impl Controller {
                 format!("{subject}: These logs are not served, since their partitions have other logs: {logs}. They stay until they expire, or `strandline drive recreate` replaces them. Save what you need with `strandline dump` first.")
             }));
             let deletions = self.layout().drives.get(number).map_or(0, |record| record.pending.deleted_topics.len());
-            let error = lock(&self.health).drives.get(&number).and_then(|health| health.error.clone());
+            let error = self.health.lock().drives.get(&number).and_then(|health| health.error.clone());
             let behind = match drive.store.is_available() {
                 true => error.map(|error| format!("A change cannot be applied; retrying: {error}")),
                 false => (deletions > 0).then(|| {
@@ -92,7 +91,7 @@ impl Controller {
     pub fn warnings(&self) -> Vec<Problem> {
         let mut all = Problems::default();
         let mut by_device = HashMap::new();
-        for (number, health) in &lock(&self.health).drives {
+        for (number, health) in &self.health.lock().drives {
             all.add("drives_shared", health.device.and_then(|device| by_device.insert(device, *number)).map(|other| {
                 format!("Drives {other} and {number} are on one file system, so they fail and fill up together. Check that both are mounted, or drain and retire one.")
             }));
@@ -105,7 +104,7 @@ impl Controller {
     }
 
     pub fn is_cordoned(&self, drive: &Drive) -> bool {
-        lock(&self.layout).drives.get(drive.number).is_some_and(|record| record.is_cordoned)
+        self.layout.lock().drives.get(drive.number).is_some_and(|record| record.is_cordoned)
     }
 
     /// Checks whether the only drive was restored from a multi-drive node, and notes which partitions it lacks.
@@ -114,7 +113,7 @@ impl Controller {
         let root = &drive.store.config().root;
         let lacking =
             SavedLayout::read(root).ok().flatten().and_then(|saved| Some((saved.lacking(drive.store.id().0)?, saved)));
-        lock(&self.health).lacking = lacking.map(|(lacking, saved)| {
+        self.health.lock().lacking = lacking.map(|(lacking, saved)| {
             let file = root.join(SavedLayout::FILE);
             (format!("This store is {lacking}. Restore the other drives, and start the node with all directories. To go on without them, delete {}.", file.display()), saved)
         });
@@ -122,13 +121,13 @@ impl Controller {
 
     pub(super) fn lacking(&self) -> Option<String> {
         self.check_saved_layout();
-        lock(&self.health).lacking.as_ref().map(|(text, _)| text.clone())
+        self.health.lock().lacking.as_ref().map(|(text, _)| text.clone())
     }
 
     /// Whether the only drive was restored without the one that has this partition. Does not block.
     pub(super) fn is_elsewhere(&self, log: &LogId) -> bool {
         let own = self.drives().first().map(|drive| drive.store.id().0);
-        let lacking = &lock(&self.health).lacking;
+        let lacking = &self.health.lock().lacking;
         lacking.as_ref().is_some_and(|(_, SavedLayout(saved))| {
             saved.drive_of(log).is_some_and(|number| Some(saved.drives[number].store) != own)
         })

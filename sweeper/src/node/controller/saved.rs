@@ -29,7 +29,7 @@ impl SavedLayout {
     pub const FILE: &str = "strandline.node";
 
     /// Marks the directories of a restore until all of them are complete.
-    pub const INCOMPLETE_FILE: &str = "strandline.restoring";
+    pub const INCOMPLETE_FILE: &str = strandline::layout::RESTORING_FILE;
 
     pub fn read(directory: &Path) -> io::Result<Option<SavedLayout>> {
         let path = directory.join(SavedLayout::FILE);

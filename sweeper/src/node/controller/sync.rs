@@ -63,6 +63,7 @@ impl Deref for Session<'_> {
 
 impl Controller {
     pub fn session(&self) -> Session<'_> {
+        super::locks::assert_may_lock(0);
         Session { local: None, state: lock(&self.state), controller: self }
     }
 
@@ -126,7 +127,7 @@ impl Session<'_> {
             }
         }
         self.note_change(&change);
-        let is_committed = Arc::make_mut(&mut lock(&self.layout)).conclude(&change, &stored);
+        let is_committed = Arc::make_mut(&mut self.layout.lock()).conclude(&change, &stored);
         self.uploads.revision.fetch_add(u64::from(!is_bookkeeping), SeqCst);
         is_committed.then_some(()).ok_or(failure)
     }
@@ -221,8 +222,21 @@ impl Session<'_> {
         let result = self.follow(&mut creations);
         // A second round applies on the other drives what the first has committed.
         _ = self.follow(&mut creations);
+        self.assert_invariants();
         self.publish();
         result
+    }
+
+    fn assert_invariants(&self) {
+        let drives = self.drives();
+        // A closed node has none.
+        if !drives.is_empty() {
+            assert!(
+                drives.iter().map(|drive| &drive.number).eq(self.state.drives.keys()),
+                "the drives are sorted, and each has a progress"
+            );
+            assert!(self.options.lock().is_some(), "a node with a layout can open drives");
+        }
     }
 
     /// Adopts the latest layout that a majority of drives holds, and starts a new term (epoch) of it.
@@ -278,7 +292,7 @@ impl Session<'_> {
         self.state.drives.values_mut().for_each(|progress| progress.followed = None);
         self.state.dirty = None;
         let layout = Arc::new(layout);
-        *lock(&self.layout) = layout.clone();
+        *self.layout.lock() = layout.clone();
         let missing = Vec::from_iter(layout.active().filter(|(number, _)| self.drive(*number).is_err()));
         missing.into_iter().try_for_each(|(number, record)| self.expect_drive(number, record).map(drop))
     }
@@ -327,7 +341,9 @@ impl Session<'_> {
                 || (self.layout().drives[drive.number].pending != Default::default() && self.has_majority())
         };
         self.followed(drive).is_none_or(|old| old.log_changes != drive.store.log_changes())
-            || lock(&self.workers)
+            || self
+                .workers
+                .lock()
                 .as_ref()
                 .is_some_and(|sweeping| !drive.is_started() || (sweeping.is_some() && drive.sweeper().is_none()))
             || (self.is_confirmed() && has_work())
@@ -347,7 +363,7 @@ impl Session<'_> {
                 layout: self.layout(),
                 is_confirmed: self.is_confirmed(),
                 is_reopened,
-                workers: lock(&self.controller.workers).clone(),
+                workers: self.controller.workers.lock().clone(),
                 behind: self.progress(&drive).behind.take().filter(|_| !is_reopened),
                 logs: self.progress(&drive).logs.clone(),
                 wanted,
@@ -360,7 +376,7 @@ impl Session<'_> {
         let mut result = Ok(());
         for (drive, is_waited_for, outcome) in block_on(join_all(tasks)) {
             let error = outcome.and_then(|outcome| self.note_outcome(&drive, outcome, &mut change)).err();
-            lock(&self.health).drives.entry(drive.number).or_default().error = error.as_ref().map(ToString::to_string);
+            self.health.lock().drives.entry(drive.number).or_default().error = error.as_ref().map(ToString::to_string);
             result = error.filter(|_| is_waited_for).map_or(result, Err);
         }
         if self.has_majority() {
@@ -383,7 +399,7 @@ impl Session<'_> {
         self.state.dirty.iter_mut().for_each(|dirty| dirty.extend(changed.iter().cloned()));
         if let Some((bucket_term, device)) = opened {
             record.bucket_term = bucket_term;
-            lock(&self.health).drives.entry(drive.number).or_default().device = device;
+            self.health.lock().drives.entry(drive.number).or_default().device = device;
             self.progress(drive).tail = None;
         }
         let progress = self.progress(drive);

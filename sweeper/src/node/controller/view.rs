@@ -5,7 +5,6 @@ use crate::internal::has_internal_name;
 use crate::layout::{Layout, Partition, Role, policies};
 use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::error::{Reason, Result};
-use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
@@ -63,7 +62,7 @@ impl View {
 
 impl Controller {
     pub(super) fn view(&self) -> Arc<View> {
-        lock(&self.view).clone()
+        self.view.lock().clone()
     }
 }
 
@@ -94,7 +93,7 @@ impl Session<'_> {
         }
         catalog.version = Some([self.changes.count(), next.base]);
         catalog.defaults = defaults;
-        *lock(&self.view) = Arc::new(View { catalog: Arc::new(catalog), ..next });
+        *self.view.lock() = Arc::new(View { catalog: Arc::new(catalog), ..next });
     }
 
     /// The entry of an internal topic. Also adds its policy to the layout's policies, in memory only.
@@ -104,7 +103,7 @@ impl Session<'_> {
         let edits = stored.iter().flat_map(|stored| policies::of_topic(stored, topic));
         let unbound = PolicyEdit::Unbound { topic: topic.clone() };
         for edit in [unbound].into_iter().chain(edits) {
-            Arc::make_mut(&mut lock(&self.layout)).edit_policy(edit);
+            Arc::make_mut(&mut self.layout.lock()).edit_policy(edit);
         }
         view.internal.remove(topic);
         let (number, entry) = found?;

@@ -112,7 +112,14 @@ impl Drive {
             return Err(DiskError::new(OperationKind::Open, subject, rustix::io::Errno::BUSY).into());
         }
         let _exclusive = self.exclusive();
-        self.store.snapshot_now(name, actor)
+        let taken = self.store.snapshot_now(name, actor)?;
+        let config = self.store.config();
+        if let Err(error) =
+            crate::inputs::audit::save(&config.root, &config.root.join(&taken.done.path), config.audit_bytes)
+        {
+            tracing::warn!(%error, "the snapshot lacks the audit trail");
+        }
+        Ok(taken)
     }
 
     pub(super) fn name(&self) -> String {

@@ -16,6 +16,7 @@ pub use rows::Committed;
 
 use super::{Drive, intent};
 use crate::internal::OFFSETS_TOPIC;
+use crate::node::error::NodeError;
 use crate::node::error::{Reason, Result};
 use crate::node::materialized::Materialized;
 use crate::node::rows::{Row, batch_of};
@@ -27,6 +28,7 @@ use rows::{Groups, encode};
 use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
+use strandline::AppendError;
 use strandline::outlined::boxed_send;
 use strandline::pending::block_on;
 use strandline::{Appending, Log, LogId, Offset, Reservation};
@@ -117,24 +119,53 @@ fn note_commits(appending: Appending, changes: &[(Log, Option<Committed>)]) -> A
     noted
 }
 
+/// Whether a commit was stored, if that is known.
+fn is_stored(result: &Result<()>) -> Option<bool> {
+    match result {
+        Ok(()) => Some(true),
+        Err(
+            NodeError::Append(
+                AppendError::DiskFull { .. }
+                | AppendError::DiskAlmostFull { .. }
+                | AppendError::Prepare { .. }
+                | AppendError::Fenced { .. },
+            )
+            | NodeError::Refused(Reason::NoSuchTopic, _)
+            | NodeError::Record(_),
+        ) => Some(false),
+        Err(_) => None,
+    }
+}
+
+/// Whether the drive is full or cannot be written.
+fn is_of_drive(error: &NodeError) -> bool {
+    use AppendError::{DiskAlmostFull, DiskFull, Failed, Latched, Prepare};
+    matches!(
+        error,
+        NodeError::Append(DiskFull { .. } | DiskAlmostFull { .. } | Prepare { .. } | Failed { .. } | Latched { .. })
+    )
+}
+
 /// A commit in flight. Unless it is known to have ended, what it changes is in doubt once this is dropped.
 struct Attempt<'a> {
     drive: &'a Drive,
     group: &'a str,
     changes: &'a [(Log, Option<Committed>)],
-    is_stored: bool,
+    is_stored: Option<bool>,
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let key = |log: &Log| (self.group.to_owned(), log.id().clone());
         let state = || lock(&self.drive.state.offsets.state);
-        if !self.is_stored {
+        if self.is_stored.is_none() {
             let changed =
                 self.changes.iter().filter(|(log, new)| !self.drive.is_committed(self.group, log, new.as_ref()));
             let changed = Vec::from_iter(changed.map(|(log, _)| key(log)));
             state().in_doubt.extend(changed);
-        } else if let Some(mut state) = Some(state()).filter(|state| !state.in_doubt.is_empty()) {
+        } else if self.is_stored == Some(true)
+            && let Some(mut state) = Some(state()).filter(|state| !state.in_doubt.is_empty())
+        {
             self.changes.iter().for_each(|(log, _)| _ = state.in_doubt.remove(&key(log)));
         }
     }
@@ -222,32 +253,28 @@ impl Drive {
         lock(&self.state.offsets.state).table.clone()
     }
 
-    /// Durably commits all of the positions or none. While the drive is offline, it succeeds if none has changed.
+    /// Durably commits all of the positions or none. While the drive is offline or full, it succeeds if none has changed.
     pub(in crate::node) fn commit<'a>(
         &'a self,
         group: &'a str,
         changes: &'a [(Log, Option<Committed>)],
         author: Author,
     ) -> BoxFuture<'a, Result<()>> {
-        let append = boxed_send(self.append_commit(group, changes, author));
-        if self.can_go_offline() { boxed_send(self.commit_unless_offline(group, changes, append)) } else { append }
-    }
-
-    async fn commit_unless_offline(
-        &self,
-        group: &str,
-        changes: &[(Log, Option<Committed>)],
-        append: BoxFuture<'_, Result<()>>,
-    ) -> Result<()> {
-        if changes.iter().all(|(log, _)| log.is_available()) {
-            let mut attempt = Attempt { drive: self, group, changes, is_stored: false };
-            if let Some(result) = self.store.unless_offline(append).await {
-                attempt.is_stored = result.is_ok();
-                return result;
+        boxed_send(async move {
+            let mut result = None;
+            if changes.iter().all(|(log, _)| log.is_available()) {
+                let mut attempt = Attempt { drive: self, group, changes, is_stored: None };
+                result = self.store.unless_offline(boxed_send(self.append_commit(group, changes, author))).await;
+                attempt.is_stored = result.as_ref().and_then(is_stored);
             }
-        }
-        let is_unchanged = changes.iter().all(|(log, new)| self.is_committed(group, log, new.as_ref()));
-        is_unchanged.then_some(()).ok_or_else(|| self.offline())
+            let is_unchanged = || changes.iter().all(|(log, new)| self.is_committed(group, log, new.as_ref()));
+            match result {
+                None if is_unchanged() => Ok(()),
+                None => Err(self.offline()),
+                Some(Err(error)) if author == Author::Consumer && is_of_drive(&error) && is_unchanged() => Ok(()),
+                Some(result) => result,
+            }
+        })
     }
 
     /// Whether a position is known to be the one that is stored.

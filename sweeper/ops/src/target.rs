@@ -1,0 +1,155 @@
+//! What `--root` names. It is resolved once for each command, and nothing else is used in its place.
+
+use crate::backups::NodeBackup;
+use crate::cli::Cli;
+use crate::client::Client;
+use crate::error::{Exit, OpsError};
+use crate::store_handle::check_store;
+use std::path::{Path, PathBuf};
+use strandline::layout::SNAPSHOT_FILE;
+use strandline_sweeper::node::Discovery;
+
+pub(crate) enum Target {
+    /// A node with one drive.
+    Store(PathBuf),
+    /// One drive of several.
+    Drive {
+        number: usize,
+        root: PathBuf,
+        drives: Vec<DriveRoot>,
+    },
+    /// A node that is named by its settings, or by the path of a drive that is away or retired.
+    Node(Vec<DriveRoot>),
+    /// A drive whose node cannot be determined, such as a copy. Its own files can be read.
+    Detached(OpsError),
+    /// A backup or snapshot of one drive.
+    Backup(PathBuf),
+    NodeBackup(Box<NodeBackup>),
+    /// Any other path. A command that needs a store fails on it.
+    Other(PathBuf),
+}
+
+/// The directory of a drive, or of its backup.
+#[derive(Clone)]
+pub(crate) struct DriveRoot {
+    pub number: usize,
+    pub path: PathBuf,
+    /// Why it cannot be used.
+    absence: Option<OpsError>,
+}
+
+impl DriveRoot {
+    fn only(path: &Path) -> Vec<DriveRoot> {
+        vec![DriveRoot { number: 0, path: path.to_owned(), absence: None }]
+    }
+
+    fn all(node: &Discovery) -> Vec<DriveRoot> {
+        let mut drives = Vec::new();
+        for (number, path, is_present) in node.drives() {
+            let offline = || OpsError::new(Exit::Failed, "drive_offline", format!("drive {number} is offline"));
+            drives.push(DriveRoot { number, path: path.to_owned(), absence: (!is_present).then(offline) });
+        }
+        drives
+    }
+
+    fn parts(backup: &NodeBackup) -> Vec<DriveRoot> {
+        let mut drives = Vec::new();
+        for (number, path) in backup.parts() {
+            let missing = || OpsError::new(Exit::Found, "no_snapshot", format!("the backup lacks drive {number}"));
+            let absence = (!path.join(SNAPSHOT_FILE).exists()).then(missing);
+            drives.push(DriveRoot { number, path, absence });
+        }
+        drives
+    }
+
+    pub fn require(&self) -> Result<&Path, OpsError> {
+        self.absence.clone().map_or(Ok(&self.path), Err)
+    }
+}
+
+/// The directories of the drives that are there.
+pub(crate) fn present(drives: &[DriveRoot]) -> impl Iterator<Item = &Path> {
+    drives.iter().filter_map(|drive| drive.require().ok())
+}
+
+impl Target {
+    pub fn resolve(cli: &Cli) -> Result<Target, OpsError> {
+        if let Some(root) = &cli.root {
+            if check_store(root).is_ok() {
+                return Ok(Target::of_store(root.clone()));
+            }
+            if root.join(SNAPSHOT_FILE).exists() {
+                return Ok(Target::Backup(root.clone()));
+            }
+            let damaged = |error: std::io::Error| OpsError::new(Exit::Found, "unreadable", error.to_string());
+            if let Some(backup) = NodeBackup::read(root).map_err(damaged)? {
+                return Ok(Target::NodeBackup(Box::new(backup)));
+            }
+        }
+        Ok(match configured_node(cli) {
+            Some(drives) => Target::Node(drives),
+            None => Target::Other(cli.root()?.to_owned()),
+        })
+    }
+
+    fn of_store(root: PathBuf) -> Target {
+        let node = match Discovery::of(&root) {
+            Ok(Some(node)) => node,
+            Ok(None) => return Target::Store(root),
+            Err(error) => return Target::Detached(error.into()),
+        };
+        let drives = DriveRoot::all(&node);
+        match node.own_number().filter(|own| drives.iter().any(|drive| drive.number == *own)) {
+            Some(number) => Target::Drive { number, root, drives },
+            None => Target::Node(drives),
+        }
+    }
+
+    /// All drives of the node or backup.
+    pub fn drives(&self) -> Result<Vec<DriveRoot>, OpsError> {
+        match self {
+            Target::Drive { drives, .. } | Target::Node(drives) => Ok(drives.clone()),
+            Target::NodeBackup(backup) => Ok(DriveRoot::parts(backup)),
+            Target::Store(root) | Target::Backup(root) | Target::Other(root) => Ok(DriveRoot::only(root)),
+            Target::Detached(error) => Err(error.clone()),
+        }
+    }
+
+    /// Points `--root` at a drive that serves requests about the whole node: one with a server if the node is running,
+    /// and otherwise one that can be opened.
+    pub fn for_node(&self, cli: &Cli) -> Cli {
+        let candidates = match self {
+            Target::Drive { root, drives, .. } => Vec::from_iter([&**root].into_iter().chain(present(drives))),
+            Target::Node(drives) => present(drives).collect(),
+            _ => Vec::new(),
+        };
+        let running = candidates.iter().find(|root| Client::find(root).is_some());
+        running.or(candidates.first()).map_or_else(|| cli.clone(), |root| at(cli, root))
+    }
+}
+
+/// [`Target::for_node`]. If `--root` has a server, it reads no other drive, since one may hang.
+pub(crate) fn for_node(cli: &Cli) -> Result<Cli, OpsError> {
+    if cli.root.as_deref().and_then(Client::find).is_some() {
+        return Ok(cli.clone());
+    }
+    Ok(Target::resolve(cli)?.for_node(cli))
+}
+
+pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {
+    Cli { root: Some(root.to_owned()), ..cli.clone() }
+}
+
+/// The drives of the node in the settings, unless `--root` is a path that none of them has or had.
+fn configured_node(cli: &Cli) -> Option<Vec<DriveRoot>> {
+    let settings = cli.settings().ok()?;
+    let store = settings.drives().iter().find(|path| check_store(path).is_ok())?;
+    let node = Discovery::of(store).ok().flatten();
+    let recorded = node.iter().flat_map(|node| &node.layout.drives).map(|drive| &drive.path);
+    if let Some(named) = cli.root.as_deref().map(Discovery::resolve)
+        && !settings.drives().iter().chain(recorded).any(|path| Discovery::resolve(path) == named)
+    {
+        return None;
+    }
+    Some(node.as_ref().map_or_else(|| DriveRoot::only(store), DriveRoot::all))
+}
