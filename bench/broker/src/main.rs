@@ -156,6 +156,7 @@ struct Listeners {
     clients: Vec<(Listener, Advertised)>,
     admin_listener: Listener,
     http: Option<TcpListener>,
+    certificate_expiry_ms: Option<u64>,
 }
 
 impl Options {
@@ -174,9 +175,10 @@ impl Options {
 
         self.check_exposed()?;
         let tls = match (&self.certificate, &self.key) {
-            (Some(certificate), Some(key)) => Some(tls::load(certificate, key)?),
+            (Some(certificate), Some(key)) => Some(tls::load_with_expiry(certificate, key)?),
             _ => None,
         };
+        let (tls, expiry_ms) = tls.unzip();
         let admin_listener = Listener { listener: bind("--admin-listen", self.admin_listen)?, tls: tls.clone() };
         let http = self.http_listen.map(|address| bind("--http-listen", address)).transpose()?;
         let mut clients = Vec::new();
@@ -185,7 +187,7 @@ impl Options {
             let advertised = self.advertise.get(index).cloned().unwrap_or(listener.local_addr()?.into());
             clients.push((Listener { listener, tls: tls.clone() }, advertised));
         }
-        Ok(Listeners { http, clients, admin_listener })
+        Ok(Listeners { http, clients, admin_listener, certificate_expiry_ms: expiry_ms.flatten() })
     }
 
     /// Requires authentication and TLS on non-loopback addresses, unless `--insecure` is given.
@@ -319,6 +321,9 @@ fn run(options: &Options) -> Outcome<()> {
     let store_options =
         store_options.configure(|config| config.clock = skewed_clock(options.wrong_clock.clone().unwrap_or_default()));
     let node = Node::open_drives(store_options, settings.drives())?;
+    if let Some(at_ms) = listeners.certificate_expiry_ms {
+        node.set_certificate_expiry(at_ms);
+    }
     for drive in node.all_drives().iter().filter(|drive| drive.store().lacks_master_key()) {
         check_key(&settings, &drive.store().config().root)?;
     }

@@ -14,7 +14,7 @@ pub(crate) struct Partition {
     pub log: Log,
     /// The same log without the store's batch limit, for a topic whose `max.message.bytes` is higher.
     pub unlimited: Log,
-    sequencer: Mutex<Sequencer>,
+    pub sequencer: SharedSequencer,
     /// Whether the producer state covers the batches that are already in the log.
     pub is_restored: AtomicBool,
 }
@@ -50,34 +50,50 @@ impl Sequencer {
     }
 }
 
+/// The producer state, which outlives a deleted partition for a while.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedSequencer(std::sync::Arc<Mutex<Sequencer>>);
+
+impl SharedSequencer {
+    /// Locks it, and applies the append results that have arrived.
+    pub fn lock(&self) -> MutexGuard<'_, Sequencer> {
+        let mut sequencer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sequencer.collect_results();
+        sequencer
+    }
+}
+
 impl Partition {
     pub fn new(log: Log) -> Partition {
         let is_new = log.is_available() && log.latest() == Offset(0) && !log.was_rewound();
-        Partition { is_restored: is_new.into(), unlimited: log.for_stored_records(), log, sequencer: Mutex::default() }
+        Partition {
+            is_restored: is_new.into(),
+            unlimited: log.for_stored_records(),
+            log,
+            sequencer: SharedSequencer::default(),
+        }
     }
 
-    /// Locks the producer state, and applies the append results that have arrived.
     pub fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
-        let mut sequencer = self.sequencer.lock().unwrap_or_else(PoisonError::into_inner);
-        sequencer.collect_results();
-        sequencer
+        self.sequencer.lock()
     }
 
     /// Searches the log for batches whose write failed, if there are any. Blocks.
     pub fn resolve_doubts(&self) -> Result<(), ReadError> {
         let Some(from) = self.sequencer().producers.search_start() else { return Ok(()) };
         let end =
-            scan_idempotent_batches(&self.log, from, |batch, at| self.sequencer().producers.mark_found(batch, at))?;
+            scan_idempotent_batches(&self.log, from, |batch, at, _| self.sequencer().producers.mark_found(batch, at))?;
         self.sequencer().producers.searched_up_to(end);
         Ok(())
     }
 }
 
-/// Calls `visit` for each idempotent batch from `from` on, and returns the offset at which the scan ended.
+/// Calls `visit` for each idempotent batch from `from` on, with its offset and the log's epoch. Returns the offset at
+/// which the scan ended.
 pub(crate) fn scan_idempotent_batches(
     log: &Log,
     from: Offset,
-    visit: impl Fn(BatchId, Offset),
+    visit: impl Fn(BatchId, Offset, u64),
 ) -> Result<Offset, ReadError> {
     let (mut from, end) = (from.max(log.earliest()), log.latest());
     while from < end {
@@ -94,7 +110,7 @@ pub(crate) fn scan_idempotent_batches(
                 let BatchHeader { producer, epoch, sequence, last, .. } = header;
                 // Count the records that were sent, since compaction may have removed some.
                 let records = last.saturating_add(1);
-                visit(BatchId { producer, epoch, sequence, records }, stored.first());
+                visit(BatchId { producer, epoch, sequence, records }, stored.first(), stored.header().epoch.0);
             }
         }
         if read.next <= from {

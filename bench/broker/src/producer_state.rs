@@ -48,9 +48,11 @@ fn restore_on(drive: &Drive, partitions: &[Arc<Partition>]) -> Result<(), NodeEr
         snapshot
             .into_iter()
             .for_each(|snapshot| partition.sequencer().producers.load_snapshot(from, snapshot.producers));
-        let replay = |batch, at| {
+        let replay = |batch, at, log_epoch| {
             log.eviction().hold_from(at);
-            partition.sequencer().producers.replay(batch, at);
+            let producers = &mut partition.sequencer().producers;
+            producers.log_epoch = log_epoch;
+            producers.replay(batch, at);
         };
         // Only a full disk or another program evicts idempotent batches that no snapshot covers.
         let local = from.max(log.eviction().evicted_end());

@@ -13,6 +13,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
+use strandline::removal::space::pressure::Stage;
 use strandline_sweeper::node::NewPolicy;
 
 pub(super) async fn handle(
@@ -57,6 +58,29 @@ pub(super) async fn handle(
         .with_cluster_id(Some(broker.cluster_id.clone().into()))
         .with_controller_id(NODE.into())
         .with_topics(topics)
+}
+
+/// For a connection that only produces: reports no leader for the partitions on a full drive, so that records without
+/// a key go to the topic's other partitions.
+pub(super) fn hide_full_partitions(broker: &Broker, response: &mut MetadataResponse) {
+    let drives = broker.node.all_drives();
+    let full = Vec::from_iter(drives.iter().filter(|drive| drive.store().pressure().stage == Stage::Hard));
+    if full.is_empty() {
+        return;
+    }
+    for topic in &mut response.topics {
+        let Some(served) = topic.name.as_ref().and_then(|name| broker.topics.get(name)) else { continue };
+        let is_full = |partition: &Arc<Partition>| full.iter().any(|drive| drive.store().owns(&partition.log));
+        if served.partitions.values().all(is_full) {
+            continue;
+        }
+        for partition in &mut topic.partitions {
+            if served.partitions.get(&partition.partition_index).is_some_and(is_full) {
+                partition.error_code = ResponseError::LeaderNotAvailable.code();
+                partition.leader_id = (-1).into();
+            }
+        }
+    }
 }
 
 /// Describes one topic, creating it first if it is missing and `may_create` is set.

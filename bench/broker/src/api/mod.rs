@@ -81,6 +81,8 @@ pub(crate) struct Client {
     /// The listener's advertised address, if it overrides the broker's.
     advertised: Option<Arc<Advertised>>,
     fetcher: fetch::Fetcher,
+    pub(crate) has_produced: Cell<bool>,
+    has_other_requests: Cell<bool>,
     /// Set when the client disconnects. This wakes no task, so the caller must poll the pending response again.
     disconnected: Rc<Cell<bool>>,
 }
@@ -117,6 +119,9 @@ pub(crate) fn precedes_produce(frame: &Frame) -> bool {
 /// Accepts a request other than Produce. It runs once all earlier responses are ready.
 pub(crate) fn dispatch(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> PendingRequest {
     let is_supported = versions::is_supported(&frame);
+    if !matches!(frame.api(), Some(ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::InitProducerId)) && is_supported {
+        client.has_other_requests.set(true);
+    }
     // Copy, since a slice would keep the whole read buffer alive.
     let body = if is_supported { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
     let (bytes, frame) = (body.len() + frame.client.len(), Frame { body, ..frame });
@@ -180,7 +185,11 @@ async fn handle(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
     }
     let response = match key {
         ApiKey::Metadata => {
-            frame.answer(&metadata::handle(broker, frame.decode()?, frame.version, actor, advertised).await)
+            let mut response = metadata::handle(broker, frame.decode()?, frame.version, actor, advertised).await;
+            if client.has_produced.get() && !client.has_other_requests.get() {
+                metadata::hide_full_partitions(broker, &mut response);
+            }
+            frame.answer(&response)
         }
         ApiKey::CreateTopics => frame.answer(&create_topics::handle(broker, frame.decode()?, actor).await),
         ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::handle(broker, frame.decode()?).await),

@@ -36,9 +36,17 @@ pub(super) async fn handle(broker: &Broker, request: OffsetCommitRequest) -> Off
     }
     let committed = broker.groups.commit(&broker.node, &request.group_id, identity, &changes).await;
     let mut errors = errors.into_iter();
+    let mut changes = changes.iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
-            let error = errors.next().flatten().or(committed.err());
+            let error = errors.next().flatten().or_else(|| {
+                let (log, position) = changes.next()?;
+                let error = committed.err()?;
+                // One drive's failure does not concern the positions that are stored.
+                let is_stored = error == ResponseError::CoordinatorNotAvailable
+                    && broker.node.is_committed(&request.group_id, log, position.as_ref()?);
+                (!is_stored).then_some(error)
+            });
             OffsetCommitResponsePartition::default()
                 .with_partition_index(partition.partition_index)
                 .with_error_code(error.map_or(0, |error| error.code()))

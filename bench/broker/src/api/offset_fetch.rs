@@ -2,6 +2,7 @@
 
 use super::deduplicate;
 use crate::broker::Broker;
+use indexmap::IndexMap;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
@@ -9,11 +10,10 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeMap;
 use strandline_sweeper::node::Committed;
 
-/// Offsets by topic and partition. The maps remove duplicates from the request.
-type Found = BTreeMap<String, BTreeMap<i32, Lookup>>;
+/// Offsets by topic and partition. They keep the order of the request, without its duplicates.
+type Found = IndexMap<String, IndexMap<i32, Lookup>>;
 
 type Lookup = Result<Option<Committed>, ResponseError>;
 

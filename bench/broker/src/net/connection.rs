@@ -124,6 +124,7 @@ async fn read(
         let accepted = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
             let frames = std::iter::once(Ok(frame)).chain(buffered).collect::<Result<_, CloseReason>>()?;
+            client.has_produced.set(true);
             api::dispatch_produces(broker, frames).await
         } else {
             vec![api::dispatch(broker, frame, &client)]

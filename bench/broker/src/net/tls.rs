@@ -2,9 +2,12 @@
 
 use crate::secrets::{self, SecretError};
 use rustls::ServerConfig;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::UnixTime;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ParsedCertificate;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_ops::startup::{decode_text, read_small};
@@ -58,6 +61,27 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// # Errors
 /// [`TlsError`].
 pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
+    load_with_expiry(certificate, key).map(|(config, _)| config)
+}
+
+/// When a certificate expires, in Unix milliseconds. Verifying it far in the future gives an error with that time.
+fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let parsed = ParsedCertificate::try_from(certificate).ok()?;
+    let future = UnixTime::since_unix_epoch(std::time::Duration::MAX);
+    match verify_server_cert_signed_by_trust_anchor(&parsed, &rustls::RootCertStore::empty(), &[], future, &[]) {
+        Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. })) => {
+            Some(not_after.as_secs() * 1_000)
+        }
+        _ => None,
+    }
+}
+
+/// Like [`load`], and also returns when the leaf or its issuer expires, in Unix milliseconds. Clients may not need the
+/// rest of the chain.
+///
+/// # Errors
+/// [`TlsError`].
+pub fn load_with_expiry(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, Option<u64>), TlsError> {
     let certificate_error = |source| TlsError::Certificate { file: certificate.to_owned(), source };
     let as_text = |bytes: Vec<u8>| decode_text(&bytes).map_or(bytes, String::into_bytes);
     let pem = as_text(read_small(certificate).map_err(|error| certificate_error(pem::Error::Io(error)))?);
@@ -65,11 +89,12 @@ pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsErro
     if chain.is_empty() {
         return Err(certificate_error(pem::Error::NoItemsFound));
     }
+    let expiry_ms = chain.iter().take(2).filter_map(expiry_ms).min();
     let secret = PrivateKeyDer::from_pem_slice(&as_text(secrets::read(key)?));
     let secret = secret.map_err(|source| TlsError::Key { file: key.to_owned(), source })?;
     let configured = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret));
     let pair_error = |source| TlsError::Pair { certificate: certificate.to_owned(), key: key.to_owned(), source };
-    configured.map(Arc::new).map_err(pair_error)
+    configured.map(|config| (Arc::new(config), expiry_ms)).map_err(pair_error)
 }

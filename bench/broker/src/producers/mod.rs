@@ -111,13 +111,23 @@ struct ProducerState {
     is_awaited: bool,
     /// The log's refusal count from when this producer last had no batch in flight.
     refusals: u64,
+    /// The log's own epoch at this producer's last batch. If it has grown, later batches may be lost.
+    log_epoch: u64,
     /// The log's batch counter at this producer's last batch.
     last_batch: u64,
 }
 
 impl ProducerState {
     fn new(epoch: i16, next: i32) -> ProducerState {
-        ProducerState { epoch, next, batches: VecDeque::new(), is_awaited: false, refusals: 0, last_batch: 0 }
+        ProducerState {
+            epoch,
+            next,
+            batches: VecDeque::new(),
+            is_awaited: false,
+            refusals: 0,
+            last_batch: 0,
+            log_epoch: 0,
+        }
     }
 
     /// The state of the batch that starts at `sequence`, if it is tracked.
@@ -146,6 +156,8 @@ impl ProducerState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     known: HashMap<i64, ProducerState>,
+    /// The log's own epoch, for the batch that is checked or replayed.
+    pub(crate) log_epoch: u64,
     /// Counts batches, as a logical clock for eviction and for detecting changes.
     last_batch: u64,
     /// The value of `last_batch` at the last snapshot, and the offset that the snapshot covered.
@@ -163,12 +175,13 @@ impl Producers {
             self.known.remove(&oldest);
         }
         self.last_batch += 1;
-        let known = self.known.entry(producer).or_insert_with(|| ProducerState::new(epoch, sequence));
+        let new = || ProducerState { log_epoch: self.log_epoch, ..ProducerState::new(epoch, sequence) };
+        let known = self.known.entry(producer).or_insert_with(new);
         if epoch < known.epoch {
             return None;
         }
         if epoch > known.epoch {
-            *known = ProducerState::new(epoch, sequence);
+            *known = new();
         }
         known.last_batch = self.last_batch;
         Some(known)
@@ -186,6 +199,8 @@ pub(crate) struct SavedProducer {
     /// The record count of each batch. Absent in snapshots of version 0.1.
     #[serde(default)]
     counts: Vec<i32>,
+    #[serde(default)]
+    log_epoch: u64,
 }
 
 /// Assigns producer IDs.
@@ -221,8 +236,43 @@ impl Producers {
         self.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
     }
 
+    /// Lets a producer's first new batch after a restore skip the sequence numbers that the log has lost.
+    fn skip_lost_batches(&mut self, batch: BatchId) {
+        if self.log_epoch == 0 {
+            return;
+        }
+        let Some(known) = self.known.get_mut(&batch.producer) else { return };
+        if known.log_epoch >= self.log_epoch || known.has_unresolved() {
+            return;
+        }
+        if batch.epoch > known.epoch {
+            self.known.remove(&batch.producer);
+        } else if batch.epoch == known.epoch && distance(known.next, batch.sequence) <= i32::MAX / 2 {
+            known.next = batch.sequence;
+            known.log_epoch = self.log_epoch;
+        }
+    }
+
+    pub(crate) fn knows(&mut self, batch: BatchId) -> bool {
+        self.current(batch).is_some()
+    }
+
+    /// Whether an earlier batch of this one's producer has no result yet.
+    pub(crate) fn has_in_flight(&mut self, batch: BatchId) -> bool {
+        self.current(batch).is_some_and(|known| known.batches.iter().any(|(_, state)| state.is_in_flight()))
+    }
+
+    /// The first batch of this one's producer that has failed here, and that the producer will retry.
+    pub(crate) fn first_failed(&mut self, batch: BatchId) -> Option<BatchId> {
+        let known = self.current(batch)?;
+        let failed = known.batches.iter().find(|(_, state)| !matches!(state, BatchState::Stored(_)));
+        let sequence = failed.map(|(range, _)| range.first).or(known.is_awaited.then_some(known.next))?;
+        Some(BatchId { sequence, ..batch })
+    }
+
     /// Notes a batch that was refused before it reached this partition, and will be retried.
     pub(crate) fn expect_retry(&mut self, batch: BatchId) {
+        self.skip_lost_batches(batch);
         let is_valid =
             batch.sequence == 0 || self.known.get(&batch.producer).is_none_or(|known| batch.epoch <= known.epoch);
         if is_valid && let Some(known) = self.producer(batch) {
@@ -233,6 +283,7 @@ impl Producers {
     /// Checks a batch's sequence number, given the log's end and refusal count. An accepted batch is in flight until
     /// [`Producers::record_result`].
     pub(crate) fn check_sequence(&mut self, (end, refusals): (Offset, u64), batch: BatchId) -> Verdict {
+        self.skip_lost_batches(batch);
         // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
         if batch.sequence != 0 && self.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
             return Verdict::OutOfOrder;
@@ -337,10 +388,12 @@ impl Producers {
 
     /// Records a batch that is found in the log at startup.
     pub(crate) fn replay(&mut self, batch: BatchId, at: Offset) {
+        let log_epoch = self.log_epoch;
         let Some(known) = self.producer(batch) else { return };
         let is_known =
             known.batches.back().is_some_and(|(_, state)| matches!(state, BatchState::Stored(last) if *last >= at));
         if !is_known {
+            known.log_epoch = log_epoch;
             known.remember(batch.sequence, batch.records, BatchState::Stored(at));
             known.evict_old_batches();
         }
@@ -366,7 +419,7 @@ impl Producers {
             let (batches, counts): (Vec<_>, _) = stored.unzip();
             // Any other batch is either missing or will be found by the replay from `until`.
             let next = known.batches.get(batches.len()).map_or(known.next, |(range, _)| range.first);
-            SavedProducer { id: *id, epoch: known.epoch, next, batches, counts }
+            SavedProducer { id: *id, epoch: known.epoch, next, batches, counts, log_epoch: known.log_epoch }
         });
         Some((until, saved.collect()))
     }
@@ -379,13 +432,14 @@ impl Producers {
     /// Loads a snapshot.
     pub(crate) fn load_snapshot(&mut self, until: Offset, saved: Vec<SavedProducer>) {
         self.saved = (self.last_batch, until);
-        for SavedProducer { id, epoch, next, batches, counts } in saved.into_iter().take(PRODUCERS_MAX) {
+        for SavedProducer { id, epoch, next, batches, counts, log_epoch } in saved.into_iter().take(PRODUCERS_MAX) {
             let batches = batches.iter().enumerate().map(|(index, &(first, offset))| {
                 let end = batches.get(index + 1).map_or(next, |(first, _)| *first);
                 let count = counts.get(index).copied().unwrap_or(distance(first, end));
                 (Sequences { first, count }, BatchState::Stored(Offset(offset)))
             });
-            self.known.insert(id, ProducerState { batches: batches.collect(), ..ProducerState::new(epoch, next) });
+            self.known
+                .insert(id, ProducerState { batches: batches.collect(), log_epoch, ..ProducerState::new(epoch, next) });
         }
     }
 }

@@ -29,7 +29,7 @@ impl RefusedBatches {
             first.pop_first(); // Producer IDs rise with time.
         }
         let known = first.entry(key(batch, partition)).or_insert(batch);
-        if known.epoch < batch.epoch {
+        if known.epoch < batch.epoch || (known.epoch == batch.epoch && batch.sequence < known.sequence) {
             *known = batch;
         }
         self.has_any.store(true, Ordering::Release);

@@ -122,3 +122,31 @@ fn a_replicated_log_takes_its_epochs_only_from_the_application() {
     );
     assert!(epochs[0] == 5 && epochs[1] > 5, "{epochs:?}");
 }
+
+#[test]
+fn a_producer_may_skip_sequence_numbers_once_and_only_on_a_restored_drive() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| dir.path().join(name);
+    let send = |batches: &[(i32, i32)]| {
+        let (_broker, address) = start(dir.path());
+        let client = &mut Client::connect(address).expect("connected");
+        create(client, "t", 3, &[]);
+        Vec::from_iter(batches.iter().map(|(partition, sequence)| {
+            let batch = crate::producers::idempotent_batch(1, 0, *sequence, &["v"]);
+            let mut request = crate::common::produce_request("t", -1, batch);
+            request.topic_data[0].partition_data[0].index = *partition;
+            client.ask(9, &request).expect("a response").responses[0].partition_responses[0].error_code
+        }))
+    };
+    let gap = ResponseError::OutOfOrderSequenceNumber.code();
+    assert_eq!(send(&[(0, 0), (1, 0)]), [0, 0]);
+    assert!(Command::new("cp").arg("-a").args([path("a"), path("image")]).status().expect("cp is there").success());
+    assert_eq!(send(&[(0, 1), (0, 3)]), [0, gap]);
+    std::fs::rename(path("a"), path("lost")).and_then(|()| std::fs::rename(path("image"), path("a"))).expect("moved");
+    Node::open(crate::common::config(&path("b")).into())
+        .expect("opened")
+        .add_drive(&path("a"), "test")
+        .expect("accepted");
+    assert_eq!(send(&[(1, 2), (0, 2), (0, 4)]), [gap, 0, gap]);
+    assert_eq!(send(&[(0, 4), (0, 3)]), [gap, 0]);
+}

@@ -158,6 +158,67 @@ fn every_request_ends(fault: DriveFault) {
     until(|| broker.produce(second) == 0);
 }
 
+/// One client reads both partitions and commits them together, and another only produces.
+fn healthy_partitions_keep_working(fault: DriveFault) {
+    let Some(drives) = TwoDrives::new() else { return };
+    let (_process, broker) = start_on(&drives.roots());
+    let second = drives.second_partition("t") as i32;
+    let first = 1 - second;
+    let producer = std::cell::RefCell::new(Client::connect(broker.0).expect("connected"));
+    producer.borrow_mut().ask(9, &produce_request("t", -1, batch())).expect("a response");
+    let leaders = |client: &mut Client| {
+        let topics = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
+        let topic = topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed");
+        [first, second].map(|index| *topic.partitions[index as usize].leader_id >= 0)
+    };
+    let commit = |offsets: [i64; 2]| {
+        let partitions = [first, second].into_iter().zip(offsets).map(|(index, offset)| {
+            offset_commit_request::OffsetCommitRequestPartition::default()
+                .with_partition_index(index)
+                .with_committed_offset(offset)
+        });
+        let topic = offset_commit_request::OffsetCommitRequestTopic::default()
+            .with_name(name("t"))
+            .with_partitions(partitions.collect());
+        let response =
+            broker.ask(7, OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(vec![topic]));
+        [0, 1].map(|index| response.topics[0].partitions[index].error_code == 0)
+    };
+    let _faulty = drives.inject(fault);
+    until(|| broker.produce(second) != 0 && leaders(&mut producer.borrow_mut()) == [true, false]);
+    assert_eq!([broker.produce(first), broker.fetch(first, 0)], [0, 0], "{fault:?}");
+    assert_eq!(
+        [commit([2, 1]), commit([1, 0]), commit([2, 1])],
+        [[true, true], [true, false], [true, true]],
+        "{fault:?}"
+    );
+    if fault == DriveFault::Full {
+        assert_eq!(
+            (leaders(&mut Client::connect(broker.0).expect("connected")), broker.fetch(second, 0)),
+            ([true; 2], 0)
+        );
+    }
+    let topic = |topic| {
+        offset_fetch_request::OffsetFetchRequestTopic::default()
+            .with_name(name(topic))
+            .with_partition_indexes(vec![1, 0])
+    };
+    let request =
+        OffsetFetchRequest::default().with_group_id(text("g").into()).with_topics(Some(vec![topic("z"), topic("t")]));
+    let topics = broker.ask(5, request).topics;
+    assert_eq!(topics[1].partitions[1 - first as usize].committed_offset, 2, "in the request's order");
+}
+
+#[test]
+fn healthy_partitions_keep_working_in_every_state_of_another_drive() {
+    use DriveFault::{Full, Hung, Offline, ReadOnly, Replaced};
+    std::thread::scope(|scope| {
+        for fault in [Offline, Hung, Full, ReadOnly, Replaced] {
+            scope.spawn(move || healthy_partitions_keep_working(fault));
+        }
+    });
+}
+
 fn until(is_done: impl Fn() -> bool) {
     let started = Instant::now();
     while !is_done() {

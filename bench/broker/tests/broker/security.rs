@@ -209,3 +209,26 @@ fn after_handshake_version_0_the_token_has_no_kafka_header() {
     assert_eq!((length, create(&mut client, "t", 1, &[])), ([0; 4], 0));
     assert!(authenticate(b"\0ann\0wrong").is_err());
 }
+
+#[test]
+fn a_certificate_is_a_problem_from_two_weeks_before_it_expires() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = certificate::make(dir.path());
+    let node =
+        strandline_sweeper::node::Node::open(crate::common::config(&dir.path().join("store")).into()).expect("opened");
+    for (days, expected) in
+        [(15, None), (13, Some(("certificate_expiring", false))), (-1, Some(("certificate_expired", true)))]
+    {
+        let at_ms = node.store().now().wall_ms.saturating_add_signed(days * 86_400_000);
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_millis(at_ms);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        std::fs::write(&files.certificate, params.self_signed(&key).expect("signed").pem()).expect("written");
+        std::fs::write(&files.key, key.serialize_pem()).expect("written");
+        let (_, expiry_ms) =
+            strandline_broker::net::tls::load_with_expiry(&files.certificate, &files.key).expect("loaded");
+        node.set_certificate_expiry(expiry_ms.expect("known"));
+        let problem = node.failures().into_iter().find(|problem| problem.code.starts_with("certificate"));
+        assert_eq!(problem.map(|problem| (problem.code, problem.is_critical())), expected);
+    }
+}

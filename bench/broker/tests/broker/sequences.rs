@@ -181,3 +181,30 @@ fn a_batch_that_was_refused_before_its_topic_existed_is_not_overtaken() {
     assert_eq!(partition.send(0, 2, 1), Err(RequestTimedOut));
     assert_eq!([partition.send(0, 0, 2), partition.send(0, 2, 1)], [Ok(0), Ok(2)]);
 }
+
+#[test]
+fn a_batch_that_was_refused_under_an_old_topic_id_is_not_overtaken() {
+    let t = Partition::new();
+    let id = || {
+        let request = kafka_protocol::messages::MetadataRequest::default().with_topics(None);
+        let topics = t.broker.client().ask(12, &request).expect("a response").topics;
+        topics.iter().find(|topic| !topic.is_internal).expect("listed").topic_id
+    };
+    let send = |id, sequence| {
+        let mut request = produce_request("", -1, batch(0, sequence, 1));
+        request.topic_data[0].topic_id = id;
+        let response = t.broker.client().ask(13, &request).expect("a response");
+        ResponseError::try_from_code(response.responses[0].partition_responses[0].error_code)
+    };
+    let first = id();
+    assert_eq!(send(first, 0), None);
+    for deletion in 0..2 {
+        t.broker.store.delete_topic(&topic("t")).expect("deleted");
+        assert_eq!(create(&mut t.broker.client(), "t", 1, &[]), 0);
+        if deletion == 0 {
+            assert_eq!(send(first, 1), Some(ResponseError::UnknownTopicId));
+        }
+        assert_eq!(send(id(), 2), Some(RequestTimedOut));
+    }
+    assert_eq!((send(id(), 1), send(id(), 2), t.end()), (None, None, 2));
+}

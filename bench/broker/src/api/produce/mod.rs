@@ -53,7 +53,7 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Pe
         let mut name = broker.topics.name_of(topic.topic_id);
         if name.is_none() {
             broker.refresh().await;
-            name = broker.topics.name_of(topic.topic_id);
+            name = broker.topics.name_of(topic.topic_id).or_else(|| broker.topics.name_of_deleted(topic.topic_id));
         }
         topic.name = StrBytes::from_string(name.unwrap_or_default()).into();
     }
@@ -133,8 +133,8 @@ impl Turn<'_> {
         let rules = served.as_ref().map(|served| if is_current { served.rules } else { latest(served) });
         let rules = rules.map(|rules| rules.at(|| broker.store().now().wall_ms as i64));
         for data in &topic.partition_data {
-            let name =
-                (if version < BY_ID { topic.name.as_bytes() } else { &topic.topic_id.as_bytes()[..] }, data.index);
+            // By name, since a producer continues its sequence on a topic that is created again.
+            let name = (topic.name.as_bytes(), data.index);
             let queued = async {
                 let level = level.clone()?;
                 let unknown =
@@ -148,7 +148,13 @@ impl Turn<'_> {
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;
                 check_ready(broker, partition, validated.header.producer >= 0)?;
-                let predecessor = batch_id(&validated.header).and_then(|batch| broker.refused.take(name, batch));
+                let batch = batch_id(&validated.header);
+                if let Some(batch) = batch.filter(|_| served.as_ref().is_some_and(|served| served.is_successor))
+                    && !partition.sequencer().producers.knows(batch)
+                {
+                    Box::pin(self.inherit_refusal(&topic.name, data.index, partition, batch)).await?;
+                }
+                let predecessor = batch.and_then(|batch| broker.refused.take(name, batch));
                 self.enqueue(partition, validated, predecessor, level, rules);
                 Ok(Outcome::Queued)
             };
@@ -166,6 +172,33 @@ impl Turn<'_> {
                 tokio::task::yield_now().await;
             }
         }
+    }
+
+    /// Finds an earlier batch of this one's producer that a deleted topic of the same name has refused.
+    async fn inherit_refusal(
+        &mut self,
+        topic: &str,
+        index: i32,
+        partition: &Partition,
+        batch: BatchId,
+    ) -> Result<(), Refused> {
+        submit_all(self.broker, &mut self.queue, &mut self.outcomes).await;
+        if partition.sequencer().producers.knows(batch) {
+            return Ok(());
+        }
+        let deleted = self.broker.topics.deleted_partitions(topic, index);
+        let Some(last) = deleted.iter().find(|old| old.lock().producers.knows(batch)) else { return Ok(()) };
+        let producers = &mut last.lock().producers;
+        if producers.has_in_flight(batch) {
+            return Err((
+                ResponseError::RequestTimedOut,
+                "an earlier batch must complete first; retry in order".to_owned(),
+            ));
+        }
+        if let Some(failed) = producers.first_failed(batch) {
+            self.broker.refused.add((topic.as_bytes(), index), failed);
+        }
+        Ok(())
     }
 
     fn enqueue(

@@ -147,6 +147,7 @@ fn check_sequence(producers: &mut crate::producers::Producers, target: &mut Targ
     if let Some(refusals) = target.searched.take() {
         return producers.after_search(refusals, batch);
     }
+    producers.log_epoch = target.log().own_epoch();
     target.predecessor.take().into_iter().for_each(|refused| producers.expect_retry(refused));
     let log = target.log();
     // Read the count before any search, since a batch that the search misses may still be in the log.
