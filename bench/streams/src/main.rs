@@ -1,5 +1,7 @@
 //! `durable-streams-server` on Strandline. See docs/guides/your-broker.md.
 
+#![forbid(unsafe_code)]
+
 mod compare;
 mod server;
 mod state;
