@@ -226,8 +226,8 @@ impl Store {
         let lock =
             RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         if !config.is_restoring() && config.root.join(crate::layout::RESTORING_FILE).exists() {
-            let reason = "the directory is part of an unfinished restore: empty it and repeat the restore".to_owned();
-            return Err(OpenError::Identity { file: crate::layout::RESTORING_FILE, reason });
+            let reason = "it is part of an unfinished restore, so empty it first".to_owned();
+            return Err(OpenError::Identity { file: "the directory", reason });
         }
         let has_few_resources = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
             || self.open_files_limit.is_some_and(|limit| limit / (config.drives() as u64) < TWO_THREADS_FILES_MIN);

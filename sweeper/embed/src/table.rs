@@ -37,13 +37,19 @@ impl Strandline {
     /// [`Invalid`](crate::ErrorKind::Invalid) if the topic's cleanup policy is not `compact`,
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if its rows are corrupt, and those of [`Strandline::create_topic`].
     pub fn table(&self, topic: &str) -> Result<Table> {
+        let _name = strandline::pending::block_on(self.lock_name(topic)?);
+        self.open_table(topic)
+    }
+
+    fn open_table(&self, topic: &str) -> Result<Table> {
         Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, store: self.clone() })
     }
 
     /// The non-blocking form of [`Strandline::table`].
     pub async fn table_async(&self, topic: &str) -> Result<Table> {
+        let name = self.lock_name(topic)?.await;
         let topic = topic.to_owned();
-        self.unblock(move |handle| handle.table(&topic)).await
+        self.unblock_locked(name, move |handle| handle.open_table(&topic)).await
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use strandline::Fields;
 use strandline::pending::block_on;
 use strandline::{Policy, RangeNumber, Topic};
+use strandline_sweeper::node::{NameGuard, QueuedCreation, QueuedDeletion};
 use strandline_sweeper::node::{NodeError, Reason};
-use strandline_sweeper::node::{QueuedCreation, QueuedDeletion};
 
 pub(crate) fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
@@ -42,6 +42,7 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::log`].
     pub async fn log_async(&self, topic: &str, partition: u32) -> Result<Log> {
         let (range, id) = (range_of(partition)?, topic_of(topic)?);
+        self.lock_name(topic)?.await;
         Ok(self.wrap(self.call(|node| async move { Ok(node.log(&id, range).await?) }).await?))
     }
 
@@ -67,6 +68,7 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::existing_log`].
     pub async fn existing_log_async(&self, topic: &str, partition: u32) -> Result<Log> {
         let (range, id) = (range_of(partition)?, topic_of(topic)?);
+        self.lock_name(topic)?.await;
         let found = self.call(|node| async move { Ok(node.find(&id, range).await?) }).await?;
         Ok(self.wrap(found.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition })?))
     }
@@ -93,14 +95,16 @@ impl Strandline {
     /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid name or policy, [`Limit`](crate::ErrorKind::Limit) for too
     /// many partitions, and [`Full`](crate::ErrorKind::Full) if the manifest has no space.
     pub fn create_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
+        let _name = block_on(self.lock_name(topic)?);
         let queued = self.queue_creation(topic, partitions, policy)?;
         Ok(self.node()?.ensure_queued(&queued)?.into_iter().map(|log| self.wrap(log)).collect())
     }
 
     /// The non-blocking form of [`Strandline::create_topic`].
     pub async fn create_topic_async(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
+        let name = self.lock_name(topic)?.await;
         let queued = self.queue_creation(topic, partitions, policy)?;
-        let logs = self.unblock(move |handle| Ok(handle.node()?.ensure_queued(&queued)?)).await?;
+        let logs = self.unblock_locked(name, move |handle| Ok(handle.node()?.ensure_queued(&queued)?)).await?;
         Ok(logs.into_iter().map(|log| self.wrap(log)).collect())
     }
 
@@ -137,6 +141,7 @@ impl Strandline {
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid name or a topic that is refused.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
+        let _name = block_on(self.lock_name(topic)?);
         self.delete_queued(&self.node()?.queue_deletion(&topic_of(topic)?, ACTOR))
     }
 
@@ -149,8 +154,26 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &str) -> Result<()> {
+        let name = self.lock_name(topic)?.await;
         let queued = self.node()?.queue_deletion(&topic_of(topic)?, ACTOR);
-        self.unblock(move |handle| handle.delete_queued(&queued)).await
+        self.unblock_locked(name, move |handle| handle.delete_queued(&queued)).await
+    }
+
+    pub(crate) fn lock_name(&self, topic: &str) -> Result<impl Future<Output = NameGuard> + use<>> {
+        Ok(self.node()?.lock_name(&topic_of(topic)?))
+    }
+
+    /// Keeps the name locked until the call ends, even if the future is dropped.
+    pub(crate) async fn unblock_locked<T: Send + 'static>(
+        &self,
+        name: NameGuard,
+        call: impl FnOnce(&Strandline) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.unblock(move |handle| {
+            let _name = name;
+            call(handle)
+        })
+        .await
     }
 
     fn queue_creation(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Arc<QueuedCreation>> {

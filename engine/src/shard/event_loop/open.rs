@@ -106,11 +106,7 @@ pub async fn open_logs<D: Disk>(
         report.absorb(part);
     }
     segments.note_scanned(report.scanned_bytes);
-    core.cx.common.replayed().durable_ends.shrink_to_fit();
-    core.cx.common.replayed().indexes.shrink_to_fit();
-    if core.logs.len() >= TRIM_FROM_LOGS {
-        strandline_disk::heap::trim();
-    }
+    release_recovery_memory(&core);
     let clamped = clamp_replicas(&mut core);
     if !clamped.is_empty()
         && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit_entries(clamped)).await
@@ -139,6 +135,14 @@ pub async fn open_logs<D: Disk>(
         },
         report,
     ))
+}
+
+fn release_recovery_memory<D: Disk>(core: &Core<D>) {
+    core.cx.common.replayed().durable_ends.shrink_to_fit();
+    core.cx.common.replayed().indexes.shrink_to_fit();
+    if core.logs.len() >= TRIM_FROM_LOGS {
+        strandline_disk::heap::trim();
+    }
 }
 
 fn context<D: Disk>(

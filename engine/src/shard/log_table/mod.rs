@@ -335,6 +335,6 @@ mod tests {
         drop(handle);
         assert_eq!(logs.reap(|_| false), [first]);
         assert!(logs[first].meta.is_deleted());
-        assert_eq!((logs.iter().count(), logs.insert(log("a"))), (1, LogNumber(2)));
+        assert_eq!((logs.iter().count(), logs.insert(log("a"))), (1, LogNumber(0).successor().expect("a number")));
     }
 }

@@ -86,3 +86,19 @@ fn concurrent_topic_changes_share_commits_and_keep_their_own_outcomes() {
         }
     }
 }
+
+#[test]
+fn a_cancelled_change_is_not_overtaken_by_a_later_call_on_its_name() {
+    use futures_util::FutureExt;
+    let host = crate::host::Host::new();
+    let node = host.open(&["a"]);
+    let policy = strandline_embed::Policy::default();
+    for _ in 0..5 {
+        node.log("t", 0).expect("created").append("old").expect("stored");
+        node.delete_topic_async("t").now_or_never();
+        assert_eq!(node.create_topic("t", 1, &policy).expect("created")[0].append("new").expect("stored"), 0);
+        node.create_topic_async("u", 1, &policy).now_or_never();
+        node.delete_topic("u").expect("deleted");
+        assert!(node.existing_log("u", 0).is_err());
+    }
+}

@@ -5,6 +5,7 @@ mod drives;
 mod grouped;
 mod health;
 mod lag;
+mod names;
 mod offsets;
 mod queues;
 mod replication;
@@ -15,6 +16,7 @@ mod topics;
 pub use atomic::AtomicChanges;
 pub use drives::{DriveInfo, DriveStatus};
 pub use grouped::{QueuedCreation, QueuedDeletion};
+pub use names::NameGuard;
 pub use offsets::GroupOffset;
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
@@ -52,6 +54,7 @@ struct Common {
     limits: Mutex<TopicLimits>,
     expired: Mutex<lag::Expired>,
     tables: table::Tables,
+    names: names::Names,
     certificate_expiry_ms: Mutex<Option<u64>>,
     queues: grouped::Queues,
     reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,

@@ -80,9 +80,16 @@ pub struct Discovery {
 }
 
 impl Discovery {
+    /// Whether `root` is one of several drives. It reads no other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_drive(root: &Path) -> bool {
+        files::exists(root).unwrap_or(false)
+    }
+
     /// `None` unless `root` is one of several drives.
     pub fn of(root: &Path) -> Result<Option<Discovery>> {
-        if !files::exists(root).unwrap_or(false) {
+        if !Discovery::is_drive(root) {
             return Ok(None);
         }
         Ok(Discovery::from_directories(read_all(&[root.to_owned()]))?.ok())

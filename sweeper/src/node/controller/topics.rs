@@ -283,7 +283,8 @@ impl Session<'_> {
 
     fn parse(&self, fields: &Fields) -> std::result::Result<Policy, FieldError> {
         let host_fields = &self.drives()[0].store.config().host_fields.clone();
-        fields.policy(Vocabulary { host_fields, level: policies::LEVELS.fields })
+        let lowest = self.online().iter().map(|drive| drive.store.policies().stored().levels.fields).min();
+        fields.policy(Vocabulary { host_fields, level: lowest.unwrap_or(0).max(policies::LEVELS.fields) })
     }
 
     /// Finds a drive that lacks the space to compact its evicted data after `edits`. All that hold some must be online.
