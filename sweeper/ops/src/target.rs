@@ -76,6 +76,13 @@ impl Target {
     pub fn resolve(cli: &Cli) -> Result<Target, OpsError> {
         if let Some(root) = &cli.root {
             if check_store(root).is_ok() {
+                if root.join(strandline::layout::RESTORING_FILE).exists() {
+                    let message = format!(
+                        "{} is part of an unfinished restore: empty its directories and repeat it",
+                        root.display()
+                    );
+                    return Err(OpsError::new(Exit::Usage, "no_store", message));
+                }
                 return Ok(Target::of_store(root.clone()));
             }
             if root.join(SNAPSHOT_FILE).exists() {
@@ -105,6 +112,15 @@ impl Target {
         }
     }
 
+    /// The backup of a node that this target is one drive of.
+    pub fn whole_backup(&self) -> Option<Target> {
+        let Target::Backup(part) = self else { return None };
+        let part = part.canonicalize().ok()?;
+        let backup = NodeBackup::read(part.parent()?).ok()??;
+        let is_part = backup.parts().any(|(_, path)| path == part);
+        is_part.then(|| Target::NodeBackup(Box::new(backup)))
+    }
+
     /// All drives of the node or backup.
     pub fn drives(&self) -> Result<Vec<DriveRoot>, OpsError> {
         match self {
@@ -130,7 +146,7 @@ impl Target {
 
 /// [`Target::for_node`]. If `--root` has a server, it reads no other drive, since one may hang.
 pub(crate) fn for_node(cli: &Cli) -> Result<Cli, OpsError> {
-    if cli.root.as_deref().and_then(Client::find).is_some() {
+    if cli.root.as_deref().is_some_and(|root| Discovery::is_drive(root) && Client::find(root).is_some()) {
         return Ok(cli.clone());
     }
     Ok(Target::resolve(cli)?.for_node(cli))

@@ -67,8 +67,14 @@ pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsErro
 /// When a certificate expires, in Unix milliseconds. Verifying it far in the future gives an error with that time.
 fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
     let parsed = ParsedCertificate::try_from(certificate).ok()?;
-    let future = UnixTime::since_unix_epoch(std::time::Duration::MAX);
-    match verify_server_cert_signed_by_trust_anchor(&parsed, &rustls::RootCertStore::empty(), &[], future, &[]) {
+    let verify_at =
+        |time| verify_server_cert_signed_by_trust_anchor(&parsed, &rustls::RootCertStore::empty(), &[], time, &[]);
+    if let Err(rustls::Error::InvalidCertificate(error @ rustls::CertificateError::NotValidYetContext { .. })) =
+        verify_at(UnixTime::now())
+    {
+        tracing::warn!("clients will reject the TLS certificate: {error}");
+    }
+    match verify_at(UnixTime::since_unix_epoch(std::time::Duration::MAX)) {
         Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. })) => {
             Some(not_after.as_secs() * 1_000)
         }

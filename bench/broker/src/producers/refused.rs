@@ -22,6 +22,10 @@ fn key(batch: BatchId, partition: impl Hash) -> (i64, u64) {
     (batch.producer, hasher.finish())
 }
 
+fn precedes(one: BatchId, other: BatchId) -> bool {
+    one.epoch == other.epoch && (1..=i32::MAX / 2).contains(&super::distance(one.sequence, other.sequence))
+}
+
 impl RefusedBatches {
     pub(crate) fn add(&self, partition: impl Hash, batch: BatchId) {
         let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
@@ -29,7 +33,7 @@ impl RefusedBatches {
             first.pop_first(); // Producer IDs rise with time.
         }
         let known = first.entry(key(batch, partition)).or_insert(batch);
-        if known.epoch < batch.epoch || (known.epoch == batch.epoch && batch.sequence < known.sequence) {
+        if known.epoch < batch.epoch || precedes(batch, *known) {
             *known = batch;
         }
         self.has_any.store(true, Ordering::Release);
@@ -43,6 +47,6 @@ impl RefusedBatches {
         let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
         let refused = first.remove(&key(batch, partition));
         self.has_any.store(!first.is_empty(), Ordering::Release);
-        refused.filter(|refused| refused.epoch == batch.epoch && refused.sequence < batch.sequence)
+        refused.filter(|refused| precedes(*refused, batch))
     }
 }

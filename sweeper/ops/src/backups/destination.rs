@@ -116,13 +116,20 @@ impl Destination {
 
     /// Deletes and returns the backups older than the last `keep` complete ones with this [`origin`]. The
     /// backups of other stores stay, and so do those of a node if `of` is one drive.
-    pub fn prune(&self, of: Option<(u128, bool)>, keep: usize) -> io::Result<Vec<PathBuf>> {
+    pub fn prune(
+        &self,
+        of: Option<(u128, bool)>,
+        keep: usize,
+        is_intact: impl Fn(&Path) -> bool,
+    ) -> io::Result<Vec<PathBuf>> {
         let pruned = self.path.join(PRUNED);
         remove(&pruned)?;
         let Some((id, is_node)) = of else { return Ok(Vec::new()) };
         let mut own = self.list()?;
         own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
-        let is_sound = |backup: &&ListedBackup| backup.is_complete && !backup.path.join(CORRUPT_FILE).exists();
+        let is_sound = |backup: &&ListedBackup| {
+            backup.is_complete && !backup.path.join(CORRUPT_FILE).exists() && is_intact(&backup.path)
+        };
         let oldest_kept = own.iter().rev().filter(is_sound).nth(keep - 1).map(|backup| backup.time);
         let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
         let delete = |backup: ListedBackup| {

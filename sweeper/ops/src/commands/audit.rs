@@ -34,7 +34,8 @@ struct Records {
 
 impl Records {
     fn read(root: &Path) -> Result<Records, OpsError> {
-        if !root.join(strandline::layout::SNAPSHOT_FILE).exists() {
+        let is_backup = root.join(strandline::layout::SNAPSHOT_FILE).exists();
+        if !is_backup {
             crate::store_handle::check_store(root)?;
         }
         let path = |name| escaped(&root.join(strandline::layout::AUDIT_DIRECTORY).join(name).to_string_lossy());
@@ -45,13 +46,14 @@ impl Records {
         let mut records = Records::default();
         for files in KINDS {
             let mut own = Vec::new();
-            for name in files.own {
+            // A store appends a torn copy again, so only a backup has lost it.
+            for name in files.own.into_iter().chain(is_backup.then_some(files.copy)) {
                 for line in read(name)?.lines() {
                     if line.is_none() {
                         eprintln!("{}: skipped a torn or corrupt record", path(name));
                         records.is_damaged = true;
                     }
-                    own.extend(line);
+                    own.extend(line.filter(|_| name != files.copy));
                 }
             }
             own.sort_by_key(|line| line.seq);

@@ -42,7 +42,7 @@ pub(super) struct Backup {
     /// After a complete backup, delete those that are older than the last N complete ones.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
-    /// Take no backup, and only delete what --keep would. This makes space in a full destination.
+    /// Take no backup, and only delete those before the last --keep that verify. This makes space in a full destination.
     #[arg(long, requires = "keep")]
     prune_only: bool,
     /// How long to wait for a store that is locked without an admin socket, as while its broker starts.
@@ -106,7 +106,7 @@ impl Backup {
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             message += ". The destination needs space for one backup more than it keeps. To delete all but the latest, run \
                 this command once with `--prune-only --keep 1`, and then with a lower --keep. If that frees too little, \
-                delete the backups named *.incomplete, or enlarge the destination";
+                delete all but the latest of the backups named *.incomplete, or enlarge the destination";
         }
         OpsError::new(Exit::Failed, "not_backed_up", message)
     }
@@ -117,6 +117,9 @@ impl Backup {
         let drives = if all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
         let node = all_drives.then(|| scope::layout(cli)).flatten().and_then(|node| node.layout.first_store());
         if let Some(keep) = self.keep.filter(|_| self.prune_only) {
+            if !all_drives {
+                scope::note_one_drive(target, scope::USE_ALL_DRIVES);
+            }
             return self.prune(cli, node, keep.get());
         }
         // From now on the age grows on every drive, even on one that is never backed up.
@@ -132,10 +135,17 @@ impl Backup {
     /// Deletes old backups of the `node` with this ID, or else of the store at `--root`.
     fn prune(&self, cli: &Cli, node: Option<u128>, keep: usize) -> Result<Exit, OpsError> {
         let root = cli.root()?;
+        self.destination.metadata().map_err(|error| self.failed(error))?;
         let destination = self.lock(&[root])?;
+        // Unlike after a backup, none of those that stay has just been verified.
+        let is_intact = |backup: &Path| {
+            let verify = |part: &DriveRoot| verify_segments(cli, part.require()?, &[], None, None);
+            let parts = Target::resolve(&target::at(cli, backup)).and_then(|target| target.drives());
+            parts.is_ok_and(|parts| parts.iter().all(|part| verify(part).is_ok_and(|found| found.is_intact())))
+        };
         let id = node.or(strandline::Store::id_at(root).map_err(|error| self.failed(error))?.map(|id| id.0));
-        let pruned =
-            remove(&destination.partial()).and_then(|()| destination.prune(id.map(|id| (id, node.is_some())), keep));
+        let pruned = remove(&destination.partial())
+            .and_then(|()| destination.prune(id.map(|id| (id, node.is_some())), keep, is_intact));
         let done = format!("deleted {}", count(pruned.map_err(|error| self.failed(error))?.len() as u64, "backup"));
         print(cli, &crate::wire::Done { done, unaudited: None }).map(|()| Exit::Well)
     }
@@ -150,14 +160,16 @@ impl Backup {
                 Err(error) => error,
             };
             // The drives of a node begin to listen one after another.
-            let is_busy = error.exit == Exit::InUse || (has_waited && error.code == "drive_offline");
+            let is_locked = error.exit == Exit::InUse;
+            let is_busy =
+                is_locked || (error.code == "drive_offline" && (has_waited || started.elapsed().as_secs() < 2));
             if !is_busy || started.elapsed() >= Duration::from_millis(self.wait) {
                 return Err(error);
             }
-            if !has_waited {
+            if is_locked && !has_waited {
                 eprintln!("The store is locked. Waiting for its process to start or exit (see --wait).");
             }
-            has_waited = true;
+            has_waited |= is_locked;
             std::thread::sleep(Duration::from_millis(250));
         }
     }
@@ -272,8 +284,10 @@ impl Run<'_> {
             for error in self.roots.iter().filter_map(|root| backups::record(root, self.started_ms).err()) {
                 eprintln!("warning: cannot record the backup's time for the metrics: {error}");
             }
-            let pruned =
-                self.options.keep.map(|keep| self.destination.prune(crate::backups::origin(&report.path), keep.get()));
+            let pruned = self
+                .options
+                .keep
+                .map(|keep| self.destination.prune(crate::backups::origin(&report.path), keep.get(), |_| true));
             report.pruned = pruned.transpose().map_err(failed)?.unwrap_or_default();
         }
         removed.map(|()| report)

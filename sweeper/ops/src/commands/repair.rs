@@ -90,6 +90,9 @@ struct Plan {
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        if self.mode.apply {
+            crate::store_handle::check_store(cli.root()?)?;
+        }
         let (found, from_backup) = self.find_damage(cli)?;
         let mut plan = plan(found, &crate::metadata::read(cli.root()?)?.state);
         (plan.applied, plan.from_backup) = (self.mode.apply && !from_backup.is_empty(), from_backup);

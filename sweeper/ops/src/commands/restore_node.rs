@@ -10,7 +10,7 @@ use crate::print::{print, print_json, print_text};
 use crate::restoring::{is_unused, restore, while_marked};
 use crate::settings::Settings;
 use crate::store_handle::{StoreHandle, sized_for};
-use crate::target::for_node;
+use crate::target::{Target, for_node};
 use crate::text::{count, escaped};
 use crate::wire::Done;
 use std::collections::BTreeMap;
@@ -239,6 +239,13 @@ impl NodeSource {
     /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
     fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
         let saved = &self.layout.0;
+        // The path of the lost drive is no mistake, even if it leads to no node.
+        if let Ok(Target::Other(root)) = Target::resolve(cli)
+            && saved.drives.iter().all(|drive| drive.path != Discovery::resolve(&root))
+            && root != options.to[0]
+        {
+            crate::store_handle::check_store(&root)?;
+        }
         let running = for_node(cli).ok().and_then(|cli| super::scope::layout(&cli)).map(|found| found.layout);
         let current = running.as_ref().filter(|current| current.first_store() == saved.first_store()).unwrap_or(saved);
         let record = current.active().find(|(own, _)| *own == number).map(|(_, record)| record);

@@ -82,6 +82,8 @@ pub(super) fn on_all(
     target: &Target,
     run: impl Fn(&Cli) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
+    let whole = target.whole_backup();
+    let target = whole.as_ref().unwrap_or(target);
     let exit = on_each(cli, &target.drives()?, run)?;
     Ok(match target {
         Target::NodeBackup(backup) => report_damage(&backup.damage, exit),

@@ -40,6 +40,7 @@ fn a_killed_restore_refuses_to_start_or_holds_retention() {
                 host.try_open(&NEW[..to]).expect_err("refused").to_string(),
                 Store::open(Config::new(host.path("x"))).expect_err("refused").to_string(),
                 host.cli("x", &["sweep", "--once"]).err,
+                host.cli("x", &["verify"]).err,
                 host.cli("a", &["drive", "add", &host.text("x")]).err,
             ];
             assert!(errors.iter().all(|error| error.contains("unfinished restore")), "{errors:?}");
@@ -131,4 +132,13 @@ fn the_advice_for_a_full_destination_works() {
     assert_output(run(&["--keep=9"]), 5, "--prune-only --keep 1");
     assert_output(run(&["--prune-only", "--keep", "1"]), 0, "deleted");
     assert_output(run(&["--keep=2"]), 0, "backed up");
+}
+
+#[test]
+fn pruning_keeps_an_intact_backup() {
+    let host = filled(ALL);
+    let backups = [(); 3].map(|()| host.back_up("a", &["--all-drives"]));
+    host.lose(&format!("{}/drive-1/t-r1-s0", backups[2]));
+    host.succeed("a", &["backup", "--all-drives", &host.text("backups"), "--prune-only", "--keep=1"]);
+    assert_eq!(backups.map(|backup| host.path(&backup).exists()), [false, true, true]);
 }

@@ -22,14 +22,14 @@ const COMMANDS: &[(&str, Needs, [i32; 2])] = &[
     ("dump t", Needs::Files, [0, 0]),
     ("audit", Needs::Files, [0, 0]),
     ("policy list", Needs::Files, [0, 0]),
-    ("repair --apply", Needs::Files, [0, 0]),
+    ("repair --apply", Needs::Node, [0, 0]),
     ("explain t", Needs::Node, [0, 0]),
     ("policy define p", Needs::Node, [0, 0]),
     ("sweep --once", Needs::Node, [0, 0]),
     ("compact --dry-run", Needs::Node, [0, 0]),
     ("orphans list", Needs::Node, [0, 0]),
     ("snapshot list", Needs::Node, [0, 0]),
-    ("trim t --before 0 --yes", Needs::Node, [0, 0]),
+    ("trim t --partition 0 --before 0 --yes", Needs::Node, [0, 0]),
     ("restamp t-r0-s99", Needs::Node, [3, 3]),
     ("clock confirm", Needs::Node, [0, 0]),
     ("upgrade --finalize", Needs::Node, [0, 0]),
@@ -39,7 +39,7 @@ const COMMANDS: &[(&str, Needs, [i32; 2])] = &[
     ("topic create t", Needs::Node, [3, 3]),
     ("seal t", Needs::Node, [0, 0]),
     ("group list", Needs::Node, [3, 0]),
-    ("replication list", Needs::Node, [3, 0]),
+    ("replication list", Needs::Node, [0, 0]),
     ("key rotate", Needs::Node, [2, 2]),
     ("move-bucket", Needs::Node, [2, 2]),
     ("config check", Needs::Nothing, [0, 0]),
@@ -121,6 +121,8 @@ fn verify_checks_the_backup_that_it_was_given() {
     host.succeed(&backup, &["verify", "--all-drives"]);
     host.lose(&format!("{backup}/drive-1/t-r1-s0"));
     assert_output(host.cli(&backup, &["verify", "--all-drives"]), 1, "t-r1-s0");
+    assert_output(host.cli(&format!("{backup}/drive-0"), &["verify", "--all-drives"]), 1, "t-r1-s0");
+    assert_output(host.cli("typo", &["restore", &backup, "--drive=0", "--to", &host.text("x")]), 2, "not a store");
     host.lose(&format!("{backup}/drive-1"));
     assert_output(host.cli(&backup, &["verify"]), 1, "lacks drive 1");
 }
@@ -131,7 +133,7 @@ fn a_group_can_leave_one_topic() {
     let node = host.open(ALL);
     let left = fill(&node, "left", 3, &Policy::default());
     let kept = fill(&node, "kept", 1, &Policy::default());
-    host.succeed("a", &["trim", "left", "--before=2", "--yes"]);
+    host.succeed("a", &["trim", "left", "--before=2", "--partition=0", "--yes"]);
     assert!(node.problems().expect("open").iter().any(|problem| problem.message.contains("--topic TOPIC")));
     let delete = ["group", "delete", "group", "--topic=left", "--yes"];
     host.succeed("a", &delete);
