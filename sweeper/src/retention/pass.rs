@@ -94,6 +94,7 @@ pub struct Sweep {
     /// The logs that failed in the last pass.
     failing: BTreeSet<LogId>,
     drained: DrainedRolls,
+    rewrites: queues::Rewrites,
     deferred: Option<Deferred>,
     /// The last listing of all logs, if they were more than a pass can serve.
     listing: Option<Listing>,
@@ -129,6 +130,7 @@ impl Sweep {
             failing: BTreeSet::new(),
             deferred: None,
             drained: DrainedRolls::default(),
+            rewrites: queues::Rewrites::default(),
             listing: None,
         }
     }
@@ -221,6 +223,7 @@ impl Sweep {
         queues::trim_consumed(listed, &mut kept, &mut report);
         drop(guard);
         self.drained.roll(listed, &kept.infos, cap, &mut report);
+        self.rewrites.start(listed, &kept.infos, cap, &mut report);
         shorten::apply(store, &cuts, deadline);
         roll_all(
             store,

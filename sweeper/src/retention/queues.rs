@@ -73,6 +73,8 @@ impl DrainedRolls {
                 Ok(()) => {
                     report.per_topic.entry(id.topic.clone()).or_default();
                     report.rolled.push(segment);
+                    // The next pass rewrites it if it has records left.
+                    report.budget_spent |= stage == Stage::Hard;
                 }
                 Err(OperationError::NoSuchLog { .. }) => {}
                 Err(error) => {
@@ -100,6 +102,65 @@ impl DrainedRolls {
             Stage::Calm | Stage::Soft => is_drained && !has_just_rolled,
         };
         is_due.then_some(active)
+    }
+}
+
+/// The sealed segments that were rewritten for the full disk, each with its log's start and its size before that.
+#[derive(Debug, Default)]
+pub(super) struct Rewrites(HashMap<SegmentId, (Offset, u64, Instant)>);
+
+impl Rewrites {
+    /// Rewrites up to `cap` mostly trimmed segments. Their consumers may commit the rest only after more appends.
+    pub fn start(&mut self, listed: Listed<'_>, infos: &[LogInfo], cap: usize, report: &mut Report) {
+        let pressure = listed.store.pressure();
+        if pressure.stage == Stage::Calm {
+            self.0.clear();
+        }
+        if pressure.stage != Stage::Hard {
+            return;
+        }
+        // A snapshot may keep the old files, so the new ones must fit beside them.
+        let mut space = pressure.free.saturating_sub(pressure.marks.hard / 2);
+        let mut oldest = std::collections::HashSet::new();
+        let mut due = Vec::new();
+        for info in infos {
+            let Some(first) = info.segments.first() else { continue };
+            let id = SegmentId { log: info.id.clone(), seq: first.seq };
+            if due.len() < cap
+                && let Some(left) = self.bytes_to_copy(&id, info, first).and_then(|bytes| space.checked_sub(bytes))
+            {
+                space = left;
+                self.0.insert(id.clone(), (info.bounds.start, first.byte_size, Instant::now()));
+                report.per_topic.entry(info.id.topic.clone()).or_default();
+                due.push(&info.id);
+            }
+            oldest.insert(id);
+        }
+        self.0.retain(|id, _| oldest.contains(id));
+        block_on(stream::iter(due).for_each_concurrent(listed.logs_at_once().min(16), async |id| {
+            // Offset 0 trims nothing more.
+            if let Ok(Some(log)) = listed.find(id).await
+                && let Err(error) = log.shorten(Offset(0)).await
+            {
+                tracing::warn!(log = %id, %error, "cannot rewrite a trimmed segment");
+            }
+        }));
+    }
+
+    /// An estimate, or `None` unless half of the segment's stored records are trimmed.
+    fn bytes_to_copy(&self, id: &SegmentId, info: &LogInfo, first: &SegmentInfo) -> Option<u64> {
+        let start = info.bounds.start;
+        // A rewrite that has failed is repeated after a while.
+        let earlier = self.0.get(id).filter(|(_, bytes, at)| first.byte_size < *bytes || at.elapsed() < ROLL_INTERVAL);
+        let stored = first.end.0.saturating_sub(earlier.map_or(first.base, |(start, ..)| *start).0);
+        let left = first.end.0.saturating_sub(start.0);
+        let is_due = first.state == SegmentState::Sealed
+            && first.file_bytes > SMALL_FILE_BYTES
+            && (1..=stored / 2).contains(&left)
+            && info.pinned.is_none_or(|pinned| pinned >= start)
+            && info.failed.is_none()
+            && !has_internal_name(&info.id.topic);
+        is_due.then(|| first.byte_size / stored * left)
     }
 }
 

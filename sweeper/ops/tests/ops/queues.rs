@@ -219,6 +219,22 @@ fn a_full_backlog_refuses_appends_until_records_are_consumed() {
 }
 
 #[test]
+fn a_few_unconsumed_records_do_not_keep_a_disk_full() {
+    let Some(drive) = Mounted::in_memory(256) else { return };
+    let node = Strandline::builder(drive.root()).open().expect("opened");
+    let logs = node.create_topic("t", 32, &queue()).expect("created");
+    let record = vec![7; 256 << 10];
+    logs.iter().cycle().find_map(|log| log.append(&record).err()).expect("full");
+    for log in &logs {
+        node.commit("group", log, log.offsets().end - 1).expect("committed");
+    }
+    until(|| logs[0].append(&record).is_ok());
+    for log in &logs {
+        assert_eq!(log.read(log.offsets().end - 1, 1, 1 << 20).expect("read")[0].value(), Some(&record[..]));
+    }
+}
+
+#[test]
 fn consumers_empty_a_full_disk() {
     let Some(drive) = Mounted::in_memory(256) else { return };
     let node = Strandline::builder(drive.root()).open().expect("opened");
