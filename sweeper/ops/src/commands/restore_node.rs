@@ -239,8 +239,9 @@ impl NodeSource {
     /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
     fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
         let saved = &self.layout.0;
-        // The path of the lost drive is no mistake, even if it leads to no node.
+        // Beside a configured node, a path that was never one of its drives is a mistake.
         if let Ok(Target::Other(root)) = Target::resolve(cli)
+            && cli.settings()?.drives().iter().any(|drive| crate::store_handle::check_store(drive).is_ok())
             && saved.drives.iter().all(|drive| drive.path != Discovery::resolve(&root))
             && root != options.to[0]
         {

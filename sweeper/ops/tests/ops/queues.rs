@@ -223,6 +223,7 @@ fn a_few_unconsumed_records_do_not_keep_a_disk_full() {
     let Some(drive) = Mounted::in_memory(256) else { return };
     let node = Strandline::builder(drive.root()).open().expect("opened");
     let logs = node.create_topic("t", 32, &queue()).expect("created");
+    node.register_consumer_group("group", "t").expect("registered");
     let record = vec![7; 256 << 10];
     logs.iter().cycle().find_map(|log| log.append(&record).err()).expect("full");
     for log in &logs {
@@ -244,6 +245,10 @@ fn consumers_empty_a_full_disk() {
         until(|| logs[0].append(&record).is_ok());
         let error = logs.iter().cycle().find_map(|log| log.append(&record).err()).expect("full");
         assert_eq!(error.kind(), ErrorKind::Full, "{error}");
+        if round == 0 {
+            // A drive's very first commit creates the log of the offsets, and may have to be repeated.
+            until(|| node.commit("group", &logs[0], 0).is_ok());
+        }
         for log in &logs {
             if round == 1 {
                 log.trim(log.offsets().end).expect("trimmed");
