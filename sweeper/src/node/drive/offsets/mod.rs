@@ -339,7 +339,6 @@ impl Drive {
         changes: &[(Log, Option<Committed>)],
         check: &(dyn Fn() -> Result<()> + Sync),
     ) -> Result<()> {
-        let mut has_prepared = false;
         loop {
             // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {
@@ -356,18 +355,11 @@ impl Drive {
             };
             match submitted {
                 Some((_, Ok(appending), table)) => {
-                    match note_commits(appending, changes).await {
-                        Ok(_) => return table.catch_up().await,
-                        // A new log has asked for its file before it was allowed to use the reserve.
-                        Err(AppendError::DiskFull { .. }) if has_prepared => has_prepared = false,
-                        Err(error) => return Err(error.into()),
-                    }
+                    note_commits(appending, changes).await?;
+                    return table.catch_up().await;
                 }
                 Some((released, Err(_), _)) => released.await,
-                None => {
-                    self.prepare_offsets_async().await?;
-                    has_prepared = true;
-                }
+                None => self.prepare_offsets_async().await?,
             }
         }
     }
