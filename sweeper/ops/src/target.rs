@@ -15,11 +15,10 @@ pub(crate) enum Target {
     /// One drive of several.
     Drive {
         number: usize,
-        root: PathBuf,
-        drives: Vec<DriveRoot>,
+        node: FoundNode,
     },
     /// A node that is named by its settings, or by the path of a drive that is away or retired.
-    Node(Vec<DriveRoot>),
+    Node(FoundNode),
     /// A drive whose node cannot be determined, such as a copy. Its own files can be read.
     Detached(OpsError),
     /// A backup or snapshot of one drive.
@@ -29,25 +28,53 @@ pub(crate) enum Target {
     Other(PathBuf),
 }
 
+/// The drives of a node.
+pub(crate) struct FoundNode {
+    pub drives: Vec<DriveRoot>,
+    /// Where its partitions are. A node with one drive has no layout.
+    layout: Option<Box<Discovery>>,
+}
+
+impl FoundNode {
+    fn new(layout: Discovery) -> FoundNode {
+        FoundNode { drives: DriveRoot::all(&layout), layout: Some(Box::new(layout)) }
+    }
+}
+
+#[derive(Clone)]
+enum State {
+    /// A server answers on its admin socket.
+    Running,
+    /// Commands use its files.
+    Stopped,
+    Absent(OpsError),
+}
+
+impl State {
+    fn at(path: &Path) -> State {
+        if Client::find(path).is_some() { State::Running } else { State::Stopped }
+    }
+}
+
 /// The directory of a drive, or of its backup.
 #[derive(Clone)]
 pub(crate) struct DriveRoot {
     pub number: usize,
     pub path: PathBuf,
-    /// Why it cannot be used.
-    absence: Option<OpsError>,
+    state: State,
 }
 
 impl DriveRoot {
     fn only(path: &Path) -> Vec<DriveRoot> {
-        vec![DriveRoot { number: 0, path: path.to_owned(), absence: None }]
+        vec![DriveRoot { number: 0, path: path.to_owned(), state: State::at(path) }]
     }
 
     fn all(node: &Discovery) -> Vec<DriveRoot> {
         let mut drives = Vec::new();
         for (number, path, is_present) in node.drives() {
             let offline = || OpsError::new(Exit::Failed, "drive_offline", format!("drive {number} is offline"));
-            drives.push(DriveRoot { number, path: path.to_owned(), absence: (!is_present).then(offline) });
+            let state = if is_present { State::at(path) } else { State::Absent(offline()) };
+            drives.push(DriveRoot { number, path: path.to_owned(), state });
         }
         drives
     }
@@ -56,14 +83,17 @@ impl DriveRoot {
         let mut drives = Vec::new();
         for (number, path) in backup.parts() {
             let missing = || OpsError::new(Exit::Found, "no_snapshot", format!("the backup lacks drive {number}"));
-            let absence = (!path.join(SNAPSHOT_FILE).exists()).then(missing);
-            drives.push(DriveRoot { number, path, absence });
+            let state = if path.join(SNAPSHOT_FILE).exists() { State::Stopped } else { State::Absent(missing()) };
+            drives.push(DriveRoot { number, path, state });
         }
         drives
     }
 
     pub fn require(&self) -> Result<&Path, OpsError> {
-        self.absence.clone().map_or(Ok(&self.path), Err)
+        match &self.state {
+            State::Absent(error) => Err(error.clone()),
+            State::Running | State::Stopped => Ok(&self.path),
+        }
     }
 }
 
@@ -94,9 +124,18 @@ impl Target {
             }
         }
         Ok(match configured_node(cli) {
-            Some(drives) => Target::Node(drives),
+            Some(node) => Target::Node(node),
             None => Target::Other(cli.root()?.to_owned()),
         })
+    }
+
+    /// With `all_drives`, one drive of a node's backup stands for that whole backup.
+    pub fn covering(cli: &Cli, all_drives: bool) -> Result<Target, OpsError> {
+        let target = Target::resolve(cli)?;
+        if all_drives && let Some(whole) = target.whole_backup() {
+            return Ok(whole);
+        }
+        Ok(target)
     }
 
     fn of_store(root: PathBuf) -> Target {
@@ -105,15 +144,16 @@ impl Target {
             Ok(None) => return Target::Store(root),
             Err(error) => return Target::Detached(error.into()),
         };
-        let drives = DriveRoot::all(&node);
-        match node.own_number().filter(|own| drives.iter().any(|drive| drive.number == *own)) {
-            Some(number) => Target::Drive { number, root, drives },
-            None => Target::Node(drives),
+        let own = node.own_number();
+        let node = FoundNode::new(node);
+        match own.filter(|own| node.drives.iter().any(|drive| drive.number == *own)) {
+            Some(number) => Target::Drive { number, node },
+            None => Target::Node(node),
         }
     }
 
     /// The backup of a node that this target is one drive of.
-    pub fn whole_backup(&self) -> Option<Target> {
+    fn whole_backup(&self) -> Option<Target> {
         let Target::Backup(part) = self else { return None };
         let part = part.canonicalize().ok()?;
         let backup = NodeBackup::read(part.parent()?).ok()??;
@@ -124,23 +164,32 @@ impl Target {
     /// All drives of the node or backup.
     pub fn drives(&self) -> Result<Vec<DriveRoot>, OpsError> {
         match self {
-            Target::Drive { drives, .. } | Target::Node(drives) => Ok(drives.clone()),
+            Target::Drive { node, .. } | Target::Node(node) => Ok(node.drives.clone()),
             Target::NodeBackup(backup) => Ok(DriveRoot::parts(backup)),
             Target::Store(root) | Target::Backup(root) | Target::Other(root) => Ok(DriveRoot::only(root)),
             Target::Detached(error) => Err(error.clone()),
         }
     }
 
+    /// The directory of a partition, if the node has a layout that lists it.
+    pub fn path_of(&self, topic: &strandline::Topic, partition: u32) -> Option<&Path> {
+        let (Target::Drive { node, .. } | Target::Node(node)) = self else { return None };
+        node.layout.as_ref()?.paths_of(topic).get(&partition).copied()
+    }
+
     /// Points `--root` at a drive that serves requests about the whole node: one with a server if the node is running,
     /// and otherwise one that can be opened.
     pub fn for_node(&self, cli: &Cli) -> Cli {
-        let candidates = match self {
-            Target::Drive { root, drives, .. } => Vec::from_iter([&**root].into_iter().chain(present(drives))),
-            Target::Node(drives) => present(drives).collect(),
-            _ => Vec::new(),
+        let (named, node) = match self {
+            Target::Drive { number, node, .. } => (Some(*number), node),
+            Target::Node(node) => (None, node),
+            _ => return cli.clone(),
         };
-        let running = candidates.iter().find(|root| Client::find(root).is_some());
-        running.or(candidates.first()).map_or_else(|| cli.clone(), |root| at(cli, root))
+        let usable = node.drives.iter().filter(|drive| drive.require().is_ok());
+        match usable.min_by_key(|drive| (matches!(drive.state, State::Stopped), named != Some(drive.number))) {
+            Some(drive) if named != Some(drive.number) => at(cli, &drive.path),
+            _ => cli.clone(),
+        }
     }
 }
 
@@ -157,7 +206,7 @@ pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {
 }
 
 /// The drives of the node in the settings, unless `--root` is a path that none of them has or had.
-fn configured_node(cli: &Cli) -> Option<Vec<DriveRoot>> {
+fn configured_node(cli: &Cli) -> Option<FoundNode> {
     let settings = cli.settings().ok()?;
     let store = settings.drives().iter().find(|path| check_store(path).is_ok())?;
     let node = Discovery::of(store).ok().flatten();
@@ -167,5 +216,5 @@ fn configured_node(cli: &Cli) -> Option<Vec<DriveRoot>> {
     {
         return None;
     }
-    Some(node.as_ref().map_or_else(|| DriveRoot::only(store), DriveRoot::all))
+    Some(node.map_or_else(|| FoundNode { drives: DriveRoot::only(store), layout: None }, FoundNode::new))
 }

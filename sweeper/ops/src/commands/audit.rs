@@ -46,19 +46,23 @@ impl Records {
         let mut records = Records::default();
         for files in KINDS {
             let mut own = Vec::new();
-            // A store appends a torn copy again, so only a backup has lost it.
-            for name in files.own.into_iter().chain(is_backup.then_some(files.copy)) {
+            for name in files.own.into_iter().chain([files.copy]) {
+                let is_copy = name == files.copy;
                 for line in read(name)?.lines() {
-                    if line.is_none() {
-                        eprintln!("{}: skipped a torn or corrupt record", path(name));
-                        records.is_damaged = true;
+                    match line {
+                        Some(line) if is_copy => records.copies.push(line),
+                        Some(line) => own.push(line),
+                        // A store appends a torn copy again, so only a backup has lost it.
+                        None if is_copy && !is_backup => {}
+                        None => {
+                            eprintln!("{}: skipped a torn or corrupt record", path(name));
+                            records.is_damaged = true;
+                        }
                     }
-                    own.extend(line.filter(|_| name != files.copy));
                 }
             }
             own.sort_by_key(|line| line.seq);
             records.own = merged(records.own, own);
-            records.copies.extend(read(files.copy)?.lines().flatten());
         }
         Ok(records)
     }

@@ -114,7 +114,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
     let cli = &Cli { root, config, json: matches.get_flag("json"), command: Command::Doctor(doctor::Doctor {}) };
     let all_drives = matches.try_get_one("all-drives").is_ok_and(|flag| flag == Some(&true));
     let per_drive = |run: &dyn Fn(&Cli) -> Result<Exit, OpsError>| {
-        let target = Target::resolve(cli)?;
+        let target = Target::covering(cli, all_drives)?;
         if all_drives {
             return scope::on_all(cli, &target, run);
         }
@@ -123,7 +123,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
     match matches.subcommand().map(|(name, args)| (name, args, args.subcommand())) {
         Some(("audit", args, _)) => {
             let audit = audit::Audit::from_arg_matches(args).map_err(usage)?;
-            audit.run(cli, &Target::resolve(cli)?, all_drives)
+            audit.run(cli, &Target::covering(cli, all_drives)?, all_drives)
         }
         Some(("reattach", args, _)) => {
             let exit = reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(cli.root()?, cli.json);
@@ -164,7 +164,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
                 snapshot::take_all(&for_node(cli)?, name)
             }
             cli if all_drives && scope::is_per_drive(&cli.command) => {
-                scope::on_all(cli, &Target::resolve(cli)?, run_at_root)
+                scope::on_all(cli, &Target::covering(cli, true)?, run_at_root)
             }
             cli => run(cli),
         },

@@ -39,22 +39,7 @@ pub(super) fn is_per_drive(command: &Command) -> bool {
 /// Runs a command without `--all-drives` on the drives that it is about.
 pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     if let Command::Dump(dump) = &cli.command {
-        let cli = &match Target::resolve(cli) {
-            Ok(node @ Target::Node(_)) => node.for_node(cli),
-            _ => cli.clone(),
-        };
-        let found = layout(cli);
-        let of_topic = |found: &Discovery| {
-            Some(at(cli, found.paths_of(&desk::topic(&dump.what).ok()?).get(&dump.range.unwrap_or(0))?))
-        };
-        let of_segment = |found: &Discovery| {
-            let log = desk::segment(&dump.what)
-                .ok()
-                .filter(|_| cli.root.as_ref().is_some_and(|root| !root.join(&dump.what).exists()))?
-                .log;
-            Some(at(cli, found.paths_of(&log.topic).get(&log.range.get())?))
-        };
-        return run(found.and_then(|found| of_topic(&found).or_else(|| of_segment(&found))).as_ref().unwrap_or(cli));
+        return run(&for_dump(cli, dump)?);
     }
     if matches!(
         cli.command,
@@ -67,7 +52,7 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
     }
     match Target::resolve(cli)? {
         // For compatibility, JSON output is that of the named drive.
-        Target::Drive { drives, .. } | Target::Node(drives) if !cli.json => on_each(cli, &drives, run),
+        Target::Drive { node, .. } | Target::Node(node) if !cli.json => on_each(cli, &node.drives, run),
         backup @ Target::NodeBackup(_) => on_all(cli, &backup, run),
         target => {
             note_one_drive(&target, USE_ALL_DRIVES);
@@ -76,14 +61,30 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
     }
 }
 
+/// Points `--root` at the drive that has the partition or segment.
+fn for_dump(cli: &Cli, dump: &super::dump::Dump) -> Result<Cli, OpsError> {
+    let target = Target::resolve(cli)?;
+    if let Ok(topic) = desk::topic(&dump.what)
+        && let Some(path) = target.path_of(&topic, dump.range.unwrap_or(0))
+    {
+        return Ok(at(cli, path));
+    }
+    let cli = if matches!(target, Target::Node(_)) { target.for_node(cli) } else { cli.clone() };
+    if let Ok(segment) = desk::segment(&dump.what)
+        && !cli.root()?.join(&dump.what).exists()
+        && let Some(path) = target.path_of(&segment.log.topic, segment.log.range.get())
+    {
+        return Ok(at(&cli, path));
+    }
+    Ok(cli)
+}
+
 /// Runs a command with `--all-drives`. Its JSON has the same form for any number of drives.
 pub(super) fn on_all(
     cli: &Cli,
     target: &Target,
     run: impl Fn(&Cli) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
-    let whole = target.whole_backup();
-    let target = whole.as_ref().unwrap_or(target);
     let exit = on_each(cli, &target.drives()?, run)?;
     Ok(match target {
         Target::NodeBackup(backup) => report_damage(&backup.damage, exit),

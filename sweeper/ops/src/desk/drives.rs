@@ -87,7 +87,7 @@ impl AdminService {
     /// The service for one drive of this node.
     pub(crate) fn on(&self, drive: &Drive) -> AdminService {
         let node = self.node.on(drive);
-        let sweeper = if drive.can_go_offline() { drive.sweeper() } else { self.sweeper.clone() };
+        let sweeper = node.sweeper().cloned();
         AdminService { store: drive.store().clone(), sweeper, is_pinned_to_drive: true, node, ..self.clone() }
     }
 

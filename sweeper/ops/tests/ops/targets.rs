@@ -141,3 +141,20 @@ fn a_group_can_leave_one_topic() {
     assert!(offsets.eq([None, None, None, Some(1)]) && !crate::host::has_problem(&node, "consumers"));
     assert_output(host.cli("a", &delete), 3, "no offsets");
 }
+
+#[test]
+fn one_drive_of_a_backup_stands_for_all_in_the_audit_trail() {
+    let (host, backup) = node_with_history();
+    let whole = host.succeed(&backup, &["audit", "--all-drives"]);
+    assert_eq!(host.succeed(&format!("{backup}/drive-1"), &["audit", "--all-drives"]), whole);
+}
+
+#[test]
+fn no_command_uses_an_unfinished_restore() {
+    let (host, _) = node_with_history();
+    std::fs::write(host.path("a").join(strandline::layout::RESTORING_FILE), "").expect("written");
+    for (command, ..) in COMMANDS.iter().filter(|(_, needs, _)| *needs != Needs::Nothing) {
+        let line = command.replace("NEW", &host.text("new"));
+        assert_eq!(host.cli("a", &Vec::from_iter(line.split(' '))).code, 2, "{command}");
+    }
+}

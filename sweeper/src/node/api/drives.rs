@@ -167,8 +167,7 @@ impl Node {
     /// A handle whose [store](Node::store) and audit log are those of this drive.
     #[must_use]
     pub fn on(&self, drive: &Drive) -> Node {
-        let sweeper = if drive.can_go_offline() { drive.sweeper() } else { self.sweeper.clone() };
-        Node { sweeper, home: drive.clone(), ..self.clone() }
+        Node { sweeper: drive.sweeper(), home: drive.clone(), ..self.clone() }
     }
 
     /// This handle's drive or, if it has failed, one that works.
