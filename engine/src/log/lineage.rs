@@ -10,6 +10,8 @@ pub struct Origin {
     pub store: StoreId,
     pub life: Life,
     pub incarnation: Option<NonZeroU64>,
+    /// The store's count of created and deleted logs, once this one was created or recovered.
+    pub log_changes: u64,
 }
 
 #[derive(Debug, Default)]

@@ -29,14 +29,6 @@ impl TopicChanges {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Whether a topic may have changed since [`TopicChanges::count`] returned `seen`.
-    pub fn may_include(&self, topic: &Topic, seen: u64) -> bool {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = self.count().wrapping_sub(seen) as usize;
-        count > recent.len()
-            || recent.iter().rev().take(count).any(|changed| changed.as_ref().is_none_or(|changed| changed == topic))
-    }
-
     /// The topics that have changed since [`TopicChanges::count`] returned `seen`, or `None` if any may have.
     pub fn since(&self, seen: u64) -> Option<BTreeSet<Topic>> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);

@@ -10,6 +10,13 @@ use std::sync::atomic::Ordering;
 
 #[doc(hidden)]
 impl Log {
+    /// The store's count of created and deleted logs, once this one was created or recovered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes_when_added(&self) -> u64 {
+        self.shared.lineage.origin().map_or(0, |origin| origin.log_changes)
+    }
+
     /// The bytes of `info` without its trimmed batches.
     pub async fn readable_bytes(&self, info: &LogInfo) -> Result<u64, ReadError> {
         let start = info.bounds.start;

@@ -1,6 +1,7 @@
 //! Opens the logs that a pass has listed, and never their successors of the same name.
 
-use strandline::{Log, LogId, OperationError, Store};
+use std::collections::BTreeSet;
+use strandline::{Log, LogId, OperationError, Store, Topic};
 
 #[derive(Clone, Copy)]
 pub(super) struct Listed<'a> {
@@ -21,13 +22,14 @@ impl<'a> Listed<'a> {
 
     /// Whether a log that was just opened is certain to be the listed one.
     pub fn has(self, log: &Log) -> bool {
-        self.is_current(log.id())
+        log.changes_when_added() <= self.log_changes
     }
 
-    /// Whether the log of this name is still the listed one.
-    pub fn is_current(self, id: &LogId) -> bool {
+    /// The topics that are known to have changed since, which is none after very many changes. Use it only for work that does
+    /// a successor no harm.
+    pub fn changed_topics(self) -> BTreeSet<Topic> {
         let [changes, _] = self.store.topic_changes();
-        !changes.may_include(&id.topic, self.log_changes)
+        changes.since(self.log_changes).unwrap_or_default()
     }
 
     pub async fn find(self, id: &LogId) -> Result<Option<Log>, OperationError> {

@@ -225,12 +225,17 @@ impl Sweep {
         self.drained.roll(listed, &kept.infos, cap, &mut report);
         self.rewrites.start(listed, &kept.infos, cap, &mut report);
         shorten::apply(store, &cuts, deadline);
+        let changed = listed.changed_topics();
         roll_all(
             store,
-            roll.into_iter().map(|(segment, _)| segment).filter(|due| listed.is_current(&due.log)),
+            roll.into_iter().map(|(segment, _)| segment).filter(|due| !changed.contains(&due.log.topic)),
             &mut report,
         );
-        set_timers(store, timers.into_iter().filter(|timer| listed.is_current(&timer.log)).collect(), &mut report);
+        set_timers(
+            store,
+            timers.into_iter().filter(|timer| !changed.contains(&timer.log.topic)).collect(),
+            &mut report,
+        );
         report.removal = store.counters().removal;
         Ok(report)
     }
@@ -462,6 +467,25 @@ mod tests {
     fn planned(log: &LogId, seq: u32) -> Planned {
         let segment = SegmentId { log: log.clone(), seq: Seq::new(seq).expect("small") };
         Planned { segment, end: Offset(u64::from(seq) + 1), byte_size: 7, reasons: Reasons { age: None, size: None } }
+    }
+
+    #[test]
+    fn very_many_topic_changes_during_a_pass_stop_only_the_expiry_of_a_successor() {
+        let (_root, store) = store();
+        let kept = id("kept");
+        let recreated = id("recreated");
+        fill(&store, &kept, 2);
+        fill(&store, &recreated, 2);
+        let listed = Listed::now(&store);
+        store.delete_topic(&recreated.topic).expect("deleted");
+        fill(&store, &recreated, 2);
+        for _ in 0..10_000 {
+            store.topic_changes()[0].note(Some(&id("other").topic));
+        }
+        let plan = [planned(&kept, 0), planned(&recreated, 0)];
+        let mut report = Report::new(Now::trusted(1), &Plan::default());
+        carry_out_expiries(listed, plan.to_vec(), &mut report);
+        assert!(report.expired.iter().map(|planned| &planned.segment).eq([&plan[0].segment]), "{report}");
     }
 
     /// A plan can be stale. A segment counts as expired only if the store reports it gone, and a failure stops the

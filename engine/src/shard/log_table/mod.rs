@@ -24,7 +24,7 @@ use strandline_disk::Disk;
 const REAPED_PER_TURN: usize = 4;
 /// More creations than this in a row, each within `BURST_GAP_NS` of the last, are a burst.
 const BURST_LOGS: u32 = 16;
-/// With more concurrent creations than this, they count towards a burst too.
+/// Concurrent creations of more logs than this count towards a burst too.
 const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 
@@ -48,6 +48,8 @@ pub struct LogTable {
     creating: HashMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
     /// Consecutive creations, and the time of the last.
     streak: (u32, u64),
+    /// Consecutive creations, however many were concurrent.
+    recent: usize,
     /// Deleted logs, with the state that callers' handles keep alive.
     deleted: VecDeque<(LogNumber, Weak<SharedLog>)>,
     /// The scheduled slots.
@@ -83,7 +85,7 @@ impl LogTable {
         let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
         placeholder.delete();
         let (slots, numbers, creating, streak, deleted, ready, mailbox) = Default::default();
-        LogTable { slots, free: Vec::new(), placeholder, numbers, creating, streak, deleted, ready, mailbox }
+        LogTable { slots, free: Vec::new(), recent: 0, placeholder, numbers, creating, streak, deleted, ready, mailbox }
     }
 
     /// The number of each slot. This visits them all.
@@ -220,8 +222,9 @@ impl LogTable {
             Ok(incarnation) => {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
-                log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation }, Epoch(0));
                 cx.common.log_changes.note(Some(&log.id.topic));
+                let log_changes = cx.common.log_changes.count();
+                log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation, log_changes }, Epoch(0));
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
             Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),
@@ -242,7 +245,8 @@ impl LogTable {
             self.streak = (BURST_LOGS + 1, now_ns);
         }
         let (count, last_ns) = self.streak;
-        let is_bulk = self.creating.len() > BULK_LOGS || count > BURST_LOGS;
+        self.recent = if now_ns <= last_ns + BURST_GAP_NS { self.recent + 1 } else { 1 };
+        let is_bulk = self.creating.len().max(self.recent) > BULK_LOGS || count > BURST_LOGS;
         let follows = now_ns <= last_ns + BURST_GAP_NS && (self.creating.len() == 1 || is_bulk);
         self.streak = (if follows { count.saturating_add(1) } else { 1 }, now_ns);
         self.streak.0 > BURST_LOGS

@@ -64,7 +64,8 @@ impl<D: Disk> Recovery<'_, D> {
             next_seq,
         ));
         log.shared.replica.with(|replica| replica.clone_from(&record.replica));
-        let origin = Origin { store: self.store, life: self.life, incarnation: record.incarnation };
+        let log_changes = self.common.log_changes.count();
+        let origin = Origin { store: self.store, life: self.life, incarnation: record.incarnation, log_changes };
         log.shared.lineage.begin(origin, record.epoch);
         log.meta.saved_watermark = record.replica.high_watermark;
         let report = OpenReport { logs: 1, ..OpenReport::default() };
