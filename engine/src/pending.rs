@@ -270,8 +270,12 @@ impl<T> std::fmt::Debug for Pending<T> {
 #[must_use = "dropping this discards the result but does not cancel the request"]
 pub struct Unfinished<A, B> {
     pending: Pending<A>,
+    /// A result that needed no request. The mutex is never locked, and only makes this `Sync`.
+    ready: Option<std::sync::Mutex<A>>,
     finish: Finish<A, B>,
 }
+
+impl<A, B> Unpin for Unfinished<A, B> {}
 
 /// Sees results on the thread that takes them.
 pub(crate) trait Observer<T>: Send + Sync {
@@ -294,7 +298,17 @@ impl<A, B> Finish<A, B> {
 impl<A, B> Unfinished<A, B> {
     /// Wraps `pending`, applying `finish` when the result is taken.
     pub fn new(pending: Pending<A>, finish: fn(A) -> B) -> Unfinished<A, B> {
-        Unfinished { pending, finish: Finish { convert: finish, observer: None } }
+        Unfinished { pending, ready: None, finish: Finish { convert: finish, observer: None } }
+    }
+
+    /// A result that is known already, and so needs no channel.
+    pub(crate) fn ready(answer: A, finish: fn(A) -> B) -> Unfinished<A, B> {
+        Unfinished { ready: Some(answer.into()), ..Unfinished::new(Pending(Source::Taken), finish) }
+    }
+
+    fn take_ready(&mut self) -> Option<B> {
+        let answer = self.ready.take()?.into_inner().ok()?;
+        Some(self.finish.apply(answer))
     }
 
     pub(crate) fn observed(mut self, observer: Arc<dyn Observer<B>>, tag: u64) -> Self {
@@ -304,21 +318,27 @@ impl<A, B> Unfinished<A, B> {
 
     /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<B> {
-        self.pending.try_take().map(|answer| self.finish.apply(answer))
+        self.take_ready().or_else(|| self.pending.try_take().map(|answer| self.finish.apply(answer)))
     }
 
     /// Blocks until the result is ready. Do not call this on an async executor thread.
-    pub fn wait(self) -> B {
+    pub fn wait(mut self) -> B {
+        if let Some(result) = self.take_ready() {
+            return result;
+        }
         let _call = BlockingCall::enter();
         self.finish.apply(self.pending.wait())
     }
 
     /// Like [`Pending::on_ready`]. The final step runs on the same thread as `f`.
-    pub fn on_ready(self, f: impl FnOnce(B) + Send + 'static)
+    pub fn on_ready(mut self, f: impl FnOnce(B) + Send + 'static)
     where
         A: Send + 'static,
         B: 'static,
     {
+        if let Some(result) = self.take_ready() {
+            return f(result);
+        }
         let finish = self.finish;
         self.pending.on_ready(move |answer| f(finish.apply(answer)));
     }
@@ -328,6 +348,9 @@ impl<A, B> Future for Unfinished<A, B> {
     type Output = B;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<B> {
+        if let Some(result) = self.take_ready() {
+            return Poll::Ready(result);
+        }
         Pin::new(&mut self.pending).poll(context).map(|answer| self.finish.apply(answer))
     }
 }

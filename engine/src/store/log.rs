@@ -446,6 +446,19 @@ impl Log {
     ) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
+        let limit = self.shared.replica.high_watermark().filter(|_| !past_durable);
+        if let Some(batches) = self.shared.read(offset, bytes, past_durable) {
+            let mut read = Unverified::good(batches, offset);
+            if let Some(limit) = limit {
+                read = read.below(offset, limit);
+            }
+            if read.batches().iter().any(|batch| batch.header().is_encrypted())
+                && let Some(keyring) = self.keyring()
+            {
+                read = read.with_keys(Decryptor::new(keyring, &self.id.topic), self.shared.clone());
+            }
+            return Unfinished::ready(Ok(read), finish);
+        }
         let (mut answer, pending) = pair::<RawAnswer>();
         if let Some(keyring) = self.keyring() {
             let ((inner, encrypted), keys, log) =
@@ -453,15 +466,12 @@ impl Log {
             let outer = std::mem::replace(&mut answer, inner);
             encrypted.on_ready(move |read: RawAnswer| outer.give(read.map(|read| read.with_keys(keys, log))));
         }
-        if let Some(limit) = self.shared.replica.high_watermark().filter(|_| !past_durable) {
+        if let Some(limit) = limit {
             let (inner, unlimited) = pair();
             let outer = std::mem::replace(&mut answer, inner);
             unlimited.on_ready(move |read| outer.give(read.map(|read| read.below(offset, limit))));
         }
-        if let Some(batches) = self.shared.read(offset, bytes, past_durable) {
-            answer.give(Ok(Unverified::good(batches, offset)));
-            return Unfinished::new(pending, finish);
-        }
+
         let log = self.number;
         self.submit_read(answer, admitted, |answer, admitted| Command::Read {
             log,
