@@ -240,3 +240,25 @@ fn small_direct_writes_among_other_logs_are_cached_only_once_the_log_was_read() 
     }
     sim.assert_durable();
 }
+
+#[test]
+fn a_log_that_was_never_read_keeps_only_its_last_direct_writes() {
+    let config = Config {
+        sync: strandline::SyncMode::Dsync,
+        tail_cache_bytes: 4 << 20,
+        batch_bytes_max: 32 << 10,
+        commit_bytes_max: 256 << 10,
+        segment_bytes: 1 << 20,
+        ..config()
+    };
+    let mut sim = Sim::new(large_journal(config), 1);
+    for (first, is_cached) in [(0, false), (40, true)] {
+        for _ in 0..40 {
+            sim.append(0, 20_000).expect("an append");
+        }
+        assert!(sim.logs[0].read(Offset(first + 36), 1).try_take().is_some(), "the last batches are cached");
+        assert_eq!(sim.logs[0].read(Offset(first), 1).try_take().is_some(), is_cached, "offset {first}");
+        sim.check().expect("the records");
+    }
+    assert!(sim.logs[0].read(Offset(39), 1).try_take().is_some(), "the first read keeps what was cached before");
+}

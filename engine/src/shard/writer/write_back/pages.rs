@@ -8,11 +8,14 @@ use crate::log::page::{Page, PagePool};
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 /// The approximate memory of one log, which counts against the budget down to a quarter of it.
 const LOG_BYTES: usize = 4 << 10;
+
+/// A log that was never read keeps only this much. Its memory is then reused while it is still in the CPU's cache.
+const UNREAD_BYTES: usize = 256 << 10;
 
 /// A page in the tail cache. This entry does not own the page, so deleting a log frees its pages at once.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +33,9 @@ pub struct Pages {
     cached: BinaryHeap<Reverse<Cached>>,
     cached_bytes: usize,
     budget: usize,
+    /// The pages of logs that had not been read, oldest first, and their memory.
+    unread: VecDeque<Cached>,
+    unread_bytes: usize,
     /// Pages of logs without readers. The image that was written may still hold them.
     unlisted: Vec<Page>,
 }
@@ -43,7 +49,11 @@ impl Pages {
     pub fn cache<A>(&mut self, log: &Log<A>, number: LogNumber, page: Page) {
         self.pool.clock += page.bytes.as_slice().len() as u64;
         log.shared.tail.push(page.clone());
-        self.retire(number, true, page);
+        if log.is_cached.get() {
+            return self.retire(number, true, page);
+        }
+        self.unread_bytes += page.memory();
+        self.unread.push_back(self.entry(number, &page));
     }
 
     /// Takes over a page that write-back no longer needs. It is kept for the log's readers if it `is_cached`.
@@ -51,22 +61,29 @@ impl Pages {
         if !is_cached {
             return self.unlisted.push(page);
         }
-        let memory = page.memory();
-        self.cached_bytes += memory;
+        self.keep(self.entry(number, &page));
+    }
+
+    fn entry(&self, number: LogNumber, page: &Page) -> Cached {
         let closed_at = page.closed_at.min(self.pool.clock);
-        self.cached.push(Reverse(Cached {
-            closed_at,
-            number,
-            first: page.start.offset,
-            address: page.address(),
-            memory,
-        }));
+        Cached { closed_at, number, first: page.start.offset, address: page.address(), memory: page.memory() }
+    }
+
+    fn keep(&mut self, cached: Cached) {
+        self.cached_bytes += cached.memory;
+        self.cached.push(Reverse(cached));
+    }
+
+    /// The page that crosses the limit stays, so that a first read finds the last batch.
+    #[inline]
+    fn has_old_unread(&self) -> bool {
+        self.unread.front().is_some_and(|oldest| self.unread_bytes > (UNREAD_BYTES + oldest.memory).min(self.budget))
     }
 
     /// Frees what is over the budget. Buffers of producers go to `payloads`.
     #[inline]
     pub fn evict(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
-        if !self.unlisted.is_empty() || self.is_over_budget(logs) {
+        if !self.unlisted.is_empty() || self.has_old_unread() || self.is_over_budget(logs) {
             self.free(logs, payloads);
         }
     }
@@ -83,15 +100,27 @@ impl Pages {
         for page in self.unlisted.drain(..) {
             recycle(page, &mut self.pool, payloads);
         }
+        while self.has_old_unread()
+            && let Some(oldest) = self.unread.pop_front()
+        {
+            self.unread_bytes -= oldest.memory;
+            if logs[oldest.number].is_cached.get() {
+                self.keep(oldest);
+            } else {
+                self.remove(logs, &oldest, payloads);
+            }
+        }
         while self.is_over_budget(logs)
             && let Some(Reverse(oldest)) = self.cached.pop()
         {
             self.cached_bytes -= oldest.memory;
-            logs[oldest.number]
-                .shared
-                .tail
-                .evict_through(oldest.first, oldest.address, |page| recycle(page, &mut self.pool, payloads));
+            self.remove(logs, &oldest, payloads);
         }
+    }
+
+    fn remove(&mut self, logs: &LogTable, cached: &Cached, payloads: &mut Vec<Vec<u8>>) {
+        let tail = &logs[cached.number].shared.tail;
+        tail.evict_through(cached.first, cached.address, |page| recycle(page, &mut self.pool, payloads));
     }
 }
 
