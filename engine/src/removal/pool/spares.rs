@@ -34,14 +34,22 @@ struct PoolState {
     half_removed: Vec<Uid>,
     /// When a new segment last requested each size.
     requested_ns: HashMap<u64, u64>,
+    /// The store's logs, as of the last new segment.
+    logs: usize,
 }
 
 /// Files of a size that has not been requested for this long are evicted in favour of a size that is missing.
 const UNWANTED_NS: u64 = 10_000_000_000;
 
+/// Beyond a quarter of its limit, the pool keeps a file of a size for each log, or this many. More of them are left by a
+/// burst, and would only wait.
+const FILES_MIN: usize = 128;
+
 impl PoolState {
     fn wants(&self, size: u64, bytes_max: u64) -> bool {
-        self.requested_ns.contains_key(&size) && self.bytes.saturating_add(size) <= bytes_max
+        let stock = self.files.get(&size).map_or(0, VecDeque::len);
+        let is_surplus = stock >= self.logs.max(FILES_MIN) && self.bytes >= bytes_max / 4;
+        !is_surplus && self.requested_ns.contains_key(&size) && self.bytes.saturating_add(size) <= bytes_max
     }
 
     /// Queues the files of unwanted sizes for removal, and stops accepting those sizes.
@@ -81,7 +89,7 @@ impl Spares {
 
     /// Queues the files that have waited too long for removal. They still hold deleted records.
     pub fn expire(&self, now_ns: u64) {
-        let PoolState { files, bytes, half_removed, requested_ns } = &mut *self.state();
+        let PoolState { files, bytes, half_removed, requested_ns, .. } = &mut *self.state();
         requested_ns.retain(|_, at_ns| now_ns < *at_ns + self.max_age_ns);
         for (size, files) in files {
             while let Some((_, uid)) = files.pop_front_if(|(expires_ns, _)| *expires_ns <= now_ns) {
@@ -101,6 +109,10 @@ impl Spares {
     pub fn with_half_removed(self, uids: Vec<Uid>) -> Spares {
         self.state().half_removed.extend(uids);
         self
+    }
+
+    pub(crate) fn set_log_count(&self, logs: usize) {
+        self.state().logs = logs;
     }
 
     /// Sets whether the pool accepts files. Those already in it can be taken either way.
@@ -244,6 +256,20 @@ mod tests {
         assert_eq!(spares.take(2 * MIB, 0), Some((Spare { size: 2 * MIB, uid: Uid(2) }, 1_000_000_000)));
         assert_eq!(spares.take(2 * MIB, 0), None);
         assert_eq!(spares.count(), (1, MIB));
+    }
+
+    #[test]
+    fn a_burst_leaves_one_file_for_each_log_or_a_quarter_of_the_limit() {
+        for (logs, mib, expected) in [(1, 64, 16), (1, 4, 128), (1, 1, 256), (600, 1, 600), (5_000, 1, 1_024)] {
+            let spares = pool(1_024 * MIB, []);
+            let size = mib * MIB;
+            spares.set_log_count(logs);
+            assert_eq!(spares.take(size, 0), None);
+            while spares.reserve_slot(size) {
+                spares.put(Spare { size, uid: Uid(1) }, 0);
+            }
+            assert_eq!(spares.count().0, expected, "{logs} logs with {mib} MiB");
+        }
     }
 
     #[test]

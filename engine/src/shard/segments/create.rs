@@ -136,6 +136,7 @@ impl<D: Disk> Creator<D> {
         let permit = self.env.descriptors.reserve(4).await?;
         // Sample free space even when reusing a spare, since other programs may fill the disk.
         self.env.common.services.note_space_use(false);
+        self.env.common.services.spares.set_log_count(self.env.common.log_count());
         if self.size <= self.expected.max(SMALL_SPARE_BYTES)
             && let Some(file) = reuse::reuse(
                 &self.env.disk,
