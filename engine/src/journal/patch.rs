@@ -3,6 +3,7 @@
 use crate::format::batch::{BatchHeader, PAYLOAD_BYTES_MAX};
 use crate::format::journal::{Entry, JournalHeader};
 use crate::format::scan::find_batches;
+use crate::format::scan::last_nonzero;
 use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{Epoch, SegmentId, Uid};
 use crate::manifest::state::{SegmentRecord, Stage, State};
@@ -10,6 +11,7 @@ use crate::outlined::{self, boxed};
 use crate::segment::source::SegmentSource;
 use futures_util::future::join;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 /// A segment whose file may lack journalled batches.
@@ -42,9 +44,16 @@ impl Target {
     }
 }
 
-/// Byte ranges of one segment file.
+/// Byte ranges of one segment file. Their contents are in a buffer that several patches can share.
 #[derive(Debug, Default)]
-pub struct Patch(pub Vec<(Position, Vec<u8>)>);
+pub struct Patch(Vec<Part>);
+
+#[derive(Debug)]
+struct Part {
+    span: Range<Position>,
+    /// Its place in the buffer. The rest of its span is zeros.
+    bytes: Range<usize>,
+}
 
 impl Patch {
     /// The bytes that an entry adds, with the segment's header if it is the first.
@@ -53,9 +62,16 @@ impl Patch {
     }
 
     /// Adds an entry's batches, or those that verify if it is not intact.
-    pub fn add(&mut self, journal: &JournalHeader, target: &Target, (entry, data): (&Entry, &[u8]), is_intact: bool) {
+    pub fn add(
+        &mut self,
+        contents: &mut Vec<u8>,
+        journal: &JournalHeader,
+        target: &Target,
+        (entry, data): (&Entry, &[u8]),
+        is_intact: bool,
+    ) {
         if is_intact {
-            return self.add_batches(journal, target, entry.position, data);
+            return self.add_batches(contents, journal, target, entry.position, data);
         }
         for found in find_batches(data, entry.position, entry.uid, PAYLOAD_BYTES_MAX) {
             let (start, header) = (found.position.since(entry.position) as usize, found.header);
@@ -63,12 +79,19 @@ impl Patch {
                 && (header.epoch, header.life) == (entry.epoch, journal.life)
                 && let Some(batch) = data.get(start..start + header.total_length())
             {
-                self.add_batches(journal, target, found.position, batch);
+                self.add_batches(contents, journal, target, found.position, batch);
             }
         }
     }
 
-    fn add_batches(&mut self, journal: &JournalHeader, target: &Target, at: Position, data: &[u8]) {
+    fn add_batches(
+        &mut self,
+        contents: &mut Vec<u8>,
+        journal: &JournalHeader,
+        target: &Target,
+        at: Position,
+        data: &[u8],
+    ) {
         let SegmentRecord { uid, generation, size, look_ahead, .. } = target.record;
         // The header block is not journalled, since it follows from the first batch.
         if at == DATA_START
@@ -87,38 +110,74 @@ impl Patch {
                 size,
                 look_ahead,
             };
-            self.0.reserve_exact(1);
-            self.0.push((Position(0), [&header.encode()[..], data].concat()));
-            return;
+            let block = header.encode();
+            self.push(contents, Position(0)..DATA_START, &block[..last_nonzero(&block).map_or(0, |last| last + 1)]);
         }
-        match self.0.last_mut() {
-            Some((start, bytes)) if start.plus(bytes.len()) == at => bytes.extend_from_slice(data),
-            _ => self.0.push((at, data.to_vec())),
+        self.push(contents, at..at.plus(data.len()), data);
+    }
+
+    fn push(&mut self, contents: &mut Vec<u8>, span: Range<Position>, data: &[u8]) {
+        self.0.push(Part { span, bytes: contents.len()..contents.len() + data.len() });
+        contents.extend_from_slice(data);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The groups of consecutive parts. Later ones take precedence.
+    fn runs(&self) -> impl Iterator<Item = (Range<Position>, &[Part])> {
+        let runs = self.0.chunk_by(|part, next| part.span.end == next.span.start);
+        runs.map(|run| (run[0].span.start..run[run.len() - 1].span.end, run))
+    }
+
+    /// A copy of each range, with its position.
+    pub fn to_ranges(&self, contents: &[u8]) -> Vec<(Position, Vec<u8>)> {
+        let mut ranges = Vec::new();
+        for (span, run) in self.runs() {
+            let mut bytes = vec![0; span.end.since(span.start) as usize];
+            copy_run(run, contents, (span.start, &mut bytes));
+            ranges.push((span.start, bytes));
         }
+        ranges
     }
 
     /// Writes the ranges without a sync. The bytes around them stay, as they may have bypassed the journal.
-    pub async fn write<D: Disk>(self, disk: &D, file: &File) -> Result<(), DiskError> {
+    pub async fn write<D: Disk>(self, contents: &[u8], disk: &D, file: &File) -> Result<(), DiskError> {
         let piece_bytes = (disk.pool().largest() / 32).max(BLOCK);
         let source = SegmentSource::new(disk, file);
-        for (at, bytes) in self.0 {
-            let (start, end) = (at.block_floor(BLOCK), at.plus(bytes.len()));
+        for (Range { start: at, end }, run) in self.runs() {
+            let start = at.block_floor(BLOCK);
             let (before, after) =
                 join(boxed(source.read(start..at)), boxed(source.read(end..end.block_ceiling(BLOCK)))).await;
-            let parts = [(start, &before?), (at, &bytes), (end, &after?)];
+            let before = before?;
+            let after = after?;
             for from in (start.0..end.0).step_by(piece_bytes).map(Position) {
                 let to = from.plus(piece_bytes).min(end.block_ceiling(BLOCK));
                 let mut buffer = transfer::take_buffer(disk, to.since(from) as usize).await;
                 buffer.fill(0);
-                for (part_at, part) in parts {
-                    let target = buffer.get_mut(part_at.since(from) as usize..).unwrap_or_default();
-                    let part = part.get(from.since(part_at) as usize..).unwrap_or_default();
-                    let length = part.len().min(target.len());
-                    target[..length].copy_from_slice(&part[..length]);
-                }
+                copy((start, &before), (from, &mut buffer));
+                copy_run(run, contents, (from, &mut buffer));
+                copy((end, &after), (from, &mut buffer));
                 transfer::write(disk, file, buffer, from, false).await.1?;
             }
         }
         Ok(())
     }
+}
+
+fn copy_run(run: &[Part], contents: &[u8], (from, buffer): (Position, &mut [u8])) {
+    let to = from.plus(buffer.len());
+    let first = run.partition_point(|part| part.span.end <= from);
+    for part in run[first..].iter().take_while(|part| part.span.start < to) {
+        copy((part.span.start, &contents[part.bytes.clone()]), (from, buffer));
+    }
+}
+
+/// Copies where two ranges of a file overlap.
+fn copy((at, bytes): (Position, &[u8]), (from, buffer): (Position, &mut [u8])) {
+    let target = buffer.get_mut(at.since(from) as usize..).unwrap_or_default();
+    let bytes = bytes.get(from.since(at) as usize..).unwrap_or_default();
+    let length = bytes.len().min(target.len());
+    target[..length].copy_from_slice(&bytes[..length]);
 }

@@ -12,7 +12,7 @@ use crate::outlined::{self, boxed};
 use crate::segment::checkpoint::Saved;
 use crate::segment::source::{SegmentSource, open_file};
 use futures_util::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
 use strandline_disk::{Disk, DiskError, Name, OpenFile, OperationKind, Position, transfer};
 
 /// How many segments are written concurrently.
@@ -65,6 +65,7 @@ pub async fn replay<D: Disk>(
                         config,
                         targets: &targets,
                         outcome: &mut outcome,
+                        contents: Vec::new(),
                         is_incomplete: false,
                         flush_failed: false,
                     };
@@ -106,52 +107,89 @@ struct Pass<'a, D> {
     config: &'a CheckedConfig,
     targets: &'a BTreeMap<Uid, Target>,
     outcome: &'a mut Replayed,
+    /// The bytes of the patches. Reusing one buffer saves most page faults.
+    contents: Vec<u8>,
     is_incomplete: bool,
     flush_failed: bool,
 }
 
-impl<D: Disk> Pass<'_, D> {
+/// What a pass has found for one segment.
+struct Found<'a> {
+    target: &'a Target,
+    end: Offset,
+    patch: Patch,
+}
+
+fn take_patches(found: &mut HashMap<Uid, Found<'_>>) -> BTreeMap<Uid, Patch> {
+    let mut patches = BTreeMap::new();
+    for (uid, found) in found {
+        if !found.patch.is_empty() {
+            patches.insert(*uid, std::mem::take(&mut found.patch));
+        }
+    }
+    patches
+}
+
+impl<'a, D: Disk> Pass<'a, D> {
+    /// The segment that an entry applies to, if any.
+    fn find<'m>(&self, found: &'m mut HashMap<Uid, Found<'a>>, entry: &Entry) -> Option<&'m mut Found<'a>> {
+        let applies = |target: &Target| target.accepts(entry) || sabotaged!(self.config, ReplayIgnoresTruncation);
+        match found.entry(entry.uid) {
+            hash_map::Entry::Occupied(known) => applies(known.get().target).then(|| known.into_mut()),
+            hash_map::Entry::Vacant(new) => {
+                let target = self.targets.get(&entry.uid).filter(|target| applies(target))?;
+                Some(new.insert(Found { target, end: Offset(0), patch: Patch::default() }))
+            }
+        }
+    }
+
     async fn run(&mut self, journal: &JournalFile) -> Result<(), DiskError> {
         let (mut scanner, JournalFile { file, header }) =
             (FrameScanner::new(self.disk, journal, journal.header.capacity), journal);
-        let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
+        let mut found = HashMap::new();
+        let mut buffered = 0;
+        let mut affected = BTreeSet::new();
         // The entries that are not applied yet, and whether their batches were left in the file.
         let (mut pending, mut defers) = (BTreeMap::<Uid, Vec<_>>::new(), false);
         let may_defer = self.targets.len() >= self.config.spill_from();
         while let Some(scanned) = scanner.next().await? {
             for (at, entry, data) in scanned.entries() {
-                let applies =
-                    |target: &&Target| target.accepts(&entry) || sabotaged!(self.config, ReplayIgnoresTruncation);
-                let Some(target) = self.targets.get(&entry.uid).filter(applies) else { continue };
+                let Some(Found { target, end, patch }) = self.find(&mut found, &entry) else { continue };
                 let is_corrupt = !scanned.is_intact && !entry.verifies(data, header.life);
                 // Everything before an entry is in the segment or in an earlier frame, so a gap there is damage.
-                let end = self.outcome.durable_ends.entry(entry.uid).or_default();
+
                 *end = entry.end.max(*end);
                 affected.extend(is_corrupt.then(|| format!(", with batches of log {}", target.id.log)));
                 if !data.is_empty() && may_defer {
                     pending.entry(entry.uid).or_default().push((at, entry));
                 }
                 if !data.is_empty() && !defers {
-                    patches.entry(entry.uid).or_default().add(header, target, (&entry, data), !is_corrupt);
+                    patch.add(&mut self.contents, header, target, (&entry, data), !is_corrupt);
                     buffered += Patch::bytes_of(&entry);
                 }
             }
             if buffered >= self.config.write_back_bytes() {
+                let patches = take_patches(&mut found);
                 // With many logs, defer the writes to the end. Otherwise each log would get a small write and a sync
                 // every time the buffer fills.
                 defers = patches.len() >= self.config.spill_from();
-                let patches = std::mem::take(&mut patches);
+
                 if !defers {
                     self.apply(patches).await?;
                     pending.clear();
                 }
+                self.contents.clear();
                 buffered = 0;
             }
+        }
+        for (uid, found) in &found {
+            let end = self.outcome.durable_ends.entry(*uid).or_default();
+            *end = found.end.max(*end);
         }
         if defers {
             self.apply_from(journal, pending).await?
         } else {
-            self.apply(patches).await?
+            self.apply(take_patches(&mut found)).await?
         }
         if let Some(position) = scanner.corrupt_at {
             let (path, logs) = (file.path(), String::from_iter(affected));
@@ -190,12 +228,19 @@ impl<D: Disk> Pass<'_, D> {
             }));
             let ranges = Vec::from_iter(group.iter().map(|(at, entry)| *at..at.plus(entry.length)));
             let mut patches = BTreeMap::<Uid, Patch>::new();
+            self.contents.clear();
             for ((_, entry), part) in group.iter().zip(extents::read_all(&source, &ranges).await) {
                 match part {
                     Ok(data) => {
                         let (target, is_intact) =
                             (&self.targets[&entry.uid], entry.verifies(&data, journal.header.life));
-                        patches.entry(entry.uid).or_default().add(&journal.header, target, (entry, &data), is_intact);
+                        patches.entry(entry.uid).or_default().add(
+                            &mut self.contents,
+                            &journal.header,
+                            target,
+                            (entry, &data),
+                            is_intact,
+                        );
                     }
                     Err(error) => self.fail(entry.uid, error),
                 }
@@ -209,11 +254,12 @@ impl<D: Disk> Pass<'_, D> {
         let (disk, targets, count) = (self.disk, self.targets, patches.len());
         patches.retain(|uid, _| !self.outcome.failed.contains_key(uid));
         self.is_incomplete |= patches.len() < count;
+        let contents = &self.contents;
         let writes = patches.into_iter().map(|(uid, patch)| async move {
             let write = async {
                 let file =
                     open_file(disk, &targets[&uid].id, targets[&uid].record.generation, OpenFile::Existing).await?;
-                patch.write(disk, &file).await?;
+                patch.write(contents, disk, &file).await?;
                 // The journal is reused after this.
                 transfer::sync(disk, &file).await
             };

@@ -113,17 +113,18 @@ impl JournalIndex {
     }
 
     /// Reads a segment's journalled batches. Also returns false if some have left the journal since the scan.
-    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Patch, bool), DiskError> {
+    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Vec<(Position, Vec<u8>)>, bool), DiskError> {
+        let mut contents = Vec::new();
         let (mut patch, mut is_current) = (Patch::default(), true);
         for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {
             if let (Some(JournalFile { file, header }), Some(target)) = (self.files.get(*file), self.targets.get(&uid))
             {
                 let data = SegmentSource::new(disk, file).read(*at..at.plus(entry.length)).await?;
                 let is_intact = entry.verifies(&data, header.life);
-                patch.add(header, target, (entry, &data), is_intact);
+                patch.add(&mut contents, header, target, (entry, &data), is_intact);
                 is_current &= is_intact;
             }
         }
-        Ok((patch, is_current))
+        Ok((patch.to_ranges(&contents), is_current))
     }
 }

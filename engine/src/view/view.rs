@@ -197,7 +197,7 @@ impl View {
             attempts = attempts.saturating_add(1);
         }
         let file = open_file(&self.disk, id, generation, OpenFile::ToRead).await?;
-        self.disk.set_overlay(file.path(), patch.0);
+        self.disk.set_overlay(file.path(), patch);
         Ok(file)
     }
 
