@@ -174,7 +174,8 @@ impl<D: Disk> Shard<D> {
                 Timer::Mark => writer.check_mark(core, segments, number),
                 Timer::Flush if core.logs[number].has_unflushed() => writer.request_flush(&mut core.logs, number),
                 Timer::Flush => {}
-                Timer::Linger | Timer::Throttle => core.logs.schedule(number),
+                Timer::Linger => core.logs.schedule(number),
+                Timer::Throttle => writer.retry_throttled(&mut core.logs, number),
                 Timer::Clean => segments.check_clean(core, number),
                 Timer::Age => {
                     if core.logs[number].health.is_resumable() {

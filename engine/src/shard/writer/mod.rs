@@ -176,6 +176,13 @@ impl Writer {
     pub fn forget(&mut self, number: LogNumber) {
         self.gatherer.remove(number);
         self.acceptor.forget(number);
+        self.throttle.space_queue.leave(number);
+    }
+
+    /// Lets a log check whether back-pressure still delays it.
+    pub fn retry_throttled(&mut self, logs: &mut LogTable, number: LogNumber) {
+        self.throttle.space_queue.leave(number);
+        logs.schedule(number);
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
@@ -187,6 +194,10 @@ impl Writer {
         }
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
+        while let Some(number) = self.throttle.space_queue.pop_released() {
+            logs.schedule(number);
+            cx.woken().set();
+        }
         self.write_back.pages.evict(logs, &mut self.spent);
         if !self.spent.is_empty() {
             cx.queue.payloads().give_back(self.spent.drain(..));

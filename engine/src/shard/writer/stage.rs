@@ -104,7 +104,7 @@ impl Writer {
         if log.segments.needs_reopen() {
             return segments.reopen(core, number);
         }
-        if throttle::must_wait(core, number) || lingers(core, number) {
+        if throttle::must_wait(core, &mut self.throttle.space_queue, number) || lingers(core, number) {
             return;
         }
         let Some(route) = self.take_slot(core, number, may_divert) else { return };

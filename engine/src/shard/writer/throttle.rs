@@ -8,6 +8,8 @@ use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogNumber};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_disk::Disk;
 
@@ -20,6 +22,37 @@ const POLL: Duration = Duration::from_millis(20);
 pub struct Throttle {
     unreported: usize,
     is_limited: bool,
+    pub space_queue: SpaceQueue,
+}
+
+/// The logs that wait for the disk to fall below its hard threshold. Only the first checks that, on a timer.
+#[derive(Default)]
+pub struct SpaceQueue {
+    first: Option<LogNumber>,
+    others: BTreeSet<LogNumber>,
+}
+
+impl SpaceQueue {
+    /// Returns whether this log has to do the checking.
+    fn join(&mut self, number: LogNumber) -> bool {
+        let is_first = *self.first.get_or_insert(number) == number;
+        if !is_first {
+            self.others.insert(number);
+        }
+        is_first
+    }
+
+    /// Removes a log that is deleted or about to be staged. It joins again if it still has to wait.
+    pub fn leave(&mut self, number: LogNumber) {
+        self.first.take_if(|first| *first == number);
+        self.others.remove(&number);
+    }
+
+    /// The next log to wake, once the first no longer waits.
+    #[inline]
+    pub fn pop_released(&mut self) -> Option<LogNumber> {
+        if self.first.is_some() { None } else { self.others.pop_first() }
+    }
 }
 
 impl Throttle {
@@ -48,15 +81,21 @@ pub fn lacks_space<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
     least == marks.hard || free < least
 }
 
-/// Whether the log's next append cannot be staged now. It is then either rejected or tried again by a timer.
+/// Whether the log's next append cannot be staged now. It is then either rejected or scheduled again later.
 #[inline]
-pub fn must_wait<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
+pub fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: LogNumber) -> bool {
     let log = &core.logs[number];
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;
     if first.awaits_space && lacks_space(&core.cx, log) {
-        let error = almost_full(&core.cx, log);
-        wait_for_space(core, number, &error);
+        // A log that frees space has a threshold of its own.
+        let checks_itself = log.shared.access.frees_space.load(Ordering::Relaxed);
+        if !expects_space(&core.cx) {
+            let error = almost_full(&core.cx, log);
+            core.reject_queued(number, &error);
+        } else if checks_itself || queue.join(number) {
+            core.cx.set_timer(number, Timer::Throttle, POLL);
+        }
         return true;
     }
     if first.start_ns <= now_ns || core.cx.is_closing() {
@@ -99,4 +138,23 @@ pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
 pub fn almost_full<D>(cx: &Context<D>, log: &Log<Admitted>) -> AppendError {
     let Pressure { free, marks, .. } = cx.common.services.gauge.read();
     AppendError::DiskAlmostFull { log: log.id.clone(), free, mark: marks.hard }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_log_checks_for_space_however_many_wait() {
+        for logs in [100, 1_000] {
+            let mut queue = SpaceQueue::default();
+            assert_eq!((0..logs).filter(|log| queue.join(LogNumber(*log))).count(), 1);
+            queue.leave(LogNumber(0));
+            assert!(queue.join(LogNumber(0)));
+            queue.leave(LogNumber(1));
+            assert_eq!(queue.pop_released(), None);
+            queue.leave(LogNumber(0));
+            assert!(std::iter::from_fn(|| queue.pop_released()).eq((2..logs).map(LogNumber)));
+        }
+    }
 }
