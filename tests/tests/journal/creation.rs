@@ -2,6 +2,8 @@
 
 use crate::fixture::*;
 use strandline::Config;
+use strandline_disk::OperationKind;
+use strandline_disk::sim::{FaultEffect, Times};
 
 fn store() -> Sim {
     Sim::new(large_journal(Config { shards: 1, logs_max: 300, ..config() }), 0)
@@ -43,4 +45,18 @@ fn appends_keep_their_order_among_hundreds_of_logs() {
     sim.commit(&Vec::from_iter((0..29).map(|index| index % 3 * 100)), 3);
     assert_eq!(sim.logs[0].latest().0, 30);
     sim.assert_durable();
+}
+
+#[test]
+fn logs_that_fill_together_grow_few_files_ahead_of_need() {
+    let mut sim = Sim::new(large_journal(Config { shards: 1, descriptors_max: Some(1_024), ..config() }), 60);
+    sim.commit(&Vec::from_iter(0..60), 1);
+    sim.world.keep_trace(true);
+    inject(&sim.world, OperationKind::Allocate, "s0/data.0", FaultEffect::Delay(1_000_000), Times::Forever);
+    for log in 0..60 {
+        for _ in 0..6 {
+            sim.append(log, 16_000).expect("it fits the first allocation");
+        }
+    }
+    assert_eq!(traced(&sim.world, &["start", "Allocate", "s0/data.0"]), 32);
 }

@@ -23,6 +23,8 @@ const SHARE_BYTES_MIN: u64 = 32 << 10;
 const RELEASE_INTERVAL_NS: u64 = 1_000_000_000;
 
 const RELEASED_PER_TURN: usize = 512;
+/// No file grows ahead of need beside this many others, since an append that has to wait would queue behind them all.
+const GROWING_AHEAD_MAX: usize = 32;
 
 impl Segments {
     /// Makes sure that `length` more bytes of the active segment are allocated.
@@ -55,6 +57,7 @@ impl Segments {
         if let (Some(active), Growth::None) = (segments.active(), segments.growth())
             && active.allocated() < active.size
             && is_nearly_used(active)
+            && self.growing.get() < GROWING_AHEAD_MAX
             && active.allocated().saturating_sub(active.staged_end().0)
                 < active
                     .staggered(preallocation::headroom(&core.logs[number], core.logs.len()).min(active.last_step()) / 2)
@@ -77,6 +80,7 @@ impl Segments {
         let from = allocated.min(active.staged_end().block_floor(BLOCK).0);
         let file = file_cache::open_active(&env, active);
         segments.set_growth(Growth::Running);
+        self.growing.update(|count| count + 1);
         let grow = async move {
             let (file, services) = (file.await?, &env.common.services);
             services.note_space_use(false);
@@ -138,6 +142,7 @@ impl Segments {
             // First, so that nothing is staged into the space that is being freed.
             log.segments.set_allocated(file.uid, bytes);
             log.segments.set_growth(Growth::Running);
+            self.growing.update(|count| count + 1);
             self.spawn(core, number, async move {
                 let release = async {
                     let _permit = env.descriptors.reserve(1).await?;
@@ -162,6 +167,7 @@ impl Segments {
     ) {
         let segments = &mut core.logs[number].segments;
         segments.set_growth(Growth::None);
+        self.growing.update(|count| count - 1);
         match (segments.active_mut().filter(|active| active.uid == uid), result) {
             (_, Ok(bytes)) => segments.set_allocated(uid, bytes),
             (Some(active), Err(error)) => {

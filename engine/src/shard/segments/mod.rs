@@ -74,6 +74,8 @@ pub struct Segments {
     failed_edits: Vec<DiskError>,
     /// How many next segments are being prepared.
     preparing: Cell<usize>,
+    /// How many allocations are being changed.
+    growing: Cell<usize>,
     /// The earliest time for freeing unused allocation again.
     release_after_ns: u64,
     /// The slots that this has yet to visit.
