@@ -154,6 +154,9 @@ impl CheckedConfig {
         let segment_bytes = options.segment_bytes.unwrap_or(self.segment_bytes);
         let segment_max_age = options.segment_max_age.unwrap_or(self.segment_max_age);
         in_range("begins_at", options.begins_at.0, 0, OFFSET_MAX.0)?;
+        if segment_bytes == self.segment_bytes && segment_max_age == self.segment_max_age {
+            return Ok(());
+        }
         Config { segment_bytes, segment_max_age, ..self.0.clone() }.check().map(drop)
     }
 

@@ -70,6 +70,7 @@ impl SegmentMap {
             (chunk, Err(index))
                 if self.chunks.get(chunk).is_none_or(|full| index >= full.len().max(CHUNK_SEGMENTS)) =>
             {
+                self.chunks.reserve_exact(1);
                 self.chunks.insert(self.chunks.len().min(chunk + 1), Arc::new(vec![(seq, record)]));
             }
             (chunk, Err(index)) => Arc::make_mut(&mut self.chunks[chunk]).insert(index, (seq, record)),

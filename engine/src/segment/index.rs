@@ -113,6 +113,10 @@ impl SegmentIndex {
             if self.entries().len() >= self.entries_max {
                 self.thin(self.entries_max - 1);
             }
+            if self.entries().is_empty() {
+                // Among very many logs, most never need a second.
+                self.index.entries_mut().reserve_exact(1);
+            }
             self.index.entries_mut().push(entry);
             self.update_next_entry();
         }
