@@ -149,7 +149,7 @@ impl Log {
     }
 
     /// Like [`Log::append_batch`], but returns at a weaker `level`. The records become durable, and only then readable,
-    /// within [`Config::flush_interval`](crate::Config::flush_interval). A crash before that may lose them.
+    /// within [`Config::flush_interval`](crate::Config::flush_interval). A crash or a full disk before that may lose them.
     ///
     /// ```
     /// # use strandline_embed::{Level, Record, Strandline};

@@ -157,11 +157,11 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_o
     logs.iter().for_each(|log| drop(log.seal().wait().expect("sealed")));
     let mut sweep = TierSweep::new(SharedClock::of(&broker.store));
     let mut evicted = 0;
-// A pass skips the segment that is being shrunk.
-crate::operating::until(|| {
-evicted += sweep.pass(&broker.store, read_of(&broker.store), &Default::default()).expect("a pass").evicted;
-evicted == 40
-});
+    // A pass skips the segment that is being shrunk.
+    crate::operating::until(|| {
+        evicted += sweep.pass(&broker.store, read_of(&broker.store), &Default::default()).expect("a pass").evicted;
+        evicted == 40
+    });
 
     let hung = bucket.gate.blocking_write();
     bucket.reads.store(0, Relaxed);
