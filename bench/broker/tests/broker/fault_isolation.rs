@@ -214,7 +214,9 @@ fn healthy_partitions_keep_working_in_every_state_of_another_drive() {
     use DriveFault::{Full, Hung, Offline, ReadOnly, Replaced};
     std::thread::scope(|scope| {
         for fault in [Offline, Hung, Full, ReadOnly, Replaced] {
-            scope.spawn(move || healthy_partitions_keep_working(fault));
+            // A skip is reported under the thread's name.
+            let thread = std::thread::Builder::new().name(std::thread::current().name().expect("a test").to_owned());
+            thread.spawn_scoped(scope, move || healthy_partitions_keep_working(fault)).expect("a thread");
         }
     });
 }
