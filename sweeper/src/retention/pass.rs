@@ -195,7 +195,7 @@ impl Sweep {
             rolled.retain(|segment| failures.iter().all(|failure| failure.segment != *segment));
         }
         let cuts = if limits.dry_run { Vec::new() } else { shorten::choose(listed, &mut kept) };
-        let timers = changed_timers(&kept);
+        let mut timers = changed_timers(&kept);
         let mut plan = kept.plan(&now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
         let mut report = Report {
@@ -226,16 +226,10 @@ impl Sweep {
         self.rewrites.start(listed, &kept.infos, cap, &mut report);
         shorten::apply(store, &cuts, deadline);
         let changed = listed.changed_topics();
-        roll_all(
-            store,
-            roll.into_iter().map(|(segment, _)| segment).filter(|due| !changed.contains(&due.log.topic)),
-            &mut report,
-        );
-        set_timers(
-            store,
-            timers.into_iter().filter(|timer| !changed.contains(&timer.log.topic)).collect(),
-            &mut report,
-        );
+        let rolls = roll.into_iter().map(|(segment, _)| segment).filter(|due| !changed.contains(&due.log.topic));
+        roll_all(store, rolls, &mut report);
+        timers.retain(|timer| !changed.contains(&timer.log.topic));
+        set_timers(store, timers, &mut report);
         report.removal = store.counters().removal;
         Ok(report)
     }
