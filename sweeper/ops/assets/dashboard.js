@@ -185,7 +185,7 @@ function latencyChart() {
   const at = SVG("line", { class: "at", y1: top, y2: height - bottom, visibility: "hidden" });
   svg.append(at);
   const read = (beat) => {
-    $("reading").textContent = `${clock(beat.at_ms)}: ${beat.commits.toLocaleString()} commits, p50 ${latency(beat.p50_us)}, p99 ${latency(beat.p99_us)}, ${bytes(beat.appended_bytes)}`;
+    $("reading").textContent = `${clock(beat.at_ms)}: ${count(beat.commits, "commit")}, p50 ${latency(beat.p50_us)}, p99 ${latency(beat.p99_us)}, ${bytes(beat.appended_bytes)}`;
   };
   read(last);
   svg.onpointermove = (event) => {
@@ -446,7 +446,7 @@ function health() {
     store.room.stage === "hard" ? "appends are rejected" : null,
     store.damaged ? "corruption detected: run `strandline verify`" : null,
     store.budget.exceeded_by ? `latency budget exceeded by ${store.budget.exceeded_by}` : null,
-    failed ? `${count(failed, "topic")} with failed logs` : null,
+    failed ? `${count(failed, "topic")} with failed partitions` : null,
     unhealthy.length ? `unhealthy: ${unhealthy.join(", ")}` : null,
   ].filter(Boolean);
 

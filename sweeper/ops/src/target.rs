@@ -1,7 +1,7 @@
 //! What `--root` names. It is resolved once for each command, and nothing else is used in its place.
 
 use crate::backups::NodeBackup;
-use crate::cli::Cli;
+use crate::cli::{Cli, Command};
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::store_handle::check_store;
@@ -171,10 +171,19 @@ impl Target {
         }
     }
 
-    /// The directory of a partition, if the node has a layout that lists it.
-    pub fn path_of(&self, topic: &strandline::Topic, partition: u32) -> Option<&Path> {
+    /// The drive of a partition, if the node has a layout that lists it.
+    pub fn drive_of(&self, topic: &strandline::Topic, partition: u32) -> Option<&DriveRoot> {
         let (Target::Drive { node, .. } | Target::Node(node)) = self else { return None };
-        node.layout.as_ref()?.paths_of(topic).get(&partition).copied()
+        let path = *node.layout.as_ref()?.paths_of(topic).get(&partition)?;
+        node.drives.iter().find(|drive| drive.path == path)
+    }
+
+    /// Fails for a node's backup, whose directory has no files of a store.
+    pub fn refuse_node_backup(&self, cli: &Cli) -> Result<(), OpsError> {
+        let Target::NodeBackup(_) = self else { return Ok(()) };
+        let message =
+            format!("{} is a backup of a node: pass one of its directories drive-N with --root", cli.root()?.display());
+        Err(OpsError::new(Exit::Usage, "no_store", message))
     }
 
     /// Points `--root` at a drive that serves requests about the whole node: one with a server if the node is running,
@@ -198,7 +207,11 @@ pub(crate) fn for_node(cli: &Cli) -> Result<Cli, OpsError> {
     if cli.root.as_deref().is_some_and(|root| Discovery::is_drive(root) && Client::find(root).is_some()) {
         return Ok(cli.clone());
     }
-    Ok(Target::resolve(cli)?.for_node(cli))
+    let target = Target::resolve(cli)?;
+    if matches!(cli.command, Command::Ls(_) | Command::Policy(_)) {
+        target.refuse_node_backup(cli)?;
+    }
+    Ok(target.for_node(cli))
 }
 
 pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {

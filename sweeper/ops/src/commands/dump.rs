@@ -70,7 +70,7 @@ impl Dump {
         let view = crate::offline_inventory::view_of_records(cli)?;
         let mut output = Output { as_json: cli.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
         if self.follow {
-            super::follow::run(self, cli.root()?, &view, &mut output)?;
+            super::follow::run(self, cli, view, &mut output)?;
         } else {
             let (segments, start) = self.segments(&view)?;
             self.print(&view, &segments, self.from.max(start.0), &mut output)?;

@@ -1,14 +1,16 @@
 //! `dump --follow`: polls the running store through its admin socket, or else its files.
 
 use super::dump::{Dump, Output};
+use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{Operation, ReadRecords, RecordsRead, no_such_topic};
 use crate::error::OpsError;
+use crate::offline_inventory::view_of_records;
 use crate::store_handle::StoreHandle;
+use crate::target::{Target, at};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::path::Path;
 use std::time::Duration;
 use strandline::view::{ListedLog, SegmentItem, View};
 
@@ -17,8 +19,13 @@ const SOCKET_INTERVAL: Duration = Duration::from_millis(200);
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the record limit is reached, standard output is closed or the topic is deleted.
-pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) -> Result<(), OpsError> {
-    logs(dump, view)?;
+pub(super) fn run(dump: &Dump, cli: &Cli, view: View, output: &mut Output) -> Result<(), OpsError> {
+    let root = cli.root()?;
+    let mut views = vec![view];
+    logs(dump, &views)?;
+    if dump.range.is_none() {
+        views.extend(other_drives(cli)?);
+    }
     let (mut next, mut from) = (BTreeMap::new(), (!dump.from_end).then_some(dump.from));
     let mut followed = None;
     while output.left > 0 {
@@ -44,7 +51,7 @@ pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) ->
             pause
         } else {
             // Reading the files also skips corruption, and works while the server restarts.
-            for log in logs(dump, view)? {
+            for (view, log) in logs(dump, &views)? {
                 let reached = match next.get(&log.id.range.get()).copied().or(from) {
                     Some(from) if output.left > 0 => dump.print(view, &log.segments, from.max(log.start.0), output)?,
                     Some(from) => from,
@@ -63,10 +70,26 @@ pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) ->
     Ok(())
 }
 
-fn logs(dump: &Dump, view: &View) -> Result<Vec<ListedLog>, OpsError> {
-    Some(dump.logs(&view.read()?.logs, dump.range)?)
-        .filter(|logs| !logs.is_empty())
-        .ok_or_else(|| no_such_topic(&dump.what))
+/// The files of the node's other drives.
+fn other_drives(cli: &Cli) -> Result<Vec<View>, OpsError> {
+    let mut views = Vec::new();
+    if let Target::Drive { number, node } = Target::resolve(cli)? {
+        for drive in node.drives.iter().filter(|drive| drive.number != number) {
+            match drive.require() {
+                Ok(path) => views.push(view_of_records(&at(cli, path))?),
+                Err(error) => eprintln!("warning: {error}"),
+            }
+        }
+    }
+    Ok(views)
+}
+
+fn logs<'a>(dump: &Dump, views: &'a [View]) -> Result<Vec<(&'a View, ListedLog)>, OpsError> {
+    let mut logs = Vec::new();
+    for view in views {
+        logs.extend(dump.logs(&view.read()?.logs, dump.range)?.into_iter().map(|log| (view, log)));
+    }
+    if logs.is_empty() { Err(no_such_topic(&dump.what)) } else { Ok(logs) }
 }
 
 fn end(view: &View, log: &ListedLog) -> Result<u64, OpsError> {

@@ -166,6 +166,12 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             cli if all_drives && scope::is_per_drive(&cli.command) => {
                 scope::on_all(cli, &Target::covering(cli, true)?, run_at_root)
             }
+            cli @ Cli { command: Command::Ls(_) | Command::Dump(_), .. } if all_drives => {
+                if let Target::NodeBackup(_) | Target::Detached(_) = Target::covering(cli, true)? {
+                    eprintln!("In a backup or a copy, this command covers only the drive at --root.");
+                }
+                run(cli)
+            }
             cli => run(cli),
         },
     }

@@ -64,17 +64,18 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
 /// Points `--root` at the drive that has the partition or segment.
 fn for_dump(cli: &Cli, dump: &super::dump::Dump) -> Result<Cli, OpsError> {
     let target = Target::resolve(cli)?;
+    target.refuse_node_backup(cli)?;
     if let Ok(topic) = desk::topic(&dump.what)
-        && let Some(path) = target.path_of(&topic, dump.range.unwrap_or(0))
+        && let Some(drive) = target.drive_of(&topic, dump.range.unwrap_or(0))
     {
-        return Ok(at(cli, path));
+        return Ok(at(cli, drive.require()?));
     }
     let cli = if matches!(target, Target::Node(_)) { target.for_node(cli) } else { cli.clone() };
     if let Ok(segment) = desk::segment(&dump.what)
         && !cli.root()?.join(&dump.what).exists()
-        && let Some(path) = target.path_of(&segment.log.topic, segment.log.range.get())
+        && let Some(drive) = target.drive_of(&segment.log.topic, segment.log.range.get())
     {
-        return Ok(at(&cli, path));
+        return Ok(at(&cli, drive.require()?));
     }
     Ok(cli)
 }

@@ -158,3 +158,25 @@ fn no_command_uses_an_unfinished_restore() {
         assert_eq!(host.cli("a", &Vec::from_iter(line.split(' '))).code, 2, "{command}");
     }
 }
+
+#[test]
+fn dump_and_ls_cover_every_drive_or_name_what_they_lack() {
+    let (host, backup) = node_with_history();
+    let mut records = 0;
+    for partition in ["0", "1"] {
+        for line in host.succeed("a", &["--json", "dump", "t", "--partition", partition]).lines() {
+            let batch: serde_json::Value = serde_json::from_str(line).expect("JSON");
+            records += batch["records"].as_array().expect("records").len();
+        }
+    }
+    let followed = host.succeed("b", &["--json", "dump", "t", "--follow", "--limit", &records.to_string()]);
+    assert!(followed.contains("t-r0-s0") && followed.contains("t-r1-s0"), "{followed}");
+    for command in ["ls", "dump"] {
+        assert_output(host.cli(&backup, &[command, "t"]), 2, "drive-N");
+        let output = host.cli(&format!("{backup}/drive-0"), &[command, "t", "--all-drives"]);
+        assert!(output.code == 0 && output.err.contains("only the drive"), "{}", output.err);
+    }
+    host.lose("b");
+    assert_output(host.cli("a", &["dump", "t", "--partition=1"]), 5, "drive 1 is offline");
+    assert_output(host.cli("a", &["dump", "t-r1-s0"]), 5, "drive 1 is offline");
+}
