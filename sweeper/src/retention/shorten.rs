@@ -59,7 +59,12 @@ async fn choose_in(listed: Listed<'_>, kept: &mut KeptLog, info: &LogInfo) -> Op
     if !is_local || kept.pins.iter().any(|pin| pin.from < segment.end) {
         return None;
     }
-    let log = listed.find(&kept.id).await.ok()??;
+    let Ok(found) = listed.find(&kept.id).await else {
+        // The next pass tries again, so this one must not expire it whole.
+        kept.segments[index].byte_size = limit - newer;
+        return None;
+    };
+    let log = found?;
     // Aim for three quarters of the limit. If batches are under a quarter of it, at least half of it remains.
     let start = tail_start(&log, &segment, limit - limit / 4 - newer).await;
     let is_same = |now: &strandline::SegmentInfo| now.seq == segment.seq && now.byte_size == segment.byte_size;
@@ -68,6 +73,8 @@ async fn choose_in(listed: Listed<'_>, kept: &mut KeptLog, info: &LogInfo) -> Op
         _ if !log.stats().await.is_ok_and(|now| now.segments.iter().any(is_same)) => segment.base,
         Ok(start) if start < segment.end => start,
         Err(error) if error.is_retryable() => segment.base,
+        // The log was trimmed during the search.
+        Err(ReadError::OutOfRange { .. }) => segment.base,
         _ => return None,
     };
     kept.segments[index].byte_size = limit - newer;
