@@ -3,6 +3,7 @@
 //! file.
 
 use super::page::{Page, PagePool, PageRead, PageWriter};
+use super::pipeline::push_sparingly;
 use super::spilled::{Extent, Spilled};
 use super::tail_cache::TailCache;
 use crate::batch::StoredBatch;
@@ -18,6 +19,8 @@ use strandline_disk::{BLOCK, File, Position};
 const PAGE_FRACTION: usize = 3;
 const PAGE_BYTES_MAX: usize = 64 << 10;
 const SMALL_PAGE_BYTES_MAX: usize = 8 << 10;
+/// Up to this size, a full page is replaced by a larger one, since a second page would be mostly overhead.
+const REPLACED_BYTES_MAX: usize = 1 << 10;
 
 /// The LSN of a backlog that is spilled entirely, and so needs no frame of the journal.
 pub const NO_LSN: u64 = u64::MAX;
@@ -37,7 +40,7 @@ pub struct Backlog {
     /// header block. `None` if they must be read back from the segment.
     prefix: Option<Vec<u8>>,
     prefix_bytes: u16,
-    spilled: Option<Spilled>,
+    spilled: Option<Box<Spilled>>,
     /// The start of the part in memory. The first page may begin before this.
     start: Cursor,
     pages: VecDeque<Page>,
@@ -82,7 +85,7 @@ impl Backlog {
     }
 
     pub fn spilled(&self) -> Option<&Spilled> {
-        self.spilled.as_ref()
+        self.spilled.as_deref()
     }
 
     /// The oldest journal frame that it needs, or [`NO_LSN`].
@@ -132,7 +135,10 @@ impl Backlog {
         }
         (self.bytes, self.resident) = (self.bytes + entry.len(), self.resident + entry.len());
         let before = self.memory;
-        self.writer.take_if(|writer| writer.remaining() < entry.len());
+        let is_full = self.writer.take_if(|writer| writer.remaining() < entry.len()).is_some();
+        if is_full && tail.is_none() && !self.is_in_tail_cache {
+            self.enlarge_small_page(entry.len(), pool);
+        }
         let writer = self.writer.get_or_insert_with(|| {
             let is_mark = entry.len() == HEADER_BYTES;
             let least = if is_mark { 0 } else { self.page_bytes_min.into() };
@@ -142,7 +148,7 @@ impl Backlog {
             self.memory += page.memory();
             self.is_in_tail_cache = false;
             self.pages.back_mut().into_iter().for_each(|last| last.closed_at = pool.clock);
-            self.pages.push_back(page);
+            push_sparingly(&mut self.pages, page);
             writer
         });
         writer.append(entry);
@@ -151,6 +157,20 @@ impl Backlog {
             self.is_in_tail_cache = true;
         }
         self.memory - before
+    }
+
+    /// Makes room for `more` bytes in the last page if it is small. No image or tail cache may list that page.
+    fn enlarge_small_page(&mut self, more: usize, pool: &mut PagePool) {
+        let Some(last) = self.pages.back_mut() else { return };
+        let bytes = last.bytes.as_slice();
+        if bytes.len() + more > REPLACED_BYTES_MAX {
+            return;
+        }
+        let (page, mut writer) = pool.take(last.start, bytes.len() + more);
+        writer.append(bytes);
+        self.writer = Some(writer);
+        self.memory += page.memory() - last.memory();
+        pool.put(std::mem::replace(last, page));
     }
 
     pub fn into_pages(self) -> VecDeque<Page> {
@@ -206,8 +226,10 @@ impl Backlog {
         free: impl FnMut(Page),
     ) {
         let extent = Extent { start: Cursor { lsn, ..self.start }, end, at, length: image.bytes() };
-        let extents =
-            &mut self.spilled.get_or_insert_with(|| Spilled { file: file.clone(), extents: Vec::new() }).extents;
+        let extents = &mut self
+            .spilled
+            .get_or_insert_with(|| Box::new(Spilled { file: file.clone(), extents: Vec::new() }))
+            .extents;
         extents.reserve_exact(4 - extents.len() % 4);
         extents.push(extent);
         // Unlike a header, a partly filled block is durable in the segment already.
@@ -312,6 +334,26 @@ mod tests {
     use super::*;
     use crate::format::checksum::crc32c;
     use crate::format::segment::DATA_START;
+
+    #[test]
+    fn a_few_small_entries_share_one_page_unless_the_tail_cache_lists_it() {
+        for (tail, expected_pages) in [(None, 1), (Some(&TailCache::default()), 3)] {
+            let mut backlog = Backlog::default();
+            let mut pool = PagePool::new(1 << 20);
+            let mut memory = 0;
+            backlog.begin(Uid(9), Cursor::default(), Vec::new());
+            let entries = [[1; 240], [2; 240], [3; 240]];
+            for entry in &entries {
+                let start = Cursor { position: Position(backlog.bytes() as u64), ..Cursor::default() };
+                memory += backlog.push(start, entry, &mut pool, tail);
+            }
+            let mut bytes = [0; 720];
+            backlog.image(None).copy_to(Position(0), &mut bytes);
+            assert_eq!(bytes, entries.as_flattened());
+            assert_eq!(backlog.pages.len(), expected_pages);
+            assert_eq!(backlog.pages.iter().map(Page::memory).sum::<usize>(), memory);
+        }
+    }
 
     /// Random pushes and partial write-backs, against the bytes of the whole file.
     #[test]

@@ -434,7 +434,7 @@ impl<A> Pipeline<A> {
 
 /// Starts a queue with one slot instead of four: among thousands of logs, few ever need a second.
 #[inline]
-fn push_sparingly<T>(queue: &mut VecDeque<T>, item: T) {
+pub(super) fn push_sparingly<T>(queue: &mut VecDeque<T>, item: T) {
     if queue.capacity() == 0 {
         queue.reserve_exact(1);
     }
