@@ -9,7 +9,7 @@ pub struct Health {
     failure: Option<Box<Latch>>,
     resumable: bool,
     retry_at_ns: u64,
-    uncleared: Option<Cut>,
+    uncleared: Option<Box<Cut>>,
     unreadable: bool,
 }
 
@@ -35,7 +35,7 @@ impl Health {
 
     /// A durable truncation whose dropped bytes are still in the active segment.
     pub fn uncleared(&self) -> Option<Cut> {
-        self.uncleared
+        self.uncleared.as_deref().copied()
     }
 
     /// Keeps the first failure. The log can resume only if all its failures were `transient`.
@@ -50,7 +50,7 @@ impl Health {
     }
 
     pub fn set_uncleared(&mut self, cut: Cut) {
-        self.uncleared = Some(cut);
+        self.uncleared = Some(Box::new(cut));
     }
 
     /// Makes the current failure last until the store is reopened.

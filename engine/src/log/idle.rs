@@ -10,7 +10,6 @@ use super::successor::Successor;
 use crate::format::manifest::Edit;
 use crate::segment::active::Active;
 use crate::segment::closed::Closed;
-use crate::segment::unopened::Unopened;
 use strandline_disk::File;
 
 impl<A> Log<A> {
@@ -76,8 +75,8 @@ impl<A> Log<A> {
         {
             let (seq, end_position, last_store_time_ms) =
                 (active.id.seq, active.durable_end(), self.appends.last_store_time_ms());
-            let (file, closed) = (Unopened::from(&active), Closed::from_active(active, self.appends.durable_end()));
-            self.segments.push_idle(closed, IdleSegment { seq, end_position, last_store_time_ms, file });
+            let closed = Closed::from_active(active, self.appends.durable_end());
+            self.segments.push_idle(closed, IdleSegment { seq, end_position, last_store_time_ms });
             self.appends.shrink_to_fit();
         }
     }
@@ -89,7 +88,7 @@ impl<A> Log<A> {
         }
         let active = self.active_in_manifest().map(|active| (active.id.clone(), active.durable_end()));
         let (segment, end_position) =
-            active.or(self.segments.idle().map(|idle| (idle.file.id.clone(), idle.end_position)))?;
+            active.or(self.segments.idle().map(|idle| (self.segment_id(idle.seq), idle.end_position)))?;
         Some(Edit::Clean {
             segment,
             end: self.appends.end(),
@@ -103,6 +102,7 @@ impl<A> Log<A> {
 mod tests {
     use super::*;
     use crate::id::{Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
+    use crate::segment::unopened::Unopened;
     use strandline_disk::{DiskError, Errno, OperationKind, Position};
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
             prewritten: true,
         };
         let closed = Closed::empty(&file, Offset(0), 0);
-        log.segments.push_idle(closed, IdleSegment { seq, end_position: Position(8_192), last_store_time_ms: 1, file });
+        log.segments.push_idle(closed, IdleSegment { seq, end_position: Position(8_192), last_store_time_ms: 1 });
         log.appends.reset_to(Offset(3));
         assert!(log.needs_reopen_for_mark());
         log.segments.set_reopening(true);

@@ -8,7 +8,7 @@ pub struct Meta {
     start: Offset,
     epoch: Epoch,
     fence: Option<Offset>,
-    cleaned: Option<Cleaned>,
+    cleaned: Option<Box<Cleaned>>,
     truncated_since_cleaned: Option<Offset>,
     deleted: bool,
     /// Set while its deletion is being committed. Its backlog is not written back meanwhile.
@@ -21,7 +21,7 @@ pub struct Meta {
 
 impl Meta {
     pub fn new(start: Offset, epoch: Epoch, fence: Option<Offset>, cleaned: Option<Cleaned>) -> Meta {
-        Meta { start, epoch, fence, cleaned, ..Meta::default() }
+        Meta { start, epoch, fence, cleaned: cleaned.map(Box::new), ..Meta::default() }
     }
 
     /// The first readable offset.
@@ -41,7 +41,7 @@ impl Meta {
 
     /// Compaction progress.
     pub fn cleaned(&self) -> Option<Cleaned> {
-        self.cleaned
+        self.cleaned.as_deref().copied()
     }
 
     /// The lowest truncation point since compaction progress was last recorded.
@@ -58,7 +58,8 @@ impl Meta {
     }
 
     pub fn set_cleaned(&mut self, cleaned: Cleaned) {
-        (self.cleaned, self.truncated_since_cleaned) = (Some(cleaned), None);
+        self.cleaned = Some(Box::new(cleaned));
+        self.truncated_since_cleaned = None;
     }
 
     /// Notes that the log may now have offset gaps.
@@ -73,7 +74,9 @@ impl Meta {
     pub(super) fn truncate(&mut self, Cut { end, epoch }: Cut) {
         self.epoch = epoch;
         self.saved_watermark = None;
-        self.cleaned = self.cleaned.map(|cleaned| cleaned.below(end));
+        if let Some(cleaned) = &mut self.cleaned {
+            **cleaned = cleaned.below(end);
+        }
         self.truncated_since_cleaned = Some(self.truncated_since_cleaned.map_or(end, |cut| cut.min(end)));
     }
 

@@ -4,7 +4,6 @@
 use crate::id::{Seq, Uid};
 use crate::segment::active::Active;
 use crate::segment::closed::Closed;
-use crate::segment::unopened::Unopened;
 use std::collections::VecDeque;
 use strandline_disk::{DiskError, Position};
 
@@ -16,7 +15,6 @@ pub struct IdleSegment {
     pub end_position: Position,
     /// The store time of its last batch in ms, or 0.
     pub last_store_time_ms: u64,
-    pub file: Unopened,
 }
 
 /// The state of changing the active segment's allocation.
@@ -183,8 +181,8 @@ impl SegmentList {
     pub fn remove(&mut self, files: impl IntoIterator<Item = (Seq, Uid)>) {
         for (seq, uid) in files {
             self.active.take_if(|active| active.uid == uid);
-            self.idle.take_if(|idle| idle.file.uid == uid);
             if let Some(index) = self.index_of(seq).filter(|index| self.closed[*index].uid == uid) {
+                self.idle.take_if(|idle| idle.seq == seq);
                 self.closed.remove(index);
             }
         }

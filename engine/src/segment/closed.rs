@@ -129,6 +129,12 @@ impl Closed {
         Closed { end, logical_bytes, allocated, latest, known: Some(Rc::new(known)), ..empty }
     }
 
+    #[must_use]
+    pub fn file(&self) -> Unopened {
+        let Closed { uid, generation, size, look_ahead, prewritten, .. } = *self;
+        Unopened { id: self.id.clone(), uid, generation, size, look_ahead, prewritten }
+    }
+
     /// The position of the first known corruption.
     #[must_use]
     pub fn first_damage(&self) -> Option<Position> {

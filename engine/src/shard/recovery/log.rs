@@ -337,8 +337,7 @@ pub fn idle_segment(id: &SegmentId, record: &SegmentRecord, of_log: &LogRecord) 
     let latest = Latest { store_ms: Some(last_store_time_ms), client_ms: None };
     let logical_bytes = end_position.since(DATA_START);
     let closed = Closed { end, latest, logical_bytes, ..closed(id, record, record.opening()?) };
-    let file = unopened(id, record);
-    Some((closed, IdleSegment { seq, end_position, last_store_time_ms, file }))
+    Some((closed, IdleSegment { seq, end_position, last_store_time_ms }))
 }
 
 /// A segment whose end is not known yet.

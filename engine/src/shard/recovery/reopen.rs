@@ -42,7 +42,8 @@ pub async fn reopen_segment<D: Disk>(
     entries_max: usize,
     life: Option<Life>,
 ) -> Result<Reopened, DiskError> {
-    let (prepared, end) = (idle.file.open(disk).await?, idle.end_position);
+    let prepared = closed.file().open(disk).await?;
+    let end = idle.end_position;
     let source = SegmentSource::new(disk, &prepared.file);
     let resume = |prepared, state| Reopened::Active {
         active: Box::new(Active::resume(prepared, closed.base, closed.opened_at_ms, state)),

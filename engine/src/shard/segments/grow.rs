@@ -131,7 +131,7 @@ impl Segments {
                 .active_in_manifest()
                 .map(|active| (Unopened::from(active), active.staged_end(), active.allocated()));
             let idle = log.segments.idle().zip(log.segments.idle_entry());
-            let idle = idle.map(|(idle, closed)| (idle.file.clone(), idle.end_position, closed.allocated));
+            let idle = idle.map(|(idle, closed)| (closed.file(), idle.end_position, closed.allocated));
             let Some((file, end, allocated)) = active.or(idle).filter(|(file, ..)| !is_busy && !file.prewritten) else {
                 continue;
             };

@@ -171,7 +171,8 @@ impl Segments {
     pub fn release_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let Log { segments, next, gate, .. } = &mut core.logs[number];
         let usage = segments.active().map(|active| (active.staged_end(), active.size));
-        let usage = usage.or(segments.idle().map(|idle| (idle.end_position, idle.file.size)));
+        let usage =
+            usage.or(segments.idle().zip(segments.idle_entry()).map(|(idle, closed)| (idle.end_position, closed.size)));
         let has_space =
             usage.is_some_and(|(end, size)| end.0.saturating_mul(1000) / size.max(1) < NEEDED_SOON_PER_MILLE);
         let is_busy = gate.is_exclusive() || segments.is_reopening() || core.cx.is_closing();

@@ -311,7 +311,7 @@ impl Journal {
             let log = &logs[logs.number_in(slot)];
             let end = log.appends.durable_end();
             let active = log.active_in_manifest().map(|active| active.uid);
-            if let Some(uid) = active.or_else(|| Some(log.segments.idle()?.file.uid)) {
+            if let Some(uid) = active.or_else(|| Some(log.segments.idle_entry()?.uid)) {
                 self.open.builder.push(Entry { uid, position: DATA_START, length: 0, epoch: log.meta.epoch(), end });
             }
         }
