@@ -22,6 +22,7 @@ use std::sync::Arc;
 use strandline::PolicyName;
 use strandline::format::manifest::PolicyEdit;
 use strandline::outlined;
+use strandline::policy::Levels;
 use strandline::{LogId, Policies, RangeNumber, Topic};
 
 /// The most deleted partitions that are remembered.
@@ -192,6 +193,13 @@ impl Layout {
         policies::apply(&mut self.policies, [edit]);
     }
 
+    /// Enables the policy fields of a format. The level is not stored, since it follows from the drives.
+    pub fn raise_level(&mut self, fields: u32) {
+        if self.policies.levels.fields < fields {
+            Arc::make_mut(&mut self.policies).levels = Levels { fields, ..policies::LEVELS };
+        }
+    }
+
     pub fn apply(&mut self, change: &Change) {
         self.term = change.term;
         self.version = change.version;
@@ -208,9 +216,7 @@ impl Layout {
             old.iter().flat_map(|old| old.partitions.values()).for_each(|drive| self.counts[*drive] -= 1);
             record.iter().flat_map(|new| new.partitions.values()).for_each(|drive| self.counts[*drive] += 1);
         }
-        if self.policies.levels != policies::LEVELS {
-            Arc::make_mut(&mut self.policies).levels = policies::LEVELS;
-        }
+        self.raise_level(policies::LEVELS.fields);
         for edit in &change.policies {
             self.edit_policy(edit.clone());
         }

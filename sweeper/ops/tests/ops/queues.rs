@@ -11,12 +11,12 @@ use strandline_sweeper::decide::Caps;
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_testkit::mounted::Mounted;
 
-fn queue() -> Policy {
+pub fn queue() -> Policy {
     Policy::default().with_expires_consumed(true)
 }
 
 /// Appends two sealed segments of two records, and two more.
-fn fill(log: &Log) {
+pub fn fill(log: &Log) {
     for offset in 0..6 {
         log.append(offset.to_string()).expect("stored");
         if offset == 1 || offset == 3 {
@@ -26,7 +26,7 @@ fn fill(log: &Log) {
 }
 
 /// The starts of the logs after a pass on each drive.
-fn starts(node: &Strandline, logs: &[Log]) -> Vec<u64> {
+pub fn starts(node: &Strandline, logs: &[Log]) -> Vec<u64> {
     let pass = |store: &strandline::Store, _: &_| {
         Sweep::new(SharedClock::of(store)).pass(store, read_of(store), &Limits::default())
     };
@@ -257,5 +257,24 @@ fn consumers_empty_a_full_disk() {
             }
         }
         until(|| node.with(|store, _| store.pressure().stage == strandline::Stage::Calm).expect("open"));
+    }
+}
+
+#[test]
+fn a_queue_is_shown_as_one_and_its_idle_groups_do_not_expire() {
+    for drives in [&ALL[..1], ALL] {
+        let host = Host::new();
+        let node = host.open(drives);
+        let logs = node.create_topic("t", 3, &queue()).expect("created");
+        node.commit("idle", &logs[2], 0).expect("committed");
+        let shown = host.succeed("a", &["policy", "get", "t"]);
+        assert!(shown.lines().any(|line| line.contains("retention.consumed") && line.contains("true")), "{shown}");
+        node.close().expect("closed");
+        let options = strandline::Options::new(strandline::Config::new(host.path("a")));
+        let node = strandline_sweeper::node::Node::open(options).expect("opened");
+        assert!(node.holds_queue("idle"));
+        let delete = strandline::PolicyChange::Delete { name: "topic:t".to_owned(), forced: true };
+        node.change_policy(delete, "test").expect("deleted");
+        assert!(node.holds_queue("idle"), "an undefined policy may be that of a queue");
     }
 }

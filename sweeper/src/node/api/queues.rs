@@ -66,6 +66,10 @@ impl Node {
     #[must_use]
     pub fn holds_queue(&self, group: &str) -> bool {
         let policies = self.stored_policies();
-        self.committed_by(group).iter().any(|(log, _)| policies.is_queue(&log.id().topic))
+        self.committed_by(group).iter().any(|(log, _)| {
+            let topic = &log.id().topic;
+            // An undefined policy may be that of a queue.
+            policies.is_queue(topic) || policies.get(topic).undefined
+        })
     }
 }

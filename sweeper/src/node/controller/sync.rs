@@ -283,7 +283,7 @@ impl Session<'_> {
     }
 
     /// Switches to a layout that was read from disk, adding and removing drives to match.
-    pub(super) fn install(&mut self, layout: Layout) -> Result<()> {
+    pub(super) fn install(&mut self, mut layout: Layout) -> Result<()> {
         for drive in self.drives().iter() {
             if !layout.active().any(|(number, record)| (number, record.store) == (drive.number, drive.store.id().0)) {
                 self.remove_drive(drive.number);
@@ -291,6 +291,7 @@ impl Session<'_> {
         }
         self.state.drives.values_mut().for_each(|progress| progress.followed = None);
         self.state.dirty = None;
+        layout.raise_level(self.layout().policies.levels.fields);
         let layout = Arc::new(layout);
         *self.layout.lock() = layout.clone();
         let missing = Vec::from_iter(layout.active().filter(|(number, _)| self.drive(*number).is_err()));

@@ -234,6 +234,7 @@ impl Session<'_> {
                 return Err(drive.offline());
             }
             let results = Vec::from_iter(self.drives().iter().map(|drive| drive.call(make.clone())));
+            self.sync();
             return results.into_iter().reduce(|all, next| all.and(next)).unwrap_or_else(|| Err(no_majority()));
         }
         let ready = drives.iter().find(|drive| drive.failure().is_none() && self.followed(drive).is_some());
