@@ -43,7 +43,8 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Rea
     }
 }
 
-/// Finds the first segment in `from..until` that may hold a batch at or after `time`.
+/// Finds the first segment from `from` on that may hold a batch at or after `time`. `until` only ends the search of the
+/// active segment: applied to rolled ones, it would skip those that lie between it and the active one.
 ///
 /// # Errors
 /// [`ReadError::Disk`] if an unrecovered segment may hold it.
@@ -52,7 +53,7 @@ pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> 
     // A linear search, because append times go backwards after a clock correction.
     let first = log.segments.closed().partition_point(|closed| closed.end <= from);
     for (index, closed) in log.segments.closed().iter().enumerate().skip(first) {
-        if closed.base < until && closed.base < closed.end && closed.latest.reaches(time) != Some(false) {
+        if closed.base < closed.end && closed.latest.reaches(time) != Some(false) {
             return Ok(ReadStart::Closed(index));
         }
     }

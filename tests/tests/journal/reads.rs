@@ -59,3 +59,22 @@ fn a_snapshot_has_the_records_that_were_only_in_the_journal() {
         sim.reopen(copy).check().expect("the snapshot has everything");
     }
 }
+
+#[test]
+fn a_slow_lookup_skips_no_segment_that_has_rolled_meanwhile() {
+    use strandline_disk::sim::{FaultEffect, Times};
+    let mut sim = Sim::new(large_journal(config()), 1);
+    sim.commit(&[0], 1);
+    sim.wait(sim.logs[0].seal()).expect("sealed");
+    sim.commit(&[0], 1);
+    // From here on, a lookup has to read the first segment's footer.
+    let mut sim = sim.reopen(sim.power_cut());
+    inject(&sim.world, strandline_disk::OperationKind::Read, "t0-r0-s0", FaultEffect::Delay(2_000), Times::Once);
+    let mut lookup = sim.logs[0].offset_at(Time::Client(sim.next_serial()));
+    for _ in 0..2 {
+        sim.wait(sim.logs[0].seal()).expect("sealed");
+        sim.commit(&[0], 1);
+    }
+    assert_eq!(poll(&mut lookup), None);
+    assert_eq!(sim.wait(lookup), Ok(Offset(2)));
+}
