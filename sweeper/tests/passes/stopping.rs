@@ -1,5 +1,6 @@
-//! A cancelled orphan pass starts no further work, and completes the work in progress.
+//! A cancelled orphan pass starts no further work, and work in progress ends before the store closes.
 
+use super::common::{config, fill, log, topic};
 use super::orphans::{DAY, OrphanFixture, given_up, wait_until};
 use std::cell::Cell;
 use std::fs;
@@ -95,4 +96,27 @@ fn a_sweeper_that_is_dropped_ends_a_pass_over_many_orphans_early() {
     assert!(report.given_up.len() < 6_000, "the pass finished before it was stopped");
     assert_eq!(report.failures, []);
     assert_eq!(fs::read_dir(&trash).expect("there").count(), report.given_up.len());
+}
+
+#[test]
+fn a_store_closes_although_logs_were_replaced_during_their_rewrites() {
+    let (sender, closed) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let root = tempfile::tempdir().expect("a directory");
+        let slow = strandline::Config {
+            segment_bytes: 1 << 20,
+            compaction_bytes_per_second: Some(4 << 20),
+            ..config(root.path())
+        };
+        let store = strandline::Store::open(slow).expect("a store");
+        for delay_ms in [1, 5, 20, 80] {
+            fill(&store, "t", 1);
+            log(&store, "t").shorten(strandline::Offset(1)).wait().expect("trimmed");
+            std::thread::sleep(std::time::Duration::from_millis(delay_ms));
+            store.delete_topic(&topic("t")).expect("deleted");
+            fill(&store, &format!("successor{delay_ms}"), 1);
+        }
+        sender.send(store.close())
+    });
+    closed.recv_timeout(std::time::Duration::from_secs(60)).expect("it returns").expect("closed");
 }

@@ -54,6 +54,11 @@ impl Control {
         core.cx.spawn(&self.erased, async move { (number, rewrite(&env, number, (segment, is_active), basis).await) });
     }
 
+    /// Such a log keeps its number, since the rewrite sends operations without holding a handle.
+    pub fn is_erasing(&self, number: LogNumber) -> bool {
+        self.erasing.contains(&number)
+    }
+
     pub fn erasure_completion(&self) -> Option<Erased> {
         self.erased.take()
     }

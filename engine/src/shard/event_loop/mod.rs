@@ -153,9 +153,13 @@ impl<D: Disk> Shard<D> {
 
     fn reap_logs(&mut self) {
         let (core, has_commands) = (&mut self.core, !self.commands.is_empty());
-        for number in
-            core.logs.reap(|number| self.reader.is_reading(number) || has_commands || !core.cx.queue.is_empty())
-        {
+        let is_in_use = |number| {
+            self.reader.is_reading(number)
+                || self.control.is_erasing(number)
+                || has_commands
+                || !core.cx.queue.is_empty()
+        };
+        for number in core.logs.reap(is_in_use) {
             core.cx.timers().forget(number);
             core.files.forget(number);
             self.reader.forget(number);
