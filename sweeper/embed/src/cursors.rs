@@ -2,6 +2,7 @@
 //! truncated since, which the log's bounds do not show once it has grown back.
 
 use crate::calls::lock;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 
 /// The last read of one reader.
@@ -22,27 +23,81 @@ impl Read {
 
 /// One reader's last read, which commits take into account until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Cursor(Arc<Mutex<Read>>);
+pub(crate) struct Cursor {
+    last: Arc<Mutex<Read>>,
+    all: Cursors,
+}
 
 impl Cursor {
-    pub fn set(&self, read: Read) {
-        *lock(&self.0) = read;
+    /// Notes that the reader has covered the offsets from `from` to the end of `read`.
+    pub fn set(&self, log: &strandline::Log, from: u64, read: Read) {
+        *lock(&self.last) = read;
+        if read.cuts > 0 {
+            lock(&self.all.0).calls.note_reread(log, from, read);
+        }
     }
+}
+
+/// What the calls of `Log::read` have returned. Their callers keep their positions themselves.
+#[derive(Debug, Default)]
+struct Calls {
+    furthest: Read,
+    /// From the first replaced record that was not read again, to the last position that may have skipped it.
+    stale: Option<Range<u64>>,
+}
+
+impl Calls {
+    fn note_truncations(&mut self, log: &strandline::Log) {
+        let cuts = log.cuts();
+        if let Some(cut) = self.furthest.cut(log) {
+            let known = self.stale.take().unwrap_or(cut..cut);
+            self.stale = Some(known.start.min(cut)..known.end.max(self.furthest.end));
+            self.furthest.end = cut;
+        }
+        self.furthest.cuts = cuts;
+    }
+
+    fn note_reread(&mut self, log: &strandline::Log, from: u64, read: Read) {
+        self.note_truncations(log);
+        let Some(stale) = &mut self.stale else { return };
+        stale.start = stale.start.max(log.earliest().0);
+        if from <= stale.start && read.cuts == self.furthest.cuts {
+            stale.start = stale.start.max(read.end);
+        }
+        self.stale.take_if(|stale| stale.is_empty());
+    }
+}
+
+#[derive(Debug, Default)]
+struct Readers {
+    open: Vec<Weak<Mutex<Read>>>,
+    calls: Calls,
 }
 
 /// The cursors of all readers of a log handle. The handle's clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Cursors(Arc<Mutex<Vec<Weak<Mutex<Read>>>>>);
+pub(crate) struct Cursors(Arc<Mutex<Readers>>);
 
 impl Cursors {
     pub fn add(&self) -> Cursor {
-        let cursor = Cursor(Arc::default());
-        let mut all = lock(&self.0);
-        if all.len() == all.capacity() {
-            all.retain(|other| other.strong_count() > 0);
+        let cursor = Cursor { last: Arc::default(), all: self.clone() };
+        let open = &mut lock(&self.0).open;
+        if open.len() == open.capacity() {
+            open.retain(|other| other.strong_count() > 0);
         }
-        all.push(Arc::downgrade(&cursor.0));
+        open.push(Arc::downgrade(&cursor.last));
         cursor
+    }
+
+    /// Notes a call of `Log::read` that has returned records.
+    pub fn note_call(&self, log: &strandline::Log, from: u64, read: Read) {
+        let calls = &mut lock(&self.0).calls;
+        calls.note_reread(log, from, read);
+        // Its caller has not noticed the truncation, and goes on.
+        if let Some(stale) = calls.stale.as_mut().filter(|stale| stale.end == from) {
+            stale.end = read.end;
+        }
+        calls.furthest = Read { cuts: read.cuts.min(calls.furthest.cuts), end: read.end.max(calls.furthest.end) };
     }
 
     /// Moves an offset back to the truncation, if a reader may have reached it through records that are gone.
@@ -50,8 +105,10 @@ impl Cursors {
         if log.cuts() == 0 {
             return offset;
         }
-        let all = lock(&self.0);
-        let reads = all.iter().filter_map(Weak::upgrade).map(|read| *lock(&read));
-        reads.filter(|read| offset <= read.end).filter_map(|read| read.cut(log)).fold(offset, u64::min)
+        let Readers { open, calls } = &mut *lock(&self.0);
+        calls.note_truncations(log);
+        let stale = calls.stale.iter().filter(|stale| offset <= stale.end).map(|stale| stale.start);
+        let reads = open.iter().filter_map(Weak::upgrade).map(|read| *lock(&read));
+        reads.filter(|read| offset <= read.end).filter_map(|read| read.cut(log)).chain(stale).fold(offset, u64::min)
     }
 }

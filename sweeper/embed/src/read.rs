@@ -1,5 +1,6 @@
 //! Reads a bounded number of records, and measures what is left to read.
 
+use crate::cursors::Read;
 use crate::entry::{Entries, Entry};
 use crate::error::{Error, Result};
 use crate::log::Log;
@@ -40,6 +41,15 @@ impl Log {
 
     /// The non-blocking form of [`Log::read`].
     pub async fn read_async(&self, from: u64, count: usize, bytes: usize) -> Result<Vec<Entry>> {
+        let cuts = self.inner.cuts();
+        let entries = self.read_entries(from, count, bytes).await?;
+        if let Some(last) = entries.last() {
+            self.cursors.note_call(&self.inner, from, Read { cuts, end: last.offset() + 1 });
+        }
+        Ok(entries)
+    }
+
+    async fn read_entries(&self, from: u64, count: usize, bytes: usize) -> Result<Vec<Entry>> {
         if let Some(readable) = self._store.as_ref().and_then(|store| store.until_readable(&self.inner)) {
             readable.wait().await.map_err(|_| Error::NotReadable(not_readable(&self.inner)))?;
         }

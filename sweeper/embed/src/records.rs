@@ -159,7 +159,9 @@ impl Follow {
             let Some(read) = read else { break };
             let (read, cuts) = read?;
             self.last = Read { cuts, end: read.next.0 };
-            self.open.iter().for_each(|(cursor, _)| cursor.set(self.last));
+            if let Some((cursor, _)) = &self.open {
+                cursor.set(&self.log, self.offsets.start, self.last);
+            }
             self.batches = read.batches.into_iter();
         }
         Poll::Ready(Ok(()))

@@ -92,7 +92,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         let mut read = follower.next_available(READ_BYTES).await?;
         read.limit_decoded(DECODED_BYTES_MAX);
         follower.rewind(read.next);
-        self.cursors[key].0.set(Read { cuts: follower.cuts(), end: read.next.0 });
+        self.cursors[key].0.set(follower.log(), from.0, Read { cuts: follower.cuts(), end: read.next.0 });
         for batch in read.batches {
             match Entries::decode(&batch, &(from.0..u64::MAX)) {
                 Ok(entries) => batches.extend((entries.len() > 0).then_some(entries)),
