@@ -275,8 +275,9 @@ pub(crate) fn describe(
         .map(|(name, field, kind)| {
             let short = short_segment_ms(stored).filter(|_| *name == SEGMENT_MS);
             let short_from = |from| short.filter(|(_, source)| *source == from).map(|(ms, _)| ms.to_string());
-            let own = short_from(Source::Topic).or(value_in(&stored.fields, field));
-            let global = short_from(Source::Store).or(value_in(&stored.global, field));
+            let off = || off_value(store, field, segment_bytes);
+            let own = short_from(Source::Topic).or(value_in(&stored.fields, field, off));
+            let global = short_from(Source::Store).or(value_in(&stored.global, field, off));
             let (value, source) = match effective_value(effective, field) {
                 _ if let Some((ms, source)) = short => (ms.to_string(), source),
                 Some((value, Origin::Policy)) => (value, Source::Topic),
@@ -333,12 +334,21 @@ fn configured_default(store: &Store, field: &str) -> Option<String> {
     }
 }
 
+/// What applies if a field is turned off. Only limits can be set to -1.
+fn off_value(store: &Store, field: &str, segment_bytes: u64) -> String {
+    match field {
+        CONSUMED_FIELD | "remote.enabled" => false.to_string(),
+        SEGMENT_BYTES => segment_bytes.to_string(),
+        _ => produce_rules::default_value(store.config(), field).unwrap_or_else(|| "-1".to_owned()),
+    }
+}
+
 /// A policy's value for a field, in Kafka's format.
-fn value_in(policy: &Policy, field: &str) -> Option<String> {
+fn value_in(policy: &Policy, field: &str, off: impl Fn() -> String) -> Option<String> {
     let fields = Fields::from(policy);
     let value = fields.iter().find(|(name, _)| *name == field)?.1;
     Some(match value {
-        FieldValue::Off => "-1".to_owned(),
+        FieldValue::Off => off(),
         FieldValue::Text(text) => text.clone(),
         value => value.to_string(),
     })
