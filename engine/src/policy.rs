@@ -18,9 +18,9 @@ pub use fields::{
     FieldError, FieldValue, Fields, HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, HOST_VALUE_BYTES_MAX,
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
 };
-#[doc(hidden)]
-pub use internal::DELETION_MARKER;
 pub(crate) use internal::has_internal_name;
+#[doc(hidden)]
+pub use internal::{DELETION_MARKER, LOST_OFFSETS};
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL,
     FORMAT_6_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName,

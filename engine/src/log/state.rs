@@ -112,6 +112,13 @@ impl<A> Log<A> {
         self.shared.pins.lowest().into_iter().chain(self.shared.replica.high_watermark()).min()
     }
 
+    /// Whether it has a role and does not lead, so that only its leader may move its start.
+    pub fn may_follow(&self) -> bool {
+        self.meta.fence().is_some_and(|until| {
+            crate::role::StoredRole::from_fence(until).is_some() && !self.shared.access.is_exempt_from(until)
+        })
+    }
+
     /// The age at which its segments are rolled.
     pub fn segment_max_age(&self, config: &CheckedConfig) -> Option<Duration> {
         self.options.segment_max_age.unwrap_or(config.segment_max_age)

@@ -1,7 +1,7 @@
 //! Protects the topics in which the Kafka broker and Raft keep their state. The rules need only the stored policies, so
 //! they also hold while the application is stopped.
 
-use super::{Cleanup, Policies};
+use super::{Cleanup, FORMAT_6_LEVEL, Policies, PolicyName};
 use crate::id::Topic;
 use std::ops::Bound::{Excluded, Included};
 
@@ -15,7 +15,20 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
 #[doc(hidden)]
 pub const DELETION_MARKER: &str = "strandline:deleted:";
 
+/// The name of the policy that marks a store's consumer offsets as incomplete, and of the group that `Node` then adds to
+/// its queues.
+#[doc(hidden)]
+pub const LOST_OFFSETS: &str = "strandline:lost-offsets";
+
 impl Policies {
+    /// The policy to define when `topic` loses records, if a queue's groups may be among them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn loss_marker(&self, topic: &Topic) -> Option<PolicyName> {
+        let is_needed = topic.as_bytes() == TOPICS[0].as_bytes() && self.levels.fields >= FORMAT_6_LEVEL;
+        is_needed.then(|| PolicyName::new(LOST_OFFSETS).expect("a valid name"))
+    }
+
     /// When the deletion of a topic that still has logs was recorded, in Unix milliseconds.
     pub(crate) fn deleted_at_ms(&self, topic: &Topic) -> Option<u64> {
         let name = self.bindings.get(topic).filter(|name| name.as_str().starts_with(DELETION_MARKER))?;

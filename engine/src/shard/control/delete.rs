@@ -24,7 +24,7 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, answer: Reply<Offset>) {
         let log = self.log();
-        if epoch != log.meta.epoch() {
+        if epoch != log.meta.epoch() || log.may_follow() {
             return answer.give(Ok(log.meta.start()));
         }
         self.trim(log.held_from().map_or(start, |held| held.min(start)), answer);
@@ -66,6 +66,9 @@ impl<D: Disk> Runner<'_, D> {
         let (segment, start, end) = (log.segment_id(seq), log.meta.start(), log.sealed_segment(seq)?.end);
         if let Some(believed) = expected_end.filter(|expected| *expected != end) {
             return Err(OperationError::SegmentChanged { segment, end, believed });
+        }
+        if expected_end.is_some() && log.may_follow() {
+            return Err(OperationError::Host { segment, reason: "only its leader expires records".to_owned() });
         }
         if let Some(watermark) =
             log.shared.replica.high_watermark().filter(|watermark| expected_end.is_some() && *watermark < end)

@@ -5,7 +5,7 @@
 use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
-use crate::format::manifest::{Edit, ReleaseReason};
+use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason};
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Offset, Seq};
@@ -135,6 +135,13 @@ impl<D: Disk> RepairTask<D> {
         self.env.check_flushes_since(failures)?;
         let mut edits = replacement_edits(closed, &next, &footer);
         edits.extend(self.first_gap.clone());
+        // In the same commit, so that no crash leaves the remaining rows looking complete.
+        if found.damage.iter().any(|damage| damage.from < damage.to)
+            && let Some(policies) = &self.env.common.policies
+            && let Some(name) = policies.read().loss_marker(&closed.id.log.topic)
+        {
+            edits.push(Edit::Policy(PolicyEdit::Defined { name, policy: Default::default() }));
+        }
         let committed = self.env.edits.submit(edits).await;
         if !matches!(committed, Err(ManifestError::Full { .. })) {
             successor.keep(); // The edit may be durable despite the error; the next open decides.
