@@ -1,8 +1,9 @@
 //! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::compaction::backoff::SharedBackoff;
-use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Schedule, SegmentExplained, WriteRate};
+use crate::decide::{self, KeptLog, LogExplained, LogInput, Now, Reading, Schedule, SegmentExplained, WriteRate};
 use crate::inputs::clock::SharedClock;
+use crate::inputs::cuts;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::{Limits, Skip, Sweep};
 use strandline::cooperate::yield_every;
@@ -25,46 +26,45 @@ pub(crate) struct Explainer<'a> {
 impl Explainer<'_> {
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
-        let snapshot =
-            self.limits.source(self.store, self.pins).read_logs([log.clone()])?.with_oversized_sealed(self.store);
-        let found = snapshot.logs.iter().zip(&snapshot.infos).find(|(kept, _)| kept.id == *log);
-        Ok(found.map(|(kept, info)| {
-            let mut explained = decide::explain_under(
-                snapshot.rules.of(&kept.id),
-                kept,
-                &now,
-                &self.schedule,
-                write_rate(self.store, kept, info, &now),
-            );
-            if let Some(consumed) = snapshot.rules.consumed.get(log) {
-                for (segment, explained) in kept.segments.iter().zip(&mut explained.segments) {
-                    explained.window.earliest_ms = Some(now.ms);
-                    if segment.end > consumed.end {
-                        explained.pins.push((consumed.holder.to_string(), 0));
-                    }
-                }
-            }
-            let backoff = self.backoff.lock().of(log).copied();
-            LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, backoff), ..explained }
-        }))
+        let source = self.limits.source(self.store, self.pins)?;
+        let Some(mut input) = source.read_logs(std::slice::from_ref(log))?.pop() else { return Ok(None) };
+        if input.exceeds_limit(&now) {
+            input.assume_rolled(&now);
+        }
+        cuts::search(self.store, std::slice::from_mut(&mut input));
+        let explained = self.explain(&input, &now);
+        let backoff = self.backoff.lock().of(log).copied();
+        let compaction = decide::explain_compaction(&source.for_compaction(input.kept), &now, at.boot_ms, backoff);
+        Ok(Some(LogExplained { compaction, ..explained }))
     }
 
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
-        let snapshot = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
-        let mut pause = yield_every(1024);
-        let explained = snapshot.logs.into_iter().zip(snapshot.infos).map(|(ref kept, info)| {
-            kept.segments.iter().for_each(|_| pause(&()));
-            let explained = decide::explain_under(
-                snapshot.rules.of(&kept.id),
-                kept,
-                &now,
-                &self.schedule,
-                write_rate(self.store, kept, &info, &now),
-            );
-            (info, explained)
-        });
-        Ok(explained.collect())
+        let source = self.limits.source(self.store, self.pins)?;
+        let mut all = Vec::new();
+        for mut input in source.read(&|_| true)?.into_iter().inspect(yield_every(64)) {
+            if input.exceeds_limit(&now) {
+                input.assume_rolled(&now);
+            }
+            let explained = self.explain(&input, &now);
+            let compaction = decide::explain_compaction(&source.for_compaction(input.kept), &now, 0, None);
+            all.push((input.info, LogExplained { compaction, ..explained }));
+        }
+        Ok(all)
+    }
+
+    fn explain(&self, input: &LogInput, now: &Now) -> LogExplained {
+        let rate = write_rate(self.store, &input.kept, &input.info, now);
+        let mut explained = decide::explain_under(input.rules(), &input.kept, now, &self.schedule, rate);
+        if let Some(consumed) = &input.consumed {
+            for (segment, explained) in input.kept.segments.iter().zip(&mut explained.segments) {
+                explained.window.earliest_ms = Some(now.ms);
+                if segment.end > consumed.end {
+                    explained.pins.push((consumed.holder.to_string(), 0));
+                }
+            }
+        }
+        explained
     }
 
     pub(crate) fn segment(&self, segment: &SegmentId, at: Reading) -> Result<Option<SegmentExplained>, Skip> {

@@ -1,7 +1,7 @@
 //! The names of the topics and policies in which a node keeps its own state.
 
 pub use strandline::ATOMIC_TOPIC;
-use strandline::policy::DELETION_MARKER;
+use strandline::policy::{DELETION_MARKER, LOST_OFFSETS};
 use strandline::{PolicyName, Topic};
 
 /// The compacted topic of committed offsets.
@@ -21,8 +21,8 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
 
 pub(crate) const CREATION_MARKER: &str = "strandline:creating:";
 
-/// Whether a policy records a topic's creation or deletion. Listings leave it out.
+/// Whether a policy records a topic's creation or deletion, or a loss of offsets. Listings leave it out.
 #[must_use]
 pub fn is_marker(name: &PolicyName) -> bool {
-    [CREATION_MARKER, DELETION_MARKER].iter().any(|prefix| name.as_str().starts_with(prefix))
+    [CREATION_MARKER, DELETION_MARKER, LOST_OFFSETS].iter().any(|prefix| name.as_str().starts_with(prefix))
 }

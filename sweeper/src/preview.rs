@@ -3,20 +3,23 @@
 use crate::compaction::context::PassContext;
 use crate::compaction::pass::CompactLimits;
 use crate::compaction::report::LogCompacted;
-use crate::decide::{self, Caps, CleanablePrefix, Fate, KeptLog, Planned, Roll, SegmentExplained, Turn};
+use crate::decide::{
+    self, CleanablePrefix, Deletion, Fate, KeptLog, LogInput, LogPlan, Now, Planned, Roll, SegmentExplained,
+};
 use crate::inputs::clock::{self, SharedClock};
+use crate::inputs::cuts;
 use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::Limits;
 use crate::runtime::stopping::Stopping;
-
 use strandline::policy::PolicyName;
-use strandline::{Store, Topic};
+use strandline::{LogId, Store, Topic};
 
 /// What retention and compaction would remove, ignoring the per-pass limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preview {
-    /// The segments that would expire, oldest first within a log.
+    /// The segments that would expire, oldest first within a log. The last may only be trimmed: its `end` and
+    /// `byte_size` are then those of the part that is deleted.
     pub expires: Vec<Planned>,
     /// The compaction result for each log, if the policy compacts.
     pub compacted: Vec<LogCompacted>,
@@ -33,11 +36,26 @@ impl Preview {
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
     ) -> Result<Preview, Skip> {
-        let (at, limits) = (clock::read_of(store), CompactLimits { dry_run: true, ..*limits });
+        Ok(Preview::in_detail((store, clock, pins), (topic, policy), limits)?.0)
+    }
+
+    /// Like [`Preview::of`], with the offsets of each of [`Preview::expires`].
+    ///
+    /// # Errors
+    /// As [`Preview::of`].
+    pub fn in_detail(
+        (store, clock, pins): (&Store, &SharedClock, &PinBoard),
+        (topic, policy): (&Topic, &PolicyName),
+        limits: &CompactLimits,
+    ) -> Result<(Preview, Vec<Deletion>), Skip> {
+        let at = clock::read_of(store);
+        let limits = CompactLimits { dry_run: true, ..*limits };
         let now = clock.look(at);
-        let kept = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
-        let all = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
-        let expires = kept.plan(&now, &all, Turn::default()).expire;
+        let mut source = limits.source(store, pins)?;
+        let mut inputs = source.read_as(topic, policy)?;
+        let compacts = inputs.iter().filter(|input| input.kept.effective.cleanup.value.compacts());
+        let compacts = Vec::from_iter(compacts.map(|input| source.for_compaction(input.kept.clone())));
+        let deletions = look_ahead(store, &mut inputs, &now);
         let stopping = Stopping::default();
         let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
@@ -45,8 +63,21 @@ impl Preview {
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };
-        let compacts = kept.logs.iter().filter(|log| log.effective.cleanup.value.compacts());
-        Ok(Preview { expires, compacted: compacts.filter_map(compact).collect() })
+        let expires = deletions.iter().map(Deletion::planned).collect();
+        Ok((Preview { expires, compacted: compacts.iter().filter_map(compact).collect() }, deletions))
+    }
+
+    /// What the next passes will delete from a log under the policy that it has.
+    ///
+    /// # Errors
+    /// As [`Preview::of`].
+    pub fn pending(
+        (store, clock, pins): (&Store, &SharedClock, &PinBoard),
+        log: &LogId,
+        limits: &Limits,
+    ) -> Result<Vec<Deletion>, Skip> {
+        let mut inputs = limits.source(store, pins)?.read_logs(std::slice::from_ref(log))?;
+        Ok(look_ahead(store, &mut inputs, &clock.look(clock::read_of(store))))
     }
 
     /// The segments that are not in [`Preview::expires`] but would later expire by age without further appends, each
@@ -60,11 +91,12 @@ impl Preview {
         (limits, schedule): (&Limits, &decide::Schedule),
     ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
         let now = clock.look(clock::read_of(store));
-        let kept = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
+        let mut inputs = limits.source(store, pins)?.read_as(topic, policy)?;
+        look_ahead(store, &mut inputs, &now);
         let mut later = Vec::new();
-        for log in kept.logs.iter().filter(|log| log.effective.max_age_ms.value.is_some()) {
-            let explained = decide::explain_under(kept.rules.of(&log.id), log, &now, schedule, None).segments;
-            for (explained, segment) in explained.into_iter().zip(&log.segments) {
+        for input in inputs.iter().filter(|input| input.kept.effective.max_age_ms.value.is_some()) {
+            let explained = decide::explain_under(input.rules(), &input.kept, &now, schedule, None).segments;
+            for (explained, segment) in explained.into_iter().zip(&input.kept.segments) {
                 let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
                 if !stays && !matches!(explained.fate, Fate::Expire(_)) {
                     later.push((explained, segment.byte_size));
@@ -73,4 +105,16 @@ impl Preview {
         }
         Ok(later)
     }
+}
+
+/// Advances `inputs` past the rolls that are due, and returns all that the passes would delete.
+fn look_ahead(store: &Store, inputs: &mut [LogInput], now: &Now) -> Vec<Deletion> {
+    let plan = |input: &LogInput| input.plan(now, &Default::default(), &mut Default::default());
+    for input in &mut *inputs {
+        if plan(input).roll.is_some() {
+            input.assume_rolled(now);
+        }
+    }
+    cuts::search(store, inputs);
+    inputs.iter().map(plan).flat_map(|LogPlan { expire, trim, .. }| expire.into_iter().chain(trim)).collect()
 }

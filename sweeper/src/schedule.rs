@@ -76,6 +76,7 @@ pub struct Sweeper {
     clock: SharedClock,
     pins: PinBoard,
     retention: Worker<Sweep>,
+    pub(crate) retention_status: Arc<Mutex<crate::retention::status::Status>>,
     orphans: Option<Worker<OrphanSweep>>,
     confirmed: Confirmed,
     scrub: Option<Worker<ScrubSweep>>,
@@ -129,6 +130,7 @@ impl Sweeper {
         let clock = SharedClock::of(&store);
         let wakeup = Arc::<Wakeup>::default();
         let sweep = Sweep::new(clock.clone()).with_pins(pins.clone());
+        let retention_status = sweep.status.clone();
         let retention = Worker::new(store.clone(), sweep, schedule.retention, wakeup.clone());
         let orphan_sweep = OrphanSweep::new(clock.clone());
         let confirmed = orphan_sweep.confirmed().clone();
@@ -170,6 +172,7 @@ impl Sweeper {
             clock,
             pins,
             retention,
+            retention_status,
             orphans,
             confirmed,
             scrub,
@@ -255,6 +258,7 @@ impl Sweeper {
     /// [`Skip`] if the policies or logs cannot be read.
     pub fn preview(&self, topic: &Topic, policy: &PolicyName) -> Result<Preview, Skip> {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
+        let limits = CompactLimits { pin_bytes_max: self.schedule().retention.limits.pin_bytes_max, ..limits };
         Preview::of((&self.store, &self.clock, &self.pins), (topic, policy), &limits)
     }
 

@@ -1,9 +1,15 @@
 //! Asks a sweeper for passes when appends have made work for it, or need space.
 
+use crate::id::LogId;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// The sealed bytes that are worth a pass.
 const PASS_BYTES: u64 = 32 << 20;
+/// The same for logs that are over their size limit.
+const OVERRUN_BYTES: u64 = 4 << 20;
+/// Further logs wait for a pass that lists all.
+const GROWN_MAX: usize = 1 << 16;
 /// For this long after a retention pass, nothing more is assumed to expire, unless a segment is sealed.
 const CURRENT_NS: u64 = 1_000_000_000;
 /// How long appends wait for a pass.
@@ -28,12 +34,24 @@ pub struct Sweeps(Mutex<State>);
 struct State {
     listener: Option<Weak<Listener>>,
     sealed_bytes: u64,
+    overrun_bytes: u64,
+    /// The bytes by which logs have grown since retention last asked. `None` until it does.
+    grown: Option<HashMap<LogId, u64>>,
     last_seal_ns: u64,
     current_until_ns: u64,
     requested_ns: Option<u64>,
     /// Whether a log was trimmed or consumed, and whether one was near its backlog limit, since the last pass began.
     has_consumption: bool,
     has_long_backlog: bool,
+}
+
+impl State {
+    fn note_growth(&mut self, log: &LogId, bytes: u64) {
+        if let Some(grown) = self.grown.as_mut().filter(|grown| grown.len() < GROWN_MAX) {
+            let sum = grown.entry(log.clone()).or_default();
+            *sum = sum.saturating_add(bytes);
+        }
+    }
 }
 
 impl Sweeps {
@@ -72,16 +90,35 @@ impl Sweeps {
         }
     }
 
-    pub(crate) fn note_long_backlog(&self) {
+    pub(crate) fn note_long_backlog(&self, log: &LogId, bytes: u64) {
         let mut state = self.state();
+        state.note_growth(log, bytes);
         if !std::mem::replace(&mut state.has_long_backlog, true) {
             notify(state, Demand::Sealed);
         }
     }
 
     #[must_use]
-    pub fn has_sealed_since(&self, since_ns: u64) -> bool {
-        self.state().last_seal_ns > since_ns
+    pub fn has_long_backlog(&self) -> bool {
+        self.state().has_long_backlog
+    }
+
+    /// The logs that have sealed a segment or neared their backlog limit since the last call, with those bytes.
+    #[must_use]
+    pub fn take_grown(&self) -> HashMap<LogId, u64> {
+        self.state().grown.replace(HashMap::new()).unwrap_or_default()
+    }
+
+    pub(crate) fn note_growth(&self, log: &LogId, sealed_bytes: u64, is_over_limit: bool) {
+        let mut state = self.state();
+        state.note_growth(log, sealed_bytes);
+        if is_over_limit {
+            state.overrun_bytes += sealed_bytes;
+        }
+        if state.overrun_bytes >= OVERRUN_BYTES {
+            state.overrun_bytes = 0;
+            notify(state, Demand::Sealed);
+        }
     }
 
     pub(crate) fn note_seal(&self, bytes: u64, now_ns: u64) {

@@ -35,7 +35,8 @@ impl Strandline {
     /// [leader](Log::become_leader), this waits for the replicas.
     ///
     /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated
-    /// since, the offset of the truncation is stored instead.
+    /// since, the offset of the truncation is stored instead. The same holds after [`Log::read`], until this handle has
+    /// read again from there.
     ///
     /// ```
     /// # use strandline_embed::Strandline;
@@ -126,22 +127,30 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::register_consumer_group`].
     pub async fn register_consumer_group_async(&self, group: &str, topic: &str) -> Result<()> {
-        let id = crate::topics::topic_of(topic)?;
-        let entry = self.unblock(move |handle| Ok(handle.node()?.topic(&id)?)).await?;
-        let entry = entry.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition: 0 })?;
-        let mut logs = Vec::from_iter(entry.partitions.values().cloned());
+        let mut logs = self.partitions_of(topic).await?;
         if logs.iter().any(|log| log.check_leader().is_ok()) {
             logs.retain(|log| log.check_leader().is_ok());
         }
+        self.register_in(&[group.to_owned()], &logs).await
+    }
+
+    pub(crate) async fn partitions_of(&self, topic: &str) -> Result<Vec<strandline::Log>> {
+        let id = crate::topics::topic_of(topic)?;
+        let entry = self.unblock(move |handle| Ok(handle.node()?.topic(&id)?)).await?;
+        let entry = entry.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition: 0 })?;
+        Ok(entry.partitions.values().cloned().collect())
+    }
+
+    pub(crate) async fn register_in(&self, groups: &[String], logs: &[strandline::Log]) -> Result<()> {
         for some in logs.chunks(256) {
-            futures_util::future::try_join_all(some.iter().map(|log| self.register_in(group.to_owned(), log.clone())))
-                .await?;
+            let calls = Vec::from_iter(some.iter().map(|log| self.register_in_one(groups.to_vec(), log.clone())));
+            futures_util::future::try_join_all(calls).await?;
         }
         Ok(())
     }
 
-    async fn register_in(&self, group: String, log: strandline::Log) -> Result<()> {
-        let confirmation = self.call(|node| async move { Ok(node.register_group(&group, &log).await?) }).await?;
+    async fn register_in_one(&self, groups: Vec<String>, log: strandline::Log) -> Result<()> {
+        let confirmation = self.call(|node| async move { Ok(node.register_groups(&groups, &log).await?) }).await?;
         Ok(confirmation.wait().await?)
     }
 

@@ -29,7 +29,7 @@
 //! | read, seek and trim | [`Log::read`], [`records`](Log::records), [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
 //! | read many partitions from one task | [`Subscription`] |
 //! | store consumer offsets | [`Strandline::commit`], [`committed`](Strandline::committed) |
-//! | keep a queue | [`Policy::with_expires_consumed`], [`with_backlog_max_bytes`](Policy::with_backlog_max_bytes), [`Strandline::register_consumer_group`] |
+//! | keep a queue | [`Strandline::create_queue`], [`Policy::with_expires_consumed`], [`with_backlog_max_bytes`](Policy::with_backlog_max_bytes), [`Strandline::register_consumer_group`] |
 //! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
 //! | change several logs, rows and offsets atomically | [`AtomicWrite`], [`Strandline::write`] |
 //! | replicate partitions | [`Log::become_leader`], [`become_replica`](Log::become_replica), [`append_replicated`](Log::append_replicated), [`Strandline::fetch_request`] |
@@ -58,6 +58,7 @@ mod log;
 mod monitoring;
 mod multi;
 mod policies;
+mod queues;
 mod read;
 mod records;
 mod roles;

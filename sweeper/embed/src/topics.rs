@@ -176,7 +176,7 @@ impl Strandline {
         .await
     }
 
-    fn queue_creation(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Arc<QueuedCreation>> {
+    pub(crate) fn queue_creation(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Arc<QueuedCreation>> {
         Ok(self.node()?.queue_creation(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR))
     }
 

@@ -39,8 +39,12 @@ impl Default for CompactLimits {
 }
 
 impl CompactLimits {
-    pub(crate) fn source<'a>(&self, store: &'a Store, pins: &'a PinBoard) -> Source<'a> {
-        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: None, pass_ms: 0 }
+    pub(crate) fn source<'a>(
+        &self,
+        store: &'a Store,
+        pins: &'a PinBoard,
+    ) -> Result<Source<'a>, crate::inputs::logs::Skip> {
+        Source::new(store, pins, self.pin_bytes_max, None)
     }
 }
 

@@ -84,7 +84,7 @@ impl CompactSweep {
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
-        let kept = limits.source(store, &self.pins).read_compacted()?.logs;
+        let kept = limits.source(store, &self.pins)?.read_compacted()?;
         let needs_room = kept.iter().any(|log| log.needs_room);
         let has_space_again = std::mem::replace(&mut self.was_disk_full, needs_room) && !needs_room;
         if std::mem::replace(&mut self.changes, changes) != changes || has_space_again {

@@ -52,13 +52,24 @@ impl fmt::Display for SizeReason {
     }
 }
 
-/// Why a segment expires. At least one field is set. With neither reason, it was consumed.
+/// Why a segment expires. With neither reason, it was consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Reasons {
     /// By age.
     pub age: Option<AgeReason>,
     /// By size.
     pub size: Option<SizeReason>,
+}
+
+impl Reasons {
+    /// The value of the `reason` metric label. Age goes before size.
+    pub(crate) fn label(&self) -> &'static str {
+        match (self.age, self.size) {
+            (Some(_), _) => "age",
+            (None, Some(_)) => "size",
+            (None, None) => "consumed",
+        }
+    }
 }
 
 impl fmt::Display for Reasons {

@@ -18,6 +18,7 @@ mod candidates;
 mod cleanable;
 mod clock;
 mod compaction;
+mod due;
 mod effective;
 mod entry;
 mod expired;
@@ -26,6 +27,8 @@ mod guard;
 mod key_map;
 mod key_scan;
 mod lifetime;
+mod log_input;
+mod log_plan;
 mod mapping;
 mod mode;
 mod plan;
@@ -35,6 +38,7 @@ mod segment;
 mod segment_decision;
 mod survivors;
 mod tiering;
+mod trimmed;
 mod warning;
 
 pub use attempts::Attempts;
@@ -46,6 +50,8 @@ pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, Sca
 pub use cleanable::{CleanablePrefix, StopReason};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
+pub(crate) use due::DueLogs;
+pub use due::plan;
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
 pub use entry::{DirectoryName, Entry, Evidence, Header, Kind, is_segment_directory};
 pub use expired::{AgeReason, Expiry, Reasons, SizeReason, expired};
@@ -60,23 +66,25 @@ pub use lifetime::{
     LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, explain_segment,
     record_lives_at_most_ms,
 };
+pub(crate) use log_input::{Basis, Consumed, DeletionPolicy, Holder, LogInput};
+pub(crate) use log_plan::LogPlan;
 pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
-pub(crate) use plan::plan_under;
-pub use plan::{Caps, Held, HeldBy, Plan, Planned, Turn, plan};
+pub use plan::{Caps, Deletion, Held, HeldBy, Plan, Planned, Turn};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
 };
 pub(crate) use review::{Pace, review_paced};
+pub(crate) use roll::RollReason;
 pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };
 pub use segment::{KeptLog, Pin, Segment, State};
-pub(crate) use segment_decision::Rules;
 pub use segment_decision::{Fate, Stay, fates};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
+pub(crate) use trimmed::History;
 pub(crate) use warning::SEGMENTS_A_DAY_MAX;
 pub use warning::{Warning, WriteRate, warnings};
 

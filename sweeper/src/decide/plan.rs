@@ -1,4 +1,4 @@
-//! Plans a retention pass, sharing its per-pass limits ([`Caps`]) fairly between logs.
+//! What a retention plan consists of, and which segments of a log it expires.
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
@@ -6,10 +6,10 @@ use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use super::segment_decision::Rules;
 use super::segment_decision::{Fate, fates_under};
+use std::collections::VecDeque;
 use std::fmt;
-use strandline::cooperate::yield_every;
+use std::ops::Range;
 use strandline::id::{SegmentId, Seq};
-use strandline::outlined;
 use strandline::policy::RetentionRules;
 use strandline::{LogId, Offset};
 
@@ -31,7 +31,7 @@ impl Default for Caps {
 /// The round-robin position. The next pass starts after the last log served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Turn {
-    served_last: Option<LogId>,
+    pub(super) served_last: Option<LogId>,
 }
 
 /// A segment selected for expiry.
@@ -50,6 +50,50 @@ pub struct Planned {
 impl fmt::Display for Planned {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.segment, self.reasons)
+    }
+}
+
+/// Records that retention deletes from the start of a log: a whole segment, or its first part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The segment.
+    pub segment: SegmentId,
+    /// From the log's old start to its new one.
+    pub offsets: Range<Offset>,
+    /// Their logical bytes. Those of a part are estimated from its share of the segment's offsets.
+    pub bytes: u64,
+    /// Why they are deleted.
+    pub reasons: Reasons,
+    /// The segment's size, if it expires whole.
+    pub(super) segment_bytes: Option<u64>,
+}
+
+impl Deletion {
+    /// Whether the log is only trimmed, and the segment stays.
+    #[must_use]
+    pub fn is_trim(&self) -> bool {
+        self.segment_bytes.is_none()
+    }
+
+    /// The number of offsets. Where compaction has left gaps, there are fewer records.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        self.offsets.end.0.saturating_sub(self.offsets.start.0)
+    }
+
+    pub(crate) fn planned(&self) -> Planned {
+        let byte_size = self.segment_bytes.unwrap_or(self.bytes);
+        Planned { segment: self.segment.clone(), end: self.offsets.end, byte_size, reasons: self.reasons }
+    }
+}
+
+impl fmt::Display for Deletion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: ", self.segment)?;
+        if self.is_trim() {
+            write!(f, "the part below offset {}: ", self.offsets.end)?;
+        }
+        self.reasons.fmt(f)
     }
 }
 
@@ -129,62 +173,22 @@ pub struct Plan {
     pub turn: Turn,
 }
 
-/// One log's due segments, before the per-pass limits.
-struct Queue<'a> {
-    log: &'a KeptLog,
-    due: Vec<(&'a Segment, Reasons)>,
-    granted: usize,
-}
-
-/// Plans a pass over `logs`, which must be distinct.
-///
-/// Logs are served round-robin, one segment at a time, so one log's backlog cannot starve another.
-#[must_use]
-pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
-    plan_under(|_| Rules::default(), logs, now, caps, turn)
-}
-
-pub(crate) fn plan_under(
-    rules: impl Fn(&LogId) -> Rules,
-    logs: &[KeptLog],
-    now: &Now,
-    caps: &Caps,
-    turn: Turn,
-) -> Plan {
-    let mut plan = Plan { clock_held: now.held, turn, ..Plan::default() };
-    let mut queues: Vec<Queue<'_>> = Vec::new();
-    let mut pause = yield_every(1024);
-    for log in logs {
-        log.segments.iter().for_each(|_| pause(&()));
-        let due = judge(rules(&log.id), log, now, &mut plan);
-        if !due.is_empty() {
-            queues.push(Queue { log, due, granted: 0 });
-        }
-    }
-    outlined::sort_by(&mut queues, |one, other| one.log.id.cmp(&other.log.id));
-    let next = queues.iter().position(|queue| Some(&queue.log.id) > plan.turn.served_last.as_ref());
-    queues.rotate_left(next.unwrap_or_default());
-    let last = grant(&mut queues, caps);
-    for queue in &queues {
-        apply_grants(queue, caps, &mut plan);
-    }
-    if plan.held.iter().any(|held| matches!(held.by, HeldBy::PassCap(_))) {
-        plan.turn.served_last = last.or(plan.turn.served_last);
-    }
-    plan
-}
-
 /// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments, rolls and future seal
 /// times to `plan`.
-fn judge<'a>(rules: Rules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
+pub(super) fn judge(rules: Rules, log: &KeptLog, mut start: Offset, now: &Now, plan: &mut Plan) -> VecDeque<Deletion> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
-    let mut due = Vec::new();
+    let mut due = VecDeque::new();
     for (segment, fate) in fates_under(rules, log, now) {
         let mut hold = |reasons, by| {
             plan.held.push(Held { segment: id(segment), byte_size: segment.byte_size, reasons, by });
         };
         match fate {
-            Fate::Expire(reasons) => due.push((segment, reasons)),
+            Fate::Expire(reasons) => {
+                let offsets = std::mem::replace(&mut start, segment.end)..segment.end;
+                let bytes = segment.bytes_in(&offsets);
+                let segment_bytes = Some(segment.byte_size);
+                due.push_back(Deletion { segment: id(segment), offsets, bytes, reasons, segment_bytes });
+            }
             Fate::HeldBehind { by, reasons } => hold(reasons, HeldBy::Behind(by)),
             Fate::Pinned { holder, bytes, bytes_max, reasons } => {
                 hold(reasons, HeldBy::Pin { holder, bytes, bytes_max });
@@ -203,39 +207,4 @@ fn judge<'a>(rules: Rules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<
         }
     }
     due
-}
-
-/// Grants expiries to the logs round-robin, and returns the last log served.
-fn grant(queues: &mut [Queue<'_>], caps: &Caps) -> Option<LogId> {
-    let (mut left, mut last) = (caps.segments_per_pass, None);
-    loop {
-        let before = left;
-        for queue in &mut *queues {
-            if left > 0 && queue.granted < queue.due.len().min(caps.segments_per_log) {
-                queue.granted = queue.granted.saturating_add(1);
-                left = left.saturating_sub(1);
-                last = Some(queue.log.id.clone());
-            }
-        }
-        if left == before {
-            return last;
-        }
-    }
-}
-
-fn apply_grants(queue: &Queue<'_>, caps: &Caps, plan: &mut Plan) {
-    for (at, (segment, reasons)) in queue.due.iter().enumerate() {
-        let (id, byte_size) = (SegmentId { log: queue.log.id.clone(), seq: segment.seq }, segment.byte_size);
-        if at < queue.granted {
-            plan.expire.push(Planned { segment: id, end: segment.end, byte_size, reasons: *reasons });
-            continue;
-        }
-        let by = match at < caps.segments_per_log {
-            true => HeldBy::PassCap(caps.segments_per_pass),
-            false => HeldBy::LogCap(caps.segments_per_log),
-        };
-        plan.held.push(Held { segment: id, byte_size, reasons: *reasons, by });
-        plan.backlog_bytes = plan.backlog_bytes.saturating_add(byte_size.into());
-        plan.budget_spent = true;
-    }
 }

@@ -4,6 +4,7 @@ use super::clock::{Hold, Now};
 use super::effective::{Effective, Resolution};
 use super::segment::{Segment, State};
 use std::fmt;
+use strandline::Offset;
 
 /// The shortest `segment_max_age_ms`, in milliseconds.
 pub const SEGMENT_MAX_AGE_FLOOR_MS: u64 = strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
@@ -29,6 +30,18 @@ pub fn roll_timer_ms(effective: &Effective) -> Option<u64> {
 /// Like [`roll_timer_ms`], but below the usual minimum if the application rolls that early.
 pub(super) fn roll_age_ms(effective: &Effective) -> Option<u64> {
     roll_timer_ms(effective).map(|ms| effective.segment_max_age_ms.value.map_or(ms, |own| own.min(ms)))
+}
+
+/// Why retention seals an active segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RollReason {
+    Age,
+    /// The active segment itself exceeds a limit, and can expire once it is sealed.
+    Limit,
+    /// It is trimmed to its end, which is this offset. Sealing frees it.
+    Drained(Offset),
+    /// It is mostly trimmed, and space is short.
+    Space,
 }
 
 /// Whether a segment is rolled by age.

@@ -63,6 +63,16 @@ impl Segment {
         self.sealed_at_ms.filter(|ms| *ms != 0)
     }
 
+    /// Its logical bytes at these offsets, taking its records to have one size.
+    pub(super) fn bytes_in(&self, offsets: &std::ops::Range<Offset>) -> u64 {
+        if offsets.start <= self.base && self.end <= offsets.end {
+            return self.byte_size;
+        }
+        let part = offsets.end.min(self.end).0.saturating_sub(offsets.start.max(self.base).0);
+        let all = self.end.0.saturating_sub(self.base.0);
+        u128::from(self.byte_size).saturating_mul(part.into()).checked_div(all.into()).unwrap_or(0) as u64
+    }
+
     /// Whether anything was written to it.
     #[must_use]
     pub fn holds_data(&self) -> bool {

@@ -99,12 +99,15 @@ pub(crate) struct Rules {
     pub limits: RetentionRules,
     /// The records below this offset expire by consumption.
     pub consumed: Offset,
+    /// The segment that is shortened to fit the size limit, and so does not expire by size.
+    pub shortened: Option<Seq>,
 }
 
 pub(super) fn fates_under<'a>(rules: Rules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
     outlined::sort_by_key(&mut segments, |segment| segment.seq);
     let mut due = expired_under(rules.limits, &log.segments, now, &log.effective);
+    due.retain(|expiry| Some(expiry.seq) != rules.shortened || expiry.reasons.age.is_some());
     if rules.consumed > Offset(0) {
         let consumed =
             segments.iter().filter(|segment| segment.state == State::Sealed && segment.end <= rules.consumed);

@@ -3,7 +3,7 @@
 use super::authority::{lookup, request_failed};
 use super::deregistration::Deregistration;
 use super::reply::Refused;
-use crate::decide::{AuthorityError, Planned, Standing};
+use crate::decide::{AuthorityError, Standing};
 use std::collections::HashMap;
 use std::time::Instant;
 use strandline::Store;
@@ -35,10 +35,9 @@ impl Approval {
     }
 
     /// Deregisters the segments in `expiring` that the registry still lists.
-    pub(crate) fn deregister(&self, store: &Store, expiring: &[Planned], deadline: Instant) -> Deregistration {
+    pub(crate) fn deregister(&self, store: &Store, expiring: &[SegmentId], deadline: Instant) -> Deregistration {
         let Approval::Responses(standings) = self else { return Deregistration::default() };
-        let expiring = expiring.iter().map(|planned| &planned.segment);
-        let known = expiring.filter(|segment| standings.get(segment) == Some(&Standing::Known));
+        let known = expiring.iter().filter(|segment| standings.get(segment) == Some(&Standing::Known));
         Deregistration::of(store, known.cloned().collect(), deadline)
     }
 

@@ -1,23 +1,24 @@
 //! Reads each log with its effective policy and pins. Passes, `explain` and previews all start here, so they agree.
 
-use super::consumers::{Consumed, ConsumerLink};
+use super::node_link::{Leadership, NodeLink, Purpose};
 use super::pins::PinBoard;
-use super::policy::in_force;
-use crate::decide::{self, KeptLog, Pin, State};
-use std::collections::BTreeSet;
-use std::collections::HashMap;
+use super::policy::{deletion_policy, in_force};
+use crate::decide::{Basis, DeletionPolicy, Effective, KeptLog, LogInput, Pin};
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
-use strandline::id::SegmentId;
 use strandline::pending::block_on;
-use strandline::policy::RetentionRules;
-use strandline::{LogId, LogInfo, OperationError, Policies, PolicyError, PolicyName, Stage, Store, Topic};
+use strandline::policy::{CONSUMED_FIELD, RetentionRules};
+use strandline::{
+    LogId, LogInfo, Offset, OperationError, Policies, PolicyError, PolicyName, Stage, Store, StoredRole, Topic,
+};
 
 /// The holder name under which reports show the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
 
-/// Batches that exceed a tiny limit share segments of up to this size.
-const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+/// The holder of all of a replica's records.
+pub(crate) const LEADER_PIN: &str = "its leader";
+/// The same for a leader that has not got its role back, or whose in-sync replicas are silent.
+const SUCCESSOR_PIN: &str = "its unconfirmed leadership";
 
 /// Listing one topic costs about as much as this many logs in a full listing.
 const FEW_FRACTION: usize = 64;
@@ -44,194 +45,171 @@ impl Skip {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct Snapshot {
-    pub(crate) logs: Vec<KeptLog>,
-    /// The engine's view of `logs`, in the same order.
-    pub(crate) infos: Vec<LogInfo>,
-    /// Topics bound to an undefined policy.
-    pub(crate) unresolved: Vec<Topic>,
-    pub(crate) rules: TopicRules,
-}
-
-#[derive(Debug)]
-pub(crate) struct TopicRules {
-    /// The topics under Kafka's retention rules.
-    kafka: BTreeSet<Topic>,
-    /// The logs with retention by consumption.
-    pub(crate) consumed: HashMap<LogId, Consumed>,
-}
-
-impl TopicRules {
-    pub(crate) fn of(&self, log: &LogId) -> decide::Rules {
-        let limits = if self.kafka.contains(&log.topic) { RetentionRules::Kafka } else { RetentionRules::Strandline };
-        decide::Rules { limits, consumed: self.consumed.get(log).map(|consumed| consumed.end).unwrap_or_default() }
-    }
-}
-
-/// Under Kafka's rules the active segment expires too, once all records of its log are too old or `max_bytes` is 0.
-fn mark_expired(log: &mut KeptLog, now_ms: u64) -> Option<SegmentId> {
-    let decide::Effective { max_age_ms, max_bytes, cleanup, .. } = log.effective;
-    let is_old = |segment: &decide::Segment| {
-        segment
-            .sealed_at_ms
-            .zip(max_age_ms.value)
-            .is_some_and(|(time_ms, max_ms)| now_ms.saturating_sub(time_ms) > max_ms)
-    };
-    let is_due = cleanup.value.deletes() && (max_bytes.value == Some(0) || log.segments.iter().all(is_old));
-    let active = log.segments.last_mut().filter(|last| is_due && last.state == State::Active && last.holds_data())?;
-    active.state = State::Sealed;
-    Some(SegmentId { log: log.id.clone(), seq: active.seq })
-}
-
-impl Snapshot {
-    pub(crate) fn plan(&self, now: &decide::Now, caps: &decide::Caps, turn: decide::Turn) -> decide::Plan {
-        decide::plan_under(|log| self.rules.of(log), &self.logs, now, caps, turn)
-    }
-
-    /// A pass seals an active segment that alone exceeds its log's `max_bytes`, so that it expires, if the disk is
-    /// short of space or the limit was lowered. Returns those segments, and marks them as sealed in this snapshot only.
-    pub(crate) fn mark_oversized(&mut self, store: &Store) -> Vec<SegmentId> {
-        let is_short = store.pressure().stage != Stage::Calm;
-        let follows_limits = store.policies().default_retention().follows_max_bytes;
-        let mark = |log: &mut KeptLog| {
-            if self.rules.of(&log.id).limits == RetentionRules::Kafka {
-                return mark_expired(log, store.now().wall_ms);
-            }
-            let max = log.effective.max_bytes.value.filter(|_| log.effective.cleanup.value.deletes())?;
-            let active = log.segments.last_mut().filter(|last| last.state == State::Active && last.byte_size > max)?;
-            let would_have_rolled = active.byte_size > SMALL_SEGMENT_BYTES && active.end.since(active.base) > 1;
-            if !(is_short || (follows_limits && would_have_rolled)) {
-                return None;
-            }
-            active.state = State::Sealed;
-            Some(SegmentId { log: log.id.clone(), seq: active.seq })
-        };
-        self.logs.iter_mut().filter_map(mark).collect()
-    }
-
-    /// The snapshot as the next pass would plan from it.
-    pub(crate) fn with_oversized_sealed(mut self, store: &Store) -> Snapshot {
-        self.mark_oversized(store);
-        self
-    }
-
-    /// The state of a segment, if it exists.
-    pub(crate) fn state(&self, id: &SegmentId) -> Option<State> {
-        let log = &self.logs[self.logs.binary_search_by(|log| log.id.cmp(&id.log)).ok()?];
-        log.segments.iter().rfind(|segment| segment.seq == id.seq).map(|segment| segment.state)
-    }
-}
-
+/// Reads logs under one snapshot of the policies.
 pub(crate) struct Source<'a> {
-    pub(crate) store: &'a Store,
-    pub(crate) pins: &'a PinBoard,
+    pub store: &'a Store,
+    pub policies: Arc<Policies>,
+    /// The store's count of policy changes, from just before the snapshot.
+    pub policy_changes: u64,
+    pub pins: &'a PinBoard,
     /// The byte limit of the named pins in `pins`. The engine's pins have the store's limit.
-    pub(crate) pin_bytes_max: u64,
-    pub(crate) backstop_max_age_ms: Option<u64>,
-    /// The time of a pass that deletes, or 0 for a report.
-    pub(crate) pass_ms: u64,
+    pin_bytes_max: u64,
+    backstop_max_age_ms: Option<u64>,
+    pub purpose: Purpose,
 }
 
-impl Source<'_> {
-    /// Reads the policies and the inventory once each.
-    pub(crate) fn read(&self) -> Result<Snapshot, Skip> {
-        let policies = self.store.policies().list()?;
-        self.resolve(&policies, block_on(self.store.list_logs())?)
+impl<'a> Source<'a> {
+    pub fn new(
+        store: &'a Store,
+        pins: &'a PinBoard,
+        pin_bytes_max: u64,
+        backstop_max_age_ms: Option<u64>,
+    ) -> Result<Source<'a>, Skip> {
+        let policy_changes = store.policies().changes();
+        let policies = store.policies().list()?;
+        Ok(Source {
+            store,
+            policies,
+            policy_changes,
+            pins,
+            pin_bytes_max,
+            backstop_max_age_ms,
+            purpose: Purpose::Report,
+        })
+    }
+
+    /// Reads the logs of the topics that pass `is_wanted`.
+    pub fn read(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Result<Vec<LogInput>, Skip> {
+        let log_changes = self.store.log_changes();
+        let mut infos = block_on(self.store.list_logs())?;
+        infos.retain(|info| is_wanted(&info.id.topic));
+        self.resolve(infos, log_changes)
     }
 
     /// Reads the logs of the compacted topics.
-    pub(crate) fn read_compacted(&self) -> Result<Snapshot, Skip> {
-        let policies = self.store.policies().list()?;
-        let topics = Vec::from_iter(policies.bindings.keys().filter(|topic| policies.cleanup(topic).compacts()));
+    pub fn read_compacted(&self) -> Result<Vec<KeptLog>, Skip> {
+        let compacts = |topic: &Topic| self.policies.cleanup(topic).compacts();
+        let topics = Vec::from_iter(self.policies.bindings.keys().filter(|topic| compacts(topic)));
         let are_few = topics.len() < self.store.log_count() / FEW_FRACTION;
-        if !are_few || policies.global.cleanup.is_some_and(strandline::Cleanup::compacts) {
-            let mut infos = block_on(self.store.list_logs())?;
-            infos.retain(|info| policies.cleanup(&info.id.topic).compacts());
-            return self.resolve(&policies, infos);
-        }
-        let mut infos = Vec::new();
-        for topic in topics {
-            infos.extend(self.list_topic(topic)?);
-        }
-        self.resolve(&policies, infos)
+        let inputs = match are_few && !self.policies.global.cleanup.is_some_and(strandline::Cleanup::compacts) {
+            true => self.read_topics(&topics)?,
+            false => self.read(&compacts)?,
+        };
+        Ok(inputs.into_iter().map(|input| self.for_compaction(input.kept)).collect())
     }
 
-    fn list_topic(&self, topic: &Topic) -> Result<Vec<LogInfo>, OperationError> {
-        let mut infos = Vec::new();
-        // A shard lists each request in one turn.
-        for ranges in block_on(self.store.ranges(topic))?.chunks(512) {
-            let logs = ranges.iter().map(|range| LogId { topic: topic.clone(), range: *range });
-            infos.extend(self.store.inventory_of(logs.collect())?.into_values().flatten());
+    /// A replica compacts by itself, once it knows that its leader has the same policy.
+    pub fn for_compaction(&self, mut log: KeptLog) -> KeptLog {
+        let follows = || NodeLink::of(self.store).leadership(self.store, &log.id) == Leadership::Follows;
+        log.pins.retain(|pin| pin.holder != LEADER_PIN || !follows());
+        log
+    }
+
+    fn read_topics(&self, topics: &[&Topic]) -> Result<Vec<LogInput>, Skip> {
+        let mut logs = Vec::new();
+        for &topic in topics {
+            let ranges = block_on(self.store.ranges(topic))?;
+            logs.extend(ranges.into_iter().map(|range| LogId { topic: topic.clone(), range }));
         }
-        Ok(infos)
+        self.read_logs(&logs)
     }
 
     /// Reads those of `logs` that still exist.
-    pub(crate) fn read_logs(&self, logs: impl IntoIterator<Item = LogId>) -> Result<Snapshot, Skip> {
-        let policies = self.store.policies().list()?;
-        let inventory = self.store.inventory_of(logs.into_iter().collect())?;
-        self.resolve(&policies, inventory.into_values().flatten().collect())
+    pub fn read_logs(&self, logs: &[LogId]) -> Result<Vec<LogInput>, Skip> {
+        let log_changes = self.store.log_changes();
+        let mut infos = Vec::new();
+        // A shard lists each request in one turn.
+        for some in logs.chunks(512) {
+            infos.extend(self.store.inventory_of(some.into())?.into_values().flatten());
+        }
+        self.resolve(infos, log_changes)
     }
 
     /// Reads one topic as if it were bound to `policy`.
-    pub(crate) fn read_as(&self, topic: &Topic, policy: &PolicyName) -> Result<Snapshot, Skip> {
-        let mut policies = self.store.policies().list()?;
-
-        Arc::make_mut(&mut policies).bindings.insert(topic.clone(), policy.clone());
-        self.resolve(&policies, self.list_topic(topic)?)
+    pub fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<LogInput>, Skip> {
+        self.purpose = Purpose::Preview;
+        Arc::make_mut(&mut self.policies).bindings.insert(topic.clone(), policy.clone());
+        self.read_topics(&[topic])
     }
 
-    fn consumed(&self, policies: &Policies, infos: &[LogInfo]) -> HashMap<LogId, Consumed> {
-        let has_records = |info: &&LogInfo| info.bounds.start < info.bounds.end;
-        let queues = Vec::from_iter(
-            infos.iter().filter(has_records).map(|info| &info.id).filter(|id| policies.expires_consumed(&id.topic)),
-        );
-        // An application may have declared a field of that name before it existed.
-        if queues.is_empty()
-            || self.store.config().host_fields.iter().any(|name| name == strandline::policy::CONSUMED_FIELD)
-        {
-            return HashMap::new();
-        }
-        let consumed = ConsumerLink::of(self.store).consumed(self.store, &queues, self.pass_ms > 0);
-        queues.into_iter().cloned().zip(consumed).collect()
-    }
-
-    fn resolve(&self, policies: &Policies, infos: Vec<LogInfo>) -> Result<Snapshot, Skip> {
-        let Policies { definitions, bindings, .. } = policies;
-        self.store.policies().note_enforced();
+    pub fn policy_of(&self, policies: &Policies, topic: &Topic) -> (Effective, DeletionPolicy) {
         let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
-        let needs_room = self.store.pressure().stage == Stage::Hard;
-        let bound = bindings.iter().map(|(topic, name)| (topic, name.as_str()));
-        let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
-        let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
-        let is_kafka = |topic: &&Topic| policies.rules(topic, defaults.0) == RetentionRules::Kafka;
-        let kafka = infos.iter().map(|log| &log.id.topic).filter(is_kafka).cloned().collect();
-        let rules = TopicRules { kafka, consumed: self.consumed(policies, &infos) };
+        let effective = in_force(policies, topic, defaults, self.backstop_max_age_ms);
+        (effective, deletion_policy(self.store, policies, topic, &effective))
+    }
 
+    /// Everything that limits how far a log may be deleted.
+    fn pins_of(&self, info: &LogInfo) -> Vec<Pin> {
+        let unlimited = |holder: &str, from| Pin { holder: holder.to_owned(), from, bytes_max: u64::MAX };
+        let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
+        // A pin at the end holds nothing. Every idle replicated log has one, and a lookup waits for the shard.
+        if let Some(from) = info.pinned.filter(|from| info.segments.iter().any(|segment| segment.end > *from)) {
+            let watermark = match self.store.find(&info.id.topic, info.id.range) {
+                Ok(Some(log)) => log.high_watermark(),
+                _ => Some(from),
+            };
+            pins.extend(watermark.map(|from| unlimited("the high watermark", from)));
+            if watermark != Some(from) {
+                pins.push(Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() });
+            }
+        }
+        let Some(role) = info.fence.and_then(StoredRole::from_fence) else { return pins };
+        if role.is_replica {
+            pins.push(unlimited(LEADER_PIN, Offset(0)));
+        } else if self.purpose != Purpose::Preview
+            && NodeLink::of(self.store).leadership(self.store, &info.id) != Leadership::Leads
+        {
+            pins.push(unlimited(SUCCESSOR_PIN, Offset(0)));
+        }
+        pins
+    }
+
+    fn add_consumed(&self, inputs: &mut [LogInput]) {
+        // An application may have declared a field of that name before it existed.
+        if self.store.config().host_fields.iter().any(|name| name == CONSUMED_FIELD) {
+            return;
+        }
+        let queues = Vec::from_iter(inputs.iter_mut().filter(|LogInput { info, .. }| {
+            info.bounds.start < info.bounds.end && self.policies.expires_consumed(&info.id.topic)
+        }));
+        let ids = Vec::from_iter(queues.iter().map(|input| &input.info.id));
+        let consumed = NodeLink::of(self.store).consumed(self.store, &ids, self.purpose);
+        for (input, consumed) in queues.into_iter().zip(consumed) {
+            input.consumed = Some(consumed);
+        }
+    }
+
+    fn resolve(&self, infos: Vec<LogInfo>, log_changes: u64) -> Result<Vec<LogInput>, Skip> {
+        self.store.policies().note_enforced();
+        let defaults = self.store.policies().default_retention();
+        let stage = self.store.pressure().stage;
+        let pin_changes = self.pins.changes();
         let mut pause = yield_every(1024);
-        let logs = infos.iter().map(|info| {
-            info.segments.iter().for_each(|_| pause(&()));
-            let effective = in_force(policies, &info.id.topic, defaults, self.backstop_max_age_ms);
-            let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
-            // A pin at the end holds nothing. Every idle replicated log has one, and a lookup waits for the shard.
-            let pinned = info.pinned.filter(|from| info.segments.iter().any(|segment| segment.end > *from));
-            let log = pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
-            let watermark = log.and_then(|log| log.high_watermark());
-            pins.extend(watermark.map(|from| Pin {
-                holder: "the high watermark".to_owned(),
-                from,
-                bytes_max: u64::MAX,
-            }));
-            pins.extend(pinned.filter(|from| Some(*from) != watermark).map(engine_pin));
-            KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
-        });
-        let mut logs: Vec<KeptLog> = logs.collect();
-        super::timestamps::apply(
-            self.store,
-            self.pass_ms,
-            logs.iter_mut().filter(|log| rules.kafka.contains(&log.id.topic)),
-        )?;
-        Ok(Snapshot { logs, infos, unresolved, rules })
+        let mut inputs = Vec::with_capacity(infos.len());
+        for info in infos {
+            for _ in &info.segments {
+                pause(&());
+            }
+            let (effective, policy) = self.policy_of(&self.policies, &info.id.topic);
+            inputs.push(LogInput {
+                kept: KeptLog {
+                    pins: self.pins_of(&info),
+                    needs_room: stage == Stage::Hard,
+                    ..KeptLog::new(&info, effective)
+                },
+                basis: Basis { policy, epoch: info.epoch, log_changes, pin_changes },
+                limits: self.policies.rules(&info.id.topic, defaults),
+                consumed: None,
+                cut: None,
+                stage,
+                follows_max_bytes: defaults.follows_max_bytes,
+                info,
+            });
+        }
+        self.add_consumed(&mut inputs);
+        let pass_ms = if let Purpose::Pass(ms) = self.purpose { ms } else { 0 };
+        let dated = inputs.iter_mut().filter(|input| input.limits == RetentionRules::Kafka);
+        super::timestamps::apply(self.store, pass_ms, dated.map(|input| &mut input.kept))?;
+        Ok(inputs)
     }
 }

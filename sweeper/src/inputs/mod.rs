@@ -7,10 +7,11 @@ pub(crate) mod authority;
 #[doc(hidden)]
 pub mod backups;
 pub mod clock;
-pub(crate) mod consumers;
+pub(crate) mod cuts;
 pub(crate) mod deregistration;
 pub mod last_run;
 pub(crate) mod logs;
+pub(crate) mod node_link;
 pub mod pins;
 pub(crate) mod policy;
 pub mod reply;

@@ -1,10 +1,11 @@
 //! Named pins that protect segments from retention and compaction.
 //!
-//! Pins are not persisted: after a restart, set them before the first pass. A pass that is already running may miss a
+//! Pins are not persisted: after a restart, set them before the first pass. An expiry that has begun may miss a
 //! new pin; [`strandline::Log::pin`] takes effect immediately.
 
 use crate::decide::Pin;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::LogId;
 
@@ -13,12 +14,33 @@ pub const PIN_BYTES_MAX: u64 = 16 << 30;
 
 /// A store's named pins. Clones share the same set.
 #[derive(Clone, Debug, Default)]
-pub struct PinBoard(Arc<Mutex<HashMap<LogId, BTreeMap<String, Pin>>>>);
+pub struct PinBoard {
+    pins: Arc<Mutex<Pins>>,
+    changes: Arc<AtomicU64>,
+}
+
+/// By log and holder, each with the count of changes when it was added or last widened.
+type Pins = HashMap<LogId, BTreeMap<String, (Pin, u64)>>;
 
 impl PinBoard {
     /// Sets a pin, replacing the holder's previous pin on that log.
     pub fn hold(&self, log: &LogId, pin: Pin) {
-        self.pins().entry(log.clone()).or_default().insert(pin.holder.clone(), pin);
+        let mut pins = self.pins();
+        let of_log = pins.entry(log.clone()).or_default();
+        let changes = match of_log.get(&pin.holder) {
+            Some((old, changes)) if old.from <= pin.from && old.bytes_max >= pin.bytes_max => *changes,
+            _ => self.changes.fetch_add(1, SeqCst) + 1,
+        };
+        of_log.insert(pin.holder.clone(), (pin, changes));
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(SeqCst)
+    }
+
+    /// The lowest pin that was added or widened since that count of changes.
+    pub(crate) fn lowest_since(&self, log: &LogId, changes: u64) -> Option<strandline::Offset> {
+        self.pins().get(log)?.values().filter(|(_, own)| *own > changes).map(|(pin, _)| pin.from).min()
     }
 
     /// Removes a holder's pin and returns whether it existed.
@@ -35,7 +57,7 @@ impl PinBoard {
     /// A log's pins, each limited to `bytes_max`.
     #[must_use]
     pub fn of(&self, log: &LogId, bytes_max: u64) -> Vec<Pin> {
-        let bounded = |pin: &Pin| Pin { bytes_max: pin.bytes_max.min(bytes_max), ..pin.clone() };
+        let bounded = |(pin, _): &(Pin, u64)| Pin { bytes_max: pin.bytes_max.min(bytes_max), ..pin.clone() };
         self.pins().get(log).into_iter().flat_map(BTreeMap::values).map(bounded).collect()
     }
 
@@ -44,8 +66,8 @@ impl PinBoard {
         self.pins().remove(log);
     }
 
-    fn pins(&self) -> MutexGuard<'_, HashMap<LogId, BTreeMap<String, Pin>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pins(&self) -> MutexGuard<'_, Pins> {
+        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Looks up a topic's effective policy in a store.
 
-use crate::decide::{self, Effective, Global, Origin, Setting};
+use crate::decide::{self, DeletionPolicy, Effective, Global, Origin, Setting};
 use strandline::error::PolicyError;
 use strandline::policy::DefaultRetention;
 use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
@@ -116,4 +116,15 @@ fn global(policy: &Policy, segment_max_age_ms: Option<u64>) -> Global {
         max_compaction_lag_ms: value(policy.max_compaction_lag_ms, or.max_compaction_lag_ms),
         delete_retention_ms: value(policy.delete_retention_ms, or.delete_retention_ms),
     }
+}
+
+/// What a store's passes delete by, under `policies`.
+pub(crate) fn deletion_policy(
+    store: &Store,
+    policies: &Policies,
+    topic: &Topic,
+    effective: &Effective,
+) -> DeletionPolicy {
+    let rules = policies.rules(topic, store.policies().default_retention());
+    DeletionPolicy::new(effective, rules, policies.expires_consumed(topic))
 }

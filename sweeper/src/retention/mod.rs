@@ -1,8 +1,7 @@
-//! Expires and rolls segments according to their policy.
+//! Expires, trims, rolls and rewrites segments according to their policy.
 
-mod deferred;
-mod listed;
+mod execute;
 pub mod pass;
-mod queues;
 pub mod report;
-mod shorten;
+mod round;
+pub(crate) mod status;

@@ -1,7 +1,7 @@
 //! Reports of retention passes.
 
 use crate::count;
-use crate::decide::{Held, HeldBy, Hold, Now, Plan, Planned, StampAhead};
+use crate::decide::{Deletion, Held, HeldBy, Hold, Now, Planned, RollReason, StampAhead};
 use crate::inputs::reply::{Refused, Reply};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -105,9 +105,9 @@ pub struct Report {
     pub dry_run: bool,
     /// Expired segments, oldest first within a log.
     pub expired: Vec<Planned>,
-    /// Expired data by topic.
+    /// Expired data by topic, including trimmed bytes and drained active segments.
     pub per_topic: BTreeMap<Topic, Expired>,
-    /// Segments that are due but kept.
+    /// Segments that are due but kept. A worker's pass that continues earlier work lists only the first.
     pub held: Vec<Held>,
     /// Active segments sealed because of their age, or to free space.
     pub rolled: Vec<SegmentId>,
@@ -131,36 +131,59 @@ pub struct Report {
     pub removal: Removed,
 }
 
-impl Report {
-    pub(crate) fn new(now: Now, plan: &Plan) -> Report {
-        Report {
+/// A [`Report`], with the steps that it has no fields for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PassReport {
+    /// The summary.
+    pub report: Report,
+    /// Every expiry and trim, oldest first within a log.
+    pub deletions: Vec<Deletion>,
+    /// The logs whose oldest segment is being rewritten without its trimmed batches.
+    pub rewritten: Vec<LogId>,
+}
+
+impl PassReport {
+    pub(crate) fn new(now: Now, dry_run: bool) -> PassReport {
+        let report = Report {
             at_ms: now.ms,
-            dry_run: false,
+            dry_run,
             expired: Vec::new(),
             per_topic: BTreeMap::new(),
-            held: plan.held.clone(),
+            held: Vec::new(),
             rolled: Vec::new(),
             timers: Vec::new(),
             timers_failed: Vec::new(),
             failures: Vec::new(),
             unresolved: Vec::new(),
-            stamps_ahead: plan.stamps_ahead.clone(),
-            clock_held: plan.clock_held,
-            budget_spent: plan.budget_spent,
-            backlog_bytes: plan.backlog_bytes,
+            stamps_ahead: Vec::new(),
+            clock_held: now.held,
+            budget_spent: false,
+            backlog_bytes: 0,
             removal: Removed::default(),
+        };
+        PassReport { report, deletions: Vec::new(), rewritten: Vec::new() }
+    }
+
+    pub(super) fn note_deleted(&mut self, deletion: Deletion) {
+        let sum = self.report.per_topic.entry(deletion.segment.log.topic.clone()).or_default();
+        sum.bytes = sum.bytes.saturating_add(deletion.bytes);
+        if !deletion.is_trim() {
+            sum.segments += 1;
+            self.report.expired.push(deletion.planned());
         }
+        self.deletions.push(deletion);
     }
 
-    pub(crate) fn note_expired(&mut self, planned: Planned) {
-        self.per_topic.entry(planned.segment.log.topic.clone()).or_default().add(planned.byte_size);
-        self.expired.push(planned);
+    pub(super) fn note_rolled(&mut self, segment: SegmentId, reason: RollReason) {
+        if matches!(reason, RollReason::Drained(_)) {
+            self.report.per_topic.entry(segment.log.topic.clone()).or_default().segments += 1;
+        }
+        self.report.rolled.push(segment);
     }
+}
 
-    pub(crate) fn note_kept(&mut self, segment: SegmentId, error: Refused) {
-        self.failures.push(Failure { segment, doing: SegmentOperation::Expire, error });
-    }
-
+impl Report {
     /// Total expired data.
     #[must_use]
     pub fn expired_in_all(&self) -> Expired {
@@ -168,14 +191,15 @@ impl Report {
         Expired { segments: self.expired.len() as u64, bytes }
     }
 
-    /// Counts the expired segments by rule.
+    /// Counts the segments that a limit has expired. The others were consumed.
     #[must_use]
     pub fn expired_by_reason(&self) -> ByReason {
         let mut counts = ByReason::default();
         for planned in &self.expired {
             match (planned.reasons.age, planned.reasons.size) {
                 (Some(_), None) => counts.age += 1,
-                (None, _) => counts.size += 1,
+                (None, Some(_)) => counts.size += 1,
+                (None, None) => {}
                 (Some(_), Some(_)) => counts.both += 1,
             }
         }
@@ -230,6 +254,10 @@ impl fmt::Display for Report {
             count(segments, "segment"),
             self.rolled.len()
         )?;
+        let whole = self.expired.iter().map(|planned| planned.byte_size).fold(0, u64::saturating_add);
+        if bytes > whole {
+            writeln!(f, "about {} of those bytes are trimmed from the start of a segment", bytes - whole)?;
+        }
         let HeldCounts { behind, pinned, capped } = self.held_counts();
         if !self.held.is_empty() {
             writeln!(f, "due and held: {behind} blocked by older segments, {pinned} pinned, {capped} over a cap")?;

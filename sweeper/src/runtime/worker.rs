@@ -49,7 +49,7 @@ pub trait Pass: Send + 'static {
     /// The reason if the pass was skipped.
     fn pass(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
 
-    /// Runs a pass that was triggered only by [`Pass::is_due_again`].
+    /// Runs a pass that was triggered only by [`Pass::is_due_again`] or by appends.
     ///
     /// # Errors
     /// As [`Pass::pass`].
@@ -386,8 +386,8 @@ impl<P: Pass> WorkerShared<P> {
             state =
                 self.changed.wait_timeout(state, Duration::from_millis(100)).unwrap_or_else(PoisonError::into_inner).0;
         }
-        let resumes = !std::mem::take(&mut state.nudged) && again;
-        state.hinted &= resumes;
+        let resumes = !std::mem::take(&mut state.nudged) && (again || state.hinted);
+        state.hinted &= resumes && again;
         if !state.stop {
             (state.health.under_way_since_ms, state.last_progress_at) =
                 (Some(clock::read().wall_ms), Some(Instant::now()));
@@ -472,8 +472,7 @@ mod tests {
             state.note_pass(Some(Err(policies)), Duration::ZERO);
             state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 2, "another cause, and the first one again");
-            let report =
-                crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
+            let report = crate::retention::report::PassReport::new(crate::decide::Now::trusted(1), false).report;
             state.note_pass(Some(Ok(report)), Duration::ZERO);
             state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 3);
@@ -494,8 +493,7 @@ mod tests {
             (0..3).for_each(|more| state.note_overdue("play", interval, (0, began + interval * 10 + interval * more)));
             assert!(!state.health.is_well());
             assert_eq!(logged.load(Ordering::SeqCst), 1);
-            let report =
-                crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
+            let report = crate::retention::report::PassReport::new(crate::decide::Now::trusted(1), false).report;
             state.note_pass(Some(Ok(report)), interval * 12);
             state.note_overdue("play", interval, (0, began + interval * 20));
             assert!(state.health.is_well() && state.health.last_done_at_ms.is_some());

@@ -103,6 +103,7 @@ series! {
     READS_FAILING: Gauge "strandline_segments_unreadable" [] "Segments at which a read has failed and still does.";
     LAG: Gauge "strandline_consumer_lag" ["group", "topic", "partition"] "Offsets that a consumer group has yet to commit in a partition.";
     EXPIRED_UNREAD: Counter "strandline_consumer_expired_offsets_total" [] "Offsets that were deleted before a group had committed them.";
+    QUEUE_HELD: Gauge "strandline_queue_held_bytes" ["group", "topic"] "Logical bytes of a queue that wait for its slowest group, for the 1,000 largest.";
     GROUPS: Gauge "strandline_consumer_groups" [] "Groups with committed offsets.";
     GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit from which new groups cannot commit.";
     ROLE: Gauge "strandline_partition_role" ["topic", "partition"] "1 on the leader, 2 on a replica, and 0 until the role is given again after a restart.";
@@ -166,6 +167,8 @@ series! {
     PANICKED: Counter "strandline_passes_panicked_total" ["worker"] "Passes that panicked. Indicates a bug.";
     WELL: Gauge "strandline_worker_well" ["worker"] "1 if the worker is alive, not stuck, and completed its last pass or only waits for a trusted clock.";
     EXPIRED: Counter "strandline_expired_segments_total" ["topic"] "Segments expired.";
+    DELETED_OFFSETS: Counter "strandline_retention_deleted_offsets_total" ["reason"] "Offsets that retention has expired or trimmed: by age, size or consumed.";
+    DELETED_BYTES: Counter "strandline_retention_deleted_bytes_total" ["reason"] "Logical bytes that retention has expired or trimmed: by age, size or consumed.";
     EXPIRED_BYTES: Counter "strandline_expired_bytes_total" ["topic"] "Logical bytes expired.";
     EXPIRY_FAILED: Counter "strandline_expiry_failures_total" ["reply"] "Expiries that failed or were refused.";
     UNRESOLVED_PASSES: Counter "strandline_topic_unresolved_passes_total" ["topic"] "Retention passes that found the topic's policy undefined.";

@@ -63,6 +63,12 @@ impl Workers {
             s::EXPIRED.set(segments, &[topic]);
             s::EXPIRED_BYTES.set(bytes, &[topic]);
         }
+        let deleted = crate::sync::lock(&sweeper.retention_status).deleted.clone();
+        for reason in ["age", "size", "consumed"] {
+            let own = deleted.get(reason).copied().unwrap_or_default();
+            s::DELETED_OFFSETS.set(own.offsets, &[reason]);
+            s::DELETED_BYTES.set(own.bytes, &[reason]);
+        }
         let unresolved = counts.unresolved.iter().map(|(topic, passes)| (topic, [*passes, 0]));
         for (topic, &[passes, _]) in self.unresolved.update(labels, unresolved) {
             s::UNRESOLVED_PASSES.set(passes, &[topic]);

@@ -1,5 +1,6 @@
 //! Passes over a real store, which must delete exactly what their plan selects.
 
+mod caps;
 mod cases;
 mod common;
 mod compaction;

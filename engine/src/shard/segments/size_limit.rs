@@ -130,7 +130,9 @@ pub fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
 pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64, file_bytes: u64) {
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));
-    if max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most) {
+    let is_over_limit = max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most);
+    cx.common.services.scheduler.sweeps.note_growth(&log.id, sealed_bytes, is_over_limit);
+    if is_over_limit {
         cx.common.enforcement.overruns.fetch_add(1, Ordering::Relaxed);
     }
     let policies = cx.common.policies.as_ref();

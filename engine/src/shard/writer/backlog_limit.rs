@@ -27,7 +27,7 @@ fn measure<D>(cx: &Context<D>, log: &Log<Admitted>, changes: u64) -> Option<Appe
     };
     let bytes = readable_bytes(log) + log.appends.queued_bytes() as u64;
     if bytes >= limit / 2 {
-        cx.common.services.scheduler.sweeps.note_long_backlog();
+        cx.common.services.scheduler.sweeps.note_long_backlog(&log.id, bytes);
     }
     // Padding and markers take space too, so it looks again well before the limit.
     log.next_limit_check.set((changes, log.appends.accepted_bytes().saturating_add(limit.saturating_sub(bytes) / 4)));

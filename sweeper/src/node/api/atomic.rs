@@ -97,11 +97,9 @@ impl Node {
     /// Durably makes all changes or none. The batches are built and encrypted on the caller's thread.
     pub async fn write(&self, mut changes: AtomicChanges) -> Result<Written> {
         let appends = changes.appends.len();
-        let effect = changes
-            .commits
-            .iter()
-            .filter_map(|(group, log, offset)| self.queue_effect(group, log, Some(*offset)))
-            .max();
+        let effects = Vec::from_iter(
+            changes.commits.iter().map(|(group, log, offset)| self.queue_effect(group, log, Some(*offset))),
+        );
         let mut plan = plan_records(&mut changes)?;
         let mut confirmation = self.replication().confirmation();
         for log in &plan.replicated.all {
@@ -116,7 +114,7 @@ impl Node {
         let linker = if members.is_empty() { None } else { Some(Linker::new(self.replication().clone(), members)?) };
         match self.run_write(plan, changes, linker.clone()).await {
             Ok(mut offsets) => {
-                self.apply_queue_effect(effect).await;
+                self.apply_queue_effects(effects).await;
                 offsets.truncate(appends);
                 let confirmation = match linker {
                     Some(linker) => linker.confirmation(),

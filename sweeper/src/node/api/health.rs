@@ -8,13 +8,16 @@ use crate::node::ticker::Ticker;
 use crate::schedule::Schedule;
 use crate::sync::lock;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline::LogInfo;
 
 const DAY_MS: u64 = 86_400_000;
 const TICK: Duration = Duration::from_secs(1);
 /// The problems that need a listing of all segments are logged once per this many ticks.
 const LISTING_TICKS: u64 = 300;
+/// Within these intervals, checking queues and replicas' policies takes 1% of the time.
+const HOLD_CHECK_MIN: Duration = Duration::from_secs(5);
+const HOLD_CHECK_MAX: Duration = Duration::from_secs(120);
 
 impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
@@ -73,6 +76,8 @@ impl Node {
         all.0.extend(self.replication().problems());
         all.0.extend(self.certificate_problems());
         all.add("consumers", self.consumer_warnings());
+        all.0.extend(self.queue_problems());
+        all.0.extend(self.replication().policy_problems());
         all.0.extend(self.controller.warnings());
         all.0
     }
@@ -83,10 +88,17 @@ impl Node {
             // The codes of the problems that have been logged and persist.
             let mut failures = BTreeSet::new();
             let mut others = BTreeSet::new();
+            let mut held = Vec::new();
+            let mut next_check = Instant::now();
             for tick in ticks {
+                let started = Instant::now();
+                if started >= next_check {
+                    held = [self.queue_problems(), self.replication().policy_problems()].concat();
+                    next_check = started + (started.elapsed() * 100).clamp(HOLD_CHECK_MIN, HOLD_CHECK_MAX);
+                }
                 self.replication().expire_holds();
                 self.controller.check_saved_layout();
-                log_changes(&mut failures, [self.failures(), self.controller.warnings()].concat());
+                log_changes(&mut failures, [self.failures(), self.controller.warnings(), held.clone()].concat());
                 if tick.is_multiple_of(LISTING_TICKS) {
                     log_changes(
                         &mut others,

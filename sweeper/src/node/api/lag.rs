@@ -22,8 +22,6 @@ pub(super) struct Expired {
     uncommitted: Vec<GroupOffset>,
     /// Where a group has begun to read a partition in which it has not committed, if that is known.
     starts: BTreeMap<(String, LogId), GroupOffset>,
-    /// The topics that are assigned to each group's members.
-    assigned: BTreeMap<String, BTreeSet<Topic>>,
 }
 
 #[derive(Debug)]
@@ -55,17 +53,18 @@ impl Node {
         let offsets = self.group_offsets();
         offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
         self.uncommitted(&offsets);
-        let Expired { recent, assigned, starts, .. } = &mut *lock(&self.common.expired);
+        let assigned = self.topics_without_commits();
+        let Expired { recent, starts, .. } = &mut *lock(&self.common.expired);
         let exists =
             |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
         recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
         starts.retain(|(group, _), start| start.log.is_open() && exists(group));
     }
 
-    /// Sets the topics that a group's members read, so that it has a lag before its first commit.
+    /// Sets the topics that a group's members read, so that it has a lag and holds queues before its first commit.
     #[doc(hidden)]
     pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
-        let assigned = &mut lock(&self.common.expired).assigned;
+        let assigned = &mut lock(&self.controller.assigned);
         if topics.is_empty() {
             assigned.remove(group)
         } else {
@@ -73,11 +72,22 @@ impl Node {
         };
     }
 
+    /// For each group, the topics that its members read or that it has only registered in.
+    fn topics_without_commits(&self) -> BTreeMap<String, BTreeSet<Topic>> {
+        let mut all = lock(&self.controller.assigned).clone();
+        for group in self.groups() {
+            for (log, _) in self.committed_by(&group).into_iter().filter(|(_, row)| row.offset < 0) {
+                all.entry(group.clone()).or_default().insert(log.id().topic.clone());
+            }
+        }
+        all
+    }
+
     /// Whether a member of a group reads a topic.
     #[doc(hidden)]
     #[must_use]
     pub fn is_assigned(&self, group: &str, topic: &Topic) -> bool {
-        lock(&self.common.expired).assigned.get(group).is_some_and(|topics| topics.contains(topic))
+        lock(&self.controller.assigned).get(group).is_some_and(|topics| topics.contains(topic))
     }
 
     pub(super) fn forget_expired(&self, group: &str, topic: &Topic) {
@@ -99,7 +109,7 @@ impl Node {
         let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
             sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
         };
-        let assigned = lock(&self.common.expired).assigned.clone();
+        let assigned = self.topics_without_commits();
         let mut topics: BTreeSet<_> = outlined::collect(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
         topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));
         let catalog = topics.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
@@ -142,6 +152,7 @@ impl Node {
         self.count_all_expired();
         series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
         self.publish_replication();
+        self.publish_queues();
         if let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) {
             series::CERTIFICATE_LEFT.set(at_ms.saturating_sub(self.store().now().wall_ms) / 1_000, &[]);
         }

@@ -4,6 +4,7 @@ mod atomic;
 mod drives;
 mod grouped;
 mod health;
+mod held_queues;
 mod lag;
 mod names;
 mod offsets;

@@ -38,6 +38,16 @@ impl GroupOffset {
     }
 }
 
+fn check_group_name(group: &str) -> Result<()> {
+    if group.len() > GROUP_BYTES_MAX {
+        return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
+    }
+    if is_reserved_group(group) {
+        return Err(Reason::BadGroup.because(format!("the group name {group:?} is reserved")));
+    }
+    Ok(())
+}
+
 impl Node {
     /// Whether the committed offsets are known. If not, the calls that list them return nothing. Does not block.
     #[must_use]
@@ -54,6 +64,12 @@ impl Node {
     /// Loads the committed offsets unless they are known, and applies those that were replicated since.
     pub fn require_offsets(&self) -> Result<()> {
         self.try_each(Drive::require_offsets)
+    }
+
+    /// Like [`Node::require_offsets`], but fails unless every drive has them.
+    #[doc(hidden)]
+    pub fn require_all_offsets(&self) -> Result<()> {
+        self.on_each_drive(Drive::require_offsets).into_iter().collect()
     }
 
     /// Like [`Node::require_offsets`], for the drive of one partition.
@@ -93,17 +109,33 @@ impl Node {
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
         let mut turns = Vec::new();
-        let mut effect = None;
+        let mut effects = Vec::new();
         for (log, new) in changes {
-            effect = effect.max(self.queue_effect(group, log, new.as_ref().map(|new| new.offset)));
+            effects.push(self.queue_effect(group, log, new.as_ref().map(|new| new.offset)));
             turns.extend(self.replication().order_commit(log, group, new.as_ref().map_or(-1, |new| new.offset)).await?);
         }
         let commits =
             Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes, Author::Consumer)));
         let results = join_all(commits).await;
         drop(turns);
-        self.apply_queue_effect(effect).await;
+        self.apply_queue_effects(effects).await;
         results.into_iter().collect()
+    }
+
+    /// Refuses groups that could not all commit. Does not block.
+    #[doc(hidden)]
+    pub fn check_groups(&self, groups: &[String]) -> Result<()> {
+        groups.iter().try_for_each(|group| check_group_name(group))?;
+        let drives = self.controller.drives();
+        let is_new = |group: &&String| drives.iter().all(|drive| drive.groups_without(group).is_some());
+        let new = groups.iter().filter(is_new).count();
+        let limit = self.groups_max();
+        if new > 0 && self.groups().len() + new > limit {
+            return Err(
+                Reason::Limit.because(format!("the limit of {limit} consumer groups would be exceeded: delete one"))
+            );
+        }
+        Ok(())
     }
 
     /// Returns the changes by drive.
@@ -112,12 +144,7 @@ impl Node {
         group: &str,
         changes: &[Change],
     ) -> Result<BTreeMap<usize, (Drive, Vec<Change>)>> {
-        if group.len() > GROUP_BYTES_MAX {
-            return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
-        }
-        if is_reserved_group(group) {
-            return Err(Reason::BadGroup.because(format!("the group name {group:?} is reserved")));
-        }
+        check_group_name(group)?;
         let limit = self.groups_max();
         let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
         if !changes.is_empty() && others.is_some_and(|others| others >= limit && self.groups().len() >= limit) {
@@ -157,23 +184,46 @@ impl Node {
         for drive in self.controller.drives().iter() {
             drive.await_commits().await?;
         }
-        let all = self.committed_by(group).into_iter().map(|(log, _)| (log, None));
+        Ok(self.delete_rows(group, self.committed_by(group)).await?.1)
+    }
+
+    /// Deletes those of a group's rows whose partitions this node leads, and returns their number.
+    async fn delete_rows(&self, group: &str, rows: Vec<(Log, Committed)>) -> Result<(usize, Confirmation)> {
+        let all = rows.into_iter().map(|(log, _)| (log, None));
         let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
-        copies.first().filter(|_| changes.is_empty()).map_or(Ok(()), |(log, _)| check_leader(log))?;
+        let mut count = changes.len();
+        // A replica that has lost offsets adds this group by itself, so no leader would delete it.
+        if group == strandline::policy::LOST_OFFSETS {
+            for (log, _) in &copies {
+                self.controller
+                    .drive_of(log.id())?
+                    .change_groups(log, vec![(group.to_owned(), None)], &|| Ok(()))
+                    .await?;
+                count += 1;
+            }
+        } else if let (0, Some((log, _))) = (count, copies.first()) {
+            check_leader(log)?;
+        }
         if changes.is_empty() {
             // The group may have committed on a later leader of any partition.
-            return Ok(self.replication().confirm_all_terms());
+            return Ok((count, self.replication().confirm_all_terms()));
         }
         let mut confirmation = self.replication().confirmation();
         for (log, _) in &changes {
             confirmation.add(log)?;
         }
         self.commit_in_chunks(group, &changes).await?;
-        Ok(confirmation.of_commits())
+        Ok((count, confirmation.of_commits()))
     }
 
     /// Durably deletes a group's offsets in one topic. Returns the number of partitions that had one.
     pub async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<usize> {
+        Ok(self.delete_replicated_offsets(group, topic).await?.0)
+    }
+
+    /// Like [`Node::delete_offsets`], and also returns what the replicas have to confirm.
+    #[doc(hidden)]
+    pub async fn delete_replicated_offsets(&self, group: &str, topic: &Topic) -> Result<(usize, Confirmation)> {
         let node = self.clone();
         let name = topic.clone();
         let load = move || {
@@ -181,11 +231,12 @@ impl Node {
             entry.partitions.values().try_for_each(|log| node.require_offsets_of(log.id()))
         };
         self.unblock(load).await?;
-        let own = self.committed_by(group).into_iter().filter(|(log, _)| log.id().topic == *topic);
-        let changes = Vec::from_iter(own.map(|(log, _)| (log, None)));
-        self.commit_in_chunks(group, &changes).await?;
+        self.replication().after_all_commits(group).wait().await?;
+        let mut rows = self.committed_by(group);
+        rows.retain(|(log, _)| log.id().topic == *topic);
+        let deleted = self.delete_rows(group, rows).await?;
         self.forget_expired(group, topic);
-        Ok(changes.len())
+        Ok(deleted)
     }
 
     async fn commit_in_chunks(&self, group: &str, changes: &[Change]) -> Result<()> {

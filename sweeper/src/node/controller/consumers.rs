@@ -1,13 +1,29 @@
 //! Tells retention how far a topic's groups have read, across the drives and replicas of its partitions.
 
 use super::Controller;
-use crate::inputs::consumers::{Consumed, Consumers, Holder};
+use crate::decide::{Consumed, Holder};
+use crate::inputs::node_link::{Leadership, NodeState, Purpose};
 use crate::node::drive::Drive;
 use crate::node::replication::is_reserved_group;
+use crate::sync::lock;
 use std::collections::{BTreeSet, HashMap};
-use strandline::{LogId, Store, Topic};
+use strandline::{LogId, Offset, Store, Topic};
 
 impl Controller {
+    /// For each topic, the groups that may have no row yet: those with members on it, or with an undecided commit.
+    fn joining_groups(&self, undecided: &HashMap<LogId, Vec<(String, i64)>>) -> HashMap<Topic, Vec<String>> {
+        let mut all = HashMap::<Topic, Vec<String>>::new();
+        for (group, topics) in &*lock(&self.assigned) {
+            for topic in topics {
+                all.entry(topic.clone()).or_default().push(group.clone());
+            }
+        }
+        for (log, commits) in undecided {
+            all.entry(log.topic.clone()).or_default().extend(commits.iter().map(|(group, _)| group.clone()));
+        }
+        all
+    }
+
     /// The groups of a topic, if the offsets of all its partitions are known. `current` remembers that for each drive.
     fn groups_of(&self, topic: &Topic, current: &mut HashMap<usize, bool>) -> Option<BTreeSet<String>> {
         let mut drives = Vec::<Drive>::from_iter(self.only().cloned());
@@ -31,25 +47,41 @@ impl Controller {
     }
 }
 
-impl Consumers for Controller {
-    fn consumed(&self, store: &Store, logs: &[&LogId], is_pass: bool) -> Vec<Consumed> {
+impl NodeState for Controller {
+    fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed> {
+        if logs.is_empty() {
+            return Vec::new();
+        }
+        // Before the rows, into which a commit moves when it is decided.
+        let undecided = self.replication.undecided_commits();
+        let joining = self.joining_groups(&undecided);
         let mut current = HashMap::new();
         let mut all = Vec::new();
         let mut handles = Vec::new();
         for ids in logs.chunk_by(|one, next| one.topic == next.topic) {
-            let groups = self.groups_of(&ids[0].topic, &mut current);
+            let mut groups = self.groups_of(&ids[0].topic, &mut current);
+            if let (Some(groups), Some(more)) = (&mut groups, joining.get(&ids[0].topic)) {
+                groups.extend(more.iter().cloned());
+            }
             for id in ids {
                 // Another drive may have a stale copy.
                 let drive = self.drive_of(id).ok().filter(|drive| std::ptr::eq(&*drive.store, store));
                 handles.push(drive.as_ref().and_then(|drive| drive.log_with_offsets(id)));
-                all.push(
-                    drive.zip(groups.as_ref()).map(|(drive, groups)| drive.consumed(id, groups)).unwrap_or_default(),
-                );
+                let mut consumed =
+                    drive.zip(groups.as_ref()).map(|(drive, groups)| drive.consumed(id, groups)).unwrap_or_default();
+                for (group, offset) in undecided.get(id).into_iter().flatten() {
+                    let end = Offset((*offset).max(0) as u64);
+                    if end < consumed.end {
+                        consumed = Consumed { end, holder: Holder::Group(group.clone()) };
+                    }
+                }
+                all.push(consumed);
             }
         }
         let mut leaders = Vec::new();
         for (log, consumed) in handles.into_iter().zip(&mut all) {
             match log {
+                Some(log) if purpose == Purpose::Preview && log.stored_role().is_some_and(|role| !role.is_replica) => {}
                 Some(log) if log.is_replica() || log.check_leader().is_err() => {
                     *consumed = Consumed { holder: Holder::Leader, ..Consumed::default() }
                 }
@@ -60,7 +92,11 @@ impl Consumers for Controller {
                 None => consumed.end = Default::default(),
             }
         }
-        self.replication.limit_to_replicated(leaders, is_pass);
+        self.replication.limit_to_replicated(leaders, matches!(purpose, Purpose::Pass(_)));
         all
+    }
+
+    fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
+        self.replication.leadership(store, log)
     }
 }

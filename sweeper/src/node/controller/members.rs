@@ -3,7 +3,7 @@
 use super::sync::Progress;
 use super::topics::Wanted;
 use super::{Controller, Session, Sweeping, files};
-use crate::inputs::consumers::ConsumerLink;
+use crate::inputs::node_link::NodeLink;
 use crate::internal::has_internal_name;
 use crate::layout::{DriveRecord, Name};
 use crate::node::catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
@@ -67,7 +67,7 @@ pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
         })
     });
     *known = Arc::downgrade(&owner);
-    ConsumerLink::of(&drive.store).attach(owner.own.clone());
+    NodeLink::of(&drive.store).attach(owner.own.clone());
     let listed = owner.drives().iter().find(|listed| Arc::ptr_eq(&listed.store, &drive.store)).cloned();
     (owner, listed.unwrap_or(drive))
 }
@@ -287,7 +287,7 @@ impl Session<'_> {
     pub(super) fn supervise(&mut self, drive: &Drive, logs: Arc<Catalog>) -> Result<()> {
         let (controller, number) = (self.own.clone(), drive.number);
         drive.store.set_claim(Box::new(move |id, options| controller.upgrade()?.claim(number, id, options)));
-        ConsumerLink::of(&drive.store).attach(self.own.clone());
+        NodeLink::of(&drive.store).attach(self.own.clone());
         self.replace_drive(number, Some(drive));
         self.state.drives.insert(number, Progress { logs, ..Progress::default() });
         Ok(drive.supervise(Arc::new(self.own.clone()))?)

@@ -42,10 +42,11 @@ use crate::layout::Layout;
 use crate::schedule::Schedule;
 use locks::Ranked;
 use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use strandline::manifest::changes::TopicChanges;
-use strandline::{LogId, Options};
+use strandline::{LogId, Options, Topic};
 
 /// The sweeper's settings, if the drives get one.
 pub(super) type Sweeping = Option<(Schedule, PinBoard)>;
@@ -81,6 +82,8 @@ pub(super) struct Controller {
     /// For lookups that wait for a change.
     lookups: SerialThread,
     atomic: crate::atomic::Coordinator,
+    /// The topics that are assigned to each group's members.
+    pub assigned: Mutex<BTreeMap<String, BTreeSet<Topic>>>,
     pub replication: Arc<super::replication::Replication>,
 }
 

@@ -240,6 +240,9 @@ impl Exclusive<'_> {
 
     /// Deletes topics. One that has a [`Deletion`] is only marked as deleted, and the rest is left to that.
     pub fn delete(&self, topics: &[OldTopic]) -> Result<()> {
+        for old in topics {
+            self.record_loss_of(&old.topic)?;
+        }
         self.try_all(topics, |old| boxed(self.mark_deleted(&old.topic)))?;
         let mut has_removed = false;
         for OldTopic { topic, actor } in topics {

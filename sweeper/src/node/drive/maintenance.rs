@@ -85,6 +85,9 @@ impl Work {
         {
             tracing::debug!(%error, "cannot read the latest consumer offsets; retrying");
         }
+        if let Err(error) = drive.hold_queues() {
+            tracing::debug!(%error, "cannot add the group that stands in for lost offsets; retrying");
+        }
         if let Err(error) = drive.follow_policies(&mut self.followed) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }

@@ -2,7 +2,7 @@
 
 use super::Drive;
 use super::lifecycle::Exclusive;
-use crate::decide::{self, Turn};
+use crate::decide::{self, RollReason};
 use crate::inputs::clock::{SharedClock, read_of};
 use crate::node::catalog::{Catalog, TopicSettings};
 use crate::node::error::Result;
@@ -117,20 +117,32 @@ impl Drive {
             return;
         }
         let pins = self.sweeper().map(|sweeper| sweeper.pins().clone()).unwrap_or_default();
-        let Ok(snapshot) = limits.source(&self.store, &pins).read_logs(logs.iter().cloned()) else { return };
-        let snapshot = snapshot.with_oversized_sealed(&self.store);
+        let Ok(source) = limits.source(&self.store, &pins) else { return };
+        let Ok(inputs) = source.read_logs(logs) else { return };
         let now = SharedClock::of(&self.store).look(read_of(&self.store));
-        let plan = snapshot.plan(&now, &limits.caps, Turn::default());
-        for segments in plan.roll.chunks(self.requests_at_once().min(16)) {
+        let mut rolls = Vec::new();
+        let mut has_work = false;
+        let mut kept = Vec::new();
+        for input in inputs {
+            let plan = input.plan(&now, &Default::default(), &mut Default::default());
+            has_work |= !plan.expire.is_empty() || plan.needs_cut || plan.rolls_for_limit();
+            if matches!(plan.roll, Some((_, RollReason::Age))) {
+                rolls.push(plan.log);
+            }
+            kept.push(source.for_compaction(input.kept));
+        }
+        has_work |= rolls.len() > limits.caps.segments_per_pass;
+        rolls.truncate(limits.caps.segments_per_pass);
+        for some in rolls.chunks(self.requests_at_once().min(16)) {
             // The next pass reports what fails.
-            block_on(join_all(segments.iter().map(|(segment, _)| self.store.tiers().seal(&segment.log))));
+            block_on(join_all(some.iter().map(|log| self.store.tiers().seal(log))));
         }
         let Some(sweeper) = self.sweeper() else { return };
-        if !plan.expire.is_empty() {
+        if has_work {
             sweeper.retention().nudge();
         }
         if let Some(worker) = sweeper.compaction()
-            && !decide::choose(&snapshot.logs, &now, 0, &Default::default()).chosen.is_empty()
+            && !decide::choose(&kept, &now, 0, &Default::default()).chosen.is_empty()
         {
             worker.nudge();
         }

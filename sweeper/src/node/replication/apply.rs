@@ -1,6 +1,6 @@
 //! Applies one entry of a fetch response to a replica.
 
-use super::messages::{OffsetChanges, Position, Refusal, Update};
+use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update};
 use super::partition::{Failure, Partition};
 use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
 use super::{Defect, Replication, engine_error, offsets, unless_offline};
@@ -47,6 +47,16 @@ impl Member {
 
     fn is_current(&self) -> bool {
         self.partition.state().generation == self.generation
+    }
+
+    /// Responses can arrive in any order.
+    pub fn note_policy(&self, sent: &SentPolicy) {
+        let order = (self.generation, sent.version);
+        if let Some(following) = &mut self.partition.state().following
+            && following.policy.is_none_or(|(known, _)| known <= order)
+        {
+            following.policy = Some((order, sent.policy));
+        }
     }
 
     /// Returns whether it is a conflict.

@@ -2,17 +2,33 @@
 //! continue from those.
 
 use super::Replication;
+use super::rules::writes::Stage;
 use super::term::{Progress, Term, Wanted};
-use crate::inputs::consumers::{Consumed, Holder};
+use crate::decide::{Consumed, Holder};
 use crate::sync::lock;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
-use strandline::{Log, Offset};
+use strandline::{Log, LogId, Offset};
 
 /// How long a pass waits for replicas. A later pass finds the answers of slower ones.
 const REPLICA_WAIT: Duration = Duration::from_millis(250);
 
 impl Replication {
+    /// The groups and offsets of the atomic writes that wait for replicas. They hold records, but release none.
+    pub(in crate::node) fn undecided_commits(&self) -> HashMap<LogId, Vec<(String, i64)>> {
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for term in self.resolver.signal.terms() {
+            let own = all.entry(term.log.id().clone()).or_default();
+            term.with_ledger(|ledger| {
+                for share in ledger.shares().filter(|share| !matches!(share.stage, Stage::Decided | Stage::Released)) {
+                    own.extend(share.link.commits().map(|(group, offset)| (group.clone(), offset)));
+                }
+            });
+        }
+        all
+    }
+
     /// Lowers each end, which was just read from the leader's offsets, to what its replicas have confirmed.
     pub(in crate::node) fn limit_to_replicated(&self, leaders: Vec<(Log, &mut Consumed)>, is_pass: bool) {
         let mut asked = Vec::new();

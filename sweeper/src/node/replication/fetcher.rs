@@ -169,7 +169,7 @@ impl Fetcher {
 
     /// Returns the response's fetch, and its entries for the partitions that are still in the session.
     fn accept(&mut self, response: Response) -> Option<(Fetch, Vec<Entry>)> {
-        let Response { header, has_session, updates, watermarks, refusals, nonce } = response;
+        let Response { header, has_session, updates, watermarks, refusals, nonce, policies } = response;
         let fetch = self.lanes.iter_mut().flatten().find(|fetch| fetch.header == header && !fetch.has_response)?;
         fetch.has_response = true;
         let fetch = *fetch;
@@ -180,6 +180,11 @@ impl Fetcher {
         }
         self.is_open &= has_session;
         self.session.nonce = nonce;
+        for sent in &policies {
+            if let Some(member) = self.session.slots.get(&sent.slot) {
+                member.note_policy(sent);
+            }
+        }
         let updates = updates.into_iter().map(|update| (update.slot, Step::Update(update)));
         let watermarks = watermarks.into_iter().map(|(slot, offset)| (slot, Step::Watermark(offset)));
         let refusals = refusals.into_iter().map(|(slot, refusal)| (slot, Step::Refusal(refusal)));

@@ -103,6 +103,18 @@ pub(super) struct Response {
     /// Release 0.1.4 neither sends nor gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<u64>,
+    /// They follow the other fields, where release 0.1.5 ignores them.
+    #[serde(skip)]
+    pub policies: Vec<SentPolicy>,
+}
+
+/// The leader's policy for a slot that is new, or whose policy has changed.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SentPolicy {
+    pub slot: Slot,
+    /// Rises within a session.
+    pub version: u64,
+    pub policy: crate::decide::DeletionPolicy,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -195,8 +207,14 @@ impl Request {
 
 impl Response {
     pub fn decode(bytes: &[u8]) -> Result<Response> {
-        let decoded = fields_of(bytes, RESPONSE).and_then(|mut fields| rmp_serde::from_read(&mut fields).ok());
-        decoded.ok_or_else(|| malformed("response"))
+        let decode = |mut fields: &[u8]| {
+            let mut response: Response = rmp_serde::from_read(&mut fields).ok()?;
+            if !fields.is_empty() {
+                response.policies = rmp_serde::from_read(&mut fields).ok()?;
+            }
+            Some(response)
+        };
+        fields_of(bytes, RESPONSE).and_then(decode).ok_or_else(|| malformed("response"))
     }
 }
 
@@ -204,6 +222,9 @@ impl Response {
 pub(super) fn finish(mut bytes: Vec<u8>, fields: &Response) -> Vec<u8> {
     let start = bytes.len();
     rmp_serde::encode::write(&mut bytes, fields).expect("plain data");
+    if !fields.policies.is_empty() {
+        rmp_serde::encode::write(&mut bytes, &fields.policies).expect("plain data");
+    }
     with_trailer(bytes, start, RESPONSE)
 }
 

@@ -14,6 +14,7 @@ mod links;
 mod messages;
 mod offsets;
 mod partition;
+mod policies;
 mod read;
 mod resolver;
 mod roles;
@@ -50,6 +51,12 @@ pub(super) trait Host: Send + Sync {
 
     /// Opens a partition if it exists. Blocks.
     fn find(&self, log: &LogId) -> Result<Option<Log>>;
+
+    /// `None` if that is unknown. Does not block.
+    fn policy_of(&self, topic: &strandline::Topic) -> Option<crate::decide::DeletionPolicy>;
+
+    /// Changes whenever a topic's policy may have.
+    fn policy_version(&self) -> [u64; 2];
 
     fn drives_in_format_6(&self) -> usize;
 

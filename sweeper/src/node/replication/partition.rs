@@ -36,6 +36,8 @@ pub(super) struct Following {
     pub epoch: u64,
     /// The incarnation of the leader's log, once the leader has responded.
     pub incarnation: Option<u64>,
+    /// The leader's policy, after the generation and the version in which it was sent.
+    pub policy: Option<((u64, u64), crate::decide::DeletionPolicy)>,
     pub failure: Option<Failure>,
 }
 

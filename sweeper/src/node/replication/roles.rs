@@ -211,7 +211,7 @@ impl Replication {
         // The leader's offsets must replace the commits that are still in flight.
         self.drive_of(log.id())?.await_commits().await?;
         *changing = false;
-        partition.state().following = Some(Following { leader, epoch, incarnation: None, failure: None });
+        partition.state().following = Some(Following { leader, epoch, incarnation: None, policy: None, failure: None });
         lock(&self.fetchers).entry(leader).or_default().add(partition.clone());
         Ok(())
     }

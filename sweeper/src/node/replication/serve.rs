@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// How long a request without a session waits, while another lane opens that.
 const IDLE_WAIT: Duration = Duration::from_millis(5);
-/// A replica that has not fetched for this long no longer keeps tombstones from expiring.
+/// A replica that has not fetched for this long no longer keeps tombstones from expiring, and may have been elected.
 const HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// A replica's latest session.
@@ -63,6 +63,13 @@ impl Replication {
             lock(&replaced.session).end();
         }
         Some(session)
+    }
+
+    /// Whether a replica has fetched lately, or is doing so.
+    pub(super) fn is_fetching(&self, node: u64) -> bool {
+        lock(&self.sessions).get(&node).is_some_and(|latest| {
+            latest.used_at.is_some_and(|at| at.elapsed() <= HOLD_TIME) || Arc::strong_count(&latest.session) > 1
+        })
     }
 
     /// Call it about once a second.

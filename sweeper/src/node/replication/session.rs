@@ -2,10 +2,11 @@
 //!
 //! A partition has at most one update on its way, so several responses can be in flight and be applied in any order.
 
-use super::messages::{Added, Applied, LANES, Refusal, Request, Response, Slot, Update, UpdateExtension};
+use super::messages::{Added, Applied, LANES, Refusal, Request, Response, SentPolicy, Slot, Update, UpdateExtension};
 use super::read::{Contents, Read};
 use super::term::{Offer, Progress};
 use super::{Replication, Term, is_reserved_group};
+use crate::decide::DeletionPolicy;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::sync::lock;
@@ -15,13 +16,15 @@ use futures_util::{FutureExt, StreamExt};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use strandline::{LogId, LogWatch, Offset, RangeNumber, ReplicaPosition, TombstoneHold, Topic};
 
 /// A partition's share of a response is at least this large, so that few turns drain a backlog.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 /// The reads in flight may add up to this many responses, from the disks and again from the bucket.
 const READ_AHEAD_RESPONSES: usize = 8;
+/// A series of changes to topics makes a session compare its policies at most this often for each slot.
+const POLICY_PAUSE_PER_SLOT: Duration = Duration::from_micros(100);
 
 pub(super) struct Outgoing {
     pub fields: Response,
@@ -95,6 +98,7 @@ struct Member {
     cursor: Option<GroupCursor>,
     start: Offset,
     watermark: Option<Offset>,
+    policy: Option<DeletionPolicy>,
     /// What the leader had when it began the last read, and when that was.
     offered: (Progress, Instant),
     /// A replica below the tombstone floor would have to start over if that rose.
@@ -154,6 +158,9 @@ pub(super) struct Session {
     reads: FuturesUnordered<BoxFuture<'static, Fetched>>,
     /// A decaying maximum of the responses' sizes.
     recent_bytes: usize,
+    /// The node's version of the policies when all slots were last compared, and when that was.
+    policies_checked: Option<([u64; 2], Instant)>,
+    policies_sent: u64,
 }
 
 impl Session {
@@ -194,16 +201,40 @@ impl Session {
         for slot in request.removed {
             self.remove(slot);
         }
+        self.send_changed_policies(replication, response);
         for added in request.added {
             let slot = added.slot;
-            if let Err(refusal) = self.add(replication, added) {
-                response.fields.refusals.push((slot, refusal));
+            match self.add(replication, added) {
+                Ok(()) => self.send_policy(replication, slot, response),
+                Err(refusal) => response.fields.refusals.push((slot, refusal)),
             }
         }
         for applied in request.applied {
             self.note_applied(&applied);
         }
         true
+    }
+
+    fn send_changed_policies(&mut self, replication: &Replication, response: &mut Outgoing) {
+        let version = replication.host().policy_version();
+        let pause = POLICY_PAUSE_PER_SLOT * self.members.len() as u32;
+        if self.policies_checked.is_none_or(|(checked, at)| checked != version && at.elapsed() >= pause) {
+            self.policies_checked = Some((version, Instant::now()));
+            for slot in Vec::from_iter(self.members.keys().copied()) {
+                self.send_policy(replication, slot, response);
+            }
+        }
+    }
+
+    fn send_policy(&mut self, replication: &Replication, slot: Slot, response: &mut Outgoing) {
+        if self.is_extended
+            && let Some(member) = self.members.get_mut(&slot)
+            && let Some(policy) = replication.host().policy_of(&member.term.log.id().topic)
+            && member.policy.replace(policy) != Some(policy)
+        {
+            self.policies_sent += 1;
+            response.fields.policies.push(SentPolicy { slot, version: self.policies_sent, policy });
+        }
     }
 
     fn note_applied(&mut self, &Applied { slot, position, has_offsets }: &Applied) {
@@ -251,6 +282,7 @@ impl Session {
             cursor: None,
             start: log.earliest(),
             watermark: None,
+            policy: None,
             offered: (Progress::default(), Instant::now()),
             tombstones: None,
             watch: log.watch(),

@@ -277,6 +277,13 @@ impl Term {
         }
     }
 
+    /// The in-sync replicas, if each has reported in its current session.
+    pub(super) fn reporting_in_sync(&self) -> Option<Vec<u64>> {
+        let state = lock(&self.state);
+        let in_sync = state.replicas.iter().filter(|replica| replica.is_in_sync);
+        in_sync.map(|replica| replica.progress.map(|_| replica.node)).collect()
+    }
+
     pub(in crate::node) fn lag(&self) -> BTreeMap<u64, u64> {
         let end = self.log.latest();
         let lag = |replica: &Replica| Some((replica.node, end.0.saturating_sub(replica.progress?.end.0)));

@@ -1,6 +1,6 @@
 //! What a drive's offsets say about retention by consumption.
 
-use crate::inputs::consumers::{Consumed, Holder};
+use crate::decide::{Consumed, Holder};
 use crate::node::drive::Drive;
 use crate::sync::lock;
 use std::collections::BTreeSet;
@@ -14,7 +14,11 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 impl Drive {
     /// Applies all durable commits. Returns false if the offsets are unknown, or are copied from another store as a log.
     pub(in crate::node) fn has_current_offsets(&self) -> bool {
-        if !self.store.is_available() || !self.has_offsets() || self.check_offsets_final().is_err() {
+        if !self.store.is_available()
+            || !self.has_offsets()
+            || self.has_lost_offsets()
+            || self.check_offsets_final().is_err()
+        {
             return false;
         }
         let Some(table) = self.offsets_table() else { return true };

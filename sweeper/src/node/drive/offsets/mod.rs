@@ -6,6 +6,7 @@
 
 mod consumed;
 mod feed;
+mod lost;
 mod repair;
 mod replicas;
 mod rows;

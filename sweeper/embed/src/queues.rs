@@ -1,0 +1,118 @@
+//! Creates queues, and manages the groups that they keep their records for.
+
+use crate::topics::topic_of;
+use crate::{Error, Log, Policy, Result, Strandline};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline::pending::block_on;
+
+impl Strandline {
+    /// Like [`Strandline::create_topic`], for a topic with [retention by consumption](Policy::with_expires_consumed)
+    /// whose `groups` are all [registered](Strandline::register_consumer_group) before it can be opened. A program can
+    /// call this at every start. Partitions that this node does not lead get their groups from their leader.
+    ///
+    /// After an error or a crash, a new queue has all its groups or none. Repeat the call before you use it.
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let limit = Policy::default().with_backlog_max_bytes(64 << 20);
+    /// let jobs = store.create_queue("jobs", 1, &limit, &["workers", "audit"])?.remove(0);
+    /// jobs.append("resize")?;
+    /// assert_eq!(store.consumer_groups()?["audit"], ["jobs"]);
+    /// store.unregister_consumer_group("audit", "jobs")?;
+    /// assert_eq!(store.consumer_groups()?.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the policy compacts, or the topic exists and is not a queue. Otherwise
+    /// those of [`Strandline::create_topic`] and [`Strandline::commit`].
+    #[inline]
+    pub fn create_queue(&self, topic: &str, partitions: u32, policy: &Policy, groups: &[&str]) -> Result<Vec<Log>> {
+        block_on(self.create_queue_async(topic, partitions, policy, groups))
+    }
+
+    /// The non-blocking form of [`Strandline::create_queue`].
+    pub async fn create_queue_async(
+        &self,
+        topic: &str,
+        partitions: u32,
+        policy: &Policy,
+        groups: &[&str],
+    ) -> Result<Vec<Log>> {
+        let groups = Vec::from_iter(BTreeSet::from_iter(groups.iter().copied().map(str::to_owned)));
+        self.node()?.check_groups(&groups)?;
+        let policy = policy.clone().with_expires_consumed(true);
+        let name = self.lock_name(topic)?.await;
+        let topic = topic.to_owned();
+        let create = move |handle: &Strandline| {
+            handle.check_queue(&topic, &policy)?;
+            let queued = handle.queue_creation(&topic, partitions, &policy)?;
+            let logs = handle.node()?.ensure_queued(&queued)?;
+            let led = Vec::from_iter(logs.iter().filter(|log| log.check_leader().is_ok()).cloned());
+            block_on(handle.register_in(&groups, &led))?;
+            Ok(logs)
+        };
+        Ok(self.unblock_locked(name, create).await?.into_iter().map(|log| self.wrap(log)).collect())
+    }
+
+    fn check_queue(&self, name: &str, policy: &Policy) -> Result<()> {
+        let node = self.node()?;
+        let topic = topic_of(name)?;
+        if node.settings_with(&topic, policy.clone()).effective.cleanup.value.compacts() {
+            return Err(Error::Invalid(format!("queue {name:?} cannot be compacted: set its cleanup to delete")));
+        }
+        if node.topic(&topic)?.is_some() && !node.policies()?.is_queue(&topic) {
+            return Err(Error::Invalid(format!(
+                "topic {name:?} exists and is not a queue: register its groups, and then change its policy"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Every group that has committed or registered, with its topics in order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a drive is offline or its offsets cannot be loaded, since the list would be incomplete.
+    pub fn consumer_groups(&self) -> Result<BTreeMap<String, Vec<String>>> {
+        let node = self.node()?;
+        node.require_all_offsets()?;
+        let mut all = BTreeMap::new();
+        for group in node.groups() {
+            let mut topics =
+                Vec::from_iter(node.committed_by(&group).into_iter().map(|(log, _)| Log::from(log).topic()));
+            topics.dedup();
+            all.insert(group, topics);
+        }
+        Ok(all)
+    }
+
+    /// The non-blocking form of [`Strandline::consumer_groups`].
+    pub async fn consumer_groups_async(&self) -> Result<BTreeMap<String, Vec<String>>> {
+        self.unblock(Strandline::consumer_groups).await
+    }
+
+    /// Durably removes a group and its offsets from one topic, if it has them. **A queue then deletes the records that
+    /// only this group had not read.** If other nodes lead some of the topic's partitions, call it on those too.
+    ///
+    /// # Errors
+    ///
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the topic does not exist, and those of [`Strandline::commit`].
+    #[inline]
+    pub fn unregister_consumer_group(&self, group: &str, topic: &str) -> Result<()> {
+        block_on(self.unregister_consumer_group_async(group, topic))
+    }
+
+    /// The non-blocking form of [`Strandline::unregister_consumer_group`].
+    pub async fn unregister_consumer_group_async(&self, group: &str, topic: &str) -> Result<()> {
+        self.partitions_of(topic).await?;
+        let group = group.to_owned();
+        let topic = topic_of(topic)?;
+        let (_, confirmation) =
+            self.call(|node| async move { Ok(node.delete_replicated_offsets(&group, &topic).await?) }).await?;
+        Ok(confirmation.wait().await?)
+    }
+}

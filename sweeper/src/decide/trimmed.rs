@@ -1,0 +1,91 @@
+//! Plans the rolls and rewrites that free trimmed records. They delete nothing that is readable.
+
+use super::log_input::LogInput;
+use super::roll::RollReason;
+use crate::internal::has_internal_name;
+use std::collections::HashMap;
+use strandline::id::Seq;
+use strandline::{LogId, Offset, SegmentState, Stage};
+
+/// While the disk has space, a drained log rolls at most this often. A failed rewrite is repeated after as long.
+const INTERVAL_MS: u64 = 30_000;
+
+/// Up to this size, a file is not worth a rewrite or an early roll.
+pub(super) const SMALL_FILE_BYTES: u64 = 256 << 10;
+
+/// Why a log's oldest segment is rewritten without its trimmed batches.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rewrite {
+    /// It has to fit a lowered size limit.
+    Shortened,
+    /// The disk is full, and its consumers may commit the rest only after more appends.
+    Space { seq: Seq, start: Offset, old_bytes: u64, new_bytes: u64 },
+}
+
+/// The recent rolls and rewrites, each with its boot time in milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    now_ms: u64,
+    drained: HashMap<LogId, (Offset, u64)>,
+    rewritten: HashMap<LogId, (Rewrite, u64)>,
+}
+
+impl History {
+    /// Forgets what no longer matters.
+    pub fn advance(&mut self, now_ms: u64, stage: Stage) {
+        self.now_ms = now_ms;
+        self.drained.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < INTERVAL_MS);
+        if stage == Stage::Calm {
+            self.rewritten.clear();
+        }
+    }
+
+    pub fn note(&mut self, log: &LogId, roll: Option<(Seq, RollReason)>, rewrite: Option<Rewrite>, now_ms: u64) {
+        if let Some((_, RollReason::Drained(end))) = roll {
+            self.drained.insert(log.clone(), (end, now_ms));
+        }
+        if let Some(rewrite @ Rewrite::Space { .. }) = rewrite {
+            self.rewritten.insert(log.clone(), (rewrite, now_ms));
+        }
+    }
+
+    /// Why the active segment is sealed once the log starts at `start`.
+    pub(super) fn roll(&self, LogInput { info, stage, .. }: &LogInput, start: Offset) -> Option<RollReason> {
+        let active = info.segments.last().filter(|last| last.state == SegmentState::Active)?;
+        let start = info.pinned.map_or(start, |pinned| pinned.min(start));
+        if start <= active.base || info.failed.is_some() || has_internal_name(&info.id.topic) {
+            return None;
+        }
+        let is_urgent = *stage != Stage::Calm && active.byte_size > SMALL_FILE_BYTES;
+        if start < active.end {
+            // A busy queue is never quite drained. Its segment is freed when the consumers have read the rest.
+            return (is_urgent && start.since(active.base) >= active.end.since(start)).then_some(RollReason::Space);
+        }
+        // A new log of the same name starts below the old one's end.
+        let has_just_rolled = self.drained.get(&info.id).is_some_and(|(end, _)| active.base >= *end);
+        (is_urgent || *stage == Stage::Hard || !has_just_rolled).then_some(RollReason::Drained(active.end))
+    }
+
+    /// The rewrite for a full disk, if half of the oldest segment's stored records lie below `start`.
+    pub(super) fn rewrite(&self, LogInput { info, stage, .. }: &LogInput, start: Offset) -> Option<Rewrite> {
+        if *stage != Stage::Hard || info.failed.is_some() || has_internal_name(&info.id.topic) {
+            return None;
+        }
+        let oldest = info.segments.iter().find(|segment| segment.end > start)?;
+        let mut first_stored = oldest.base;
+        if let Some(&(Rewrite::Space { seq, start, old_bytes, .. }, at_ms)) = self.rewritten.get(&info.id)
+            && seq == oldest.seq
+            && (oldest.byte_size < old_bytes || self.now_ms.saturating_sub(at_ms) < INTERVAL_MS)
+        {
+            first_stored = start;
+        }
+        let stored = oldest.end.0.saturating_sub(first_stored.0);
+        let left = oldest.end.since(start);
+        let is_due = oldest.state == SegmentState::Sealed
+            && oldest.file_bytes > SMALL_FILE_BYTES
+            && left <= stored / 2
+            && info.pinned.is_none_or(|pinned| pinned >= start);
+        let new_bytes = oldest.byte_size.checked_div(stored)?.saturating_mul(left);
+        is_due.then_some(Rewrite::Space { seq: oldest.seq, start, old_bytes: oldest.byte_size, new_bytes })
+    }
+}

@@ -1,0 +1,57 @@
+//! Holds a drive's queues after it has lost consumer offsets, since a whole group may be among them.
+//!
+//! The loss is recorded in the manifest as it happens, and the drive's offsets count as unknown from then on. Once they can
+//! be written, each queue gets a group that stands in for the lost ones until an operator deletes it.
+
+use super::Committed;
+use crate::node::drive::Drive;
+use crate::node::error::Result;
+use futures_util::future::try_join_all;
+use strandline::format::manifest::PolicyEdit;
+use strandline::pending::block_on;
+use strandline::policy::LOST_OFFSETS;
+use strandline::{Log, PolicyName, Topic};
+
+impl Drive {
+    pub(in crate::node) fn has_lost_offsets(&self) -> bool {
+        self.store.policies().stored().definitions.contains_key(LOST_OFFSETS)
+    }
+
+    /// Call it before `topic` is deleted.
+    pub(in crate::node::drive) fn record_loss_of(&self, topic: &Topic) -> Result<()> {
+        let Some(name) = self.store.policies().stored().loss_marker(topic) else { return Ok(()) };
+        Ok(self.store.edit_policies([PolicyEdit::Defined { name, policy: Default::default() }])?)
+    }
+
+    /// Replaces the record of a loss by a group in each queue.
+    pub(in crate::node) fn hold_queues(&self) -> Result<()> {
+        // A suspended drive may lack the latest policies.
+        if !self.has_lost_offsets() || self.store.passes_suspended() {
+            return Ok(());
+        }
+        // The group would be lost with a topic of offsets that is still being deleted.
+        let offsets = crate::internal::topic(crate::internal::OFFSETS_TOPIC);
+        self.await_deletion(&offsets);
+        self.exclusive().settle(&offsets)?;
+        self.exclusive().load_offsets()?;
+        let policies = self.store.policies().list()?;
+        let mut queues = Vec::new();
+        for (topic, entry) in self.catalog()?.topics() {
+            if policies.is_queue(topic) || policies.get(topic).undefined {
+                queues.extend(entry.partitions.values().cloned());
+            }
+        }
+        let hold = async |log: &Log| {
+            self.change_groups(log, vec![(LOST_OFFSETS.to_owned(), Some(Committed::new(-1)))], &|| Ok(())).await
+        };
+        for some in queues.chunks(self.requests_at_once()) {
+            block_on(try_join_all(some.iter().map(hold)))?;
+        }
+        let _exclusive = self.exclusive();
+        if self.has_lost_offsets() {
+            let name = PolicyName::new(LOST_OFFSETS).expect("a valid name");
+            self.store.edit_policies([PolicyEdit::Deleted { name }])?;
+        }
+        Ok(())
+    }
+}
