@@ -210,11 +210,12 @@ function expiryBar(horizon) {
   return bar;
 }
 
-function retentionText({ max_age_ms: age, max_bytes: size, cleanup }) {
+function retentionText({ max_age_ms: age, max_bytes: size, cleanup, is_queue, held_by, backlog_max_bytes: backlog }) {
   if (cleanup === "compact") return "latest value per key";
-  const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per partition` : null];
+  const consumed = is_queue && (held_by == null ? "until consumed" : `until ${named(held_by)} consumes it`);
+  const parts = [consumed, age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per partition` : null];
   const limits = parts.filter(Boolean).join(", or ");
-  return [cleanup?.includes("compact") && "latest value per key", limits].filter(Boolean).join("; ") || "no limit";
+  return [cleanup?.includes("compact") && "latest value per key", limits, backlog != null && `full at ${bytes(backlog)}`].filter(Boolean).join("; ") || "no limit";
 }
 
 const numberCell = (data, value) => make("td", { className: "number", data }, value?.toLocaleString() ?? "—");

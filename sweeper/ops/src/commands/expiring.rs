@@ -55,7 +55,9 @@ impl Expiring {
         for (info, log) in service.explain_all()? {
             let is_soon = |at_ms: u64| at_ms <= now_ms + HORIZON_MS;
             let due = log.segments.iter().take_while(|segment| {
-                matches!(segment.fate, Fate::Expire(_)) || segment.window.latest_ms.is_some_and(is_soon)
+                // A partition with a role is pinned only until it leads again.
+                matches!(segment.fate, Fate::Expire(_) | Fate::Pinned { .. })
+                    || segment.window.latest_ms.is_some_and(is_soon)
             });
             let last = due.last().map(|segment| segment.segment.seq);
             for segment in info.segments.iter().filter(|segment| Some(segment.seq) <= last) {

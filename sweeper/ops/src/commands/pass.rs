@@ -4,7 +4,7 @@ use super::run_request;
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
-use crate::wire::{Compacted, Swept};
+use crate::wire::{Compacted, SweepReport};
 use clap::Args;
 
 /// Arguments of `sweep`. An offline pass cannot see the embedding application's pins or consult its control plane.
@@ -34,7 +34,7 @@ struct PassMode {
 
 impl Sweep {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let swept: Swept = run_request(cli, AdminRequest::Sweep { dry_run: !self.mode.once })?;
+        let SweepReport { swept, .. } = run_request(cli, AdminRequest::Sweep { dry_run: !self.mode.once })?;
         Ok(if swept.failures.is_empty() { Exit::Well } else { Exit::Found })
     }
 }

@@ -16,12 +16,30 @@ use strandline::Fields;
 use strandline::policy::FieldValue;
 use strandline::view::View;
 
+const FIELDS: &str = "\
+Fields:
+  retention.max_age_ms          Expire a segment this long after it was sealed
+  retention.max_bytes           Expire a partition's oldest data above this size
+  retention.segment_max_age_ms  Seal the active segment at this age
+  retention.rules               How the limits apply: strandline or kafka
+  retention.consumed            true: delete what every group has committed
+  backlog.max_bytes             Refuse appends to a partition above this size
+  cleanup                       delete, compact or compact,delete
+  min_cleanable_dirty_ratio     Compact once this share is dirty, from 0 to 1
+  min_compaction_lag_ms         Do not compact records younger than this
+  max_compaction_lag_ms         Compact once a dirty record is this old
+  delete_retention_ms           Keep a tombstone this long
+  remote.enabled                true: upload sealed segments to the bucket
+  remote.local_max_age_ms       Evict an uploaded segment at this age
+  remote.local_max_bytes        Evict uploaded segments above this size
+An application can add its own fields, as the Kafka broker adds segment.bytes.";
+
 /// Subcommands of `policy`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum PolicyCommand {
     /// Create or replace a policy. Omitted fields inherit the global values.
     #[command(
-        after_help = "Example:\n  strandline policy define short --set retention.max_age_ms=1h --off retention.max_bytes"
+        after_help = format!("{FIELDS}\n\nExample:\n  strandline policy define short --set retention.max_age_ms=1h --off retention.max_bytes")
     )]
     Define(Define),
     /// Show or replace the global values. Omitted fields are reset to the store's defaults.
@@ -128,7 +146,8 @@ impl PolicyCommand {
             PolicyCommand::List => print(cli, &list(cli)?),
             PolicyCommand::Get { topic } => get(cli, topic).map(|()| super::expiring::note_hold(cli)),
             PolicyCommand::Preview { topic, policy } => {
-                run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy }).map(drop)
+                run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy })
+                    .map(|_| super::expiring::note_hold(cli))
             }
             PolicyCommand::Bind { topic, policy } => {
                 run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy }).map(drop)

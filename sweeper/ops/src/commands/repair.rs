@@ -215,6 +215,15 @@ impl fmt::Display for Plan {
                 )?,
             }
         }
+        let loses_offsets = |(name, planned): (&String, &Planned)| {
+            name.starts_with("__consumer_offsets-") && planned.step == Step::Replace && planned.refused.is_none()
+        };
+        if self.segments.iter().any(loses_offsets) {
+            writeln!(
+                f,
+                "if consumer offsets are lost, queues keep their records until you release them: see `strandline doctor`"
+            )?;
+        }
         for damage in &self.manifest {
             let when = if self.manifest_rewritten {
                 "has been rewritten"

@@ -85,6 +85,10 @@ struct TopicSummary {
     max_age_ms: Option<EffectiveLimit>,
     max_bytes: Option<EffectiveLimit>,
     cleanup: String,
+    is_queue: bool,
+    backlog_max_bytes: Option<u64>,
+    /// The group for which a queue keeps most.
+    held_by: Option<String>,
     horizon: Option<Horizon>,
 }
 
@@ -212,6 +216,11 @@ fn topics(
             catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
         offline.for_each(|log| _ = add_log(&mut topics, &log.offline_info(), policies));
     }
+    for held in service.node().held_queues() {
+        if let Some(topic) = topics.get_mut(&held.topic) {
+            topic.held_by.get_or_insert(held.group);
+        }
+    }
     let mut topics: Vec<TopicSummary> = topics.into_values().collect();
     topics.sort_by_key(|topic| std::cmp::Reverse((topic.file_bytes, topic.bytes)));
     topics
@@ -230,6 +239,8 @@ fn add_log<'a>(
             topic: topic_text::show(topic),
             policy: bound.map(ToString::to_string),
             is_undefined: bound.is_some_and(|name| !policies.definitions.contains_key(name)),
+            is_queue: policies.is_queue(topic),
+            backlog_max_bytes: policies.backlog_max_bytes(topic),
             ..TopicSummary::default()
         }
     });

@@ -89,7 +89,7 @@ pub(crate) enum Response {
     Policies(wire::Policies),
     TopicPolicy(wire::TopicPolicy),
     Preview(wire::PolicyPreview),
-    Swept(wire::Swept),
+    Swept(wire::SweepReport),
     Compacted(wire::Compacted),
     Orphans(wire::Orphans),
     Repaired(wire::Repaired),

@@ -6,7 +6,8 @@ use crate::error::OpsError;
 use crate::text::{bytes, instant};
 use crate::topic_text::show;
 use crate::wire::{
-    Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, Swept, SweptSegment,
+    Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, SweepReport, Swept,
+    SweptSegment,
 };
 use strandline::format::manifest::PolicyEdit;
 use strandline::id::SegmentId;
@@ -17,11 +18,11 @@ use strandline::{AuditEvent, Audited, LogInfo, PolicyError};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, LogCompacted};
-use strandline_sweeper::decide::{self, LogExplained, Planned, Roll, SegmentExplained};
+use strandline_sweeper::decide::{self, Deletion, LogExplained, Planned, Roll, SegmentExplained};
 use strandline_sweeper::pass::{Limits, Skip, Sweep};
 use strandline_sweeper::pins::PinBoard;
 use strandline_sweeper::preview::Preview;
-use strandline_sweeper::report::{Expired, Report};
+use strandline_sweeper::report::{Expired, PassReport, Report};
 
 fn name(segment: &SegmentId) -> String {
     directory_name(segment).to_string()
@@ -33,17 +34,29 @@ impl AdminService {
         self.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default()
     }
 
-    pub(super) fn sweep(&self, dry_run: bool, actor: &str) -> Result<Swept, OpsError> {
+    pub(super) fn sweep(&self, dry_run: bool, actor: &str) -> Result<SweepReport, OpsError> {
+        self.load_queue_offsets();
         let limits = Limits { dry_run, ..self.schedule().retention.limits };
         let mut sweep = Sweep::new(SharedClock::of(&self.store)).with_pins(self.pins());
-        let pass = || Ok(sweep.pass(&self.store, read_of(&self.store), &limits)?);
-        let expired = |report: &Report| {
+        let pass = || Ok(sweep.pass_in_detail(&self.store, read_of(&self.store), &limits)?);
+        let expired = |PassReport { report, .. }: &PassReport| {
             let Expired { segments, bytes } = report.expired_in_all();
             (segments, bytes)
         };
-        let event = |report: Option<&Report>| AuditEvent::StoreSwept { expired: report.map(expired) };
+        let event = |report: Option<&PassReport>| AuditEvent::StoreSwept { expired: report.map(expired) };
         let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
-        Ok(Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done) })
+        Ok(SweepReport {
+            swept: Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done.report) },
+            trimmed: done.deletions.iter().filter(|own| own.is_trim()).map(deletion).collect(),
+            rewritten: done.rewritten.iter().map(ToString::to_string).collect(),
+        })
+    }
+
+    /// A stopped node has not loaded them. If they stay unknown, queues keep their records.
+    fn load_queue_offsets(&self) {
+        if self.sweeper.is_none() {
+            _ = self.node().require_offsets();
+        }
     }
 
     pub(super) fn compact(&self, dry_run: bool, actor: &str) -> Result<Compacted, OpsError> {
@@ -83,6 +96,7 @@ impl AdminService {
             all.now.expires.extend(other.now.expires);
             all.now.compacted.extend(other.now.compacted);
             all.later.extend(other.later);
+            all.records += other.records;
             all.later_bytes += other.later_bytes;
             Ok(all)
         })
@@ -90,12 +104,10 @@ impl AdminService {
 
     fn preview_drive(&self, text: &str, policy: &str) -> Result<PolicyPreview, OpsError> {
         let (topic, name) = (topic(text)?, PolicyName::new(policy).map_err(PolicyError::from)?);
-        if !self.store.policies().list()?.definitions.contains_key(&name) {
+        if !self.node().policies()?.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
         }
-        if self.node().topic(&topic)?.is_none() {
-            return Err(PolicyError::NoSuchTopic { topic }.into());
-        }
+        let entry = self.node().topic(&topic)?.ok_or_else(|| PolicyError::NoSuchTopic { topic: topic.clone() })?;
         let pressure = self.store.pressure();
         if self.store.tiers().is_used() && pressure.total > 0 {
             let (_, state) = self.store.tiers().state().wait()?;
@@ -106,24 +118,31 @@ impl AdminService {
         }
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let (clock, _guard) = (SharedClock::of(&self.store), self.lock_preview()?);
-        let preview = Preview::of((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let schedule = self.schedule();
+        let limits = CompactLimits { pin_bytes_max: schedule.retention.limits.pin_bytes_max, ..limits };
+        let mut bound = (*self.node().policies()?).clone();
+        bound.bindings.insert(topic.clone(), name.clone());
+        let is_queue = bound.is_queue(&topic);
+        if is_queue {
+            // Unknown offsets would hide what is deleted once they are known.
+            entry.partitions.values().try_for_each(|log| self.node().require_offsets_of(log.id()))?;
+        }
+        let (preview, deletions) = Preview::in_detail((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let retention = (&schedule.retention.limits, &schedule.decided());
         let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), retention)?;
         let mut now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
-            expires: preview.expires.iter().map(planned).collect(),
+            expires: deletions.iter().map(deletion).collect(),
             compacted: preview.compacted.iter().map(compacted).collect(),
         };
-        let mut bound = (*self.store.policies().list()?).clone();
-        bound.bindings.insert(topic.clone(), name);
         reword_for_kafka_rules(
             bound.rules(&topic, self.store.policies().default_retention()),
             now.expires.iter_mut().map(|segment| &mut segment.why),
         );
         let later_bytes = later.iter().map(|(_, bytes)| bytes).sum();
-        Ok(PolicyPreview { now, later: later.iter().map(|(segment, _)| explained(segment)).collect(), later_bytes })
+        let later = later.iter().map(|(segment, _)| explained(segment)).collect();
+        Ok(PolicyPreview { now, later, later_bytes, records: deletions.iter().map(Deletion::records).sum(), is_queue })
     }
 
     /// Runs a pass, and audits it unless it is a dry run.
@@ -148,10 +167,7 @@ impl AdminService {
 
     pub(super) fn explain(&self, topic: &str, range: u32) -> Result<Explained, OpsError> {
         let id = AdminService::log_id(topic, range)?;
-        if self.store.policies().stored().is_queue(&id.topic) {
-            // The explanation says so if they stay unknown.
-            _ = self.node().require_offsets();
-        }
+        self.load_queue_offsets();
         let explained = match &self.sweeper {
             Some(sweeper) => sweeper.explain_log(&id)?,
             None => {
@@ -160,7 +176,15 @@ impl AdminService {
             }
         };
         let mut log = explained_log(&explained.ok_or_else(|| AdminService::no_such_log(&id))?);
-        let policies = self.store.policies().list()?;
+        let inputs = (&*self.store, &SharedClock::of(&self.store), &self.pins());
+        if let Some(last) = Preview::pending(inputs, &id, &self.schedule().retention.limits)?.pop()
+            && let Some(segment) = log.segments.iter_mut().find(|own| own.segment == name(&last.segment))
+            && !segment.says.starts_with("due")
+        {
+            segment.says =
+                format!("due below offset {}: {}; otherwise {}", last.offsets.end, last.reasons, segment.says);
+        }
+        let policies = self.node().policies()?;
         let defaults = self.store.policies().default_retention();
         log.fields.extend(super::policies::queue_fields(&policies, &id.topic));
         log.fields.extend(super::policies::rules_field(&policies, &id.topic, defaults));
@@ -201,6 +225,10 @@ fn reword_for_kafka_rules<'a>(rules: RetentionRules, reasons: impl Iterator<Item
 
 fn planned(planned: &Planned) -> SweptSegment {
     SweptSegment { segment: name(&planned.segment), bytes: planned.byte_size, why: planned.to_string() }
+}
+
+fn deletion(deletion: &Deletion) -> SweptSegment {
+    SweptSegment { segment: name(&deletion.segment), bytes: deletion.bytes, why: deletion.to_string() }
 }
 
 fn swept(report: &Report) -> Swept {

@@ -14,6 +14,7 @@ pub use crate::error::Refusal;
 pub use damage::{Damage, DamageKind, Repaired};
 pub use inventory::{Log, Segment, Topic, Topics};
 pub use orphans::{Orphan, Orphans};
+pub(crate) use passes::SweepReport;
 pub use passes::{
     Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, Swept, SweptSegment,
 };

@@ -61,6 +61,42 @@ impl fmt::Display for Swept {
     }
 }
 
+/// The full response to a retention pass.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SweepReport {
+    #[serde(flatten)]
+    pub swept: Swept,
+    /// The segments whose first part is deleted, each with the estimated bytes of that part.
+    #[serde(default)]
+    pub trimmed: Vec<SweptSegment>,
+    /// The logs whose oldest segment is rewritten without its trimmed records.
+    #[serde(default)]
+    pub rewritten: Vec<String>,
+}
+
+impl fmt::Display for SweepReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.swept.fmt(f)?;
+        let tense = |would, did| if self.swept.dry_run { would } else { did };
+        if !self.trimmed.is_empty() {
+            let total = bytes(self.trimmed.iter().map(|part| part.bytes).sum());
+            writeln!(
+                f,
+                "{} {}, about {total}",
+                tense("would trim", "trimmed"),
+                count(self.trimmed.len() as u64, "log")
+            )?;
+        }
+        for part in &self.trimmed {
+            writeln!(f, "{}", part.why)?;
+        }
+        for log in &self.rewritten {
+            writeln!(f, "{log}: {} its oldest segment", tense("would rewrite", "rewriting"))?;
+        }
+        Ok(())
+    }
+}
+
 /// The result of a compaction pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compacted {
@@ -128,7 +164,7 @@ pub struct Previewed {
     pub topic: String,
     /// Policy name.
     pub policy: String,
-    /// The segments that would expire, oldest first.
+    /// The segments that would expire or be trimmed, oldest first.
     pub expires: Vec<SweptSegment>,
     /// Expected result for each log; empty if the policy does not compact.
     pub compacted: Vec<CompactedLog>,
@@ -157,6 +193,12 @@ pub struct PolicyPreview {
     /// Their logical bytes.
     #[serde(default)]
     pub later_bytes: u64,
+    /// The number of offsets that would expire or be trimmed at once.
+    #[serde(default)]
+    pub records: u64,
+    /// Whether further records would be deleted as they are consumed.
+    #[serde(default)]
+    pub is_queue: bool,
 }
 
 impl fmt::Display for PolicyPreview {
@@ -164,6 +206,15 @@ impl fmt::Display for PolicyPreview {
         let Previewed { topic, policy, expires, compacted } = &self.now;
         if self.later.is_empty() || !expires.is_empty() || !compacted.is_empty() {
             self.now.fmt(f)?;
+        }
+        if self.records > 0 {
+            writeln!(f, "in all: {}", count(self.records, "record"))?;
+        }
+        if self.is_queue {
+            writeln!(
+                f,
+                "further records would be deleted once every consumer group of the topic has committed past them"
+            )?;
         }
         if self.later.is_empty() {
             return Ok(());

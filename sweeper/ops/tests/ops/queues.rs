@@ -278,3 +278,32 @@ fn a_queue_is_shown_as_one_and_its_idle_groups_do_not_expire() {
         assert!(node.holds_queue("idle"), "an undefined policy may be that of a queue");
     }
 }
+
+#[test]
+fn a_queue_is_created_with_its_groups_and_bad_input_creates_nothing() {
+    for drives in [&ALL[..1], ALL] {
+        let host = Host::new();
+        let node = host.open(drives);
+        let plain = Policy::default();
+        let compacted = Policy::default().with_cleanup(strandline::Cleanup::Compact);
+        node.log("plain", 0).expect("created");
+        for (topic, policy, group) in [("t", &compacted, "g"), ("t", &plain, "\0strandline:x"), ("plain", &plain, "g")]
+        {
+            assert_eq!(node.create_queue(topic, 2, policy, &[group]).expect_err("refused").kind(), ErrorKind::Invalid);
+            assert_eq!(Vec::from_iter(node.topics().expect("listed")), [("plain".to_owned(), vec![0])]);
+        }
+        let logs = node.create_queue("t", 2, &plain, &["fast", "slow", "slow"]).expect("created");
+        fill(&logs[0]);
+        node.commit("fast", &logs[0], 5).expect("committed");
+        for topic in ["t", "u"] {
+            node.create_queue(topic, 2, &plain, &["fast", "slow"]).expect("opened");
+        }
+        assert_eq!(starts(&node, &logs), [0, 0]);
+        node.unregister_consumer_group("slow", "t").expect("removed");
+        assert_eq!(starts(&node, &logs), [5, 0]);
+        let groups = node.consumer_groups().expect("listed");
+        assert_eq!(groups["fast"], ["t", "u"]);
+        assert_eq!(groups["slow"], ["u"]);
+        assert_eq!(node.unregister_consumer_group("slow", "v").expect_err("refused").kind(), ErrorKind::NotFound);
+    }
+}
