@@ -2,12 +2,15 @@
 
 use crate::broker::Broker;
 use crate::frame::Frame;
+use crate::groups::assignment::partitions;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use kafka_protocol::protocol::StrBytes;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::LogId;
 
 /// A slow disk delays an assignment no longer than this.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
@@ -39,7 +42,9 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, fram
         if broker.node.all_drives().iter().any(|drive| drive.can_go_offline()) {
             broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
         }
-        let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;
+        broker.groups.publish_assignment(&broker.node, &request.group_id);
+        let registration = register_in_queues(broker, &request.group_id, &synced.assignment);
+        let _ = tokio::time::timeout(SAVE_WAIT, async { tokio::join!(broker.save_groups(), registration) }).await;
         broker.starts.expect(
             &broker.node,
             |log| broker.topics.has(log),
@@ -53,5 +58,14 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, fram
             .with_protocol_type(request.protocol_type)
             .with_protocol_name(Some(StrBytes::from_string(synced.protocol))),
         Err(error) => SyncGroupResponse::default().with_error_code(error.code()),
+    }
+}
+
+async fn register_in_queues(broker: &Broker, group: &str, assignment: &[u8]) {
+    let find = |id: LogId| broker.topics.log(str::from_utf8(id.topic.as_bytes()).ok()?, id.range.get() as i32);
+    // A client can list a partition any number of times.
+    let logs = HashMap::<_, _>::from_iter(partitions(assignment).filter_map(find).map(|log| (log.handle_id(), log)));
+    if let Err(error) = broker.node.register_assignment(group, logs.into_values().collect()).await {
+        tracing::warn!(group, %error, "until it commits, the group holds its queues only while it has members");
     }
 }

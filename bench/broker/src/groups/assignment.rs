@@ -12,7 +12,7 @@ pub(super) fn topics(group: &Group) -> BTreeSet<Topic> {
 }
 
 /// The partitions of one assignment.
-pub(super) fn partitions(assignment: &[u8]) -> impl Iterator<Item = LogId> {
+pub(crate) fn partitions(assignment: &[u8]) -> impl Iterator<Item = LogId> {
     parse(assignment).0.into_iter().flat_map(|(topic, numbers)| {
         let log = move |number: &[u8; 4]| {
             Some(LogId { topic: topic.clone(), range: RangeNumber::new(u32::from_be_bytes(*number))? })

@@ -97,6 +97,16 @@ impl Groups {
         }
     }
 
+    /// Gives the node a group's new topics at once, since saving the group may take long.
+    pub(crate) fn publish_assignment(&self, node: &Node, name: &str) {
+        let all = locked(&self.all);
+        if all.unsaved.contains(name)
+            && let Some(group) = all.groups.get(name).filter(|group| group.phase == Phase::Stable)
+        {
+            node.set_assigned(name, super::assignment::topics(group));
+        }
+    }
+
     pub(crate) fn has_unsaved(&self) -> bool {
         let all = locked(&self.all);
         all.needs_cleanup || !all.unsaved.is_empty()

@@ -3,7 +3,7 @@
 //! `group` is the state machine of one group, without a clock or a runtime. `coordinator` owns all groups and runs
 //! their timers. The node stores their offsets.
 
-mod assignment;
+pub(crate) mod assignment;
 mod coordinator;
 mod expiry;
 mod group;

@@ -20,6 +20,7 @@ mod options;
 mod out_of_space;
 mod producers;
 mod protocol;
+mod queues;
 mod responses;
 mod security;
 mod sequences;
