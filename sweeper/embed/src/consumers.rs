@@ -34,9 +34,8 @@ impl Strandline {
     /// back the age and size limits. The first commit creates the topic `__consumer_offsets`. On a
     /// [leader](Log::become_leader), this waits for the replicas.
     ///
-    /// If an open iterator, stream or subscription of `log` has read up to `offset` and those records were truncated
-    /// since, the offset of the truncation is stored instead. The same holds after [`Log::read`], until this handle has
-    /// read again from there.
+    /// If `log` or a clone of it has read up to `offset` and those records were truncated since, the offset of the
+    /// truncation is stored instead, until the handle has read again from there. So give each group its own handle.
     ///
     /// ```
     /// # use strandline_embed::Strandline;

@@ -32,21 +32,19 @@ impl Cursor {
     /// Notes that the reader has covered the offsets from `from` to the end of `read`.
     pub fn set(&self, log: &strandline::Log, from: u64, read: Read) {
         *lock(&self.last) = read;
-        if read.cuts > 0 {
-            lock(&self.all.0).calls.note_reread(log, from, read);
-        }
+        self.all.note_read(log, from, read);
     }
 }
 
-/// What the calls of `Log::read` have returned. Their callers keep their positions themselves.
+/// What has been read through a handle. A consumer can keep its position after its reader is gone.
 #[derive(Debug, Default)]
-struct Calls {
+struct Progress {
     furthest: Read,
     /// From the first replaced record that was not read again, to the last position that may have skipped it.
     stale: Option<Range<u64>>,
 }
 
-impl Calls {
+impl Progress {
     fn note_truncations(&mut self, log: &strandline::Log) {
         let cuts = log.cuts();
         if let Some(cut) = self.furthest.cut(log) {
@@ -71,7 +69,7 @@ impl Calls {
 #[derive(Debug, Default)]
 struct Readers {
     open: Vec<Weak<Mutex<Read>>>,
-    calls: Calls,
+    progress: Progress,
 }
 
 /// The cursors of all readers of a log handle. The handle's clones share them.
@@ -89,15 +87,16 @@ impl Cursors {
         cursor
     }
 
-    /// Notes a call of `Log::read` that has returned records.
-    pub fn note_call(&self, log: &strandline::Log, from: u64, read: Read) {
-        let calls = &mut lock(&self.0).calls;
-        calls.note_reread(log, from, read);
+    /// Notes a read from `from`.
+    pub fn note_read(&self, log: &strandline::Log, from: u64, read: Read) {
+        let progress = &mut lock(&self.0).progress;
+        progress.note_reread(log, from, read);
         // Its caller has not noticed the truncation, and goes on.
-        if let Some(stale) = calls.stale.as_mut().filter(|stale| stale.end == from) {
+        if let Some(stale) = progress.stale.as_mut().filter(|stale| stale.end == from) {
             stale.end = read.end;
         }
-        calls.furthest = Read { cuts: read.cuts.min(calls.furthest.cuts), end: read.end.max(calls.furthest.end) };
+        progress.furthest =
+            Read { cuts: read.cuts.min(progress.furthest.cuts), end: read.end.max(progress.furthest.end) };
     }
 
     /// Moves an offset back to the truncation, if a reader may have reached it through records that are gone.
@@ -105,9 +104,9 @@ impl Cursors {
         if log.cuts() == 0 {
             return offset;
         }
-        let Readers { open, calls } = &mut *lock(&self.0);
-        calls.note_truncations(log);
-        let stale = calls.stale.iter().filter(|stale| offset <= stale.end).map(|stale| stale.start);
+        let Readers { open, progress } = &mut *lock(&self.0);
+        progress.note_truncations(log);
+        let stale = progress.stale.iter().filter(|stale| offset <= stale.end).map(|stale| stale.start);
         let reads = open.iter().filter_map(Weak::upgrade).map(|read| *lock(&read));
         reads.filter(|read| offset <= read.end).filter_map(|read| read.cut(log)).chain(stale).fold(offset, u64::min)
     }

@@ -44,7 +44,7 @@ impl Log {
         let cuts = self.inner.cuts();
         let entries = self.read_entries(from, count, bytes).await?;
         if let Some(last) = entries.last() {
-            self.cursors.note_call(&self.inner, from, Read { cuts, end: last.offset() + 1 });
+            self.cursors.note_read(&self.inner, from, Read { cuts, end: last.offset() + 1 });
         }
         Ok(entries)
     }
