@@ -7,7 +7,7 @@ use super::{Controller, Session, files, saved};
 use crate::count::count;
 use crate::internal::has_internal_name;
 use crate::layout::{Change, DriveRecord, Layout, Name, Partition, policies};
-use crate::node::drive::Drive;
+use crate::node::drive::{Drive, record_lost_offsets};
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::problem::{listed, name};
 use crate::node::root::create_directories;
@@ -269,6 +269,7 @@ impl Session<'_> {
         }
         self.with_store(&record, |store| {
             regain_prefix(store, record.bucket_term, discards).map_err(|error| refusal(path, &error.to_string()))?;
+            record_lost_offsets(store)?;
             Ok(store.mark_rewound(|id| !has_internal_name(&id.topic))?)
         })?;
         // A restore may have put retention on hold. The layout needs that first, or applying it would end the hold.

@@ -4,7 +4,7 @@ use super::Sweeping;
 use crate::layout::policies::{self, Key};
 use crate::layout::{Layout, Name, Partition, Role};
 use crate::node::catalog::Catalog;
-use crate::node::drive::{Drive, Exclusive, is_unused};
+use crate::node::drive::{Drive, Exclusive, is_unused, record_lost_offsets};
 use crate::node::error::Result;
 use crate::node::topic::ACTOR;
 use crate::node::topic::OldTopic;
@@ -116,6 +116,13 @@ impl Task {
             self.delete_predecessor(drive, id)?;
             options.segment_bytes =
                 options.segment_bytes.or(drive.segment_bytes(&self.layout.policies.get(&id.topic).fields));
+        }
+        // A group may have committed only in the partition that is replaced.
+        if new
+            .iter()
+            .any(|(id, _)| self.layout.incarnation_of(id).is_some() && self.layout.policies.is_queue(&id.topic))
+        {
+            record_lost_offsets(&drive.store)?;
         }
         let mut replacements = drive.open_all(new)?;
         replacements.retain(|log| self.layout.incarnation_of(log.id()).is_some() && log.latest() == Offset(0));

@@ -240,8 +240,8 @@ impl Exclusive<'_> {
 
     /// Deletes topics. One that has a [`Deletion`] is only marked as deleted, and the rest is left to that.
     pub fn delete(&self, topics: &[OldTopic]) -> Result<()> {
-        for old in topics {
-            self.record_loss_of(&old.topic)?;
+        if topics.iter().any(|old| old.topic.as_bytes() == crate::internal::OFFSETS_TOPIC.as_bytes()) {
+            super::record_lost_offsets(&self.store)?;
         }
         self.try_all(topics, |old| boxed(self.mark_deleted(&old.topic)))?;
         let mut has_removed = false;

@@ -4,23 +4,35 @@
 //! be written, each queue gets a group that stands in for the lost ones until an operator deletes it.
 
 use super::Committed;
+use crate::internal::{self, OFFSETS_TOPIC};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use futures_util::future::try_join_all;
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
 use strandline::policy::LOST_OFFSETS;
-use strandline::{Log, PolicyName, Topic};
+use strandline::{Log, PolicyName, Store};
+
+/// Call it before a store loses offsets, or is served again after it has.
+pub(in crate::node) fn record_lost_offsets(store: &Store) -> Result<()> {
+    let Some(name) = store.policies().stored().loss_marker(&internal::topic(OFFSETS_TOPIC)) else { return Ok(()) };
+    Ok(store.edit_policies([PolicyEdit::Defined { name, policy: Default::default() }])?)
+}
 
 impl Drive {
     pub(in crate::node) fn has_lost_offsets(&self) -> bool {
         self.store.policies().stored().definitions.contains_key(LOST_OFFSETS)
     }
 
-    /// Call it before `topic` is deleted.
-    pub(in crate::node::drive) fn record_loss_of(&self, topic: &Topic) -> Result<()> {
-        let Some(name) = self.store.policies().stored().loss_marker(topic) else { return Ok(()) };
-        Ok(self.store.edit_policies([PolicyEdit::Defined { name, policy: Default::default() }])?)
+    fn queues(&self) -> Result<Vec<Log>> {
+        let policies = self.store.policies().list()?;
+        let mut queues = Vec::new();
+        for (topic, entry) in self.catalog()?.topics() {
+            if policies.is_queue(topic) || policies.get(topic).undefined {
+                queues.extend(entry.partitions.values().cloned());
+            }
+        }
+        Ok(queues)
     }
 
     /// Replaces the record of a loss by a group in each queue.
@@ -30,17 +42,11 @@ impl Drive {
             return Ok(());
         }
         // The group would be lost with a topic of offsets that is still being deleted.
-        let offsets = crate::internal::topic(crate::internal::OFFSETS_TOPIC);
+        let offsets = internal::topic(OFFSETS_TOPIC);
         self.await_deletion(&offsets);
         self.exclusive().settle(&offsets)?;
         self.exclusive().load_offsets()?;
-        let policies = self.store.policies().list()?;
-        let mut queues = Vec::new();
-        for (topic, entry) in self.catalog()?.topics() {
-            if policies.is_queue(topic) || policies.get(topic).undefined {
-                queues.extend(entry.partitions.values().cloned());
-            }
-        }
+        let queues = self.queues()?;
         let hold = async |log: &Log| {
             self.change_groups(log, vec![(LOST_OFFSETS.to_owned(), Some(Committed::new(-1)))], &|| Ok(())).await
         };
@@ -48,7 +54,9 @@ impl Drive {
             block_on(try_join_all(some.iter().map(hold)))?;
         }
         let _exclusive = self.exclusive();
-        if self.has_lost_offsets() {
+        // A partition or a policy that has arrived meanwhile needs another round.
+        if self.has_lost_offsets() && self.queues()?.iter().all(|log| self.committed(LOST_OFFSETS, log.id()).is_some())
+        {
             let name = PolicyName::new(LOST_OFFSETS).expect("a valid name");
             self.store.edit_policies([PolicyEdit::Deleted { name }])?;
         }
