@@ -5,10 +5,12 @@ use crate::common::{Running, create, produce, start};
 use crate::groups::{commit_request, coordinated, group, join, sync_request};
 use bytes::Bytes;
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest};
+use std::time::{Duration, Instant};
 use strandline::policy::FieldValue;
 use strandline::{Fields, Topic};
 use strandline_broker::record::own;
 use strandline_sweeper::clock::{SharedClock, read_of};
+use strandline_sweeper::node::Node;
 use strandline_sweeper::pass::Sweep;
 
 /// Partition 0 of the topic `t`, in the consumer protocol.
@@ -35,14 +37,19 @@ fn a_group_holds_a_queue_from_its_first_assignment() {
         assert_eq!(change(&mut client, "t", 0, "retention.consumed", "true").0, 0);
         client.ask(7, &commit_request(("", -1), 1).with_group_id(group("fast"))).expect("a response");
         assert_eq!(start_after_a_pass(&broker), 0);
+        let is_registered = || Node::attach(broker.store.clone(), None).holds_queue("g");
+        assert!(is_registered() || !was_queue);
+        let started = Instant::now();
+        while !is_registered() {
+            assert!(started.elapsed() < Duration::from_secs(60), "timed out");
+            std::thread::sleep(Duration::from_millis(20));
+        }
 
         let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(joined.member_id);
         assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);
         drop(broker);
         let broker = start(dir.path());
-        if was_queue {
-            assert_eq!(start_after_a_pass(&broker), 0, "its worker may come back");
-        }
+        assert_eq!(start_after_a_pass(&broker), 0, "its worker may come back");
         let delete = DeleteGroupsRequest::default().with_groups_names(vec![group("g")]);
         coordinated(&broker).ask(2, &delete).expect("a response");
         assert_eq!(start_after_a_pass(&broker), 1);

@@ -96,6 +96,7 @@ impl Node {
                     held = [self.queue_problems(), self.replication().policy_problems()].concat();
                     next_check = started + (started.elapsed() * 100).clamp(HOLD_CHECK_MIN, HOLD_CHECK_MAX);
                 }
+                self.register_assigned();
                 self.replication().expire_holds();
                 self.controller.check_saved_layout();
                 log_changes(&mut failures, [self.failures(), self.controller.warnings(), held.clone()].concat());

@@ -5,7 +5,10 @@ use crate::inputs::node_link::NodeLink;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::Confirmation;
 use crate::node::topic::check_leader;
+use crate::sync::lock;
 use futures_util::future::join_all;
+use std::time::{Duration, Instant};
+use strandline::pending::block_until;
 use strandline::{Log, Topic};
 
 /// The offset of a group that has read nothing, as in Kafka.
@@ -88,6 +91,28 @@ impl Node {
             }
         }
         result
+    }
+
+    /// Registers the groups whose topics have become queues since their assignment, or whose registration has failed.
+    pub(super) fn register_assigned(&self) {
+        let policies = self.stored_policies();
+        let mut assigned = Vec::new();
+        for (group, topics) in &*lock(&self.controller.assigned) {
+            assigned.extend(
+                topics.iter().filter(|topic| policies.is_queue(topic)).map(|topic| (group.clone(), topic.clone())),
+            );
+        }
+        drop(policies);
+        for (group, topic) in assigned {
+            let Some(entry) = self.catalog().ok().and_then(|catalog| catalog.get(&topic).cloned()) else { continue };
+            if entry.partitions.values().all(|log| self.committed(&group, log.id()).is_none()) {
+                let registration = self.register_assignment(&group, entry.partitions.values().cloned().collect());
+                // The next call repeats what fails or takes long.
+                if block_until(registration, Some(Instant::now() + Duration::from_secs(1))).is_none() {
+                    return;
+                }
+            }
+        }
     }
 
     /// Adds the group that holds a drive's queues, if it has lost offsets. The background work does that too.
