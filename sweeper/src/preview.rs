@@ -12,8 +12,9 @@ use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::Limits;
 use crate::runtime::stopping::Stopping;
+use strandline::id::SegmentId;
 use strandline::policy::PolicyName;
-use strandline::{LogId, Store, Topic};
+use strandline::{LogId, OperationError, Store, Topic};
 
 /// What retention and compaction would remove, ignoring the per-pass limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,16 @@ pub struct Preview {
     pub expires: Vec<Planned>,
     /// The compaction result for each log, if the policy compacts.
     pub compacted: Vec<LogCompacted>,
+}
+
+/// What retention would delete, in detail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Forecast {
+    /// Every expiry and trim, oldest first within a log.
+    pub deletions: Vec<Deletion>,
+    /// The segments that exceed the size limit, and are kept because they cannot be read to shorten them.
+    pub unreadable: Vec<(SegmentId, OperationError)>,
 }
 
 impl Preview {
@@ -47,7 +58,7 @@ impl Preview {
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
-    ) -> Result<(Preview, Vec<Deletion>), Skip> {
+    ) -> Result<(Preview, Forecast), Skip> {
         let at = clock::read_of(store);
         let limits = CompactLimits { dry_run: true, ..*limits };
         let now = clock.look(at);
@@ -55,7 +66,7 @@ impl Preview {
         let mut inputs = source.read_as(topic, policy)?;
         let compacts = inputs.iter().filter(|input| input.kept.effective.cleanup.value.compacts());
         let compacts = Vec::from_iter(compacts.map(|input| source.for_compaction(input.kept.clone())));
-        let deletions = look_ahead(store, &mut inputs, &now);
+        let forecast = look_ahead(store, &mut inputs, &now);
         let stopping = Stopping::default();
         let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
@@ -63,8 +74,8 @@ impl Preview {
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };
-        let expires = deletions.iter().map(Deletion::planned).collect();
-        Ok((Preview { expires, compacted: compacts.iter().filter_map(compact).collect() }, deletions))
+        let expires = forecast.deletions.iter().map(Deletion::planned).collect();
+        Ok((Preview { expires, compacted: compacts.iter().filter_map(compact).collect() }, forecast))
     }
 
     /// What the next passes will delete from a log under the policy that it has.
@@ -75,7 +86,7 @@ impl Preview {
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         log: &LogId,
         limits: &Limits,
-    ) -> Result<Vec<Deletion>, Skip> {
+    ) -> Result<Forecast, Skip> {
         let mut inputs = limits.source(store, pins)?.read_logs(std::slice::from_ref(log))?;
         Ok(look_ahead(store, &mut inputs, &clock.look(clock::read_of(store))))
     }
@@ -108,13 +119,14 @@ impl Preview {
 }
 
 /// Advances `inputs` past the rolls that are due, and returns all that the passes would delete.
-fn look_ahead(store: &Store, inputs: &mut [LogInput], now: &Now) -> Vec<Deletion> {
+fn look_ahead(store: &Store, inputs: &mut [LogInput], now: &Now) -> Forecast {
     let plan = |input: &LogInput| input.plan(now, &Default::default(), &mut Default::default());
     for input in &mut *inputs {
         if plan(input).roll.is_some() {
             input.assume_rolled(now);
         }
     }
-    cuts::search(store, inputs);
-    inputs.iter().map(plan).flat_map(|LogPlan { expire, trim, .. }| expire.into_iter().chain(trim)).collect()
+    let unreadable = cuts::search(store, inputs);
+    let deletions = inputs.iter().map(plan).flat_map(|LogPlan { expire, trim, .. }| expire.into_iter().chain(trim));
+    Forecast { deletions: deletions.collect(), unreadable }
 }

@@ -184,6 +184,15 @@ impl Sweeper {
         })
     }
 
+    /// Adds a manual retention pass to the metrics.
+    #[doc(hidden)]
+    pub fn count_pass(&self, done: &crate::retention::report::PassReport) {
+        if !done.report.dry_run {
+            self.retention.edit_counts(|counts| counts.note(&done.report));
+            crate::sync::lock(&self.retention_status).note(done, true);
+        }
+    }
+
     /// The current schedule.
     #[must_use]
     pub fn schedule(&self) -> Schedule {

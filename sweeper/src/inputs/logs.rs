@@ -18,7 +18,7 @@ const ENGINE_PIN: &str = "Log::pin";
 /// The holder of all of a replica's records.
 pub(crate) const LEADER_PIN: &str = "its leader";
 /// The same for a leader that has not got its role back, or whose in-sync replicas are silent.
-const SUCCESSOR_PIN: &str = "its unconfirmed leadership";
+pub(crate) const SUCCESSOR_PIN: &str = "its unconfirmed leadership";
 
 /// Listing one topic costs about as much as this many logs in a full listing.
 const FEW_FRACTION: usize = 64;

@@ -20,7 +20,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) fn note(&mut self, done: &PassReport, has_listed: bool) {
+    pub fn note(&mut self, done: &PassReport, has_listed: bool) {
         for deletion in &done.deletions {
             let deleted = self.deleted.entry(deletion.reasons.label()).or_default();
             deleted.offsets = deleted.offsets.saturating_add(deletion.records());

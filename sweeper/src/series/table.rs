@@ -173,7 +173,7 @@ series! {
     EXPIRY_FAILED: Counter "strandline_expiry_failures_total" ["reply"] "Expiries that failed or were refused.";
     UNRESOLVED_PASSES: Counter "strandline_topic_unresolved_passes_total" ["topic"] "Retention passes that found the topic's policy undefined.";
     UNRESOLVED: Gauge "strandline_topics_unresolved" [] "Topics bound to an undefined policy. Only the backstop expires their data.";
-    ROLLED_BY_AGE: Counter "strandline_rolled_by_age_total" [] "Active segments sealed for age by a retention pass.";
+    ROLLED_BY_AGE: Counter "strandline_rolled_by_age_total" [] "Active segments sealed by a retention pass, for their age or to free them.";
     BACKLOG: Gauge "strandline_expiry_backlog_bytes" [] "Bytes due for expiry that the last pass's caps deferred.";
     CLOCK_HELD: Gauge "strandline_clock_held" [] "1 while the wall clock is untrusted and age-based rules are paused.";
     ORPHANS: Gauge "strandline_orphan_directories" ["reason"] "Directories in the last orphan pass, by classification.";

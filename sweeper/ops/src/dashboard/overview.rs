@@ -218,7 +218,7 @@ fn topics(
     }
     for held in service.node().held_queues() {
         if let Some(topic) = topics.get_mut(&held.topic) {
-            topic.held_by.get_or_insert(held.group);
+            topic.held_by = topic.held_by.take().or(held.group);
         }
     }
     let mut topics: Vec<TopicSummary> = topics.into_values().collect();

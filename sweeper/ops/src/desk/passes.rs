@@ -21,7 +21,7 @@ use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, Lo
 use strandline_sweeper::decide::{self, Deletion, LogExplained, Planned, Roll, SegmentExplained};
 use strandline_sweeper::pass::{Limits, Skip, Sweep};
 use strandline_sweeper::pins::PinBoard;
-use strandline_sweeper::preview::Preview;
+use strandline_sweeper::preview::{Forecast, Preview};
 use strandline_sweeper::report::{Expired, PassReport, Report};
 
 fn name(segment: &SegmentId) -> String {
@@ -45,6 +45,9 @@ impl AdminService {
         };
         let event = |report: Option<&PassReport>| AuditEvent::StoreSwept { expired: report.map(expired) };
         let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
+        if let Some(sweeper) = &self.sweeper {
+            sweeper.count_pass(&done);
+        }
         Ok(SweepReport {
             swept: Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done.report) },
             trimmed: done.deletions.iter().filter(|own| own.is_trim()).map(deletion).collect(),
@@ -96,6 +99,7 @@ impl AdminService {
             all.now.expires.extend(other.now.expires);
             all.now.compacted.extend(other.now.compacted);
             all.later.extend(other.later);
+            all.warnings.extend(other.warnings);
             all.records += other.records;
             all.later_bytes += other.later_bytes;
             Ok(all)
@@ -127,13 +131,13 @@ impl AdminService {
             // Unknown offsets would hide what is deleted once they are known.
             entry.partitions.values().try_for_each(|log| self.node().require_offsets_of(log.id()))?;
         }
-        let (preview, deletions) = Preview::in_detail((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
+        let (preview, forecast) = Preview::in_detail((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let retention = (&schedule.retention.limits, &schedule.decided());
         let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), retention)?;
         let mut now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
-            expires: deletions.iter().map(deletion).collect(),
+            expires: forecast.deletions.iter().map(deletion).collect(),
             compacted: preview.compacted.iter().map(compacted).collect(),
         };
         reword_for_kafka_rules(
@@ -142,7 +146,8 @@ impl AdminService {
         );
         let later_bytes = later.iter().map(|(_, bytes)| bytes).sum();
         let later = later.iter().map(|(segment, _)| explained(segment)).collect();
-        Ok(PolicyPreview { now, later, later_bytes, records: deletions.iter().map(Deletion::records).sum(), is_queue })
+        let records = forecast.deletions.iter().map(Deletion::records).sum();
+        Ok(PolicyPreview { now, later, later_bytes, records, is_queue, warnings: warnings(&forecast) })
     }
 
     /// Runs a pass, and audits it unless it is a dry run.
@@ -177,7 +182,9 @@ impl AdminService {
         };
         let mut log = explained_log(&explained.ok_or_else(|| AdminService::no_such_log(&id))?);
         let inputs = (&*self.store, &SharedClock::of(&self.store), &self.pins());
-        if let Some(last) = Preview::pending(inputs, &id, &self.schedule().retention.limits)?.pop()
+        let forecast = Preview::pending(inputs, &id, &self.schedule().retention.limits)?;
+        log.warnings.extend(warnings(&forecast));
+        if let Some(last) = forecast.deletions.last()
             && let Some(segment) = log.segments.iter_mut().find(|own| own.segment == name(&last.segment))
             && !segment.says.starts_with("due")
         {
@@ -229,6 +236,12 @@ fn planned(planned: &Planned) -> SweptSegment {
 
 fn deletion(deletion: &Deletion) -> SweptSegment {
     SweptSegment { segment: name(&deletion.segment), bytes: deletion.bytes, why: deletion.to_string() }
+}
+
+fn warnings(forecast: &Forecast) -> Vec<String> {
+    let warning =
+        |(segment, error): &(SegmentId, _)| format!("{segment} exceeds max_bytes, but cannot be shortened: {error}");
+    forecast.unreadable.iter().map(warning).collect()
 }
 
 fn swept(report: &Report) -> Swept {

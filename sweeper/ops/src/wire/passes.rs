@@ -199,6 +199,9 @@ pub struct PolicyPreview {
     /// Whether further records would be deleted as they are consumed.
     #[serde(default)]
     pub is_queue: bool,
+    /// What would be deleted too, once it can be read.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl fmt::Display for PolicyPreview {
@@ -209,6 +212,9 @@ impl fmt::Display for PolicyPreview {
         }
         if self.records > 0 {
             writeln!(f, "in all: {}", count(self.records, "record"))?;
+        }
+        for warning in &self.warnings {
+            writeln!(f, "warning: {warning}")?;
         }
         if self.is_queue {
             writeln!(

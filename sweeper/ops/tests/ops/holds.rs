@@ -91,13 +91,14 @@ fn a_registration_holds_while_it_waits_for_the_replicas() {
 #[test]
 fn a_commit_of_records_that_were_read_and_then_truncated_releases_none_of_their_successors() {
     for drives in DRIVES {
-        for continues in [false, true] {
+        for (iterates, continues) in [(false, false), (false, true), (true, false)] {
             let host = Host::new();
             let node = host.open(drives);
             let logs = open(&node, &queue());
             let log = &logs[0];
             fill(log);
-            let mut position = log.read(0, 10, 1 << 20).expect("read").len() as u64;
+            let count = if iterates { log.records(0).count() } else { log.read(0, 10, 1 << 20).expect("read").len() };
+            let mut position = count as u64;
             log.engine().truncate_to(Offset(2)).wait().expect("truncated");
             fill(log);
             if continues {
@@ -160,6 +161,7 @@ fn a_leader_that_may_have_a_successor_deletes_nothing() {
     assert_eq!(starts(&nodes[0], &leader), [0], "before it has its role");
     leader[0].become_leader(1, &[1]).expect("promoted");
     assert_eq!(starts(&nodes[0], &leader), [0], "before its replica has reported");
+    assert!(has_problem(&nodes[0], "retention"));
     until(|| exchange(&nodes, 0, 1).is_empty() && starts(&nodes[0], &leader) == [4]);
 }
 
@@ -201,4 +203,33 @@ fn a_segment_that_cannot_be_shortened_is_kept() {
     node.set_policy("t", &Policy::default().with_max_bytes(100_000)).expect("set");
     assert_eq!(starts(&node, &[node.log("t", 0).expect("opened")]), [0]);
     until(|| has_problem(&node, "pass_failed"));
+    assert!(host.cli("a", &["explain", "t"]).out.contains("cannot be shortened"));
+}
+
+#[test]
+fn a_group_that_was_only_on_a_discarded_or_restored_drive_still_holds() {
+    for is_restored in [false, true] {
+        let host = Host::new();
+        let node = host.open(ALL);
+        let logs = node.create_topic("t", 3, &queue()).expect("created");
+        let backup = host.back_up("a", &[]);
+        fill(&logs[0]);
+        node.commit("slow", &logs[1], 0).expect("committed");
+        node.commit("fast", &logs[0], 6).expect("committed");
+        assert!(node.with_drive_of("t", 1, |store, _| store.config().root.ends_with("b")).expect("online"));
+        node.close().expect("closed");
+        host.lose("b");
+        let node = host.open(&["a"]);
+        if is_restored {
+            host.succeed("gone", &["restore", &backup, "--drive", "1", "--to", &host.text("d")]);
+            host.succeed("a", &["drive", "add", &host.text("d")]);
+        } else {
+            host.succeed("a", &["drive", "retire", "1", "--discard", "--yes"]);
+        }
+        let logs = [node.log("t", 0).expect("opened")];
+        assert_eq!(starts(&node, &logs), [0]);
+        until(|| has_problem(&node, "offsets_lost"));
+        assert_eq!(starts(&node, &logs), [0]);
+        until(|| node.delete_consumer_group(LOST).is_ok() && starts(&node, &logs) == [6]);
+    }
 }

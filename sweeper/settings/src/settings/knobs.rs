@@ -97,7 +97,7 @@ pub const KNOBS: &[Knob] = &[
         "retention.segments_per_pass",
         Count,
         passes.schedule.retention.limits.caps.segments_per_pass,
-        "maximum segments expired per pass"
+        "maximum segments expired, and logs trimmed or rolled, per pass"
     ),
     knob!(
         "retention.segments_per_log",

@@ -1,7 +1,7 @@
 //! Names what keeps a log's data past its retention limits. No I/O.
 
 use crate::decide::{Fate, LogExplained, State, Stay};
-use crate::inputs::logs::LEADER_PIN;
+use crate::inputs::logs::{LEADER_PIN, SUCCESSOR_PIN};
 use strandline::LogInfo;
 
 /// Data that is overdue by less than this is not reported.
@@ -32,6 +32,9 @@ pub(super) fn cause(info: &LogInfo, log: &LogExplained, now_ms: u64) -> Option<S
             }) =>
         {
             Some(format!("segment {seq} has a timestamp in the future: set a size limit, or run `strandline trim`"))
+        }
+        Fate::Pinned { holder, .. } if holder == SUCCESSOR_PIN => {
+            Some("it has no role yet, or an in-sync replica is silent: see `strandline replication list`".to_owned())
         }
         Fate::Pinned { holder, .. } if holder != LEADER_PIN && is_older_than(horizon_ms.unwrap_or(GRACE_MS)) => {
             Some(format!("segment {seq} is pinned by {holder}"))
