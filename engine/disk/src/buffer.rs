@@ -262,9 +262,9 @@ impl Buffer {
         self.length = length;
     }
 
-    /// Has a kernel worker submit reads into this buffer, so that its page faults do not block the calling thread.
+    /// Has a kernel worker submit this buffer's I/O, so that page faults and the file system do not block the caller.
     #[doc(hidden)]
-    pub fn offload_reads(&mut self) {
+    pub fn offload(&mut self) {
         self.is_offloaded = true;
     }
 

@@ -4,8 +4,6 @@
 //! those before it, in which the bandwidth cancels out, and a Kalman filter weighs the results. So a drive that only
 //! slows down keeps its cost.
 
-use strandline_disk::BLOCK;
-
 /// No higher cost would change a route.
 pub(super) const COST_MAX: f64 = 96.0 * 1024.0;
 /// The standard deviation of a cost that was never measured.
@@ -23,7 +21,7 @@ const CLEAR_FACTOR: f64 = 1.5;
 /// Only a change of routes by this share shows a cause. Sizes and speed also change together while a store warms up.
 const ROUTE_CHANGE_MIN: f64 = 0.1;
 
-/// A window's length and requests, per byte written.
+/// A window's length and requests, per byte.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     pub ns: f64,
@@ -53,8 +51,6 @@ pub(super) struct RequestCost {
     mean: Option<Sample>,
     /// The fastest window before the drive was first saturated.
     fastest: Option<Sample>,
-    /// The lowest mean time per byte since the drive last slowed down.
-    best_ns: f64,
 }
 
 impl Default for RequestCost {
@@ -65,7 +61,6 @@ impl Default for RequestCost {
             noise: (3.0 * NOISE_MIN).powi(2),
             mean: None,
             fastest: None,
-            best_ns: f64::INFINITY,
         }
     }
 }
@@ -89,22 +84,6 @@ impl RequestCost {
         (self.bytes + self.variance.sqrt()) as usize
     }
 
-    /// Takes a window in which the journal stood in for direct writes. Returns whether the result is clear.
-    pub fn check(&mut self, sample: Sample) -> bool {
-        let Some(mean) = self.mean.filter(|mean| sample.route < mean.route / 2.0) else { return true };
-        let speedup = mean.ns / sample.ns;
-        // The journal writes everything twice, and a direct write wastes a block. A tie goes to the journal.
-        let needed = 2.0 / (1.0 + 2.0 * BLOCK as f64 * mean.requests).min(1.3);
-        if speedup < needed {
-            return speedup < needed.sqrt();
-        }
-        // Writes of that size do not pay, nor somewhat larger ones. This is in doubt again after about ten seconds.
-        self.bytes = self.bytes.max(3.0 / mean.requests).min(COST_MAX);
-        self.variance = (0.9 * self.bytes / CLEAR_FACTOR).powi(2);
-        self.mean = Some(sample);
-        true
-    }
-
     /// Takes a window in which the drive was saturated.
     pub fn observe(&mut self, sample: Sample) {
         let mean = self.mean.or(self.fastest.filter(|fastest| fastest.ns < sample.ns)).unwrap_or(sample);
@@ -123,7 +102,6 @@ impl RequestCost {
             requests: towards(mean.requests, sample.requests),
             route: towards(mean.route, sample.route),
         };
-        self.best_ns = self.best_ns.min(mean.ns);
         self.mean = Some(mean);
     }
 
@@ -147,16 +125,5 @@ impl RequestCost {
             None if self.fastest.is_none_or(|fastest| sample.ns < fastest.ns) => self.fastest = Some(sample),
             _ => {}
         }
-    }
-
-    /// Whether the drive has settled at half of its bandwidth since this last returned true. Requests may have become
-    /// scarce, as on a volume without burst credits.
-    pub fn take_slowdown(&mut self) -> bool {
-        let Some(mean) = self.mean.filter(|mean| mean.ns > 2.0 * self.best_ns) else { return false };
-        if self.noise > (3.0 * NOISE_MIN).powi(2) {
-            return false;
-        }
-        self.best_ns = mean.ns;
-        true
     }
 }

@@ -2,6 +2,8 @@
 
 /// A commit has queued if it takes this many times as long as the quickest.
 const QUEUED_FACTOR: u64 = 4;
+/// With a write cache, it also waits for the flush in progress, and for what the file system flushes.
+const QUEUED_FACTOR_WITH_CACHE: u64 = 12;
 /// The quickest commit is forgotten over about this many commits on an otherwise idle shard.
 const MEMORY_COMMITS: u64 = 1_024;
 
@@ -45,12 +47,13 @@ impl ShardTime {
 /// Weighs commits by time and not by number, because a token bucket makes most of them quick and a few very slow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitTimer {
+    pub has_write_cache: bool,
     quickest_ns: Option<u64>,
     last_end_ns: u64,
 }
 
 impl CommitTimer {
-    /// The longest that a commit takes without counting as queued.
+    /// The longest that a commit takes on a drive with neither a queue nor other flushes.
     pub fn limit_ns(&self) -> u64 {
         QUEUED_FACTOR * self.quickest_ns.unwrap_or(0)
     }
@@ -68,7 +71,8 @@ impl CommitTimer {
             self.quickest_ns = Some(quickest_ns);
         }
         time.busy_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns + quickest_ns));
-        if ns > QUEUED_FACTOR * quickest_ns {
+        let factor = if self.has_write_cache { QUEUED_FACTOR_WITH_CACHE } else { QUEUED_FACTOR };
+        if ns > factor * quickest_ns {
             time.queued_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns));
         }
         self.last_end_ns = now_ns;

@@ -2,6 +2,7 @@
 //!
 //! The shards share the drive, so they report their [`Traffic`] to one [`Routing`], and all follow its [`Plan`].
 
+mod capacity;
 mod cost;
 mod counters;
 mod load;
@@ -21,10 +22,17 @@ use crate::config::WriteRoute;
 use policy::{Policy, decide};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// With a write cache, appends that wait this long on average would be no slower if they gathered for direct writes.
+const LONG_WAIT_NS: f64 = 40e6;
+/// Drives read about twice as fast as they write.
+const READ_WEIGHT: f64 = 0.5;
+
 /// What shards did in some interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub time: ShardTime,
+    /// Whether durable writes need flushes.
+    pub has_write_cache: bool,
     /// Whether write-back does not keep up.
     pub is_behind: bool,
     /// The change of the bytes that still have to be written back.
@@ -32,6 +40,8 @@ pub struct Traffic {
     /// The appends that were written, and their payload.
     pub appends: u64,
     pub appended_bytes: u64,
+    /// The payload that waited to be written, multiplied by the time for which it did.
+    pub waited_byte_ns: f64,
     /// The bytes of batches that went to the journal, and straight to their segments.
     pub journalled_bytes: u64,
     pub direct_bytes: u64,
@@ -44,14 +54,33 @@ pub struct Traffic {
     /// The requests and the length of the completed writes of any route.
     pub requests: u64,
     pub written_bytes: u64,
+    /// The bytes of paced reads.
+    pub read_bytes: u64,
 }
 
 impl Traffic {
+    /// The drive's work, in written bytes.
+    fn drive_bytes(&self) -> f64 {
+        self.written_bytes as f64 + READ_WEIGHT * self.read_bytes as f64
+    }
+
+    /// The work that the drive would have needed for the same progress, had all appends gone through the journal.
+    fn journal_equivalent_bytes(&self) -> f64 {
+        let payload = (self.direct_bytes + self.journalled_bytes) as f64;
+        2.0 * payload - self.backlog_growth as f64 + READ_WEIGHT * self.read_bytes as f64
+    }
+
     fn load(&self, elapsed_ns: u64) -> Load {
         let queued_share = self.time.queued_ns as f64 / elapsed_ns as f64;
         let deferred_share = self.backlog_growth as f64 / self.written_bytes.max(1) as f64;
         // This shows a step of the load at once, while the buffer still has space.
-        let will_queue = deferred_share > 0.25 && self.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
+        let mut will_queue =
+            deferred_share > 0.25 && self.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
+        if self.has_write_cache {
+            // Flushes keep a drive busy at any load, so only a queue counts: in the drive, or in front of it.
+            let appends_wait = self.waited_byte_ns > LONG_WAIT_NS * self.appended_bytes as f64;
+            will_queue = (will_queue && queued_share > 0.5) || (appends_wait && self.time.busy_ns > elapsed_ns / 2);
+        }
         if queued_share > 0.8 {
             Load::Saturated
         } else if self.is_behind || will_queue {
@@ -65,8 +94,10 @@ impl Traffic {
 
     fn add(&mut self, other: &Traffic) {
         self.time.add(other.time);
+        self.has_write_cache |= other.has_write_cache;
         self.is_behind |= other.is_behind;
         self.backlog_growth += other.backlog_growth;
+        self.waited_byte_ns += other.waited_byte_ns;
         self.appends += other.appends;
         self.appended_bytes += other.appended_bytes;
         self.journalled_bytes += other.journalled_bytes;
@@ -74,6 +105,7 @@ impl Traffic {
         self.diverted_bytes += other.diverted_bytes;
         self.spilled_bytes += other.spilled_bytes;
         self.segment_waits += other.segment_waits;
+        self.read_bytes += other.read_bytes;
         self.requests += other.requests;
         self.written_bytes += other.written_bytes;
     }
@@ -156,7 +188,8 @@ impl Routing {
             }
             state.mix = state.mix.with(&window);
         }
-        Plan { load: state.load, ..prescribed.unwrap_or_else(|| state.policy.plan()) }
+        let plan = prescribed.unwrap_or_else(|| state.policy.plan().with_write_cache(traffic.has_write_cache));
+        Plan { load: state.load, ..plan }
     }
 
     /// The measured cost of a request in bytes, if the drive has been saturated.

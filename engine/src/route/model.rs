@@ -9,6 +9,7 @@ pub const KIB: usize = 1 << 10;
 pub const MIB: f64 = (1 << 20) as f64;
 const BUFFER_BYTES: usize = 64 << 20;
 const FRAME_BYTES: usize = 128 * KIB;
+const READ_BYTES: usize = 128 * KIB;
 const TICK_NS: u64 = 100_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +18,8 @@ pub struct Drive {
     pub bytes: f64,
     pub requests: f64,
     pub latency_ns: u64,
+    /// For how long a flush stops the drive; 0 without a write cache.
+    pub flush_ns: u64,
     /// Whether it is much faster until it has used up the bytes or the requests of a window.
     pub is_token_bucket: bool,
 }
@@ -29,6 +32,8 @@ pub struct Workload {
     /// The payload bytes that arrive per second, unless `outstanding` are in flight.
     pub rate: f64,
     pub outstanding: usize,
+    /// The bytes per second that readers fetch from the drive.
+    pub reads: f64,
 }
 
 #[derive(Debug)]
@@ -79,7 +84,10 @@ impl Device {
         } else {
             self.free_ns += costs_ns[0].max(costs_ns[1]) as u64;
         }
-        self.queue.push_back(Request { write, bytes, started_ns: now_ns, done_ns: self.free_ns + drive.latency_ns });
+        // The kernel merges the flushes of two commits at best, and those of a group of syncs.
+        self.free_ns += drive.flush_ns / if matches!(write, Write::Back(_)) { 16 } else { 2 };
+        let done_ns = self.free_ns + drive.latency_ns + drive.flush_ns / 2;
+        self.queue.push_back(Request { write, bytes, started_ns: now_ns, done_ns });
     }
 }
 
@@ -122,6 +130,7 @@ impl Model {
     /// Runs with random arrivals. The drive's speed varies by a twentieth from window to window.
     pub fn run(&mut self, seconds: f64, usual: Drive, load: Workload) -> &mut Model {
         let mut drive = usual;
+        self.timer.has_write_cache = drive.flush_ns > 0;
         let mut arrival_ns = self.now_ns;
         for _ in 0..(seconds * 1e9) as u64 / TICK_NS {
             self.now_ns += TICK_NS;
@@ -130,11 +139,16 @@ impl Model {
                 drive = Drive { bytes: usual.bytes * speed, requests: usual.requests * speed, ..usual };
                 self.report();
             }
+            self.traffic.has_write_cache = drive.flush_ns > 0;
+            self.traffic.waited_byte_ns += (self.outstanding * load.batch) as f64 * TICK_NS as f64;
             self.complete(load);
+            self.read(drive, load);
             while arrival_ns <= self.now_ns && self.outstanding * load.batch < load.outstanding {
                 self.unstaged.push_back(self.now_ns);
                 self.outstanding += 1;
-                arrival_ns += (-(1.0 - self.uniform()).ln() * 1e9 * load.batch as f64 / load.rate) as u64;
+                if load.rate.is_finite() {
+                    arrival_ns += (-(1.0 - self.uniform()).ln() * 1e9 * load.batch as f64 / load.rate) as u64;
+                }
             }
             self.stage(drive, load);
             self.write_back(drive, load);
@@ -186,6 +200,15 @@ impl Model {
             self.outstanding -= arrivals.len();
             self.traffic.appended_bytes += (arrivals.len() * load.batch) as u64;
             self.latencies_ns.extend(arrivals.iter().map(|arrival| self.now_ns - arrival));
+        }
+    }
+
+    /// The routing assumes another ratio of read to write speed than this drive has.
+    fn read(&mut self, drive: Drive, load: Workload) {
+        if load.reads > 0.0 && self.uniform() < load.reads * TICK_NS as f64 / 1e9 / READ_BYTES as f64 {
+            let busy_ns = 0.7e9 * READ_BYTES as f64 / drive.bytes;
+            self.device.free_ns = self.device.free_ns.max(self.now_ns) + busy_ns as u64;
+            self.traffic.read_bytes += READ_BYTES as u64;
         }
     }
 

@@ -7,6 +7,8 @@ use strandline_disk::BLOCK;
 /// What a request counts as, in bytes, while the drive has bandwidth to spare. Then only latency matters, which is
 /// lower in the journal.
 const LATENCY_COST: usize = 36 << 10;
+/// The same with a write cache, where a frame saves a flush for each write that joins it.
+const LATENCY_COST_WITH_CACHE: usize = 124 << 10;
 /// Converting unwritten extents delays a write by about this much more, and so does reopening its file.
 const METADATA_COST: usize = 152 << 10;
 /// A backlog raises the threshold by up to this much, which keeps a log near the threshold from flapping between
@@ -71,6 +73,13 @@ impl Plan {
             spill_below: spill_below.unwrap_or(UNMEASURED_SPILL_BELOW).min(SPILL_BELOW_BYTES),
             load: Load::Light,
         }
+    }
+
+    pub(super) fn with_write_cache(mut self, has_write_cache: bool) -> Plan {
+        if has_write_cache {
+            self.direct_from = self.direct_from.max(BLOCK + LATENCY_COST_WITH_CACHE);
+        }
+        self
     }
 
     /// The plan that a setting prescribes.

@@ -3,8 +3,10 @@
 //! The journal has the lower latency, but writes every byte twice. So the share of small appends that bypass it grows
 //! while the drive is congested, and shrinks slowly while it is not. Unless the write-back buffer is filling, it never
 //! runs far ahead of the share that did bypass the journal, so that a drive that is short of requests shows their
-//! [cost](super::cost) early.
+//! [cost](super::cost) early. Whatever the share, direct writes stay only while they
+//! [carry more than the journal](super::capacity).
 
+use super::capacity::{JournalCapacity, Verdict};
 use super::cost::{COST_MAX, RequestCost, Sample};
 use super::plan::{PROBE_SHARE, Plan};
 use super::{Load, Traffic};
@@ -17,9 +19,6 @@ const STEP_UP: f64 = 0.3;
 /// Above this share, the step back is small enough to keep the route through the pauses between bursts.
 const ESTABLISHED_SHARE: f64 = 0.4;
 const STEP_DOWN: f64 = 0.003;
-/// If direct writes leave the drive saturated for so many windows, one window in the journal checks whether their
-/// requests are the cause. The write-back buffer absorbs it.
-const CHECK_AFTER_WINDOWS: [f64; 3] = [8.0, 128.0, 256.0];
 /// One congested window in this many spills whatever could pay, which measures the cost among very many logs.
 const SPILL_PROBE_WINDOWS: u64 = 3;
 /// About how many bytes pass through the journal for each request.
@@ -33,15 +32,11 @@ const SEGMENT_WAIT_FRACTION: u64 = 8;
 pub(super) struct Policy {
     direct_share: f64,
     cost: RequestCost,
+    capacity: JournalCapacity,
     /// The moving average of the threads' share of time awake.
     awake_share: f64,
     /// How many windows in a row were congested.
     congested_windows: u64,
-    /// Rises while direct writes leave the drive saturated, and falls otherwise.
-    unrelieved_windows: f64,
-    /// How many checks had a clear result, and whether this window is one.
-    checks: usize,
-    is_checking: bool,
 }
 
 impl Policy {
@@ -54,7 +49,7 @@ impl Policy {
         } else {
             self.cost.measured().map(|_| self.cost.proven())
         };
-        if self.is_checking {
+        if self.capacity.verdict != Verdict::Open {
             return Plan::new(0.0, COST_MAX as usize, spill_below);
         }
         // The journal and write-back need requests too.
@@ -83,53 +78,48 @@ impl Policy {
             share - STEP_DOWN
         }
     }
-
-    fn plan_check(&mut self, is_unrelieved: bool) {
-        if self.cost.take_slowdown() || (self.direct_share <= PROBE_SHARE && !is_unrelieved) {
-            self.checks = 0;
-        }
-        self.unrelieved_windows = (self.unrelieved_windows + if is_unrelieved { 1.0 } else { -2.0 }).max(0.0);
-        if is_unrelieved && self.unrelieved_windows >= CHECK_AFTER_WINDOWS[self.checks.min(2)] {
-            self.unrelieved_windows = 0.0;
-            self.is_checking = true;
-        }
-    }
 }
 
 /// Returns the policy's next state after a `window` of traffic that lasted `elapsed_ns`.
 pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> Policy {
-    let was_checking = std::mem::take(&mut policy.is_checking);
     let awake_share = window.time.awake_ns as f64 / elapsed_ns as f64;
     policy.awake_share += (awake_share - policy.awake_share) / 2.0;
     let payload = (window.direct_bytes + window.journalled_bytes) as f64;
     if payload == 0.0 || window.requests == 0 || window.segment_waits > window.requests / SEGMENT_WAIT_FRACTION {
         return policy;
     }
-    let load = window.load(elapsed_ns);
-    let sample = Sample {
-        ns: elapsed_ns as f64 / window.written_bytes as f64,
-        requests: window.requests as f64 / window.written_bytes as f64,
-        route: (window.direct_bytes as f64 - window.spilled_bytes as f64) / payload,
-    };
-    if was_checking {
-        policy.checks += usize::from(policy.cost.check(sample));
+    let was_trial = policy.capacity.verdict == Verdict::Trial;
+    policy.capacity.observe(window, elapsed_ns, policy.plan().saves_bandwidth());
+    if matches!(policy.capacity.verdict, Verdict::Journal(_)) {
+        policy.direct_share = 0.0;
+    }
+    if was_trial {
         return policy;
     }
+    let load = window.load(elapsed_ns);
+    let sample = Sample {
+        ns: elapsed_ns as f64 / window.drive_bytes(),
+        requests: window.requests as f64 / window.drive_bytes(),
+        route: (window.direct_bytes as f64 - window.spilled_bytes as f64) / payload,
+    };
     if load == Load::Saturated {
         policy.cost.observe(sample);
     } else {
         policy.cost.observe_if_faster(sample);
     }
     let debt = window.backlog_growth as f64 / payload;
-    // A drive that still writes back what the journal left is saturated for that reason.
-    policy.plan_check(load == Load::Saturated && sample.route > STEP_UP && debt.abs() < PROBE_SHARE);
     policy.congested_windows = if load == Load::Light { 0 } else { policy.congested_windows + 1 };
 
-    let diverted = window.diverted_bytes as f64 / (window.diverted_bytes + window.journalled_bytes).max(1) as f64;
+    // With a high cost, few writes are large enough to be diverted without bypassing the journal anyway.
+    let diverted_bytes = if policy.cost.proven() > 0 { window.direct_bytes } else { window.diverted_bytes };
+    let diverted = diverted_bytes as f64 / (diverted_bytes + window.journalled_bytes).max(1) as f64;
     // Write-back that a busy thread has put off may lack CPU time, and not bandwidth.
     let debt = if awake_share < 0.5 { debt } else { 0.0 };
     // A direct write costs more CPU time than the journal, unless it combines several small appends.
     let lacks_cpu = policy.awake_share >= CPU_BOUND_SHARE && window.appended_bytes >= window.appends * BLOCK as u64 / 2;
+    if matches!(policy.capacity.verdict, Verdict::Journal(_)) {
+        return policy;
+    }
     policy.direct_share = policy.next_share(load, diverted, debt, lacks_cpu).clamp(0.0, 1.0);
     policy
 }

@@ -4,15 +4,19 @@ use super::model::{Drive, KIB, MIB, Model, Workload, candidate};
 use super::{Candidate, Plan, Routing, ShardTime, Traffic, WINDOW_NS};
 use crate::config::WriteRoute;
 
-const SEEDS: std::ops::Range<u64> = 0..3;
+const SEEDS: std::ops::Range<u64> = 0..20;
 
-const SMOOTH: Drive = Drive { bytes: 200.0 * MIB, requests: 20_000.0, latency_ns: 200_000, is_token_bucket: false };
-const VOLUME: Drive = Drive { bytes: 250.0 * MIB, requests: 3_000.0, latency_ns: 700_000, is_token_bucket: false };
+const SMOOTH: Drive =
+    Drive { bytes: 200.0 * MIB, requests: 20_000.0, latency_ns: 200_000, flush_ns: 0, is_token_bucket: false };
+const VOLUME: Drive = Drive { bytes: 250.0 * MIB, requests: 3_000.0, latency_ns: 700_000, ..SMOOTH };
 const CAPPED: Drive = Drive { is_token_bucket: true, latency_ns: 50_000, ..SMOOTH };
 const CAPPED_VOLUME: Drive = Drive { is_token_bucket: true, latency_ns: 50_000, ..VOLUME };
+const NVME: Drive = Drive { bytes: 2_000.0 * MIB, requests: 200_000.0, latency_ns: 20_000, ..SMOOTH };
+const QUICK_FLUSH: Drive = Drive { flush_ns: 20_000, ..SMOOTH };
+const SLOW_FLUSH: Drive = Drive { flush_ns: 1_000_000, ..SMOOTH };
 
 const BATCHES: Workload =
-    Workload { batch: 16 * KIB, backlog: 640 * KIB, rate: f64::INFINITY, outstanding: 1_024 * KIB };
+    Workload { batch: 16 * KIB, backlog: 640 * KIB, rate: f64::INFINITY, outstanding: 1_024 * KIB, reads: 0.0 };
 const LARGE_BATCHES: Workload = Workload { batch: 48 * KIB, ..BATCHES };
 const SMALL_BATCHES: Workload = Workload { batch: 4 * KIB, outstanding: 256 * KIB, ..BATCHES };
 const MANY_LOGS: Workload = Workload { backlog: 20 * KIB, ..SMALL_BATCHES };
@@ -166,6 +170,76 @@ fn a_drive_whose_speed_halves_keeps_its_best_route() {
             assert_best_rate(&mut model, 3.0, drive, load);
         }
     }
+}
+
+#[test]
+fn a_saturated_drive_with_a_write_cache_gets_its_best_route() {
+    for seed in SEEDS {
+        for drive in [QUICK_FLUSH, SLOW_FLUSH, Drive { bytes: 2_000.0 * MIB, ..SLOW_FLUSH }] {
+            assert_best_rate(&mut started(seed, WriteRoute::Auto, drive), 2.0, drive, BATCHES);
+        }
+    }
+}
+
+#[test]
+fn a_drive_with_a_write_cache_returns_to_the_journal_once_that_carries_the_load() {
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
+        for _ in 0..3 {
+            model.run(3.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)).outcome();
+            assert_p99(model.run(5.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)), 30.0);
+            model.run(2.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome();
+            assert_eq!(model.run(5.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome().direct_share, 0.0);
+        }
+    }
+}
+
+#[test]
+fn a_drive_of_2000_mib_gets_its_best_route() {
+    for seed in SEEDS {
+        let load = Workload { outstanding: 4_096 * KIB, ..BATCHES };
+        assert_best_rate(&mut started(seed, WriteRoute::Auto, NVME), 2.0, NVME, load);
+    }
+}
+
+#[test]
+fn readers_are_not_taken_for_a_cost_of_requests() {
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, SMOOTH);
+        model.run(5.0, SMOOTH, percent(35, SMOOTH)).outcome();
+        assert_p99(model.run(20.0, SMOOTH, Workload { reads: 130.0 * MIB, ..percent(35, SMOOTH) }), 40.0);
+        assert_eq!(model.plan.request_cost, 0);
+    }
+}
+
+/// Direct writes that lower the rate, on a drive whose commits queue on either route.
+#[test]
+fn direct_writes_that_carry_less_than_the_journal_are_tried_ever_more_rarely() {
+    let routing = Routing::default();
+    let shard = routing.join();
+    let journal = Traffic { has_write_cache: true, diverted_bytes: 1 << 20, ..congested() };
+    let direct = Traffic { journalled_bytes: 0, direct_bytes: 1 << 20, written_bytes: 2 << 20, ..journal };
+    let mut plan = Plan::default();
+    let mut direct_windows = 0;
+    for window in 1..=1_000 {
+        direct_windows += u32::from(plan.saves_bandwidth());
+        let traffic = if plan.saves_bandwidth() { direct } else { journal };
+        plan = routing.report(shard, &traffic, WriteRoute::Auto, window * WINDOW_NS);
+    }
+    assert!((10..50).contains(&direct_windows), "{direct_windows}");
+}
+
+#[test]
+fn a_trial_in_which_large_writes_bypass_the_journal_does_not_end_direct_writes() {
+    let routing = Routing::default();
+    let shard = routing.join();
+    let direct = Traffic { journalled_bytes: 1 << 20, direct_bytes: 18 << 20, diverted_bytes: 18 << 20, ..congested() };
+    let mut journal_windows = 0;
+    for window in 1..=100 {
+        let plan = routing.report(shard, &direct, WriteRoute::Auto, window * WINDOW_NS);
+        journal_windows += u32::from(!plan.saves_bandwidth());
+    }
+    assert_eq!(journal_windows, 1);
 }
 
 fn congested() -> Traffic {

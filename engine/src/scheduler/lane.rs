@@ -82,6 +82,15 @@ impl Lane {
         usual.min(self.piece_limits.1).max(aligned(self.deficit / 8).min(CATCH_UP_PIECE_MAX))
     }
 
+    /// The piece for a reader with this need. Beside others, one whose log grows slowly spends its savings in small ones.
+    pub(super) fn read_bytes(&self, is_busy: bool, need: Need, now_ns: u64) -> u64 {
+        let mut owed_bytes = need.owed_bytes(now_ns);
+        if self.running > 1 || now_ns < self.last_retry_ns {
+            owed_bytes = owed_bytes.min(need.rate() / 4);
+        }
+        self.piece_bytes(is_busy, owed_bytes)
+    }
+
     /// Moves the size of pieces towards one that takes `target_ns`.
     pub(super) fn adapt(&mut self, bytes: u64, took_ns: u64, target_ns: u64) {
         // A moving average that one stall hardly moves.

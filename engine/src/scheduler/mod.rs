@@ -14,6 +14,7 @@ pub mod latencies;
 pub mod need;
 pub mod observer;
 pub mod sweeps;
+pub(crate) mod sync_group;
 mod timeline;
 pub(crate) mod window;
 pub mod write_back;
@@ -107,6 +108,8 @@ pub struct Scheduler {
     bursty_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
     quiet_from_ns: AtomicU64,
+    /// The bytes of paced reads that the routing has not counted yet.
+    read_bytes: AtomicU64,
     upload_parts_max: usize,
     state: Mutex<State>,
 }
@@ -335,7 +338,12 @@ impl Scheduler {
     /// The size for the next piece of a reader with this need.
     #[must_use]
     pub fn read_bytes(&self, need: Need, now_ns: u64) -> u64 {
-        self.state().timeline.lane(Class::ColdRead).piece_bytes(self.is_busy(now_ns), need.owed_bytes(now_ns))
+        self.state().timeline.lane(Class::ColdRead).read_bytes(self.is_busy(now_ns), need, now_ns)
+    }
+
+    /// The bytes of paced reads since the last call.
+    pub(crate) fn take_read_bytes(&self) -> u64 {
+        self.read_bytes.swap(0, Relaxed)
     }
 
     /// Changes a class's guaranteed rate. `None` stops pacing it.
@@ -471,6 +479,9 @@ pub struct Permit<D: Disk> {
 impl<D: Disk> Drop for Permit<D> {
     fn drop(&mut self) {
         let now_ns = self.disk.now().boot_ns;
+        if self.is_paced && matches!(self.class, Class::ColdRead | Class::Scrub | Class::Upload) {
+            self.scheduler.read_bytes.fetch_add(self.bytes, Relaxed);
+        }
         let timeline = &mut self.scheduler.state().timeline;
         timeline.finish(self.class, self.bytes, self.started_ns..now_ns, self.is_paced);
         self.scheduler.quiet_from_ns.store(timeline.quiet_from_ns(), Relaxed);

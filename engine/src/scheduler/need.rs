@@ -51,6 +51,11 @@ impl Need {
         if self.rate == 0 { u64::MAX } else { self.paid_ns.max(now_ns.saturating_sub(self.savings_ns)) }
     }
 
+    /// From this time on the savings are full, so that further waiting loses some of the rate.
+    pub(super) fn deadline_ns(&self) -> u64 {
+        self.paid_ns.saturating_add(self.savings_ns)
+    }
+
     /// The bytes by which the work is behind this rate.
     pub(super) fn owed_bytes(&self, now_ns: u64) -> u64 {
         (u128::from(now_ns.saturating_sub(self.due_ns(now_ns))) * u128::from(self.rate) / 1_000_000_000) as u64

@@ -10,6 +10,8 @@ use std::ops::Range;
 /// Limits the pause after a piece, so that one stalled piece does not stop its class for long.
 const SPACING_NS_MAX: u64 = 100_000_000;
 /// Many readers can be due at once, and must not fill the device's queue.
+const DUE_RUNNING: u32 = 2;
+/// The limit for pieces that would lose some of their guaranteed rate by waiting.
 const DUE_RUNNING_MAX: u32 = 16;
 const RETRY_NS_MIN: u64 = 100_000;
 
@@ -21,6 +23,8 @@ pub struct Ticket {
     due_ns: u64,
     /// How long after it is due it can start without falling behind.
     slack_ns: u64,
+    /// When its caller starts to lose some of its own guaranteed rate.
+    deadline_ns: u64,
     slot_ns: u64,
     /// How many pieces of its class had started when it last took a slot.
     seen_starts: Option<u64>,
@@ -68,10 +72,19 @@ impl Timeline {
     pub fn request(&mut self, class: Class, bytes: u64, own: &mut Need, now_ns: u64) -> Ticket {
         self.budget.note_activity(class, now_ns);
         let due_ns = self.budget.after_pause(own.due_ns(now_ns).max(now_ns));
-        let mut ticket =
-            Ticket { class, bytes, due_ns, slack_ns: 0, slot_ns: now_ns, seen_starts: None, is_queued: false };
+        let mut ticket = Ticket {
+            class,
+            bytes,
+            due_ns,
+            slack_ns: 0,
+            deadline_ns: 0,
+            slot_ns: now_ns,
+            seen_starts: None,
+            is_queued: false,
+        };
         self.reserve(&mut ticket, now_ns, now_ns);
         own.charge(bytes, ticket.wake_ns(), now_ns);
+        ticket.deadline_ns = own.deadline_ns();
         ticket
     }
 
@@ -115,7 +128,10 @@ impl Timeline {
     pub fn may_start(&mut self, ticket: &mut Ticket, now_ns: u64) -> bool {
         let (surplus, lane) = (self.budget.surplus(), &mut self.lanes[ticket.class as usize]);
         if now_ns >= ticket.due_ns {
-            if lane.running < DUE_RUNNING_MAX && (ticket.is_queued || now_ns >= lane.last_retry_ns) {
+            let can_wait = now_ns + 4 * lane.piece_ns < ticket.deadline_ns;
+            let running_max =
+                if can_wait { (surplus as u32).clamp(DUE_RUNNING, DUE_RUNNING_MAX) } else { DUE_RUNNING_MAX };
+            if lane.running < running_max && (ticket.is_queued || now_ns >= lane.last_retry_ns) {
                 return true;
             }
             // Those that have to wait take turns at trying again.

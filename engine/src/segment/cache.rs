@@ -233,7 +233,7 @@ impl Entries {
                 if buffer.as_ptr_range().end.addr() > self.touched {
                     self.touched = buffer.as_ptr_range().end.addr();
                     pool.use_huge_pages(!is_busy());
-                    buffer.offload_reads();
+                    buffer.offload();
                 }
                 return Some(buffer);
             }

@@ -65,18 +65,21 @@ fn truncate(descriptors: &Descriptors, file: &File, length: u64) -> Result<Succe
     rustix::fs::ftruncate(descriptor, length).map(|()| Success::Done)
 }
 
+fn submission_flags(buffer: &crate::Buffer) -> Flags {
+    if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() }
+}
+
 fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> Result<Entry, Errno> {
     let at = context.descriptors;
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
             let part = transfer(file_rules::source(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
-            on_file(at, file, |fd| part.write(fd, flags))?
+            on_file(at, file, |fd| part.write(fd, flags))?.flags(submission_flags(buffer))
         }
         Operation::Read { file, buffer, span, position } => {
             let part = transfer(file_rules::part(buffer, span, *position)?.into(), *position, context.arena);
-            let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
-            on_file(at, file, |fd| part.read(fd))?.flags(flags)
+            on_file(at, file, |fd| part.read(fd))?.flags(submission_flags(buffer))
         }
         // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => {

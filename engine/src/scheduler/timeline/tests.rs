@@ -121,7 +121,7 @@ impl Store {
             Step::Ready => {
                 let lane = self.timeline.lane(class);
                 lane.set_demand(0, 0);
-                let bytes = lane.piece_bytes(true, worker.need.owed_bytes(now_ns)).max(MIB / 16);
+                let bytes = lane.read_bytes(true, worker.need, now_ns).max(MIB / 16);
                 worker.step = Step::Waiting(bytes, self.timeline.request(class, bytes, &mut worker.need, now_ns));
             }
             Step::Waiting(bytes, ticket) => {
@@ -248,6 +248,16 @@ fn many_consumers_that_are_due_together_leave_most_of_the_queue_free() {
     let beside = store.run_steady(&mut consumers(100, 10 * MIB));
     assert!(beside.mib_per_second.iter().all(|mib| *mib >= 19), "{beside:?}");
     assert!(store.running_max <= DUE_RUNNING_MAX, "{}", store.running_max);
+}
+
+#[test]
+fn consumers_that_return_together_keep_their_rate_without_flooding_the_drive() {
+    let (mut store, _) = Store::new(VOLUME, MS);
+    store.run(&mut [], 2);
+    let mut readers = consumers(100, MIB / 2);
+    let beside = store.run(&mut readers, 4);
+    assert!(beside.mib_per_second.iter().all(|mib| *mib >= 1), "{beside:?}");
+    assert!(beside.p99_ns < 8 * MS, "{beside:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ pub mod clock;
 pub mod common;
 pub mod descriptors;
 pub mod flushes;
+mod offload;
 pub(crate) mod read_limits;
 pub mod reopen_state;
 pub mod suspects;
@@ -19,6 +20,7 @@ use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::outlined::boxed;
 use crate::removal::pool::syncs::Syncs;
+use crate::scheduler::sync_group::SyncGroup;
 use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
@@ -37,7 +39,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
-use strandline_disk::{Buffer, Disk, DiskError, File, Now, Position};
+use strandline_disk::{Buffer, Disk, DiskError, File, Now, Position, transfer};
 use timers::{Timer, Timers};
 use woken::Woken;
 
@@ -58,6 +60,8 @@ pub struct Env<D> {
     /// For background writes. Those that appends wait for have their own, so that the others cannot hold them up.
     pub(crate) window: Rc<WriteWindow>,
     pub(crate) urgent_window: Rc<WriteWindow>,
+    pub(crate) sync_group: SyncGroup,
+    pub(crate) offload: offload::WriteOffload,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
 }
@@ -112,6 +116,11 @@ impl<D: Disk> Env<D> {
     /// Writes durably, and again if another flush failed meanwhile.
     pub async fn write_durably(self: &Rc<Self>, file: &File, buffer: Buffer, at: Position) -> Result<(), DiskError> {
         flush_watch::write_durably(&self.disk, self, file, buffer, at).await.1
+    }
+
+    /// Waits until other background syncs start too, if that saves flushes.
+    pub async fn join_sync_group(&self) {
+        self.sync_group.join(async |wait| drop(transfer::sleep(&self.disk, wait).await)).await;
     }
 }
 

@@ -170,6 +170,8 @@ fn context<D: Disk>(
         read_limits,
         window: WriteWindow::new(),
         urgent_window: WriteWindow::new(),
+        sync_group: Default::default(),
+        offload: Default::default(),
         cache,
         index_entries_max,
     })

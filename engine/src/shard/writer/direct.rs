@@ -79,7 +79,7 @@ impl DirectPath {
         &mut self,
         (cx, mailbox): (&Context<D>, &Mailbox<WriterCompletion>),
         (log, number): (&mut Log<Admitted>, LogNumber),
-        Write { file, buffer, at, level, payload }: Write,
+        Write { file, mut buffer, at, level, payload }: Write,
         mut flight: Flight,
     ) {
         flight.durable = level == Level::Durable && uses_dsync(cx, log);
@@ -88,7 +88,11 @@ impl DirectPath {
         }
         if flight.durable && log.segments.active().is_some_and(|active| !active.prewritten) {
             cx.queue.counters.writes.note_conversion();
+            if self.is_busy() {
+                cx.offload.note_conversion(&cx.disk.capabilities().filesystem);
+            }
         }
+        cx.offload.apply(&mut buffer);
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);
         log.appends.begin_write(flight);

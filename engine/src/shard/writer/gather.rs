@@ -22,6 +22,9 @@ const WAIT_MAX_NS: u64 = 50_000_000;
 const ACCEPTED_WAIT_SHARE: f64 = 0.9;
 /// The queue takes the `Accepted` appends of this share of `flush_interval`. The oldest waits about twice the mean.
 const ACCEPTED_QUEUE_SHARE: f64 = 0.55;
+/// `Accepted` appends are expected at this multiple of their rate. An overloaded journal halves that rate and shortens
+/// their wait, which would keep them in the journal. A wait in vain delays no caller.
+const ACCEPTED_RATE_FACTOR: usize = 3;
 /// The queue grows to at most this many times `outstanding_max`.
 const QUEUE_FACTOR_MAX: usize = 4;
 
@@ -121,7 +124,9 @@ impl Gatherer {
     }
 
     /// Adapts the limits to the load, every other window.
-    pub fn adapt(&mut self, config: &CheckedConfig, is_gathering: bool, now_ns: u64) {
+    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, is_gathering: bool) {
+        let config = &cx.config;
+        let now_ns = cx.now().boot_ns;
         let elapsed_ns = now_ns.saturating_sub(self.load_since_ns) as f64;
         if elapsed_ns < 2.0 * WINDOW_NS as f64 {
             return;
@@ -131,7 +136,9 @@ impl Gatherer {
         // The shorter of two, so that one stall does not delay the appends after it.
         let usual_ns = commit_ns.min(self.last_load.commit_ns / self.last_load.commits.max(1));
         let longest_ns = accepted_wait_max_ns(config);
-        self.wait_ns = WAIT_MAX_NS.min(WAIT_COMMITS * usual_ns).min(longest_ns);
+        // A write that waits for the file system's journal already lasts several round trips.
+        let commits = if cx.offload.is_active() { 1 } else { WAIT_COMMITS };
+        self.wait_ns = WAIT_MAX_NS.min(commits * usual_ns).min(longest_ns);
         // The wait for a slot and the write come out of the flush interval too.
         let left_ns = (config.flush_interval.as_nanos() as u64)
             .saturating_sub(load.overdue_ns / load.commits.max(1) + 2 * usual_ns);
@@ -185,8 +192,12 @@ impl Gatherer {
         if let Some(turn) = self.turn(number) {
             return turn.gains;
         }
-        let wait_ns = if log.appends.has_queued_caller() { self.caller_wait_ns(wait) } else { self.accepted_wait_ns };
-        let expected = log.appends.rate().bytes_in(wait_ns.min(self.reach_ns), now_ns);
+        let bytes_in = |ns: u64| log.appends.rate().bytes_in(ns.min(self.reach_ns), now_ns);
+        let expected = if log.appends.has_queued_caller() {
+            bytes_in(self.caller_wait_ns(wait))
+        } else {
+            ACCEPTED_RATE_FACTOR * bytes_in(self.accepted_wait_ns)
+        };
         bytes + expected >= break_even && expected >= bytes / 2
     }
 

@@ -154,7 +154,7 @@ impl Writer {
         self.meter.note_awake(cx.now().boot_ns);
         if self.meter.is_due(cx.now().boot_ns) {
             let plan = self.meter.report(cx, &self.write_back);
-            self.gatherer.adapt(&cx.config, plan.saves_bandwidth(), cx.now().boot_ns);
+            self.gatherer.adapt(cx, plan.saves_bandwidth());
             self.follow(cx, plan);
         }
         #[cfg(feature = "simulation")]
@@ -165,6 +165,7 @@ impl Writer {
 
     fn follow<D: Disk>(&mut self, cx: &Context<D>, plan: Plan) {
         self.router.plan = plan;
+        self.journal.has_write_cache = cx.has_volatile_cache();
         self.write_back.follow(plan, self.meter.commit_limit_ns());
         self.direct.adapt(cx, self.written, self.meter.commit_limit_ns());
         self.acceptor.adapt(cx, self.written, plan.load != Load::Light);

@@ -26,6 +26,8 @@ use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// With a write cache, each overlapping frame costs a flush, so only larger ones overlap.
+const PIPELINE_BYTES_WITH_CACHE: usize = 448 << 10;
 /// Callers, encoding and the disk each need a frame's worth to work on.
 const PIPELINE_STAGES: usize = 3;
 /// How long a frame of `Accepted` appends may wait to fill up.
@@ -92,6 +94,7 @@ struct PendingEnds {
 
 #[derive(Default)]
 pub struct Journal {
+    pub has_write_cache: bool,
     /// With the header as it is on disk.
     ring: Option<JournalFile>,
     /// The LSN of the open frame.
@@ -183,7 +186,8 @@ impl Journal {
 
     /// The size at which a frame starts beside others. In a larger one, more batches share an entry.
     pub fn full_bytes(&self) -> usize {
-        (self.outstanding / PIPELINE_STAGES).min(self.entry_bytes_max() / 2).max(PIPELINE_BYTES)
+        let least = if self.has_write_cache { PIPELINE_BYTES_WITH_CACHE } else { PIPELINE_BYTES };
+        (self.outstanding / PIPELINE_STAGES).min(self.entry_bytes_max() / 2).max(least)
     }
 
     pub fn open_entries(&self) -> usize {
@@ -269,6 +273,7 @@ impl Journal {
         };
         let length = self.open.builder.finish(&mut buffer, header.salt, self.head, self.completed);
         buffer.set_length(length);
+        cx.offload.apply(&mut buffer);
         let (env, at, end, count) =
             (cx.env(), header.position(self.head), self.head + length as u64, self.open.members.len());
         let members = std::mem::replace(&mut self.open.members, Vec::with_capacity(count));

@@ -29,12 +29,19 @@ const IDLE_JOBS_MAX: usize = 2;
 const IDLE_GRANT_BYTES: i64 = 128 << 10;
 /// The limit on background writes is lifted after this long without a commit.
 const WINDOW_IDLE_NS: u64 = 20_000_000;
+/// A sync waits for others for the time of this many slow commits.
+const SYNC_WAIT_COMMITS: u64 = 16;
+const SYNC_WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Pace {
     PerCommit,
     Idle,
     Urgent,
+}
+
+fn busy_jobs_max<D>(cx: &Context<D>) -> usize {
+    JOBS_MAX.min(cx.descriptors.budget() / 8)
 }
 
 impl WriteBack {
@@ -51,6 +58,7 @@ impl WriteBack {
         self.pacer.set_piece_bytes(per_commit / 4 * 3);
         let limit = if is_unlimited { usize::MAX } else { self.plan.background_bytes(per_commit, self.usage) };
         cx.window.set_limit(limit);
+        self.group_syncs(cx, !is_unlimited && self.running.len() < busy_jobs_max(cx));
         // Appends that wait for write-back get their part of a drive that others queue for.
         cx.urgent_window.set_limit(limit.max(cx.ledger().unwritten_bytes() / 2));
     }
@@ -71,7 +79,7 @@ impl WriteBack {
         let of_spill =
             self.oldest_spilled(core).next().map_or(0.0, |((lsn, _), _)| self.spill.usage(lsn).min(USAGE_HIGH));
         let pace = self.grant(&core.cx, journal, usage.max(of_spill));
-        let jobs_max = if pace == Pace::Idle { IDLE_JOBS_MAX } else { JOBS_MAX.min(core.cx.descriptors.budget() / 8) };
+        let jobs_max = if pace == Pace::Idle { IDLE_JOBS_MAX } else { busy_jobs_max(&core.cx) };
         // An idle store drains its spill file and removes it. One that no longer spills waits until it is empty.
         let retire_ns = if self.spill.is_unwanted(&core.cx) { 0 } else { last_commit_ns + age_ns };
         if retire_ns <= now_ns || self.spill.below_bytes == 0 {
@@ -117,12 +125,21 @@ impl WriteBack {
             };
             for number in numbers {
                 let ticket = self.start(core, mailbox, journal, number);
-                if pace == Pace::Urgent {
+                if pace == Pace::Urgent || self.is_awaited(number) {
                     ticket.hurry();
                 }
             }
         }
         next_grant_ns
+    }
+
+    /// Lets syncs wait for each other while their flushes would delay commits, and waiting holds nothing up.
+    fn group_syncs<D: Disk>(&self, cx: &Context<D>, has_time: bool) {
+        let mut wait = Duration::ZERO;
+        if has_time && self.usage <= USAGE_BEHIND && cx.has_volatile_cache() {
+            wait = SYNC_WAIT_MAX.min(Duration::from_nanos(SYNC_WAIT_COMMITS * self.commit_limit_ns));
+        }
+        cx.sync_group.set_wait(wait);
     }
 
     fn can_start<D>(&self, core: &Core<D>, number: LogNumber) -> bool {
