@@ -1,4 +1,4 @@
-//! Default XFS on a write-through loop device.
+//! A file system on a loop device.
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,30 @@ use tempfile::TempDir;
 /// A tenth of an NVMe drive.
 const CAPPED_BYTES_PER_SECOND: u64 = 200 << 20;
 const CAPPED_WRITES_PER_SECOND: u64 = 20_000;
+
+/// Each has its default options.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum FileSystem {
+    Xfs,
+    Ext4,
+}
+
+impl FileSystem {
+    pub fn name(self) -> &'static str {
+        match self {
+            FileSystem::Xfs => "xfs",
+            FileSystem::Ext4 => "ext4",
+        }
+    }
+
+    fn create(self, device: &str) -> Result<String> {
+        match self {
+            FileSystem::Xfs => run(&["mkfs.xfs", "-qK", device]),
+            // Lazy initialisation would write during the measurement.
+            FileSystem::Ext4 => run(&["mkfs.ext4", "-qE", "nodiscard,lazy_itable_init=0,lazy_journal_init=0", device]),
+        }
+    }
+}
 
 /// Dropping it unmounts and frees it.
 pub struct LoopDrive {
@@ -74,7 +98,7 @@ impl LoopDrive {
         run(&["mount", "-t", "tmpfs", "-o", "size=17g", "tmpfs", &top])?;
         drive.undo_with(&["umount", "-l", &top]);
         run(&["fallocate", "-l", "16G", &drive.image()])?;
-        let device = drive.attach(&[])?;
+        let device = drive.attach(&[], FileSystem::Xfs, false)?;
         if is_capped {
             drive.cap_writes(&device).context("cannot cap the drive's writes")?;
         }
@@ -87,15 +111,15 @@ impl LoopDrive {
     }
 
     /// Attaches the backing file with these options of `losetup`, formats it and mounts it. Returns the device.
-    pub fn attach(&mut self, options: &[&str]) -> Result<String> {
+    pub fn attach(&mut self, options: &[&str], file_system: FileSystem, has_write_cache: bool) -> Result<String> {
         let point = self.path().display().to_string();
         let device = run(&[&["losetup", "-f", "--show"], options, &[&self.image()]].concat())?;
         self.undo_with(&["losetup", "-d", &device]);
         // The setting outlives the attachment.
         let cache = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
-        write(Path::new(&cache), "write through")?;
+        write(Path::new(&cache), if has_write_cache { "write back" } else { "write through" })?;
         self.undo_with(&["sh", "-c", r#"echo "write back" >"$0""#, &cache]);
-        run(&["mkfs.xfs", "-qK", &device])?;
+        file_system.create(&device)?;
         std::fs::create_dir(Path::new(&point))?;
         run(&["mount", &device, &point])?;
         self.undo_with(&["umount", "-l", &point]);

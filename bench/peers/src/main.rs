@@ -5,6 +5,7 @@ mod curve;
 mod engine;
 mod host;
 mod loop_drive;
+mod matrix;
 mod options;
 mod part;
 mod producing;
@@ -20,7 +21,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use engine::Kind;
 use host::Host;
-use loop_drive::LoopDrive;
+use loop_drive::{FileSystem, LoopDrive};
 use options::{Action, Options};
 use report::Report;
 use smooth_drive::SmoothDrive;
@@ -30,12 +31,14 @@ use strandline_measure::partitions::Skipped;
 use strandline_measure::{Interrupt, Load, process, workdir};
 use workload::{Layout, WORKLOADS};
 
+const SMOOTH_GIB: usize = 12;
+
 fn main() -> ExitCode {
     let options = Options::parse();
     let done = match &options.action {
         Some(Action::Part { part }) => part::run(part),
         Some(Action::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
-        Some(Action::SmoothDrive { speed }) => smooth_drive::serve(*speed),
+        Some(Action::SmoothDrive { speed, file_system, gib }) => smooth_drive::serve(*speed, *file_system, *gib),
         None => run(&options),
     };
     strandline_measure::runner::exit("strandline-peers", done)
@@ -66,11 +69,13 @@ fn run(options: &Options) -> Result<()> {
     process::raise_descriptor_limit();
     let interrupt = Interrupt::listen()?;
     let fast = (options.fast || options.capped).then(|| LoopDrive::fast(options.capped)).transpose()?;
-    let smooth = options.smooth.map(SmoothDrive::mount).transpose()?;
+    let smooth = options.smooth.map(|speed| SmoothDrive::mount(speed, FileSystem::Xfs, SMOOTH_GIB)).transpose()?;
     let parent = fast.as_ref().map(LoopDrive::path).or(options.dir.clone());
     let parent = smooth.as_ref().map(SmoothDrive::path).or(parent.as_deref());
     let scratch = workdir::create(parent, "strandline-peers-", None)?;
-    let done = if options.loads().is_empty() {
+    let done = if !options.matrix.is_empty() {
+        run_matrix(options, scratch.path(), &interrupt)
+    } else if options.loads().is_empty() {
         run_workloads(options, scratch.path(), &interrupt)
     } else {
         run_curve(options, scratch.path(), &interrupt)
@@ -78,14 +83,42 @@ fn run(options: &Options) -> Result<()> {
     done.and(scratch.close().context("cannot remove the working directory"))
 }
 
-fn run_curve(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
-    let mut host = Host::probe(scratch);
-    let load = Load::watch();
+/// Checks that Strandline and raft-engine sync before they acknowledge.
+fn ensure_durable(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
     if !options.unchecked {
         for found in syncs::check(scratch, &curve::ENGINES, options.appends(), interrupt)? {
             ensure!(found.is_durable, "{} acknowledges appends before they are durable", found.engine);
         }
     }
+    Ok(())
+}
+
+/// Prints and saves the rows after each drive, so that an interrupted run keeps them.
+fn run_matrix(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
+    let drives = matrix::select(&options.matrix)?;
+    ensure_durable(options, scratch, interrupt)?;
+    let plan = options.plan();
+    let mut report = matrix::Report::new(Host::probe(scratch), command(), plan);
+    let mut printed = 0;
+    for drive in drives {
+        let cells = matrix::run(&drive, plan, scratch, interrupt);
+        interrupt.check()?;
+        report.cells.extend(cells?);
+        let markdown = report.markdown();
+        print!("{}", &markdown[printed..]);
+        printed = markdown.len();
+        write(options.markdown.as_deref(), &markdown)?;
+        write(options.json.as_deref(), &serde_json::to_string_pretty(&report)?)?;
+    }
+    let misses = report.cells.iter().filter(|cell| !cell.is_met).count();
+    ensure!(misses == 0 || plan.small, "auto missed a target in {misses} of {} cells", report.cells.len());
+    Ok(())
+}
+
+fn run_curve(options: &Options, scratch: &Path, interrupt: &Interrupt) -> Result<()> {
+    let mut host = Host::probe(scratch);
+    let load = Load::watch();
+    ensure_durable(options, scratch, interrupt)?;
     let plan = options.plan();
     let curve = curve::run(&options.loads(), plan, scratch, interrupt);
     interrupt.check()?; // Ctrl-C stops the engines too, which causes other errors.

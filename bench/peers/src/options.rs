@@ -1,6 +1,7 @@
 //! The command line.
 
 use crate::engine::Kind;
+use crate::loop_drive::FileSystem;
 use crate::rounds::Plan;
 use crate::smooth_drive::Speed;
 use clap::{Parser, Subcommand};
@@ -33,7 +34,8 @@ pub struct Options {
     /// Run on XFS on a drive in memory with one queue, even bandwidth and a fixed latency; needs root, FUSE and 13 GiB
     ///
     /// SPEED is MiB/s, requests/s and latency in microseconds. The default, 200,20000,200, is an NVMe drive slowed ten
-    /// times. 250,3000,700 is like a cloud volume.
+    /// times. 250,3000,700 is like a cloud volume. A fourth number adds a write cache, whose flush takes that many
+    /// microseconds.
     #[arg(long, value_name = "SPEED", num_args = 0..=1, default_missing_value = "200,20000,200")]
     #[arg(conflicts_with_all = ["dir", "fast", "capped"])]
     pub smooth: Option<Speed>,
@@ -43,10 +45,18 @@ pub struct Options {
     #[arg(long, value_name = "LOADS", num_args = 0..=1, value_delimiter = ',', default_missing_value = "10,30,50,70")]
     #[arg(value_parser = count_within::<u32, 1, 100>, conflicts_with_all = ["engines", "workload"])]
     curve: Vec<u32>,
-    /// Seconds per engine and round [default: 4]
+    /// Instead of the workloads, compare the automatic write route with the fixed ones and raft-engine on nine drives
+    ///
+    /// Takes about 30 minutes, and exits with 1 if the automatic route misses a target. DRIVES selects those whose name
+    /// contains one of the texts, such as ext4,disk. The drive named disk is that of --dir; the others need root,
+    /// FUSE and 19 GiB of memory.
+    #[arg(long, value_name = "DRIVES", num_args = 0..=1, value_delimiter = ',', default_missing_value = "")]
+    #[arg(conflicts_with_all = ["engines", "workload", "curve", "fast", "capped", "smooth", "svg"])]
+    pub matrix: Vec<String>,
+    /// Seconds per engine and round [default: 4; --matrix: 2]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
-    /// Rounds per workload [default: 5; --smoke: 1]
+    /// Rounds per workload [default: 5; --matrix: 3; --smoke: 1]
     #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 1_000>)]
     rounds: Option<u32>,
     /// Extend each round of partitions until N MiB of payload are written; published figures use 768
@@ -95,6 +105,10 @@ pub enum Action {
     SmoothDrive {
         /// As for --smooth
         speed: Speed,
+        /// The file system to create
+        file_system: FileSystem,
+        /// The size
+        gib: usize,
     },
 }
 
@@ -122,13 +136,15 @@ impl Options {
     pub fn plan(&self) -> Plan {
         let (window, rounds) = match self.smoke {
             true => (Duration::from_millis(200), 1),
-            false => (Duration::from_secs(4), 5),
+            false if self.matrix.is_empty() => (Duration::from_secs(4), 5),
+            false => (Duration::from_secs(2), 3),
         };
         let window = self.seconds.map_or(window, Duration::from_secs);
         Plan {
             window,
             rounds: self.rounds.unwrap_or(rounds),
             small: self.smoke,
+            turnovers: if self.matrix.is_empty() { 2 } else { 1 },
             payload_bytes_min: u64::from(self.min_payload_mib) << 20,
         }
     }

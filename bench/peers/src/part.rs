@@ -57,7 +57,7 @@ impl Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// A window for each line read.
-    Windows { time: Duration, bytes_min: u64, bytes_max: u64 },
+    Windows { time: Duration, bytes_min: u64, bytes_max: u64, turnovers: u64 },
     /// This many appends from one producer, each preceded by a marker in the strace output.
     Marked(u64),
 }
@@ -108,12 +108,12 @@ fn serve(part: &Part) -> Result<()> {
     let interrupt = Interrupt::listen()?;
     let engine = part.kind.open(&part.directory, part.setting, &interrupt)?;
     match part.work {
-        Work::Windows { time, bytes_min, bytes_max } => {
+        Work::Windows { time, bytes_min, bytes_max, turnovers } => {
             let (value, written_before) = (noise(part.record_bytes), process::disk_written_bytes());
             let (mut payload_bytes, mut rounds_mib) = (0, Vec::new());
-            // With retention, warm up with twice the retained size, so that every window runs on recycled files.
+            // With retention, fill the store first, so that the windows run on recycled files.
             let recycles = matches!(part.setting.mode, Mode::Service(_)) && !part.setting.small;
-            let turnover_bytes = if recycles { 2 * RETAINED_BYTES as u64 } else { 0 };
+            let turnover_bytes = if recycles { turnovers * RETAINED_BYTES as u64 } else { 0 };
             respond(())?;
             for line in std::io::stdin().lock().lines() {
                 let request = serde_json::from_str(&line.context("cannot read from the parent process")?)?;

@@ -1,6 +1,6 @@
 //! Runs a workload in rounds. In each round every engine runs one window, and the order rotates between rounds.
 
-use crate::engine::{Kind, Setting};
+use crate::engine::{Kind, Route, Setting};
 use crate::part::{Part, Request, Response, Volume, Work};
 use crate::workload::{Layout, Mode, Workload};
 use anyhow::{Context as _, Result};
@@ -28,6 +28,8 @@ pub struct Plan {
     pub rounds: u32,
     /// Whether to use small files, for functional checks.
     pub small: bool,
+    /// How often a service writes its retained size before the first window.
+    pub turnovers: u64,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
 }
@@ -67,7 +69,7 @@ pub fn run(
     let contestants = kinds.iter().map(|kind| {
         interrupt.check()?;
         eprintln!("{}: opening {}", workload.name, kind.name());
-        start(*kind, workload, plan, temp_dir.path())
+        start(*kind, Route::Auto, workload, plan, temp_dir.path())
     });
     let mut contestants: Vec<Child> = contestants.collect::<Result<_, _>>()?;
     let turns = turns(workload, kinds);
@@ -118,8 +120,8 @@ pub fn receive<T: DeserializeOwned>(child: &mut Child) -> Result<T> {
 }
 
 /// Opens an engine in a child process.
-pub fn start(kind: Kind, workload: &Workload, plan: Plan, scratch: &Path) -> Result<Child> {
-    let directory = scratch.join(kind.name());
+pub fn start(kind: Kind, route: Route, workload: &Workload, plan: Plan, scratch: &Path) -> Result<Child> {
+    let directory = scratch.join(format!("{}-{route:?}", kind.name()));
     std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let (layout, bytes_min, bytes_max) = match workload.layout {
         Layout::Partitions(case) => {
@@ -128,9 +130,10 @@ pub fn start(kind: Kind, workload: &Workload, plan: Plan, scratch: &Path) -> Res
         layout => (layout, 0, BYTES_MAX),
     };
     ensure_fits(scratch, bytes_min * u64::from(plan.rounds))?;
-    let setting = Setting { producers: workload.threads, layout, mode: workload.mode, small: plan.small, synced: true };
+    let setting =
+        Setting { producers: workload.threads, layout, mode: workload.mode, small: plan.small, synced: true, route };
     let bytes_max = if matches!(workload.mode, Mode::Service(_)) { u64::MAX } else { bytes_max };
-    let work = Work::Windows { time: plan.window, bytes_min, bytes_max };
+    let work = Work::Windows { time: plan.window, bytes_min, bytes_max, turnovers: plan.turnovers };
     let part = Part { kind, directory, setting, record_bytes: workload.record_bytes, work };
     let mut child = Child::spawn(kind.name(), &mut part.command(Command::new(std::env::current_exe()?))?)?;
     receive(&mut child).map(|()| child)

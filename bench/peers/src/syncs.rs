@@ -57,7 +57,14 @@ pub fn check_engine(scratch: &Path, kind: Kind, appends: u64, synced: bool) -> R
     let temp_dir = temp_dir.context("cannot create a directory")?;
     let (directory, written) = (temp_dir.path().join("engine"), temp_dir.path().join("strace"));
     std::fs::create_dir(&directory).context("cannot create a directory")?;
-    let setting = Setting { producers: 1, layout: Layout::Native, mode: Default::default(), small: true, synced };
+    let setting = Setting {
+        producers: 1,
+        layout: Layout::Native,
+        mode: Default::default(),
+        small: true,
+        synced,
+        route: Default::default(),
+    };
     let work = Work::Marked(appends);
     let part = Part { kind, directory: directory.clone(), setting, record_bytes: RECORD_BYTES, work };
     let output = part.command(strace::trace_self(&written)?)?.stderr(Stdio::inherit()).output();

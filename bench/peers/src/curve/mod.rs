@@ -4,7 +4,7 @@
 
 mod report;
 
-use crate::engine::{Arrivals, Kind};
+use crate::engine::{Arrivals, Kind, Route};
 use crate::part::{Latencies, Request, Volume};
 use crate::ratios::{Outcome, Ratios};
 use crate::rounds::{Plan, measure, receive, start};
@@ -58,7 +58,7 @@ pub fn run(loads: &[u32], plan: Plan, scratch: &Path, interrupt: &Interrupt) -> 
     let mut children = Vec::new();
     for kind in ENGINES {
         eprintln!("curve: opening {}", kind.name());
-        children.push(start(kind, workload, plan, scratch)?);
+        children.push(start(kind, Route::Auto, workload, plan, scratch)?);
     }
     let mut saturated = [0.0; 2];
     for (engine, child) in children.iter_mut().enumerate() {

@@ -71,6 +71,16 @@ pub struct Setting {
     pub small: bool,
     /// Whether appends are durable. False only for the negative control of the durability check.
     pub synced: bool,
+    pub route: Route,
+}
+
+/// Strandline's write route in the `service` workloads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Route {
+    #[default]
+    Auto,
+    Journal,
+    Direct,
 }
 
 /// All engines.
@@ -197,6 +207,13 @@ impl Setting {
     /// One producer, small files, durable.
     #[cfg(test)]
     pub fn small() -> Setting {
-        Setting { producers: 1, layout: Layout::Native, mode: Mode::Each, small: true, synced: true }
+        Setting {
+            producers: 1,
+            layout: Layout::Native,
+            mode: Mode::Each,
+            small: true,
+            synced: true,
+            route: Route::Auto,
+        }
     }
 }

@@ -4,7 +4,7 @@
 use super::queue::{Queue, Speed};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,
-    OpenFlags, ReplyAttr, ReplyData, ReplyOpen, ReplyWrite, Request, WriteFlags,
+    OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 use memmap2::MmapMut;
 use std::io;
@@ -19,6 +19,7 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 enum Reply {
     Read(ReplyData, Range<usize>),
     Write(ReplyWrite, u32),
+    Flush(ReplyEmpty),
 }
 
 pub struct Image {
@@ -39,6 +40,7 @@ fn reply_when_due(replies: mpsc::Receiver<(Instant, Reply)>, memory: &Mutex<Mmap
         match reply {
             Reply::Read(reply, range) => reply.data(&lock(memory)[range]),
             Reply::Write(reply, bytes) => reply.written(bytes),
+            Reply::Flush(reply) => reply.ok(),
         }
     }
 }
@@ -98,6 +100,11 @@ impl Filesystem for Image {
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
+    }
+
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        let due = lock(&self.queue).flush(Instant::now());
+        self.reply_at(due, Reply::Flush(reply));
     }
 
     fn read(

@@ -1,13 +1,13 @@
 //! A drive with even bandwidth, one queue and a fixed latency, which shows latency under load. A cgroup's limit cannot,
 //! since it works in slices of 100 ms.
 //!
-//! It is XFS on a loop device on a FUSE file in memory. A child process sets it up, serves it, and removes it when its
+//! It is a file system on a loop device on a FUSE file in memory. A child process sets it up, serves it, and removes it when its
 //! stdin closes, so the drive is removed even if the benchmark is killed.
 
 mod image;
 mod queue;
 
-use crate::loop_drive::{LoopDrive, run};
+use crate::loop_drive::{FileSystem, LoopDrive, run};
 use anyhow::{Context as _, Result, ensure};
 use image::Image;
 use memmap2::{Advice, MmapMut};
@@ -19,8 +19,6 @@ use std::process::Command;
 use strandline_measure::child::{Child, send};
 use strandline_measure::{Interrupt, host};
 
-const SIZE_GIB: usize = 12;
-
 /// Dropping it waits until the drive is removed.
 pub struct SmoothDrive {
     server: Child,
@@ -28,11 +26,16 @@ pub struct SmoothDrive {
 }
 
 impl SmoothDrive {
-    pub fn mount(speed: Speed) -> Result<SmoothDrive> {
-        ensure!(rustix::process::geteuid().is_root(), "--smooth needs root");
+    pub fn mount(speed: Speed, file_system: FileSystem, gib: usize) -> Result<SmoothDrive> {
+        ensure!(rustix::process::geteuid().is_root(), "a simulated drive needs root");
         let mut command = Command::new(std::env::current_exe()?);
         // Its own process group keeps Ctrl-C from it.
-        command.arg("smooth-drive").arg(speed.to_string()).process_group(0);
+        command
+            .arg("smooth-drive")
+            .arg(speed.to_string())
+            .arg(file_system.name())
+            .arg(gib.to_string())
+            .process_group(0);
         let mut server = Child::spawn("the smooth drive", &mut command)?;
         let path = server.receive()?;
         Ok(SmoothDrive { server, path })
@@ -50,9 +53,9 @@ impl Drop for SmoothDrive {
 }
 
 /// The child process. It prints the mount point, and serves until its stdin closes.
-pub fn serve(speed: Speed) -> Result<()> {
+pub fn serve(speed: Speed, file_system: FileSystem, gib: usize) -> Result<()> {
     Interrupt::listen_without_exit()?;
-    let memory = allocate()?;
+    let memory = allocate(gib)?;
     // The server's threads inherit both settings. They must neither wait for memory that only their own writes can
     // free, nor for a core.
     let _ = rustix::process::configure_io_flusher_behavior(true);
@@ -65,22 +68,23 @@ pub fn serve(speed: Speed) -> Result<()> {
     let session = fuser::spawn_mount(Image::start(memory, speed), &image, &fuser::Config::default())
         .context("cannot mount a FUSE file system")?;
     drive.undo_with(&["umount", "-l", &image]);
-    let served = drive.attach(&["--direct-io=on", "--sector-size=512"]).and_then(|_| {
-        send(io::stdout(), &drive.path())?;
-        io::copy(&mut io::stdin(), &mut io::sink())?;
-        Ok(())
-    });
+    let served =
+        drive.attach(&["--direct-io=on", "--sector-size=512"], file_system, speed.has_write_cache()).and_then(|_| {
+            send(io::stdout(), &drive.path())?;
+            io::copy(&mut io::stdin(), &mut io::sink())?;
+            Ok(())
+        });
     // Unmounting still writes. The session ends once the loop device has released the file.
     drop(drive);
     served.and(session.join().context("the FUSE server failed"))
 }
 
 /// Faults in all pages, so that no write waits for one.
-fn allocate() -> Result<MmapMut> {
+fn allocate(gib: usize) -> Result<MmapMut> {
     if let Some(kib) = host::proc_number("/proc/meminfo", "MemAvailable") {
-        ensure!(kib >> 20 > SIZE_GIB as u64, "--smooth needs {} GiB of available memory", SIZE_GIB + 1);
+        ensure!(kib >> 20 > gib as u64, "a simulated drive needs {} GiB of available memory", gib + 1);
     }
-    let memory = MmapMut::map_anon(SIZE_GIB << 30).context("cannot map the drive's memory")?;
+    let memory = MmapMut::map_anon(gib << 30).context("cannot map the drive's memory")?;
     let _ = memory.advise(Advice::HugePage);
     memory.advise(Advice::PopulateWrite).context("cannot allocate the drive's memory")?;
     Ok(memory)

@@ -3,7 +3,7 @@
 mod tasks;
 
 use super::raft::{Indexed, Raft, group};
-use super::{Arrivals, Engine, Kind, Setting};
+use super::{Arrivals, Engine, Kind, Route, Setting};
 use crate::workload::Mode;
 use anyhow::{Context as _, Result, bail};
 use protobuf::well_known_types::BytesValue;
@@ -11,7 +11,7 @@ use raft_engine::{Command, Config, LogBatch, ReadableSize};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use strandline::Backend;
+use strandline::{Backend, WriteRoute};
 use strandline_embed::{Log, Policy, Record, Strandline};
 use strandline_measure::{Interrupt, Until, Window, partitions::Case};
 use tokio::sync::{oneshot, watch};
@@ -47,7 +47,15 @@ pub fn open(
     let limit = if retains { (RETAINED_BYTES / case.logs) as u64 } else { 1 << 40 };
     let logs = if kind.is_ours() {
         let builder = Strandline::builder(directory.join("store")).retention_bytes(limit);
-        let store = builder.configure(move |config| config.backend = backend).open()?;
+        let route = match setting.route {
+            Route::Auto => WriteRoute::Auto,
+            Route::Journal => WriteRoute::Journal,
+            Route::Direct => WriteRoute::Direct,
+        };
+        let store = builder
+            .options(move |options| options.write_route(route))
+            .configure(move |config| config.backend = backend)
+            .open()?;
         Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
     } else {
         // raft-engine purges and recycles files only above this size. Prefilling starts it in that steady state.
