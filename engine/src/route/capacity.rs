@@ -13,6 +13,11 @@ const SLOW_WINDOWS_MAX: u32 = 4;
 const TRIAL_AFTER_WINDOWS: [u32; 2] = [8, 600];
 /// Once they have lost, the journal stays for so many windows, by the losses in a row.
 const HOLD_WINDOWS: [u32; 4] = [40, 160, 320, 600];
+/// The journal may have failed only because of a stall. With a write cache, it is therefore retried after so many
+/// windows, by the retries that failed.
+const RETRY_AFTER_WINDOWS: [u32; 4] = [10, 100, 600, 3_000];
+/// A retry has succeeded after so many windows.
+const RETRY_SUCCESS_WINDOWS: u32 = 50;
 /// A trial starts with little write-back, and so understates the journal by about this factor.
 const TRIAL_MARGIN: f64 = 1.1;
 
@@ -39,6 +44,10 @@ pub(super) struct JournalCapacity {
     saturated_windows: u32,
     wins: usize,
     losses: usize,
+    /// The windows of direct writes that count towards a retry. A saturated drive gets a trial instead.
+    unsaturated_windows: u32,
+    journal_windows: u32,
+    retries: usize,
 }
 
 impl JournalCapacity {
@@ -62,7 +71,12 @@ impl JournalCapacity {
     fn after_journal(&mut self, load: Load) -> Verdict {
         self.slow_windows = 0;
         self.saturated_windows = 0;
+        self.unsaturated_windows = 0;
         self.wins = 0;
+        self.journal_windows = self.journal_windows.saturating_add(1);
+        if self.journal_windows >= RETRY_SUCCESS_WINDOWS {
+            self.retries = 0;
+        }
         // A lower rate shows the limit only if the drive is saturated.
         if load == Load::Saturated {
             self.journal_rate += WEIGHT * (self.rate - self.journal_rate);
@@ -80,6 +94,13 @@ impl JournalCapacity {
         // Flushes make direct writes slower at any load. Without them, the route is kept for the next burst.
         if is_slow && window.has_write_cache {
             return if load == Load::Light { Verdict::Journal(1) } else { self.hold_journal() };
+        }
+        self.journal_windows = 0;
+        if window.has_write_cache && load < Load::Saturated {
+            self.unsaturated_windows += 1;
+            if self.unsaturated_windows >= RETRY_AFTER_WINDOWS[self.retries] {
+                return self.retry_journal();
+            }
         }
         // A drive that still writes back what the journal left is saturated for that reason.
         let is_settled = window.backlog_growth.unsigned_abs() < window.written_bytes / 16;
@@ -102,6 +123,13 @@ impl JournalCapacity {
         self.wins = (self.wins + 1).min(TRIAL_AFTER_WINDOWS.len() - 1);
         self.losses = 0;
         Verdict::Open
+    }
+
+    fn retry_journal(&mut self) -> Verdict {
+        self.retries = (self.retries + 1).min(RETRY_AFTER_WINDOWS.len() - 1);
+        // The journal has not shown this rate.
+        self.rate = self.rate.min(self.journal_rate);
+        Verdict::Journal(1)
     }
 
     fn hold_journal(&mut self) -> Verdict {

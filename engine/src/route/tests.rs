@@ -195,6 +195,29 @@ fn a_drive_with_a_write_cache_returns_to_the_journal_once_that_carries_the_load(
 }
 
 #[test]
+fn a_stall_does_not_leave_a_drive_with_a_write_cache_on_direct_writes() {
+    let load = percent(35, QUICK_FLUSH);
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
+        for (seconds, factor) in [(0.6, 4.0), (0.03, 50.0)] {
+            model.run(seconds, slowed(QUICK_FLUSH, factor), load).run(4.0, QUICK_FLUSH, load).outcome();
+            let outcome = model.run(5.0, QUICK_FLUSH, load).outcome();
+            assert!(outcome.direct_share < 0.01, "{outcome:?} after a stall of {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn retries_of_an_overloaded_journal_are_short() {
+    for seed in SEEDS {
+        for load in [50, 55, 60] {
+            let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
+            assert_p99(model.run(20.0, QUICK_FLUSH, percent(load, QUICK_FLUSH)), 100.0);
+        }
+    }
+}
+
+#[test]
 fn a_drive_of_2000_mib_gets_its_best_route() {
     for seed in SEEDS {
         let load = Workload { outstanding: 4_096 * KIB, ..BATCHES };
