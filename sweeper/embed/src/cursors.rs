@@ -92,8 +92,8 @@ impl Cursors {
         let progress = &mut lock(&self.0).progress;
         progress.note_reread(log, from, read);
         // Its caller has not noticed the truncation, and goes on.
-        if let Some(stale) = progress.stale.as_mut().filter(|stale| stale.end == from) {
-            stale.end = read.end;
+        if let Some(stale) = progress.stale.as_mut().filter(|stale| from <= stale.end) {
+            stale.end = stale.end.max(read.end);
         }
         progress.furthest =
             Read { cuts: read.cuts.min(progress.furthest.cuts), end: read.end.max(progress.furthest.end) };
