@@ -64,6 +64,24 @@ fn a_queue_that_has_lost_offsets_holds_until_an_operator_releases_it() {
 }
 
 #[test]
+fn a_replica_gets_the_hold_no_later_than_it_drops_the_lost_groups() {
+    let hosts = [Host::new(), Host::new()];
+    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+    let [leader, replica] = nodes.each_ref().map(|node| open(node, &queue()));
+    assign(1, 0, &leader, &replica);
+    fill(&leader[0]);
+    replicating(&nodes, 0, nodes[0].commit_async("slow", &leader[0], 0));
+    hosts[0].succeed("a", &["topic", "delete", "__consumer_offsets", "--yes"]);
+    until(|| {
+        leader[0].append("more").expect("stored");
+        exchange(&nodes, 0, 1);
+        let groups = nodes[1].consumer_groups().expect("listed");
+        assert!(!groups.is_empty(), "nothing would hold the records after a failover");
+        groups.contains_key(LOST)
+    });
+}
+
+#[test]
 fn a_registration_holds_while_it_waits_for_the_replicas() {
     for drives in DRIVES {
         let hosts = [Host::new(), Host::new()];
@@ -91,7 +109,7 @@ fn a_registration_holds_while_it_waits_for_the_replicas() {
 #[test]
 fn a_commit_of_records_that_were_read_and_then_truncated_releases_none_of_their_successors() {
     for drives in DRIVES {
-        for (iterates, continues) in [(false, false), (false, true), (true, false)] {
+        for (iterates, continues_at) in [(false, None), (false, Some(6)), (false, Some(4)), (true, None)] {
             let host = Host::new();
             let node = host.open(drives);
             let logs = open(&node, &queue());
@@ -101,8 +119,8 @@ fn a_commit_of_records_that_were_read_and_then_truncated_releases_none_of_their_
             let mut position = count as u64;
             log.engine().truncate_to(Offset(2)).wait().expect("truncated");
             fill(log);
-            if continues {
-                position += log.read(position, 10, 1 << 20).expect("read").len() as u64;
+            if let Some(from) = continues_at {
+                position = from + log.read(from, 10, 1 << 20).expect("read").len() as u64;
             }
             node.commit("group", log, position).expect("committed");
             assert_eq!(starts(&node, &logs), [2]);

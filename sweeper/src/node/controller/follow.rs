@@ -4,7 +4,7 @@ use super::Sweeping;
 use crate::layout::policies::{self, Key};
 use crate::layout::{Layout, Name, Partition, Role};
 use crate::node::catalog::Catalog;
-use crate::node::drive::{Drive, Exclusive, is_unused, record_lost_offsets};
+use crate::node::drive::{Drive, Exclusive, is_unused, may_be_queue, record_lost_offsets};
 use crate::node::error::Result;
 use crate::node::topic::ACTOR;
 use crate::node::topic::OldTopic;
@@ -120,7 +120,7 @@ impl Task {
         // A group may have committed only in the partition that is replaced.
         if new
             .iter()
-            .any(|(id, _)| self.layout.incarnation_of(id).is_some() && self.layout.policies.is_queue(&id.topic))
+            .any(|(id, _)| self.layout.incarnation_of(id).is_some() && may_be_queue(&self.layout.policies, &id.topic))
         {
             record_lost_offsets(&drive.store)?;
         }

@@ -65,7 +65,14 @@ impl Read {
         let Some(drive) = drive.filter(|_| records.matched().is_some()) else {
             return Ok(Contents { records, leader, offsets: None, cursor: None });
         };
-        let changed = Box::pin(drive.changed_groups(log, self.cursor)).await?;
+        // The replica drops the groups that were lost, so it gets the hold with them. The loss may be recorded, or
+        // replaced by its rows, while the groups are read.
+        let hold = drive.pending_hold(log);
+        let mut changed = Box::pin(drive.changed_groups(log, self.cursor)).await?;
+        if let Some(hold) = hold.or_else(|| drive.pending_hold(log)) {
+            changed.changes.retain(|(group, _)| *group != hold.0);
+            changed.changes.push(hold);
+        }
         // Send the consumer offsets only once the replica will have the records below them.
         let mut rows = changed.changes.iter().filter_map(|(_, row)| row.as_ref());
         let has_only_links = records.end() < end && rows.any(|row| row.offset > records.end().0 as i64);

@@ -3,15 +3,15 @@
 //! The loss is recorded in the manifest as it happens, and the drive's offsets count as unknown from then on. Once they can
 //! be written, each queue gets a group that stands in for the lost ones until an operator deletes it.
 
-use super::Committed;
+use super::{Committed, GroupChange};
 use crate::internal::{self, OFFSETS_TOPIC};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use futures_util::future::try_join_all;
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
-use strandline::policy::LOST_OFFSETS;
-use strandline::{Log, PolicyName, Store};
+use strandline::policy::{LOST_OFFSETS, Policies};
+use strandline::{Log, PolicyName, Store, Topic};
 
 /// Call it before a store loses offsets, or is served again after it has.
 pub(in crate::node) fn record_lost_offsets(store: &Store) -> Result<()> {
@@ -19,16 +19,30 @@ pub(in crate::node) fn record_lost_offsets(store: &Store) -> Result<()> {
     Ok(store.edit_policies([PolicyEdit::Defined { name, policy: Default::default() }])?)
 }
 
+/// An undefined policy may turn out to be that of a queue.
+pub(in crate::node) fn may_be_queue(policies: &Policies, topic: &Topic) -> bool {
+    policies.is_queue(topic) || policies.get(topic).undefined
+}
+
+fn hold() -> GroupChange {
+    (LOST_OFFSETS.to_owned(), Some(Committed::new(-1)))
+}
+
 impl Drive {
     pub(in crate::node) fn has_lost_offsets(&self) -> bool {
         self.store.policies().stored().definitions.contains_key(LOST_OFFSETS)
+    }
+
+    /// The row that a partition is about to get, if the drive has lost offsets.
+    pub(in crate::node) fn pending_hold(&self, log: &Log) -> Option<GroupChange> {
+        (self.has_lost_offsets() && may_be_queue(&self.store.policies().stored(), &log.id().topic)).then(hold)
     }
 
     fn queues(&self) -> Result<Vec<Log>> {
         let policies = self.store.policies().list()?;
         let mut queues = Vec::new();
         for (topic, entry) in self.catalog()?.topics() {
-            if policies.is_queue(topic) || policies.get(topic).undefined {
+            if may_be_queue(&policies, topic) {
                 queues.extend(entry.partitions.values().cloned());
             }
         }
@@ -47,11 +61,9 @@ impl Drive {
         self.exclusive().settle(&offsets)?;
         self.exclusive().load_offsets()?;
         let queues = self.queues()?;
-        let hold = async |log: &Log| {
-            self.change_groups(log, vec![(LOST_OFFSETS.to_owned(), Some(Committed::new(-1)))], &|| Ok(())).await
-        };
+        let add_hold = async |log: &Log| self.change_groups(log, vec![hold()], &|| Ok(())).await;
         for some in queues.chunks(self.requests_at_once()) {
-            block_on(try_join_all(some.iter().map(hold)))?;
+            block_on(try_join_all(some.iter().map(add_hold)))?;
         }
         let _exclusive = self.exclusive();
         // A partition or a policy that has arrived meanwhile needs another round.

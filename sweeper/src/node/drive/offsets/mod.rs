@@ -12,7 +12,7 @@ mod replicas;
 mod rows;
 
 pub(in crate::node) use feed::GroupCursor;
-pub(in crate::node) use lost::record_lost_offsets;
+pub(in crate::node) use lost::{may_be_queue, record_lost_offsets};
 pub(in crate::node) use replicas::GroupChange;
 pub use rows::Committed;
 
