@@ -5,7 +5,6 @@ use crate::common::{Running, create, produce, start};
 use crate::groups::{commit_request, coordinated, group, join, sync_request};
 use bytes::Bytes;
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest};
-use std::time::{Duration, Instant};
 use strandline::policy::FieldValue;
 use strandline::{Fields, Topic};
 use strandline_broker::record::own;
@@ -29,7 +28,7 @@ fn a_group_holds_a_queue_from_its_first_assignment() {
         let broker = start(dir.path());
         let mut client = coordinated(&broker);
         assert_eq!(create(&mut client, "t", 1, &[("retention.consumed", &was_queue.to_string())]), 0);
-        produce(&mut client, "t", own::batch(0, [(None, None, Some(&b"job"[..]), &[][..])].into_iter()));
+        produce(&mut client, "t", own::batch(0, [(None, None, Some(&b"job"[..]), &[][..])]));
         let joined = join(&mut client, 5);
         let mut sync = sync_request(&joined.member_id, joined.generation_id);
         sync.assignments[0].assignment = Bytes::from_static(ASSIGNMENT);
@@ -37,13 +36,7 @@ fn a_group_holds_a_queue_from_its_first_assignment() {
         assert_eq!(change(&mut client, "t", 0, "retention.consumed", "true").0, 0);
         client.ask(7, &commit_request(("", -1), 1).with_group_id(group("fast"))).expect("a response");
         assert_eq!(start_after_a_pass(&broker), 0);
-        let is_registered = || Node::attach(broker.store.clone(), None).holds_queue("g");
-        assert!(is_registered() || !was_queue);
-        let started = Instant::now();
-        while !is_registered() {
-            assert!(started.elapsed() < Duration::from_secs(60), "timed out");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        assert!(Node::attach(broker.store.clone(), None).holds_queue("g"));
 
         let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(joined.member_id);
         assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);

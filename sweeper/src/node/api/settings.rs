@@ -102,7 +102,10 @@ impl Node {
         }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
-        session.bind_own(topic, fields, actor)
+        session.bind_own(topic, fields, actor)?;
+        drop(session);
+        self.register_assigned();
+        Ok(())
     }
 
     /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
@@ -139,7 +142,9 @@ impl Node {
             }
             _ => {}
         }
-        self.controller.session().change_policy(change, actor)
+        let changed = self.controller.session().change_policy(change, actor)?;
+        self.register_assigned();
+        Ok(changed)
     }
 
     /// A limit could delete the records of unfinished atomic writes.
