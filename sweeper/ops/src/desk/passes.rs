@@ -14,11 +14,12 @@ use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::policy::PolicyName;
 use strandline::policy::RetentionRules;
-use strandline::{AuditEvent, Audited, LogInfo, PolicyError};
+use strandline::{AuditEvent, Audited, LogInfo, Offset, PolicyError};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, LogCompacted};
 use strandline_sweeper::decide::{self, Deletion, LogExplained, Planned, Roll, SegmentExplained};
+use strandline_sweeper::node::STATE_TOPIC;
 use strandline_sweeper::pass::{Limits, Skip, Sweep};
 use strandline_sweeper::pins::PinBoard;
 use strandline_sweeper::preview::{Forecast, Preview};
@@ -36,8 +37,13 @@ impl AdminService {
 
     pub(super) fn sweep(&self, dry_run: bool, actor: &str) -> Result<SweepReport, OpsError> {
         self.load_queue_offsets();
-        let limits = Limits { dry_run, ..self.schedule().retention.limits };
-        let mut sweep = Sweep::new(SharedClock::of(&self.store)).with_pins(self.pins());
+        let mut limits = Limits { dry_run, ..self.schedule().retention.limits };
+        let pins = self.pins();
+        if self.sweeper.is_none() {
+            limits.pin_bytes_max = u64::MAX;
+            self.pin_kafka_queues(&pins)?;
+        }
+        let mut sweep = Sweep::new(SharedClock::of(&self.store)).with_pins(pins);
         let pass = || Ok(sweep.pass_in_detail(&self.store, read_of(&self.store), &limits)?);
         let expired = |PassReport { report, .. }: &PassReport| {
             let Expired { segments, bytes } = report.expired_in_all();
@@ -53,6 +59,22 @@ impl AdminService {
             trimmed: done.deletions.iter().filter(|own| own.is_trim()).map(deletion).collect(),
             rewritten: done.rewritten.iter().map(ToString::to_string).collect(),
         })
+    }
+
+    /// Only a running Kafka broker knows which groups are assigned a topic without having committed in it.
+    fn pin_kafka_queues(&self, pins: &PinBoard) -> Result<(), OpsError> {
+        let catalog = self.node().catalog()?;
+        if catalog.get(&topic(STATE_TOPIC)?).is_none() {
+            return Ok(());
+        }
+        let policies = self.node().stored_policies();
+        let pin = decide::Pin { holder: "the stopped Kafka broker".to_owned(), from: Offset(0), bytes_max: u64::MAX };
+        for (_, entry) in catalog.topics().filter(|(topic, _)| policies.is_queue(topic)) {
+            for log in entry.partitions.values() {
+                pins.hold(log.id(), pin.clone());
+            }
+        }
+        Ok(())
     }
 
     /// A stopped node has not loaded them. If they stay unknown, queues keep their records.

@@ -108,6 +108,26 @@ fn the_commands_announce_a_trim_whether_the_node_runs_or_not() {
     }
 }
 
+#[test]
+fn an_offline_pass_leaves_the_queues_of_a_kafka_broker_alone() {
+    for drives in [&ALL[..1], ALL] {
+        let host = Host::new();
+        let node = host.open(drives);
+        let log = node.log("t", 0).expect("created");
+        fill(&log);
+        node.commit("fast", &log, 6).expect("committed");
+        let state = strandline::Topic::new(strandline_sweeper::node::STATE_TOPIC).expect("a name");
+        node.with(|store, _| store.log(&state, Default::default())).expect("open").expect("created");
+        node.close().expect("closed");
+        host.succeed("a", &["policy", "define", "queue", "--set", "retention.consumed=true"]);
+        host.succeed("a", &["policy", "bind", "t", "queue"]);
+        let text = host.succeed("a", &["sweep", "--once", "--all-drives"]);
+        assert!(text.contains("the stopped Kafka broker"), "{text}");
+        host.succeed("a", &["policy", "unbind", "t"]);
+        assert_eq!(host.open(drives).log("t", 0).expect("opened").offsets(), 0..6);
+    }
+}
+
 fn metric(node: &Strandline, name: &str, label: &str) -> u64 {
     let text = node.metrics().expect("open");
     let lines = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
