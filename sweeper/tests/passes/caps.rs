@@ -28,7 +28,7 @@ fn quiet_logs(prepare: impl Fn(strandline::Log)) -> (tempfile::TempDir, Store) {
 
 fn due_logs() -> (tempfile::TempDir, Store) {
     let (root, store) = quiet_logs(|log| _ = log.seal().wait().expect("sealed"));
-    store.policies().set_global(&Policy::default().with_max_bytes(0), "test").expect("set");
+    store.policies().set_global(Policy::default().with_max_bytes(0), "test").expect("set");
     (root, store)
 }
 

@@ -141,16 +141,23 @@ fn the_next_frame_starts_while_one_waits_for_another_flush() {
 #[test]
 fn frames_that_wait_together_for_a_failed_flush_are_both_written_again() {
     let mut shards = TwoShards::new(SyncMode::Auto, None);
+    // A shard's only writer has one small write in flight at a time.
+    let opened = &shards.sim.machine.running().opened;
+    let peer = (1..4).find(|log| opened[log].0 == shards.ours).expect("a second log on this shard");
+    shards.sim.commit(&[peer], 3);
+    shards.sim.advance_secs(0);
+    let ends = [0, peer].map(|log| shards.sim.logs[log].latest());
+    let earlier = shards.sim.world.trace().len();
     let first = shards.sim.send(0, 900);
     shards.fail_other_flush();
-    let second = shards.sim.send(0, 900);
+    let second = shards.sim.send(peer, 900);
     for _ in 0..30 {
         shards.sim.turn_shard(shards.ours);
     }
     let sim = &mut shards.sim;
-    assert_eq!(sim.logs[0].latest().0, 3);
+    assert_eq!([0, peer].map(|log| sim.logs[log].latest()), ends);
     let trace = sim.world.trace();
-    let landed = trace.iter().filter(|line| line.contains("land"));
+    let landed = trace[earlier..].iter().filter(|line| line.contains("land"));
     let frames = Vec::from_iter(landed.filter_map(|line| Some(line.split_once(RING)?.1)));
     assert_eq!(frames.len(), 2);
     sim.finish(first).and_then(|()| sim.finish(second)).expect("both appends");

@@ -165,8 +165,11 @@ fn an_idle_log_keeps_one_waker_per_live_follower() {
 #[test]
 fn large_batches_are_written_once_if_enough_share_the_cost_of_new_extents() {
     let config = Config { batch_bytes_max: 128 << 10, commit_bytes_max: 256 << 10, segment_bytes: 1 << 20, ..config() };
-    for (logs, bytes, is_direct) in [(8, 80_000, true), (8, 16_000, false), (1, 80_000, false)] {
-        let mut sim = Sim::new(large_journal(config.clone()).journal_bytes(8 << 20), logs);
+    let cases =
+        [(8, 80_000, false, true), (8, 16_000, false, false), (1, 80_000, false, false), (8, 80_000, true, false)];
+    for (logs, bytes, has_write_cache, is_direct) in cases {
+        let options = large_journal(config.clone()).journal_bytes(8 << 20);
+        let mut sim = if has_write_cache { Sim::new(options, logs) } else { Sim::write_through(options, logs) };
         for append in Vec::from_iter((0..logs).map(|log| sim.send(log, bytes))) {
             sim.finish(append).expect("an append");
         }

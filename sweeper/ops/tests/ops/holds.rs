@@ -64,21 +64,20 @@ fn a_queue_that_has_lost_offsets_holds_until_an_operator_releases_it() {
 }
 
 #[test]
-fn a_replica_gets_the_hold_no_later_than_it_drops_the_lost_groups() {
+fn a_replica_gets_the_hold_with_the_first_offsets_after_a_loss() {
     let hosts = [Host::new(), Host::new()];
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let [leader, replica] = nodes.each_ref().map(|node| open(node, &queue()));
     assign(1, 0, &leader, &replica);
     fill(&leader[0]);
-    replicating(&nodes, 0, nodes[0].commit_async("slow", &leader[0], 0));
-    hosts[0].succeed("a", &["topic", "delete", "__consumer_offsets", "--yes"]);
-    until(|| {
-        leader[0].append("more").expect("stored");
-        exchange(&nodes, 0, 1);
-        let groups = nodes[1].consumer_groups().expect("listed");
-        assert!(!groups.is_empty(), "nothing would hold the records after a failover");
-        groups.contains_key(LOST)
-    });
+    let lose_offsets = |store: &strandline::Store, _: &_| {
+        // The leader adds its own hold only when passes run again.
+        store.set_passes_suspended(true);
+        store.policies().define(LOST, strandline::Fields::new(), "test")
+    };
+    nodes[0].with_drive_of("t", 0, lose_offsets).expect("online").expect("defined");
+    replicating(&nodes, 0, nodes[0].commit_async("fast", &leader[0], 6));
+    assert!(nodes[1].consumer_groups().expect("listed").contains_key(LOST));
 }
 
 #[test]
@@ -230,7 +229,7 @@ fn a_group_that_was_only_on_a_discarded_or_restored_drive_still_holds() {
         let host = Host::new();
         let node = host.open(ALL);
         let logs = node.create_topic("t", 3, &queue()).expect("created");
-        let backup = host.back_up("a", &[]);
+        let backup = host.back_up("a", &["--all-drives"]);
         fill(&logs[0]);
         node.commit("slow", &logs[1], 0).expect("committed");
         node.commit("fast", &logs[0], 6).expect("committed");
