@@ -33,8 +33,8 @@ pub struct Limits {
     pub caps: Caps,
     /// Age limit for topics bound to an undefined policy. The default, `None`, keeps their data.
     pub backstop_max_age_ms: Option<u64>,
-    /// Maximum bytes of due segments that a [`PinBoard`] pin retains per log. Default 16 GiB. [`Log::pin`] has the
-    /// store's own limit.
+    /// Maximum bytes of due segments that a [`PinBoard`] pin retains per log. Default 16 GiB. [`strandline::Log::pin`]
+    /// has the store's own limit.
     pub pin_bytes_max: u64,
     /// Total timeout for a pass's requests to the application's segment registry. Default 15 s.
     pub deadline: Duration,
@@ -109,7 +109,7 @@ impl Sweep {
         }
     }
 
-    /// Sets the named pins to respect, in addition to [`Log::pin`].
+    /// Sets the named pins to respect, in addition to [`strandline::Log::pin`].
     #[must_use]
     pub fn with_pins(self, pins: PinBoard) -> Sweep {
         Sweep { pins, ..self }
