@@ -1,9 +1,13 @@
 //! Infers from the durations of a shard's commits whether the drive has a queue.
 
+use super::Traffic;
+
 /// A commit has queued if it takes this many times as long as the quickest.
 const QUEUED_FACTOR: u64 = 4;
 /// With a write cache, it also waits for the flush in progress, and for what the file system flushes.
 const QUEUED_FACTOR_WITH_CACHE: u64 = 12;
+/// With a write cache, appends that wait this long on average would be no slower if they gathered for direct writes.
+const LONG_WAIT_NS: f64 = 40e6;
 /// The quickest commit is forgotten over about this many commits on an otherwise idle shard.
 const MEMORY_COMMITS: u64 = 1_024;
 
@@ -18,6 +22,30 @@ pub enum Load {
     Behind,
     /// Commits nearly always queue, so the drive delivers all that it can.
     Saturated,
+}
+
+impl Load {
+    pub(super) fn of(window: &Traffic, elapsed_ns: u64) -> Load {
+        let queued_share = window.time.queued_ns as f64 / elapsed_ns as f64;
+        let deferred_share = window.backlog_growth as f64 / window.written_bytes.max(1) as f64;
+        // This shows a step of the load at once, while the buffer still has space.
+        let mut will_queue =
+            deferred_share > 0.25 && window.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
+        if window.has_write_cache {
+            // Flushes keep a drive busy at any load, so only a queue counts: in the drive, or in front of it.
+            let appends_wait = window.waited_byte_ns > LONG_WAIT_NS * window.appended_bytes as f64;
+            will_queue = (will_queue && queued_share > 0.5) || (appends_wait && window.time.busy_ns > elapsed_ns / 2);
+        }
+        if queued_share > 0.8 {
+            Load::Saturated
+        } else if window.is_behind || will_queue {
+            Load::Behind
+        } else if queued_share > 0.5 {
+            Load::Congested
+        } else {
+            Load::Light
+        }
+    }
 }
 
 /// How a shard has spent some interval.

@@ -2,7 +2,7 @@
 //!
 //! The shards share the drive, so they report their [`Traffic`] to one [`Routing`], and all follow its [`Plan`].
 
-mod capacity;
+mod comparison;
 mod cost;
 mod counters;
 mod load;
@@ -22,8 +22,6 @@ use crate::config::WriteRoute;
 use policy::{Policy, decide};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// With a write cache, appends that wait this long on average would be no slower if they gathered for direct writes.
-const LONG_WAIT_NS: f64 = 40e6;
 /// Drives read about twice as fast as they write.
 const READ_WEIGHT: f64 = 0.5;
 
@@ -68,28 +66,6 @@ impl Traffic {
     fn journal_equivalent_bytes(&self) -> f64 {
         let payload = (self.direct_bytes + self.journalled_bytes) as f64;
         2.0 * payload - self.backlog_growth as f64 + READ_WEIGHT * self.read_bytes as f64
-    }
-
-    fn load(&self, elapsed_ns: u64) -> Load {
-        let queued_share = self.time.queued_ns as f64 / elapsed_ns as f64;
-        let deferred_share = self.backlog_growth as f64 / self.written_bytes.max(1) as f64;
-        // This shows a step of the load at once, while the buffer still has space.
-        let mut will_queue =
-            deferred_share > 0.25 && self.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
-        if self.has_write_cache {
-            // Flushes keep a drive busy at any load, so only a queue counts: in the drive, or in front of it.
-            let appends_wait = self.waited_byte_ns > LONG_WAIT_NS * self.appended_bytes as f64;
-            will_queue = (will_queue && queued_share > 0.5) || (appends_wait && self.time.busy_ns > elapsed_ns / 2);
-        }
-        if queued_share > 0.8 {
-            Load::Saturated
-        } else if self.is_behind || will_queue {
-            Load::Behind
-        } else if queued_share > 0.5 {
-            Load::Congested
-        } else {
-            Load::Light
-        }
     }
 
     fn add(&mut self, other: &Traffic) {
@@ -182,7 +158,7 @@ impl Routing {
             let window = Traffic::of_drive(&state.shards);
             state.shards.fill(Traffic::default());
             state.window_start_ns = now_ns;
-            state.load = window.load(elapsed_ns);
+            state.load = Load::of(&window, elapsed_ns);
             if prescribed.is_none() {
                 state.policy = decide(state.policy, &window, elapsed_ns);
             }

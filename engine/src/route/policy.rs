@@ -4,9 +4,9 @@
 //! while the drive is congested, and shrinks slowly while it is not. Unless the write-back buffer is filling, it never
 //! runs far ahead of the share that did bypass the journal, so that a drive that is short of requests shows their
 //! [cost](super::cost) early. Whatever the share, direct writes stay only while they
-//! [carry more than the journal](super::capacity).
+//! [carry more than the journal](super::comparison).
 
-use super::capacity::{JournalCapacity, Verdict};
+use super::comparison::Comparison;
 use super::cost::{COST_MAX, RequestCost, Sample};
 use super::plan::{PROBE_SHARE, Plan};
 use super::{Load, Traffic};
@@ -32,7 +32,7 @@ const SEGMENT_WAIT_FRACTION: u64 = 8;
 pub(super) struct Policy {
     direct_share: f64,
     cost: RequestCost,
-    capacity: JournalCapacity,
+    comparison: Comparison,
     /// The moving average of the threads' share of time awake.
     awake_share: f64,
     /// How many windows in a row were congested.
@@ -49,7 +49,7 @@ impl Policy {
         } else {
             self.cost.measured().map(|_| self.cost.proven())
         };
-        if self.capacity.verdict != Verdict::Open {
+        if self.comparison.is_journals_turn() {
             return Plan::new(0.0, COST_MAX as usize, spill_below);
         }
         // The journal and write-back need requests too.
@@ -88,15 +88,17 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     if payload == 0.0 || window.requests == 0 || window.segment_waits > window.requests / SEGMENT_WAIT_FRACTION {
         return policy;
     }
-    let was_trial = policy.capacity.verdict == Verdict::Trial;
-    policy.capacity.observe(window, elapsed_ns, policy.plan().saves_bandwidth());
-    if matches!(policy.capacity.verdict, Verdict::Journal(_)) {
-        policy.direct_share = 0.0;
+    let load = Load::of(window, elapsed_ns);
+    let was_journals_turn = policy.comparison.is_journals_turn();
+    if policy.plan().saves_bandwidth() {
+        policy.comparison.observe_direct(window, load, elapsed_ns);
+    } else {
+        policy.comparison.observe_journal(window, load, elapsed_ns);
     }
-    if was_trial {
+    if was_journals_turn && policy.comparison.has_journal_lost(load) {
+        // Direct writes resume with the share that they had.
         return policy;
     }
-    let load = window.load(elapsed_ns);
     let sample = Sample {
         ns: elapsed_ns as f64 / window.drive_bytes(),
         requests: window.requests as f64 / window.drive_bytes(),
@@ -117,7 +119,8 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     let debt = if awake_share < 0.5 { debt } else { 0.0 };
     // A direct write costs more CPU time than the journal, unless it combines several small appends.
     let lacks_cpu = policy.awake_share >= CPU_BOUND_SHARE && window.appended_bytes >= window.appends * BLOCK as u64 / 2;
-    if matches!(policy.capacity.verdict, Verdict::Journal(_)) {
+    if was_journals_turn {
+        policy.direct_share = 0.0;
         return policy;
     }
     policy.direct_share = policy.next_share(load, diverted, debt, lacks_cpu).clamp(0.0, 1.0);

@@ -249,7 +249,7 @@ fn direct_writes_that_carry_less_than_the_journal_are_tried_ever_more_rarely() {
         let traffic = if plan.saves_bandwidth() { direct } else { journal };
         plan = routing.report(shard, &traffic, WriteRoute::Auto, window * WINDOW_NS);
     }
-    assert!((10..50).contains(&direct_windows), "{direct_windows}");
+    assert!((5..30).contains(&direct_windows), "{direct_windows}");
 }
 
 #[test]
