@@ -8,6 +8,7 @@
 mod appends;
 pub mod backlog;
 mod budget;
+mod flush_slots;
 pub mod gap;
 mod lane;
 pub mod latencies;
@@ -23,6 +24,7 @@ use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
 use appends::Appends;
 use backlog::{Backlog, Backlogs, Work};
 use budget::Budget;
+pub(crate) use flush_slots::FlushSlots;
 use gap::Gaps;
 use lane::Lane;
 use latencies::Latencies;
@@ -104,6 +106,7 @@ pub struct Scheduler {
     pub sweeps: sweeps::Sweeps,
     /// The idle windows between commits, for all pieces except a shard's reads.
     pub gaps: Gaps,
+    pub(crate) flush_slots: FlushSlots,
     busy_until_ns: AtomicU64,
     bursty_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.

@@ -114,60 +114,6 @@ fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() 
 }
 
 #[test]
-fn the_next_frame_starts_while_one_waits_for_another_flush() {
-    let mut sim = Sim::new(small_journal(Config { shards: 1, commit_depth: 4, ..config() }), 2);
-    sim.commit(&[0, 1], 3);
-    sim.write_back(1);
-    sim.advance_secs(0);
-    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
-        inject(&sim.world, verb, "t1-r0-s0/", FaultEffect::Delay(2_000), Times::Once);
-    }
-    let mut appends = vec![sim.send(1, BYPASS_BYTES)];
-    sim.until("the slow flush has begun", |sim| sim.world.faults_fired() > 0);
-    sim.world.keep_trace(true);
-    for _ in 0..2 {
-        let frames = traced(&sim.world, &["land", RING]);
-        appends.push(sim.send(0, 900));
-        sim.advance_secs(0);
-        assert!(traced(&sim.world, &["land", RING]) > frames);
-        assert_eq!(sim.logs[0].latest().0, 3, "nothing is acknowledged yet");
-    }
-    for append in appends {
-        sim.finish(append).expect("an append");
-    }
-    sim.assert_durable();
-}
-
-#[test]
-fn frames_that_wait_together_for_a_failed_flush_are_both_written_again() {
-    let mut shards = TwoShards::new(SyncMode::Auto, None);
-    // A shard's only writer has one small write in flight at a time.
-    let opened = &shards.sim.machine.running().opened;
-    let peer = (1..4).find(|log| opened[log].0 == shards.ours).expect("a second log on this shard");
-    shards.sim.commit(&[peer], 3);
-    shards.sim.advance_secs(0);
-    let ends = [0, peer].map(|log| shards.sim.logs[log].latest());
-    let earlier = shards.sim.world.trace().len();
-    let first = shards.sim.send(0, 900);
-    shards.fail_other_flush();
-    let second = shards.sim.send(peer, 900);
-    for _ in 0..30 {
-        shards.sim.turn_shard(shards.ours);
-    }
-    let sim = &mut shards.sim;
-    assert_eq!([0, peer].map(|log| sim.logs[log].latest()), ends);
-    let trace = sim.world.trace();
-    let landed = trace[earlier..].iter().filter(|line| line.contains("land"));
-    let frames = Vec::from_iter(landed.filter_map(|line| Some(line.split_once(RING)?.1)));
-    assert_eq!(frames.len(), 2);
-    sim.finish(first).and_then(|()| sim.finish(second)).expect("both appends");
-    for frame in frames {
-        assert_eq!(traced(&sim.world, &["land", frame]), 2);
-    }
-    sim.assert_durable();
-}
-
-#[test]
 fn pipelined_writes_share_flushes_only_on_a_drive_with_a_volatile_cache() {
     let options = || small_journal(Config { shards: 1, commit_depth: 4, small_commits: SmallCommits::Pad, ..config() });
     for (mut sim, shares) in [(Sim::new(options(), 1), true), (Sim::write_through(options(), 1), false)] {

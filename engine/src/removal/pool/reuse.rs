@@ -7,6 +7,7 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::format::segment::SegmentHeader;
 use crate::id::Generation;
 use crate::layout;
+use crate::scheduler::FlushSlots;
 use crate::segment::source::SegmentSource;
 use crate::segment::source::open_file;
 use strandline_disk::{Disk, DiskError, Errno, File, transfer};
@@ -16,11 +17,12 @@ use strandline_disk::{Disk, DiskError, Errno, File, transfer};
 ///
 /// # Errors
 /// Any I/O error. The spare file may have left the pool; the next attempt to prepare the segment then finds it.
-pub async fn reuse<D: Disk>(
+pub(crate) async fn reuse<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     spares: &Spares,
     syncs: &Syncs,
+    slots: &FlushSlots,
     header: &SegmentHeader,
 ) -> Result<Option<File>, DiskError> {
     let Some(taken @ (spare, _)) = spares.take(header.size, disk.now().boot_ns) else { return Ok(None) };
@@ -55,10 +57,13 @@ pub async fn reuse<D: Disk>(
         tracing::warn!(uid = %spare.uid, "a spare file's header does not match its name");
         return Ok(None);
     }
+    slots.wait(disk).await;
     recycle::write_header(disk, &file, header).await?;
     // Otherwise a power failure could move the directory back into the pool, along with acknowledged records.
     if !sabotaged!(config, SkipDirectorySync) {
+        slots.wait(disk).await;
         syncs.root.sync(disk, &root).await?;
+        slots.wait(disk).await;
         syncs.pool.sync(disk, &pool).await?;
     }
     spares.note_reused();

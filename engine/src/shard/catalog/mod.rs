@@ -72,7 +72,11 @@ impl<D: Disk> Catalog<D> {
     #[inline(never)]
     fn start_commit(&mut self, cx: &Context<D>) -> bool {
         let Some(commit) = self.manifest.stage_watched(cx.env()) else { return false };
-        cx.spawn(&self.mailbox, async move { CatalogCompletion::Committed(commit.await) });
+        let env = cx.env();
+        cx.spawn(&self.mailbox, async move {
+            env.await_flush_slot().await;
+            CatalogCompletion::Committed(commit.await)
+        });
         true
     }
 

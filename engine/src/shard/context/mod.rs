@@ -118,6 +118,11 @@ impl<D: Disk> Env<D> {
         flush_watch::write_durably(&self.disk, self, file, buffer, at).await.1
     }
 
+    /// Before a background flush: waits until it delays commits the least.
+    pub async fn await_flush_slot(&self) {
+        self.common.services.scheduler.flush_slots.wait(&self.disk).await;
+    }
+
     /// Waits until other background syncs start too, if that saves flushes.
     pub async fn join_sync_group(&self) {
         self.sync_group.join(async |wait| drop(transfer::sleep(&self.disk, wait).await)).await;

@@ -143,6 +143,7 @@ impl<D: Disk> Creator<D> {
                 &self.env.config,
                 &self.env.common.services.spares,
                 &self.env.syncs,
+                &self.env.common.services.scheduler.flush_slots,
                 &header,
             )
             .await?
@@ -166,6 +167,7 @@ impl<D: Disk> Creator<D> {
 
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
         transfer::write(disk, &file, buffer, Position(0), false).await.1?;
+        self.env.await_flush_slot().await;
         // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
         let root = disk.root();
         let names = async {

@@ -210,6 +210,7 @@ async fn write_seal<D: Disk>(
     };
     let footer = closed.footer(&loaded, at_ms);
     let joins = closed.allocated >= closed.size && seal::is_nearly_full(closed.size, loaded.data_end);
+    env.await_flush_slot().await;
     let permit = env.window.admit(loaded.index.entries().len() * INDEX_ENTRY_BYTES).await;
     let written = if joins {
         seal::write_joined(&env.disk, &file, closed.size, &loaded.index, footer).await

@@ -54,6 +54,7 @@ impl<D: Disk> Remover<D> {
     /// Without these syncs, a name could come back after the manifest has dropped it.
     async fn sync_directories(&self, batch: &[Finished]) -> Result<(), DiskError> {
         let disk = &self.disk;
+        self.services.scheduler.flush_slots.wait(disk).await;
         if batch.iter().any(|done| done.spare.is_some()) {
             transfer::sync_directory(disk, &recycle::pool(disk).await?).await?;
         }

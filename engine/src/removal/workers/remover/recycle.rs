@@ -90,6 +90,7 @@ impl<D: Disk> Remover<D> {
         let recycled = async {
             match release::examine(&self.disk, self.store, release).await? {
                 Inspection::Owned(owned) if owned.is_recyclable(&self.disk, blocks)? => {
+                    self.services.scheduler.flush_slots.wait(&self.disk).await;
                     let spare =
                         recycle::mark_spare(&self.disk, self.store, &release.record.segment, &owned.file, blocks)
                             .await?;

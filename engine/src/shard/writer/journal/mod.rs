@@ -1,6 +1,5 @@
 //! A shard's journal. One durable write, a frame, commits the batches of all logs.
 
-mod confirming;
 mod grow;
 mod maintain;
 
@@ -11,13 +10,12 @@ use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilde
 use crate::format::segment::DATA_START;
 use crate::journal::file::JournalFile;
 use crate::log::Level;
-use crate::manifest::flush_watch::{FlushWatch, write_durably};
+use crate::manifest::flush_watch::FlushWatch;
 use crate::route::Destination;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
-use confirming::Confirming;
 use maintain::Maintenance;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,8 +26,8 @@ use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
-/// With a write cache, a frame waits for the flushes of those that overlap it, so only larger ones overlap.
-const PIPELINE_BYTES_WITH_CACHE: usize = 704 << 10;
+/// With a write cache, each overlapping frame costs a flush, so only larger ones overlap.
+const PIPELINE_BYTES_WITH_CACHE: usize = 448 << 10;
 /// Callers, encoding and the disk each need a frame's worth to work on.
 const PIPELINE_STAGES: usize = 3;
 /// How long a frame of `Accepted` appends may wait to fill up.
@@ -107,7 +105,6 @@ pub struct Journal {
     written: u64,
     /// Frames whose write is in flight.
     writing: usize,
-    confirming: Confirming,
     is_syncing: bool,
     open: OpenFrame,
     in_flight: VecDeque<SubmittedFrame>,
@@ -239,8 +236,7 @@ impl Journal {
             return false;
         }
         let is_full = self.open.builder.bytes() >= self.full_bytes();
-        let is_drive_free = self.writing == self.confirming.count();
-        (is_full || (is_drive_free && !self.holds_back(&core.cx))) && self.submit(core, mailbox)
+        (is_full || (self.writing == 0 && !self.holds_back(&core.cx))) && self.submit(core, mailbox)
     }
 
     pub fn set_congested(&mut self, is_congested: bool) {
@@ -294,12 +290,13 @@ impl Journal {
             env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
             env.queue.counters.barriers.fetch_add(1, Ordering::Relaxed);
         }
-        let confirming = self.confirming.clone();
         cx.spawn(mailbox, async move {
+            let slots = &env.common.services.scheduler.flush_slots;
+            let _commit = (!is_plain && env.has_volatile_cache()).then(|| slots.begin_commit(&env.disk));
             // The flush that every acknowledgement of this frame relies on.
             let mut result = match is_plain || sabotaged!(env.config, SkipFlush) {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
-                false => write_durably(&env.disk, &confirming.watch(&env), &file, buffer, at).await.1,
+                false => env.write_durably(&file, buffer, at).await,
             };
             env.queue.counters.writes.note(Destination::Journal, length);
             // The last frame of a lap leaves old bytes after itself, and at the start of the ring.

@@ -72,7 +72,11 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         select(pin!(ticket.hurried()), pin!(env.join_sync_group())).await;
     }
     if needs_sync {
-        yield_to_commit(env, ticket, image).await;
+        if env.has_volatile_cache() {
+            env.await_flush_slot().await;
+        } else {
+            yield_to_commit(env, ticket, image).await;
+        }
         transfer::sync(disk, file).await?;
     }
     Ok(env.confirm_flushes_since(seen).await.is_ok())
