@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_disk::{Disk, transfer};
 
 /// The time from the end of a commit until the write of the next has reached the drive.
-const SLOT_DELAY_NS: u64 = 500_000;
+const SLOT_DELAY_NS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct FlushSlots {

@@ -50,7 +50,7 @@ pub fn is_nearly_full(size: u64, data_end: Position) -> bool {
     size.saturating_sub(data_end.0) <= JOINED_BYTES_MAX.min(size / 2)
 }
 
-/// Like [`write()`], with one durable write. It fills the gap before the footer, which recycling would have to do anyway.
+/// Like [`write()`], with one plain write. It fills the gap before the footer, which recycling would have to do anyway.
 pub async fn write_joined<D: Disk>(
     disk: &D,
     file: &File,
@@ -61,8 +61,7 @@ pub async fn write_joined<D: Disk>(
     let (mut bytes, footer) = encode(index, footer);
     bytes.resize(Position(size - BLOCK as u64).since(footer.index_at) as usize, 0);
     bytes.extend_from_slice(&footer.encode());
-    // Durable before the manifest records the seal. Until then, a torn write is only repeated.
-    transfer::write(disk, file, transfer::buffer_of(disk, &bytes).await, footer.index_at, true).await.1
+    transfer::write(disk, file, transfer::buffer_of(disk, &bytes).await, footer.index_at, false).await.1
 }
 
 /// Writes the index and the footer of a file of `size` bytes. Idempotent, and never touches the data.

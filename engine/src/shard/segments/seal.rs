@@ -7,12 +7,14 @@ use super::shrink::Shrink;
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
 use crate::error::OperationError;
 use crate::format::index::INDEX_ENTRY_BYTES;
+use crate::format::segment::SegmentFooter;
 use crate::id::{SegmentId, Seq};
 use crate::layout;
 use crate::manifest::ManifestError;
 use crate::outlined;
 use crate::pending::Answer;
 use crate::segment::closed::Closed;
+use crate::segment::index::SegmentIndex;
 use crate::segment::seal;
 use crate::segment::source::open_file;
 use crate::shard::context::Env;
@@ -22,7 +24,7 @@ use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
 use crate::shard::protocol::{LogNumber, OperationResult, Sealed};
 use std::collections::BTreeSet;
-use strandline_disk::{Disk, DiskError, Errno, OpenFile, OperationKind, Position};
+use strandline_disk::{Disk, DiskError, Errno, File, OpenFile, OperationKind, Position, transfer};
 
 pub enum SealError {
     Read(DiskError),
@@ -210,14 +212,7 @@ async fn write_seal<D: Disk>(
     };
     let footer = closed.footer(&loaded, at_ms);
     let joins = closed.allocated >= closed.size && seal::is_nearly_full(closed.size, loaded.data_end);
-    env.await_flush_slot().await;
-    let permit = env.window.admit(loaded.index.entries().len() * INDEX_ENTRY_BYTES).await;
-    let written = if joins {
-        seal::write_joined(&env.disk, &file, closed.size, &loaded.index, footer).await
-    } else {
-        seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await
-    };
-    drop(permit);
+    let written = write_footer(env, &file, closed.size, &loaded.index, footer, joins).await;
     let is_filled = joins && written.is_ok();
     let shrink_to = match written {
         Ok(()) => seal::shrunk_size(closed.size, loaded.data_end, loaded.index.rebuilt_entries_max()),
@@ -229,4 +224,32 @@ async fn write_seal<D: Disk>(
     };
     env.edits.submit(vec![closed.sealed_edit(&footer)]).await.map_err(SealError::Manifest)?;
     Ok(SealedAs { at_ms, logical_bytes: footer.logical_bytes(), shrink_to, is_filled })
+}
+
+/// Durably writes the index and the footer, and again if the flush of another file failed meanwhile.
+async fn write_footer<D: Disk>(
+    env: &Env<D>,
+    file: &File,
+    size: u64,
+    index: &SegmentIndex,
+    footer: SegmentFooter,
+    joins: bool,
+) -> Result<(), DiskError> {
+    loop {
+        let seen = env.common.failures.count();
+        let permit = env.window.admit(index.entries().len() * INDEX_ENTRY_BYTES).await;
+        if joins {
+            seal::write_joined(&env.disk, file, size, index, footer).await?;
+        } else {
+            seal::write(&env.disk, (file, size), index, footer, false).await?;
+        }
+        drop(permit);
+        env.await_flush_slot().await;
+        // Durable before the manifest records the seal. Until then, a torn write is only repeated.
+        transfer::sync(&env.disk, file).await?;
+        env.await_other_flushes().await;
+        if env.check_flushes_since(seen).is_ok() {
+            return Ok(());
+        }
+    }
 }

@@ -54,7 +54,8 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
-    let shares_flush = env.sync_group.is_open() && !ticket.is_hurried() && image.bytes() > SMALL_BYTES;
+    let delays_commits = env.sync_group.is_open();
+    let shares_flush = delays_commits && !ticket.is_hurried() && image.bytes() > SMALL_BYTES;
     while at < end {
         let length = next_piece(env, image, ticket, at).await;
         let _permit = admit(env, ticket, length).await;
@@ -63,7 +64,7 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         env.offload.apply(&mut buffer);
         yield_to_commit(env, ticket, image).await;
         // A durable write covers only its own bytes, so it replaces the sync only if it is the only piece.
-        let is_whole = !shares_flush && at == image.span.start && at.plus(length) == end;
+        let is_whole = !delays_commits && at == image.span.start && at.plus(length) == end;
         transfer::write(disk, file, buffer, at, is_whole && std::mem::take(&mut needs_sync)).await.1?;
         env.queue.counters.writes.note(Destination::WriteBack, length);
         at = at.plus(length);

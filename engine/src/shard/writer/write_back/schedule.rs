@@ -21,6 +21,8 @@ const SPILL_AGES: u64 = 20;
 /// Write-back outruns appends by at least this factor, and by more while a backlog must shrink before its roll.
 const PACE_MIN: f64 = 1.125;
 const PACE_BEFORE_ROLL: f64 = 2.0;
+/// Flushes already take much of the time that appends leave.
+const PACE_BEFORE_ROLL_WITH_FLUSHES: f64 = 1.3;
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Without a journal commit for this long, write-back is not paced.
 const IDLE_NS: u64 = 2_000_000;
@@ -182,7 +184,8 @@ impl WriteBack {
         if appended > 0 {
             // Twice as fast as the appends at 80 %, six times at 90 %.
             let for_usage = 2.0 * (usage - USAGE_LOW) / (1.0 - usage);
-            let least = if self.before_roll > 0 { PACE_BEFORE_ROLL } else { PACE_MIN };
+            let before_roll = if cx.sync_group.is_open() { PACE_BEFORE_ROLL_WITH_FLUSHES } else { PACE_BEFORE_ROLL };
+            let least = if self.before_roll > 0 { before_roll } else { PACE_MIN };
             self.before_roll = self.before_roll.saturating_sub(appended as usize);
             self.pacer.grant((appended as f64 * for_usage.clamp(least, 64.0)) as i64);
         }
