@@ -242,6 +242,13 @@ impl OrphanSweep {
         if limits.review.mode != Mode::Delete {
             return;
         }
+        assert!(now.held.is_none(), "an age needs a trusted clock");
+        assert!(ready.len() <= limits.review.removals_per_pass, "a pass stays within its cap");
+        for one in &ready {
+            assert!(one.candidate.age_ms >= limits.age_min_ms, "{one} is old enough");
+            assert!(one.passes >= limits.review.sightings, "{one} was seen often enough");
+            assert!(list.known().is_none() || list.has(one).is_none(), "only a registry overrides the manifest for {one}");
+        }
         let hold_until_ms = now.ms.saturating_add(limits.hold_ms);
         let (listed, unlisted): (Vec<Ready>, Vec<Ready>) = ready.into_iter().partition(|one| list.has(one).is_some());
         // Valid segment names are UTF-8.
