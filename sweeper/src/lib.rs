@@ -13,38 +13,25 @@
 //! | apply the rules without a store | [`decide`] |
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod atomic;
-mod compaction;
 mod count;
-pub mod decide;
-mod explain;
-mod inputs;
 mod internal;
-#[doc(hidden)]
-pub mod layout;
-pub mod metrics;
 pub mod node;
-pub mod orphans;
-pub mod preview;
-mod retention;
-mod runtime;
-pub mod schedule;
-pub mod scrub;
-pub mod series;
+mod passes;
 mod sync;
-pub mod tiering;
+mod thread;
 pub mod topic_text;
-mod triggers;
 pub mod units;
 
-pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;
-pub use inputs::policy::{applied, applied_of, in_force, short_roll};
 #[doc(hidden)]
-pub use inputs::{audit, backups};
-pub use inputs::{clock, last_run, pins, reply};
+pub use node::{atomic, layout};
+pub use passes::compaction::{cleaner as cleaning, pass as compact};
+pub use passes::inputs::policy::{applied, applied_of, in_force, short_roll};
+#[doc(hidden)]
+pub use passes::inputs::{audit, backups};
+pub use passes::inputs::{clock, last_run, pins, reply};
 #[doc(inline)]
-pub use orphans::confirmed;
-pub use retention::{pass, report};
-pub use runtime::{health, stopping, worker};
+pub use passes::orphans::confirmed;
+pub use passes::retention::{pass, report};
+pub use passes::runtime::{health, stopping, worker};
+pub use passes::{decide, metrics, orphans, preview, schedule, scrub, series, tiering};

@@ -29,7 +29,7 @@ const OPS: [&[&str]; 5] = [
 type Names = &'static [&'static str];
 
 /// Components, lowest layer first. Those in the same layer may not import each other.
-const COMPONENTS: [(&str, Names, &[Names]); 5] = [
+const COMPONENTS: [(&str, Names, &[Names]); 6] = [
     (
         "bench/broker/src",
         &[],
@@ -75,26 +75,25 @@ const COMPONENTS: [(&str, Names, &[Names]); 5] = [
         ],
     ),
     ("engine/src", &["removal"], &[&["pool", "space"], &["reclaim"], &["workers"]]),
+    ("sweeper/src", &[], &[&["count", "internal", "sync", "thread", "topic_text", "units"], &["passes"], &["node"]]),
     (
         "sweeper/src",
-        &[],
+        &["passes"],
         &[
-            &["count", "internal", "sync", "topic_text", "units"],
-            &["decide", "layout"],
+            &["decide"],
             &["inputs"],
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
             &["explain", "metrics", "preview", "tiering", "triggers"],
-            &["atomic", "schedule"],
+            &["schedule"],
             &["series"],
-            &["node"],
         ],
     ),
     (
         "sweeper/src",
         &["node"],
         &[
-            &["catalog", "error", "problem", "root", "ticker"],
+            &["atomic", "catalog", "error", "layout", "problem", "root", "ticker"],
             &["materialized", "rows", "topic"],
             &["drive"],
             &["replication"],
@@ -327,7 +326,7 @@ fn no_assertion_is_turned_off_by_the_test_profile() {
 
 #[test]
 fn the_drive_layout_rules_are_pure() {
-    for source in sources("sweeper/src/layout") {
+    for source in sources("sweeper/src/node/layout") {
         let code = source.code().replace("std::sync::Arc", "");
         assert_eq!(NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word)), None, "{}", source.path);
     }
@@ -422,17 +421,17 @@ const NOT_FOR_DECISIONS: [&str; 10] = [
 
 #[test]
 fn decisions_are_pure_and_have_no_import_cycle() {
-    let decisions = sources("sweeper/src/decide");
+    let decisions = sources("sweeper/src/passes/decide");
     let mut edges = BTreeSet::new();
     for source in &decisions {
         let code = source.code();
         let found = NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word));
         assert_eq!(found, None, "{}", source.path);
-        let [_, from] = source.module("sweeper/src").try_into().unwrap_or_default();
+        let [_, _, from] = source.module("sweeper/src").try_into().unwrap_or_default();
         let named =
-            named_paths(source, "sweeper/src").into_iter().filter(|path| path.len() >= 2 && path[0] == "decide");
+            named_paths(source, "sweeper/src").into_iter().filter(|path| path.len() >= 3 && path[1] == "decide");
         edges.extend(
-            named.map(|path| (from.clone(), path[1].clone())).filter(|(from, to)| from != to && !from.is_empty()),
+            named.map(|path| (from.clone(), path[2].clone())).filter(|(from, to)| from != to && !from.is_empty()),
         );
     }
     assert!(edges.len() > 20, "the imports were found: {edges:?}");

@@ -1,7 +1,7 @@
 //! The node's topics as typed entries.
 
-use crate::decide::Effective;
-use crate::inputs::policy::in_force;
+use crate::passes::decide::Effective;
+use crate::passes::inputs::policy::in_force;
 use rpds::RedBlackTreeMapSync;
 use siphasher::sip128::SipHasher24;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,10 +4,14 @@
 //! `replication` has the roles of the partitions. The `api` adds the checks and audit events that all front ends share.
 
 mod api;
+#[doc(hidden)]
+pub mod atomic;
 mod catalog;
 mod controller;
 mod drive;
 mod error;
+#[doc(hidden)]
+pub mod layout;
 mod materialized;
 mod problem;
 mod replication;

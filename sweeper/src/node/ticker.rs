@@ -1,6 +1,6 @@
 //! A thread that works at intervals.
 
-use crate::runtime::thread::Thread;
+use crate::thread::Thread;
 use std::sync::mpsc;
 use std::time::Duration;
 

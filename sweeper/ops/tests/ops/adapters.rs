@@ -1,11 +1,11 @@
 //! The calls of the facade that a broker's storage interface needs.
 
-use strandline_sweeper::node::{NodeError, Reason};
 use crate::atomic::batch;
 use crate::host::{ALL, Host, is_online};
 use crate::node::until;
 use strandline_embed::{AtomicWrite, Codec, ErrorKind, Level, Policy, Record, Strandline};
 use strandline_sweeper::decide::Pin;
+use strandline_sweeper::node::{NodeError, Reason};
 
 #[test]
 fn a_read_stops_at_its_count_or_its_bytes() {
@@ -110,37 +110,41 @@ fn nothing_of_a_deleted_topic_reaches_its_successor() {
     }
 }
 
-    #[test]
-    fn each_reason_has_one_kind() {
-        let table = [
-            (Reason::BadTopic, ErrorKind::Invalid),
-            (Reason::BadPartitions, ErrorKind::Invalid),
-            (Reason::TopicExists, ErrorKind::Invalid),
-            (Reason::NoSuchTopic, ErrorKind::Deleted),
-            (Reason::InternalTopic, ErrorKind::Invalid),
-            (Reason::RaftTopic, ErrorKind::Invalid),
-            (Reason::SharedPolicy, ErrorKind::Invalid),
-            (Reason::NotATable, ErrorKind::Invalid),
-            (Reason::BadGroup, ErrorKind::Invalid),
-            (Reason::Limit, ErrorKind::Limit),
-            (Reason::NotFinalized, ErrorKind::Invalid),
-            (Reason::EndsCompaction, ErrorKind::Invalid),
-            (Reason::DriveOffline, ErrorKind::Unavailable),
-            (Reason::BadDrive, ErrorKind::Invalid),
-            (Reason::NotLeader, ErrorKind::NotLeader),
-            (Reason::BadReplication, ErrorKind::Invalid),
-            (Reason::Conflict, ErrorKind::Conflict),
-            (Reason::Unconfirmed, ErrorKind::Unconfirmed),
-        ];
-        for (reason, kind) in table {
-            let message = match reason {
-                Reason::NoSuchTopic => "no topic \"t\"",
-                Reason::Limit => "the limit of 1 topics is reached",
-                _ => "refused",
-            };
-            assert_eq!(strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned())).kind(), kind, "{reason:?}");
-        }
+#[test]
+fn each_reason_has_one_kind() {
+    let table = [
+        (Reason::BadTopic, ErrorKind::Invalid),
+        (Reason::BadPartitions, ErrorKind::Invalid),
+        (Reason::TopicExists, ErrorKind::Invalid),
+        (Reason::NoSuchTopic, ErrorKind::Deleted),
+        (Reason::InternalTopic, ErrorKind::Invalid),
+        (Reason::RaftTopic, ErrorKind::Invalid),
+        (Reason::SharedPolicy, ErrorKind::Invalid),
+        (Reason::NotATable, ErrorKind::Invalid),
+        (Reason::BadGroup, ErrorKind::Invalid),
+        (Reason::Limit, ErrorKind::Limit),
+        (Reason::NotFinalized, ErrorKind::Invalid),
+        (Reason::EndsCompaction, ErrorKind::Invalid),
+        (Reason::DriveOffline, ErrorKind::Unavailable),
+        (Reason::BadDrive, ErrorKind::Invalid),
+        (Reason::NotLeader, ErrorKind::NotLeader),
+        (Reason::BadReplication, ErrorKind::Invalid),
+        (Reason::Conflict, ErrorKind::Conflict),
+        (Reason::Unconfirmed, ErrorKind::Unconfirmed),
+    ];
+    for (reason, kind) in table {
+        let message = match reason {
+            Reason::NoSuchTopic => "no topic \"t\"",
+            Reason::Limit => "the limit of 1 topics is reached",
+            _ => "refused",
+        };
+        assert_eq!(
+            strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned())).kind(),
+            kind,
+            "{reason:?}"
+        );
     }
+}
 
 #[test]
 fn a_handle_of_another_store_has_the_kind_of_a_deleted_topic() {

@@ -2,7 +2,7 @@
 
 use super::offsets::Change;
 use super::{Node, Table};
-use crate::atomic::{Addition, CheckError, Write, WriteError, WriteResult};
+use crate::node::atomic::{Addition, CheckError, Write, WriteError, WriteResult};
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::{Confirmation, Linker, Member, Replication};
@@ -81,7 +81,8 @@ impl Node {
     pub(super) fn drive_in_format_5(&self, log: &Log) -> Result<Drive> {
         let drive = self.controller.drives().iter().find(|drive| drive.store.owns(log)).cloned();
         let drive = drive.ok_or_else(|| match log.is_available() {
-            true => Reason::NoSuchTopic.because(format!("no topic of this store has this handle's partition {}: open it again", log.id())),
+            true => Reason::NoSuchTopic
+                .because(format!("no topic of this store has this handle's partition {}: open it again", log.id())),
             false => Reason::DriveOffline.because(format!("the drive of partition {} is offline", log.id())),
         })?;
         if !drive.store.is_available() {

@@ -4,7 +4,7 @@ use super::Node;
 use crate::node::controller::copy_logs;
 use crate::node::drive::Drive;
 use crate::node::error::Result;
-use crate::series::{self, Publisher, Pulse};
+use crate::passes::series::{self, Publisher, Pulse};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

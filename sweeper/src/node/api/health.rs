@@ -1,11 +1,11 @@
 //! The one list of problems behind the log, `doctor`, `/warnings`, `/health` and the dashboard.
 
 use super::Node;
-use crate::decide::LogExplained;
 use crate::node::drive::Drive;
 use crate::node::problem::{Problem, Problems};
 use crate::node::ticker::Ticker;
-use crate::schedule::Schedule;
+use crate::passes::decide::LogExplained;
+use crate::passes::schedule::Schedule;
 use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn backup_age_ms(&self) -> Option<u64> {
-        let times = self.on_each_drive(|drive| Ok(crate::inputs::backups::last_ms(&drive.store.config().root)));
+        let times = self.on_each_drive(|drive| Ok(crate::passes::inputs::backups::last_ms(&drive.store.config().root)));
         Some(self.store().now().wall_ms.saturating_sub(times.into_iter().flatten().flatten().min()?))
     }
 

@@ -1,10 +1,10 @@
 //! Shows which group each queue waits for, and reports those that an operator has to look at.
 
 use super::Node;
-use crate::decide::{Consumed, Holder};
 use crate::node::drive::Drive;
 use crate::node::problem::{Problem, Problems, listed};
-use crate::series;
+use crate::passes::decide::{Consumed, Holder};
+use crate::passes::series;
 use crate::topic_text::{label, show};
 use crate::units::bytes;
 use std::cmp::Reverse;
@@ -33,7 +33,7 @@ pub struct HeldQueue {
 /// One entry for each partition, from the inputs of retention. `None` if they cannot be read.
 fn held_on(drive: &Drive) -> Option<Vec<HeldQueue>> {
     let pins = Default::default();
-    let source = crate::retention::pass::Limits::default().source(&drive.store, &pins).ok()?;
+    let source = crate::passes::retention::pass::Limits::default().source(&drive.store, &pins).ok()?;
     let policies = &source.policies;
     let mut all = Vec::new();
     if !policies.definitions.values().chain([&policies.global]).any(|own| own.expires_consumed() == Some(true)) {

@@ -3,7 +3,7 @@
 use super::{GroupOffset, Node};
 use crate::count::count;
 use crate::node::problem::{listed, name};
-use crate::series;
+use crate::passes::series;
 use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

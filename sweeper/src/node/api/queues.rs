@@ -1,10 +1,10 @@
 //! Registers consumer groups, and orders their commits with retention by consumption.
 
 use super::{AtomicChanges, Node};
-use crate::inputs::node_link::NodeLink;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::Confirmation;
 use crate::node::topic::check_leader;
+use crate::passes::inputs::node_link::NodeLink;
 use crate::sync::lock;
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};

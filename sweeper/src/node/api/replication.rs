@@ -4,7 +4,7 @@ use super::Node;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::{Promotion, Replication, ReplicationStatus};
 use crate::node::topic::audit_event;
-use crate::series;
+use crate::passes::series;
 use crate::topic_text::{label, read_bytes};
 use std::cmp::Reverse;
 use std::sync::Arc;

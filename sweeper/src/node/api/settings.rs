@@ -6,7 +6,7 @@ use crate::node::catalog::{TopicSettings, only};
 use crate::node::controller::Session;
 use crate::node::error::{Reason, Result};
 use crate::node::topic::{NewPolicy, own_policy};
-use crate::schedule::Schedule;
+use crate::passes::schedule::Schedule;
 use crate::topic_text::show;
 use std::sync::Arc;
 use strandline::policy::DefaultRetention;

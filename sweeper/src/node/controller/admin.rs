@@ -6,12 +6,12 @@ use super::view::{Anomaly, View};
 use super::{Controller, Session, files, saved};
 use crate::count::count;
 use crate::internal::has_internal_name;
-use crate::layout::{Change, DriveRecord, Layout, Name, Partition, policies};
 use crate::node::drive::{Drive, record_lost_offsets};
 use crate::node::error::{NodeError, Reason, Result};
+use crate::node::layout::{Change, DriveRecord, Layout, Name, Partition, policies};
 use crate::node::problem::{listed, name};
 use crate::node::root::create_directories;
-use crate::tiering::regain_prefix;
+use crate::passes::tiering::regain_prefix;
 use std::path::Path;
 use std::sync::Arc;
 use strandline::audit::{self, AuditRecord};
@@ -107,7 +107,7 @@ impl Controller {
         if store.is_none()
             && self.online().iter().any(|drive| drive.store.policies().stored().levels != Levels::CURRENT)
         {
-            create_empty(self.options_for(&record, 1)?, crate::tiering::random())?;
+            create_empty(self.options_for(&record, 1)?, crate::passes::tiering::random())?;
         }
         let (id, state) = self.with_store(&record, |store| Ok(store.tiers().state().wait()?))?;
         let record = record_of(id.0, &path, &state, false)?;

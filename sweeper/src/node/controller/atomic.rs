@@ -1,7 +1,7 @@
 //! Connects atomic writes to the node's drives.
 
 use super::Controller;
-use crate::atomic::{Drives, Participant, Write};
+use crate::node::atomic::{Drives, Participant, Write};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use std::sync::Weak;

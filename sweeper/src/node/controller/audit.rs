@@ -1,8 +1,8 @@
 //! Copies the audit records of each drive to all drives, so that they survive the loss of any.
 
-use crate::inputs::audit::{self, Content, Files, KINDS, Line, Trail};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
+use crate::passes::inputs::audit::{self, Content, Files, KINDS, Line, Trail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 use strandline::Store;

@@ -2,8 +2,8 @@
 
 use super::{Controller, SavedLayout, files};
 use crate::node::drive::Drive;
+use crate::passes::tiering::{below, erase_prefix, owner_of, owns_prefix};
 use crate::sync::lock;
-use crate::tiering::{below, erase_prefix, owner_of, owns_prefix};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};

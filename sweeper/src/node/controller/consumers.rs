@@ -1,10 +1,10 @@
 //! Tells retention how far a topic's groups have read, across the drives and replicas of its partitions.
 
 use super::Controller;
-use crate::decide::{Consumed, Holder};
-use crate::inputs::node_link::{Leadership, NodeState, Purpose};
 use crate::node::drive::Drive;
 use crate::node::replication::is_reserved_group;
+use crate::passes::decide::{Consumed, Holder};
+use crate::passes::inputs::node_link::{Leadership, NodeState, Purpose};
 use crate::sync::lock;
 use std::collections::{BTreeSet, HashMap};
 use strandline::{LogId, Offset, Store, Topic};

@@ -2,8 +2,8 @@
 
 use super::files;
 use crate::count::count;
-use crate::layout::{self, DriveRecord, Layout};
 use crate::node::error::{Reason, Result};
+use crate::node::layout::{self, DriveRecord, Layout};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -108,7 +108,7 @@ impl Discovery {
         let Some(Directory { store: Some(store), copy: Some(copy), .. }) = read_all(&[root.to_owned()]).pop() else {
             return bucket;
         };
-        crate::tiering::below(bucket, copy.find(store).map_or("", |number| &copy.drives[number].prefix))
+        crate::passes::tiering::below(bucket, copy.find(store).map_or("", |number| &copy.drives[number].prefix))
     }
 
     /// Returns the directories as the inner error if none has a drive layout.

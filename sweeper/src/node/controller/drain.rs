@@ -3,9 +3,9 @@
 
 use super::Session;
 use crate::count::count;
-use crate::layout::Partition;
 use crate::node::drive::{Author, Drive};
 use crate::node::error::{Reason, Result};
+use crate::node::layout::Partition;
 use crate::node::problem::{listed, name};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -86,8 +86,9 @@ impl Session<'_> {
 /// Copies logs with their offsets and producer state. Nothing else may use either drive.
 pub(in crate::node) fn copy_logs(source: &Drive, target: &Drive, logs: &[LogId]) -> Result<()> {
     // A store that has never uploaded must own its prefix before it has objects there.
-    if target.store.config().bucket().is_some() && block_on(crate::tiering::claim_of(&target.store))?.is_none() {
-        crate::tiering::move_to_bucket(&target.store).map_err(io::Error::other)?;
+    if target.store.config().bucket().is_some() && block_on(crate::passes::tiering::claim_of(&target.store))?.is_none()
+    {
+        crate::passes::tiering::move_to_bucket(&target.store).map_err(io::Error::other)?;
     }
     let paused = [source, target].map(|drive| (drive.store.supervise(), drive.pause_watching()));
     let copied = target.store.import_logs(&source.store, logs);

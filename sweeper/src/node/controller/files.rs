@@ -1,6 +1,6 @@
 //! A drive's copy of the drive layout: a checkpoint, and the changes that were appended to it.
 
-use crate::layout::{Change, Layout, Number};
+use crate::node::layout::{Change, Layout, Number};
 use siphasher::sip::SipHasher24;
 use std::fs::File;
 use std::io;
@@ -150,7 +150,7 @@ impl Checkpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::DriveRecord;
+    use crate::node::layout::DriveRecord;
     use strandline::{LogId, Topic};
 
     /// Commits a topic with this name.

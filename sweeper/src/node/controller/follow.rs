@@ -1,11 +1,11 @@
 //! Applies the drive layout to one drive's store, on that drive's thread. Every step can be repeated.
 
 use super::Sweeping;
-use crate::layout::policies::{self, Key};
-use crate::layout::{Layout, Name, Partition, Role};
 use crate::node::catalog::Catalog;
 use crate::node::drive::{Drive, Exclusive, is_unused, may_be_queue, record_lost_offsets};
 use crate::node::error::Result;
+use crate::node::layout::policies::{self, Key};
+use crate::node::layout::{Layout, Name, Partition, Role};
 use crate::node::topic::ACTOR;
 use crate::node::topic::OldTopic;
 use std::collections::BTreeSet;
@@ -67,7 +67,7 @@ impl Task {
         let mut opened = None;
         if self.is_reopened {
             drive.recover();
-            let term = block_on(crate::tiering::claim_of(store))?.map_or(0, |claim| claim.term);
+            let term = block_on(crate::passes::tiering::claim_of(store))?.map_or(0, |claim| claim.term);
             opened = Some((term, store.config().root.metadata().ok().map(|root| root.dev())));
         }
         let exclusive = drive.exclusive();

@@ -37,9 +37,9 @@ pub(super) use sync::Session;
 use super::drive::{Drive, SerialThread};
 use super::error::{NodeError, Reason, Result};
 use super::topic::no_such_topic;
-use crate::inputs::pins::PinBoard;
-use crate::layout::Layout;
-use crate::schedule::Schedule;
+use crate::node::layout::Layout;
+use crate::passes::inputs::pins::PinBoard;
+use crate::passes::schedule::Schedule;
 use locks::Ranked;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +81,7 @@ pub(super) struct Controller {
     wanted: Ranked<1, Vec<topics::Wanted>>,
     /// For lookups that wait for a change.
     lookups: SerialThread,
-    atomic: crate::atomic::Coordinator,
+    atomic: crate::node::atomic::Coordinator,
     /// The topics that are assigned to each group's members.
     pub assigned: Mutex<BTreeMap<String, BTreeSet<Topic>>>,
     pub replication: Arc<super::replication::Replication>,

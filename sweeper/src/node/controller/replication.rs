@@ -1,11 +1,11 @@
 //! Connects replication to the node's drives.
 
 use super::Controller;
-use crate::decide::DeletionPolicy;
-use crate::inputs::policy::{deletion_policy, in_force};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::node::replication::Host;
+use crate::passes::decide::DeletionPolicy;
+use crate::passes::inputs::policy::{deletion_policy, in_force};
 use std::sync::Weak;
 use strandline::policy::FORMAT_6_LEVEL;
 use strandline::{Log, LogId, OperationError, Topic};

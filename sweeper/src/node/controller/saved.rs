@@ -3,9 +3,9 @@
 use super::discovery::read_all;
 use super::{Session, admin, files};
 use crate::count::count;
-use crate::layout::{Change, Layout, policies};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
+use crate::node::layout::{Change, Layout, policies};
 use crate::node::problem::{listed, name};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -72,7 +72,7 @@ impl SavedLayout {
     pub fn assemble(self, directories: &[PathBuf]) -> Result<()> {
         let SavedLayout(mut layout) = self;
         let found = read_all(directories);
-        let mut change = Change { lineage: crate::tiering::random() as u64, ..layout.propose() };
+        let mut change = Change { lineage: crate::passes::tiering::random() as u64, ..layout.propose() };
         let mut present = Vec::new();
         for drive in change.drives.iter_mut().filter(|drive| !drive.is_retired) {
             // The drive may have been copied after its pending deletions ran, and have new logs of those names.

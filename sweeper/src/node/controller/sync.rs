@@ -2,11 +2,11 @@
 
 use super::follow::{Outcome, StoreVersions, Task};
 use super::{Controller, discovery, files, no_majority};
-use crate::layout::policies::{self, Key};
-use crate::layout::{self, Change, Layout, Name};
 use crate::node::catalog::{Catalog, TopicId};
 use crate::node::drive::{Drive, Exclusive};
 use crate::node::error::{Reason, Result};
+use crate::node::layout::policies::{self, Key};
+use crate::node::layout::{self, Change, Layout, Name};
 use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,10 +3,10 @@
 use super::sync::Creations;
 use super::{Session, no_majority};
 use crate::internal::has_internal_name;
-use crate::layout::{Candidate, Change, Layout, Placement, policies};
 use crate::node::catalog::TopicId;
 use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
+use crate::node::layout::{Candidate, Change, Layout, Placement, policies};
 use crate::node::topic::{NewPolicy, NewTopic, OldTopic, own_policy};
 use std::collections::BTreeSet;
 use strandline::format::manifest::{Edit, PolicyEdit};
@@ -46,7 +46,7 @@ impl Session<'_> {
             let logs = Vec::from_iter(new.logs().filter(|id| layout.drive_of(id).is_none()));
             count += logs.len();
             self.check_new(new.topic, count)?;
-            let TopicId(id) = TopicId::from_seed(&crate::tiering::random().to_le_bytes());
+            let TopicId(id) = TopicId::from_seed(&crate::passes::tiering::random().to_le_bytes());
             for log in logs {
                 let drive = placement.next(new.topic, 0).ok_or_else(|| self.no_drive())?;
                 layout.place_empty(&mut change, log, drive, id);

@@ -2,9 +2,9 @@
 
 use super::{Controller, Session};
 use crate::internal::has_internal_name;
-use crate::layout::{Layout, Partition, Role, policies};
 use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::error::{Reason, Result};
+use crate::node::layout::{Layout, Partition, Role, policies};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;

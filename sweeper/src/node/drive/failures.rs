@@ -3,7 +3,7 @@
 use super::Drive;
 use crate::count::count;
 use crate::node::problem::{NAMES_MAX, Problem, Problems, listed, name};
-use crate::runtime::worker::{Pass, Worker};
+use crate::passes::runtime::worker::{Pass, Worker};
 use crate::sync::lock;
 use crate::units::bytes;
 use std::collections::HashMap;

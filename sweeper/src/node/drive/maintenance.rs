@@ -3,10 +3,10 @@
 use super::backup::Backup;
 use super::rolling::Followed;
 use super::{Drive, intent};
-use crate::inputs::pins::PinBoard;
 use crate::node::error::Result;
 use crate::node::ticker::Ticker;
-use crate::schedule::{Schedule, Sweeper};
+use crate::passes::inputs::pins::PinBoard;
+use crate::passes::schedule::{Schedule, Sweeper};
 use crate::sync::lock;
 use std::sync::Arc;
 use std::time::Duration;

@@ -25,8 +25,8 @@ pub(super) use watch::Supervisor;
 
 use super::catalog::Catalog;
 use super::error::{NodeError, Reason, Result};
-use crate::atomic::IntentLog;
-use crate::schedule::Sweeper;
+use crate::node::atomic::IntentLog;
+use crate::passes::schedule::Sweeper;
 use crate::sync::lock;
 use std::any::Any;
 use std::collections::HashMap;
@@ -115,7 +115,7 @@ impl Drive {
         let taken = self.store.snapshot_now(name, actor)?;
         let config = self.store.config();
         if let Err(error) =
-            crate::inputs::audit::save(&config.root, &config.root.join(&taken.done.path), config.audit_bytes)
+            crate::passes::inputs::audit::save(&config.root, &config.root.join(&taken.done.path), config.audit_bytes)
         {
             tracing::warn!(%error, "the snapshot lacks the audit trail");
         }

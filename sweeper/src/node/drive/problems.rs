@@ -2,10 +2,10 @@
 
 use super::Drive;
 use crate::count::count;
-use crate::decide::{LogExplained, WhyHeld, stamp_ahead};
-use crate::inputs::clock::{SharedClock, read_of};
 use crate::node::problem::{Problem, Problems, listed, name};
-use crate::schedule::{Schedule, Sweeper};
+use crate::passes::decide::{LogExplained, WhyHeld, stamp_ahead};
+use crate::passes::inputs::clock::{SharedClock, read_of};
+use crate::passes::schedule::{Schedule, Sweeper};
 use crate::units::{bytes, duration};
 use strandline::policy::{Levels, RETENTION_HOLD};
 use strandline::{LogInfo, ReclaimStatus};
@@ -53,7 +53,7 @@ impl Drive {
             format!("These replicas may differ from their leader, because comparing them needs its master key: {logs}. Reset them, so that they are copied again.")
         }));
         all.add("orphans", self.orphan_warnings(quarantined));
-        all.add("backup", listed(crate::inputs::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
+        all.add("backup", listed(crate::passes::inputs::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
             format!("A backup that was killed has left snapshots, which keep deleted data on the disk: {names}. Run it again with the same destination, or remove them from snapshots/.")
         }));
         if store.policies().stored().levels != Levels::CURRENT {

@@ -2,10 +2,10 @@
 
 use super::Drive;
 use super::lifecycle::Exclusive;
-use crate::decide::{self, RollReason};
-use crate::inputs::clock::{SharedClock, read_of};
 use crate::node::catalog::{Catalog, TopicSettings};
 use crate::node::error::Result;
+use crate::passes::decide::{self, RollReason};
+use crate::passes::inputs::clock::{SharedClock, read_of};
 use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Names what keeps a log's data past its retention limits. No I/O.
 
-use crate::decide::{Fate, LogExplained, State, Stay};
-use crate::inputs::logs::{LEADER_PIN, SUCCESSOR_PIN};
+use crate::passes::decide::{Fate, LogExplained, State, Stay};
+use crate::passes::inputs::logs::{LEADER_PIN, SUCCESSOR_PIN};
 use strandline::LogInfo;
 
 /// Data that is overdue by less than this is not reported.

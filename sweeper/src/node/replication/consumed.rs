@@ -4,7 +4,7 @@
 use super::Replication;
 use super::rules::writes::Stage;
 use super::term::{Progress, Term, Wanted};
-use crate::decide::{Consumed, Holder};
+use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

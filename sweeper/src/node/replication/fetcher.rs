@@ -100,7 +100,7 @@ impl Fetcher {
         let started = Instant::now();
         let awaits_trims = lane.is_none();
         let lane = lane.unwrap_or(0);
-        let first = || Header { leader, replica, session: crate::tiering::random() as u64, sequence: 0 };
+        let first = || Header { leader, replica, session: crate::passes::tiering::random() as u64, sequence: 0 };
         let timeout = LANE_TIMEOUT * (1 << self.late_responses.min(8));
         let is_abandoned =
             |fetch: &Fetch| self.is_current(fetch) && !fetch.has_response && started - fetch.started > timeout;

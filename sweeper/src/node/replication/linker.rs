@@ -4,7 +4,7 @@ use super::confirm::{Confirmation, check_commit};
 use super::rules::writes::{Link, Stage};
 use super::term::Wanted;
 use super::{Replication, Term, changing_role, links};
-use crate::atomic::Addition;
+use crate::node::atomic::Addition;
 use crate::node::drive::{Author, Drive};
 use crate::node::error::Result;
 use crate::node::rows::{Row, batches_of};
@@ -52,7 +52,7 @@ impl Linker {
                 return Ok(None);
             }
         }
-        let write = crate::tiering::random() as u64;
+        let write = crate::passes::tiering::random() as u64;
         let mut all = Vec::new();
         let mut rows = Vec::<(&(usize, Log), Vec<Row>)>::new();
         for (number, member) in self.members.iter().enumerate() {

@@ -114,7 +114,7 @@ pub(super) struct SentPolicy {
     pub slot: Slot,
     /// Rises within a session.
     pub version: u64,
-    pub policy: crate::decide::DeletionPolicy,
+    pub policy: crate::passes::decide::DeletionPolicy,
 }
 
 #[derive(Serialize, Deserialize)]

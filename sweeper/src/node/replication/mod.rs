@@ -53,7 +53,7 @@ pub(super) trait Host: Send + Sync {
     fn find(&self, log: &LogId) -> Result<Option<Log>>;
 
     /// `None` if that is unknown. Does not block.
-    fn policy_of(&self, topic: &strandline::Topic) -> Option<crate::decide::DeletionPolicy>;
+    fn policy_of(&self, topic: &strandline::Topic) -> Option<crate::passes::decide::DeletionPolicy>;
 
     /// Changes whenever a topic's policy may have.
     fn policy_version(&self) -> [u64; 2];

@@ -37,7 +37,7 @@ pub(super) struct Following {
     /// The incarnation of the leader's log, once the leader has responded.
     pub incarnation: Option<u64>,
     /// The leader's policy, after the generation and the version in which it was sent.
-    pub policy: Option<((u64, u64), crate::decide::DeletionPolicy)>,
+    pub policy: Option<((u64, u64), crate::passes::decide::DeletionPolicy)>,
     pub failure: Option<Failure>,
 }
 

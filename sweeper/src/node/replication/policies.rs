@@ -2,8 +2,8 @@
 
 use super::Replication;
 use super::partition::Partition;
-use crate::inputs::node_link::Leadership;
 use crate::node::problem::{Problem, Problems, listed};
+use crate::passes::inputs::node_link::Leadership;
 use crate::sync::lock;
 use crate::topic_text::show;
 use std::collections::BTreeMap;

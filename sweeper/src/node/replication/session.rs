@@ -6,9 +6,9 @@ use super::messages::{Added, Applied, LANES, Refusal, Request, Response, SentPol
 use super::read::{Contents, Read};
 use super::term::{Offer, Progress};
 use super::{Replication, Term, is_reserved_group};
-use crate::decide::DeletionPolicy;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
+use crate::passes::decide::DeletionPolicy;
 use crate::sync::lock;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -165,7 +165,7 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(replica: u64, is_extended: bool) -> Session {
-        let nonce = is_extended.then(|| crate::tiering::random() as u64);
+        let nonce = is_extended.then(|| crate::passes::tiering::random() as u64);
         Session { replica, is_extended, nonce, ..Session::default() }
     }
 

@@ -1,7 +1,7 @@
 //! What a drive's offsets say about retention by consumption.
 
-use crate::decide::{Consumed, Holder};
 use crate::node::drive::Drive;
+use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

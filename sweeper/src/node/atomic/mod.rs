@@ -1,0 +1,240 @@
+//! Atomic writes to several logs, on any shards and drives.
+//!
+//! One thread runs them in rounds. A round reserves its logs, checks the conditions, and stores each drive's parts as a
+//! record in that drive's intent log. It is committed once all its drives have their record, and only then
+//! are the parts appended. After a crash or a failure, recovery completes or abandons it.
+
+mod intents;
+pub mod record;
+mod round;
+mod settle;
+mod votes;
+
+pub use intents::IntentLog;
+
+use crate::sync::lock;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use strandline::outlined;
+use strandline::{AppendError, Batch, Log, Offset, Store};
+
+/// Writes are added to a round until it has this much payload.
+const ROUND_BYTES: usize = 4 << 20;
+/// How often unfinished rounds are retried, and finished ones are trimmed.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The error of a caller's own check.
+pub type CheckError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The offsets of each part.
+pub type WriteResult = Result<Vec<Range<u64>>, WriteError>;
+
+/// What a write's check adds to it, for one round.
+#[derive(Default)]
+pub struct Addition {
+    pub parts: Vec<(usize, Batch)>,
+    /// Learns whether all parts were stored. If not, the logs that may yet get theirs are blocked by then.
+    pub on_end: Option<Box<dyn FnOnce(bool)>>,
+}
+
+/// Gets the offsets that the write would have in each of its logs. `None` returns the write to its caller.
+pub type Check = dyn Fn(&[Range<u64>]) -> Result<Option<Addition>, CheckError> + Send;
+
+pub enum WriteError {
+    /// Its check cannot run yet. It can be submitted again, with a new `done`.
+    NotReady(Box<Write>),
+    /// Nothing was written, and nothing will be.
+    Refused(AppendError),
+    /// The caller's check failed, so nothing was written.
+    Check(CheckError),
+    /// The outcome is unknown. Recovery later applies all of the write or none of it.
+    InDoubt(AppendError),
+}
+
+/// One atomic write. Its other fields name logs by their index in `logs`.
+pub struct Write {
+    pub logs: Vec<Log>,
+    /// From [`Log::prepare_reserved`].
+    pub parts: Vec<(usize, Batch)>,
+    pub expected_ends: Vec<(usize, Offset)>,
+    /// The keys that `check` reads, and those that the parts change. A write that reads a key which its round has
+    /// already changed waits for the next round.
+    pub read_keys: Vec<(usize, Vec<u8>)>,
+    pub changed_keys: Vec<(usize, Vec<u8>)>,
+    /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
+    pub check: Box<Check>,
+    pub done: Box<dyn FnOnce(WriteResult) + Send>,
+    /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
+    pub caller: Weak<()>,
+}
+
+/// A drive, as far as atomic writes need it.
+pub struct Participant {
+    pub number: usize,
+    pub store: Arc<Store>,
+    pub intents: Arc<IntentLog>,
+}
+
+/// The drives of a node.
+pub trait Drives: Send + 'static {
+    fn list(&self) -> Vec<Participant>;
+
+    /// Whether a drive that is not listed will never return.
+    fn is_retired(&self, number: usize) -> bool;
+
+    /// Called after parts were appended on a drive, before their callers get a response.
+    fn note_applied(&self, number: usize);
+}
+
+#[derive(Default)]
+struct Inbox {
+    writes: VecDeque<Write>,
+    /// Whether a drive may have rounds to complete, abandon or trim.
+    is_unsettled: bool,
+    is_waiting: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct Shared {
+    inbox: Mutex<Inbox>,
+    changed: Condvar,
+    /// Held during a round or a recovery.
+    running: Mutex<()>,
+}
+
+/// Runs a node's atomic writes on one thread, which starts on first use.
+#[derive(Default)]
+pub struct Coordinator {
+    shared: Arc<Shared>,
+    /// Stored with the process ID, since a forked child has no such thread.
+    thread: Mutex<Option<(JoinHandle<()>, u32)>>,
+}
+
+impl std::fmt::Debug for Coordinator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Coordinator")
+    }
+}
+
+impl Coordinator {
+    /// Queues a write. Each of its drives must [have an intent log](IntentLog::is_open).
+    pub fn submit(&self, drives: impl Drives, write: Write) -> std::io::Result<()> {
+        self.wake(drives, Some(write))
+    }
+
+    /// Wakes the thread to recover the unfinished rounds of a drive that was just [loaded](IntentLog::load).
+    pub fn recover_soon(&self, drives: impl Drives) -> std::io::Result<()> {
+        self.wake(drives, None)
+    }
+
+    /// Completes or abandons the interrupted rounds that can be decided now, and leaves the rest to the thread.
+    pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
+        let running = lock(&self.shared.running);
+        let is_settled = settle::settle(&drives);
+        drop(running);
+        if is_settled { Ok(()) } else { self.recover_soon(drives) }
+    }
+
+    /// Waits for the running round, and recovers the interrupted ones that can be decided. No round starts until the
+    /// guard is dropped.
+    pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, ()> {
+        let running = lock(&self.shared.running);
+        settle::settle(drives);
+        running
+    }
+
+    /// Fails the queued writes, and waits for the thread.
+    pub fn close(&self) {
+        let thread = lock(&self.thread).take();
+        if thread.as_ref().is_some_and(|(_, process)| *process != std::process::id()) {
+            return std::mem::forget(thread);
+        }
+        lock(&self.shared.inbox).is_closed = true;
+        self.shared.changed.notify_one();
+        // A caller's waker may drop the last handle of the node.
+        if let Some((thread, _)) = thread.filter(|(thread, _)| thread.thread().id() != std::thread::current().id()) {
+            _ = thread.join();
+        }
+    }
+
+    fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
+        let mut thread = lock(&self.thread);
+        let mut inbox = lock(&self.shared.inbox);
+        if inbox.is_closed {
+            drop((thread, inbox));
+            write.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
+            return Ok(());
+        }
+        if thread.is_none() {
+            let shared = self.shared.clone();
+            let started = outlined::spawn("strandline-atomic", Box::new(move || shared.run(&drives)))?;
+            *thread = Some((started, std::process::id()));
+        }
+        if inbox.writes.len() == inbox.writes.capacity() {
+            inbox.writes.retain(|write| write.caller.strong_count() > 0);
+        }
+        inbox.writes.extend(write);
+        inbox.is_unsettled = true;
+        if std::mem::take(&mut inbox.is_waiting) {
+            drop(inbox);
+            self.shared.changed.notify_one();
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    fn run(&self, drives: &impl Drives) {
+        let mut id = crate::passes::tiering::random();
+        let mut settle_at = Instant::now();
+        while let Some(writes) = self.next_writes(settle_at) {
+            let _running = lock(&self.running);
+            if Instant::now() >= settle_at {
+                lock(&self.inbox).is_unsettled = !writes.is_empty();
+                let is_settled = settle::settle(drives);
+                lock(&self.inbox).is_unsettled |= !is_settled;
+                settle_at = Instant::now() + SETTLE_INTERVAL;
+            }
+            if !writes.is_empty() {
+                id = id.wrapping_add(1);
+                let postponed = round::run(id, writes, drives);
+                let mut inbox = lock(&self.inbox);
+                postponed.into_iter().rev().for_each(|write| inbox.writes.push_front(write));
+            }
+        }
+        let queued = std::mem::take(&mut lock(&self.inbox).writes);
+        queued.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
+        let _running = lock(&self.running);
+        settle::settle(drives);
+    }
+
+    /// Waits for the writes of the next round. The list is empty if only recovery is due. Returns `None` once closed.
+    fn next_writes(&self, settle_at: Instant) -> Option<Vec<Write>> {
+        let mut inbox = lock(&self.inbox);
+        while inbox.writes.is_empty() && !inbox.is_closed && !(inbox.is_unsettled && Instant::now() >= settle_at) {
+            inbox.is_waiting = true;
+            inbox = if inbox.is_unsettled {
+                let timeout = settle_at.saturating_duration_since(Instant::now());
+                self.changed.wait_timeout(inbox, timeout).unwrap_or_else(PoisonError::into_inner).0
+            } else {
+                self.changed.wait(inbox).unwrap_or_else(PoisonError::into_inner)
+            };
+        }
+        inbox.is_waiting = false;
+        let mut writes = Vec::new();
+        let mut bytes = 0;
+        while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
+            bytes += write.parts.iter().map(|(_, batch)| batch.payload().len()).sum::<usize>();
+            writes.push(write);
+        }
+        if inbox.is_closed {
+            inbox.writes.extend(writes);
+            return None;
+        }
+        Some(writes)
+    }
+}

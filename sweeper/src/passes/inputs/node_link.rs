@@ -1,0 +1,82 @@
+//! What only a store's node knows: how far the groups have read its queues, and which partitions it leads.
+
+use crate::passes::decide::Consumed;
+use crate::sync::lock;
+use futures_channel::oneshot;
+use futures_util::future::{FutureExt, Shared};
+use std::sync::{Arc, Mutex, Weak};
+use strandline::{LogId, Store};
+
+/// What logs are read for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A pass that deletes, at this time. It may wait briefly for replicas.
+    Pass(u64),
+    Report,
+    /// Like a report, but a partition that last led is taken to lead again.
+    Preview,
+}
+
+/// Whether this node's policy may delete from a partition that has a role.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Leadership {
+    Leads,
+    /// Its leader moves its start, and has the same policy, so it may compact.
+    Follows,
+    /// The leader may be another node, with another policy.
+    #[default]
+    Unknown,
+}
+
+pub(crate) trait NodeState: Send + Sync {
+    /// One result for each of a store's `logs`, which are in order.
+    fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed>;
+
+    fn leadership(&self, store: &Store, log: &LogId) -> Leadership;
+}
+
+/// A pass holds this from before it reads the offsets until it has acted on them.
+pub(crate) type PassGuard = oneshot::Sender<()>;
+
+/// Kept by the store.
+#[derive(Default)]
+pub(crate) struct NodeLink {
+    node: Mutex<Option<Weak<dyn NodeState>>>,
+    passes: Mutex<Vec<Shared<oneshot::Receiver<()>>>>,
+}
+
+impl NodeLink {
+    pub fn of(store: &Store) -> Arc<NodeLink> {
+        store.consumer_link()
+    }
+
+    pub fn attach(&self, node: Weak<dyn NodeState>) {
+        *lock(&self.node) = Some(node);
+    }
+
+    pub fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed> {
+        let node = lock(&self.node).as_ref().and_then(Weak::upgrade);
+        node.map_or_else(|| vec![Consumed::default(); logs.len()], |node| node.consumed(store, logs, purpose))
+    }
+
+    pub fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
+        let node = lock(&self.node).as_ref().and_then(Weak::upgrade);
+        node.map(|node| node.leadership(store, log)).unwrap_or_default()
+    }
+
+    pub fn begin_pass(&self) -> PassGuard {
+        let (guard, ended) = oneshot::channel();
+        let mut passes = lock(&self.passes);
+        passes.retain(|pass| pass.clone().now_or_never().is_none());
+        passes.push(ended.shared());
+        guard
+    }
+
+    /// Waits for the passes that may not have seen a commit.
+    pub async fn await_passes(&self) {
+        let passes = lock(&self.passes).clone();
+        for pass in passes {
+            let _ended = pass.await;
+        }
+    }
+}
