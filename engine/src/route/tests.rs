@@ -3,6 +3,8 @@
 use super::model::{Drive, KIB, MIB, Model, Workload, candidate};
 use super::{Candidate, Plan, Routing, ShardTime, Traffic, WINDOW_NS};
 use crate::config::WriteRoute;
+use std::cell::RefCell;
+use std::collections::HashMap;
 
 const SEEDS: std::ops::Range<u64> = 0..20;
 
@@ -43,15 +45,23 @@ fn assert_p99(model: &mut Model, limit_ms: f64) {
     assert!(outcome.p99_ms <= limit_ms, "{outcome:?} with {:?}", model.plan);
 }
 
-/// Compares the minute that follows `settling` seconds with the best prescribed route.
-#[track_caller]
-fn assert_best_rate(model: &mut Model, settling: f64, drive: Drive, load: Workload) {
+/// The rate of the best prescribed route.
+fn best_fixed_rate(drive: Drive, load: Workload) -> f64 {
     let mut best = 0.0_f64;
     for route in [WriteRoute::Journal, WriteRoute::Direct, WriteRoute::Spill] {
         let mut fixed = started(0, route, drive);
         fixed.run(3.0, drive, load).outcome();
         best = best.max(fixed.run(5.0, drive, load).outcome().rate);
     }
+    best
+}
+
+/// Compares the minute that follows `settling` seconds with the best prescribed route.
+#[track_caller]
+fn assert_best_rate(model: &mut Model, settling: f64, drive: Drive, load: Workload) {
+    thread_local!(static BEST_RATES: RefCell<HashMap<String, f64>> = RefCell::default());
+    let case = format!("{drive:?} {load:?}");
+    let best = BEST_RATES.with_borrow_mut(|rates| *rates.entry(case).or_insert_with(|| best_fixed_rate(drive, load)));
     model.run(settling, drive, load).outcome();
     let share = model.run(60.0, drive, load).outcome().rate / best;
     assert!(share >= 0.95, "{share:.2} of the best route for {load:?} on {drive:?}, with {:?}", model.plan);
