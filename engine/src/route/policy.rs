@@ -119,10 +119,11 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     let debt = if awake_share < 0.5 { debt } else { 0.0 };
     // A direct write costs more CPU time than the journal, unless it combines several small appends.
     let lacks_cpu = policy.awake_share >= CPU_BOUND_SHARE && window.appended_bytes >= window.appends * BLOCK as u64 / 2;
-    if was_journals_turn {
+    if !was_journals_turn {
+        policy.direct_share = policy.next_share(load, diverted, debt, lacks_cpu).clamp(0.0, 1.0);
+    } else if !policy.comparison.is_journals_turn() {
+        // The journal has lasted its whole turn.
         policy.direct_share = 0.0;
-        return policy;
     }
-    policy.direct_share = policy.next_share(load, diverted, debt, lacks_cpu).clamp(0.0, 1.0);
     policy
 }

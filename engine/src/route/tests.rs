@@ -198,8 +198,8 @@ fn a_drive_with_a_write_cache_returns_to_the_journal_once_that_carries_the_load(
         for _ in 0..3 {
             model.run(3.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)).outcome();
             assert_p99(model.run(5.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)), 30.0);
-            model.run(2.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome();
-            assert_eq!(model.run(5.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome().direct_share, 0.0);
+            model.run(3.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome();
+            assert!(model.run(5.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome().direct_share < 0.001);
         }
     }
 }
@@ -213,6 +213,29 @@ fn a_stall_does_not_leave_a_drive_with_a_write_cache_on_direct_writes() {
             model.run(seconds, slowed(QUICK_FLUSH, factor), load).run(4.0, QUICK_FLUSH, load).outcome();
             let outcome = model.run(5.0, QUICK_FLUSH, load).outcome();
             assert!(outcome.direct_share < 0.01, "{outcome:?} after a stall of {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn bursts_keep_direct_writes_on_a_drive_with_a_write_cache() {
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
+        for burst in 0..12 {
+            model.run(0.7, QUICK_FLUSH, percent(1, QUICK_FLUSH)).outcome();
+            let outcome = model.run(0.7, QUICK_FLUSH, percent(68, QUICK_FLUSH)).outcome();
+            assert!(burst < 4 || outcome.direct_share > 0.8, "{outcome:?} in burst {burst}");
+        }
+    }
+}
+
+#[test]
+fn a_load_that_needs_direct_writes_soon_gets_no_more_turns() {
+    for seed in SEEDS {
+        let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
+        model.run(5.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)).outcome();
+        for _ in 0..150 {
+            assert!(model.run(0.1, QUICK_FLUSH, percent(60, QUICK_FLUSH)).outcome().direct_share > 0.3);
         }
     }
 }

@@ -75,7 +75,7 @@ pub async fn write<D: Disk>(
     let (bytes, footer) = encode(index, footer);
     for (number, piece) in bytes.chunks(PIECE_BYTES).enumerate() {
         let buffer = transfer::buffer_of(disk, piece).await;
-        // Durable before the footer. A footer without its index would only cost a rebuild.
+        // If `durable`, it precedes the footer. A footer without its index would only cost a rebuild.
         transfer::write(disk, file, buffer, footer.index_at.plus(number * PIECE_BYTES), durable).await.1?;
     }
     let buffer = transfer::buffer_of(disk, &footer.encode()).await;
