@@ -82,7 +82,7 @@ impl Node {
         let drive = self.controller.drives().iter().find(|drive| drive.store.owns(log)).cloned();
         let drive = drive.ok_or_else(|| match log.is_available() {
             true => Reason::NoSuchTopic
-                .because(format!("no topic of this store has this handle's partition {}: open it again", log.id())),
+                .because(format!("no topic matches: partition {} is not of this store; open it again", log.id())),
             false => Reason::DriveOffline.because(format!("the drive of partition {} is offline", log.id())),
         })?;
         if !drive.store.is_available() {
