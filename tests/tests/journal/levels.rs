@@ -53,6 +53,8 @@ fn a_durable_append_behind_plain_frames_survives_a_crash_at_any_turn() {
 fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
     for (verb, path) in [(OperationKind::Sync, RING), (OperationKind::DurableWrite, "manifest")] {
         let mut sim = busy();
+        // Just after a commit, the edit would wait for its flush slot.
+        sim.world.let_pass(1);
         inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
         let append = send_at(&mut sim, 0, Level::Written);
         let _edit = (verb != OperationKind::Sync).then(|| sim.logs[1].fence(None));

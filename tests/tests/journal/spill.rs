@@ -211,7 +211,7 @@ fn without_space_for_the_file_or_with_erasure_nothing_is_spilled() {
 fn a_failed_write_back_keeps_its_spilled_records_while_other_logs_go_on() {
     for what in WRITE_BACK_FAULTS {
         let mut sim = spilled();
-        inject(&sim.world, OperationKind::DurableWrite, SEGMENT, what, Times::Once);
+        inject(&sim.world, OperationKind::Sync, SEGMENT, what, Times::Once);
         sim.write_back(0);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.commit(&LOGS[1..], 90); // More than the spill file holds.

@@ -209,13 +209,7 @@ fn a_full_segment_is_sealed_with_one_write_that_may_fail_or_be_torn() {
     sim.write_back(0);
     sim.advance_secs(1);
     sim.crash_points = Some(Vec::new());
-    inject(
-        &sim.world,
-        OperationKind::DurableWrite,
-        SEGMENT,
-        FaultEffect::Errno(strandline_disk::Errno::NOSPC),
-        Times::Once,
-    );
+    inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Errno(strandline_disk::Errno::NOSPC), Times::Once);
     sim.wait(sim.logs[0].seal()).expect_err("a full disk");
     sim.world.keep_trace(true);
     sim.wait(sim.logs[0].seal()).expect("a seal");
@@ -264,4 +258,23 @@ fn a_log_that_was_never_read_keeps_only_its_last_direct_writes() {
         sim.check().expect("the records");
     }
     assert!(sim.logs[0].read(Offset(39), 1).try_take().is_some(), "the first read keeps what was cached before");
+}
+
+#[test]
+fn a_seal_is_written_again_if_another_flush_fails_before_its_own() {
+    let mut sim = Sim::new(large_journal(Config { segment_bytes: 128 << 10, ..config() }), 2);
+    (0..7).for_each(|_| sim.append(0, 15_000).expect("an append"));
+    sim.commit(&[1], 1);
+    sim.write_back(0);
+    sim.write_back(1);
+    sim.advance_secs(1);
+    sim.world.keep_trace(true);
+    inject(&sim.world, OperationKind::Sync, SEGMENT, FaultEffect::Delay(200), Times::Once);
+    let seal = sim.logs[0].seal();
+    sim.until("the seal's sync has begun", |sim| sim.world.faults_fired() > 0);
+    inject(&sim.world, OperationKind::Sync, "t1-r0-s0/", FaultEffect::FailedSyncDropsDevice, Times::Once);
+    sim.wait(sim.logs[1].seal()).expect_err("a failed flush");
+    sim.wait(seal).expect("a seal");
+    assert!(traced(&sim.world, &["start", "Write", SEGMENT]) > 1);
+    sim.reopen(sim.power_cut()).check().expect("all records");
 }

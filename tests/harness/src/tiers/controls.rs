@@ -162,6 +162,8 @@ const STAYS: &[&str] = &["a log that was made stays"];
 const FILES: &[&str] = &["files on disk are those of the manifest and reported strays"];
 const CHANGES: &[&str] = &["a change that was answered stays, and one that was not is whole or absent"];
 const DROPPED: &[&str] = &["what recovery dropped never returns"];
+/// Unsynced bytes that are lost below later batches show as either.
+const HOLE: &[&str] = &[READABLE[0], DROPPED[0]];
 const UNCUT: &[&str] = &["nothing is cut off below what is proven to be durable"];
 
 /// The violations that count as data loss on a real file system. An acknowledged record is lost whether the store
@@ -222,7 +224,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
         engine(Sabotage::ReleaseBeforeSwap, By::PowerCuts { cuts: 200, mode: None }, LOST),
         engine(Sabotage::SkipFlush, By::FaultsBelow { cases: 40 }, LOST),
         engine(Sabotage::AnswerBeforeCompletion, By::FaultsBelow { cases: 40 }, LOST),
-        engine(Sabotage::TrustPageCache, By::Histories, READABLE),
+        engine(Sabotage::TrustPageCache, By::Histories, HOLE),
         engine(Sabotage::TruncateOnBadChecksum, By::Damage, UNCUT),
         engine(Sabotage::RecordBeforeEdit, By::Script(scripts::rolls), READABLE),
         engine(Sabotage::KeepDeadTail, By::Script(scripts::two_bursts), DROPPED),
