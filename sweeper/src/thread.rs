@@ -20,6 +20,10 @@ impl Thread {
         let handle = Some(outlined::spawn(name, Box::new(run))?);
         Ok(Thread { handle, process: std::process::id() })
     }
+
+    pub(crate) fn is_of_parent_process(&self) -> bool {
+        std::process::id() != self.process
+    }
 }
 
 impl Drop for Thread {
@@ -29,7 +33,7 @@ impl Drop for Thread {
             // A waker that the thread has called has dropped the last handle of its owner.
             return;
         }
-        if std::process::id() == self.process {
+        if !self.is_of_parent_process() {
             // The panic hook has already reported any panic.
             let _ = handle.join();
         } else {

@@ -93,7 +93,9 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
         "sweeper/src",
         &["node"],
         &[
-            &["atomic", "catalog", "error", "layout", "problem", "root", "ticker"],
+            &["clock"],
+            &["background"],
+            &["atomic", "catalog", "error", "layout", "problem", "root"],
             &["materialized", "rows", "topic"],
             &["drive"],
             &["replication"],
@@ -321,6 +323,20 @@ fn no_assertion_is_turned_off_by_the_test_profile() {
             "{}: use assert!, or strandline_disk::DEBUG_CHECKS",
             source.path
         );
+    }
+}
+
+#[test]
+fn the_node_has_one_clock_and_one_supervisor() {
+    let owners = [
+        ("clock.rs", ["Instant::now", "SystemTime::now", "thread::sleep"]),
+        ("background.rs", ["Thread::start", "thread::spawn", "outlined::spawn"]),
+    ];
+    for source in sources("sweeper/src/node") {
+        let code = source.code();
+        for (_, calls) in owners.iter().filter(|(owner, _)| !source.path.ends_with(owner)) {
+            assert_eq!(calls.iter().find(|call| code.contains(**call)), None, "{}", source.path);
+        }
     }
 }
 

@@ -25,16 +25,26 @@ impl HostClock {
     /// Reads both clocks.
     #[must_use]
     pub fn now(&self) -> Now {
-        let wall = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
+        let wall = read(libc::CLOCK_REALTIME);
         let wall_ms = wall.tv_sec as u64 * 1_000 + wall.tv_nsec as u64 / 1_000_000;
         let ahead_ms = self.ahead_ms.as_ref().map_or(0, |ahead_ms| ahead_ms.load(Ordering::Relaxed));
         Now { wall_ms: wall_ms.saturating_add_signed(ahead_ms), boot_ns: boot_ns() }
     }
 }
 
+/// Goes through libc, as `Instant` does, so that a simulation replaces all clocks of a process in one place.
+fn read(clock: libc::clockid_t) -> libc::timespec {
+    // SAFETY: all zeros are a valid `timespec`, and the call writes only to it.
+    unsafe {
+        let mut time = std::mem::zeroed();
+        libc::clock_gettime(clock, &raw mut time);
+        time
+    }
+}
+
 /// Nanoseconds since boot, suspended time included.
 pub(crate) fn boot_ns() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = read(libc::CLOCK_BOOTTIME);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 

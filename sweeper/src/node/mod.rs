@@ -6,7 +6,9 @@
 mod api;
 #[doc(hidden)]
 pub mod atomic;
+mod background;
 mod catalog;
+mod clock;
 mod controller;
 mod drive;
 mod error;
@@ -17,7 +19,6 @@ mod problem;
 mod replication;
 mod root;
 mod rows;
-mod ticker;
 mod topic;
 
 #[doc(hidden)]

@@ -1,9 +1,10 @@
 //! The one list of problems behind the log, `doctor`, `/warnings`, `/health` and the dashboard.
 
 use super::Node;
+use crate::node::background::Worker;
+use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::node::problem::{Problem, Problems};
-use crate::node::ticker::Ticker;
 use crate::passes::decide::LogExplained;
 use crate::passes::schedule::Schedule;
 use crate::sync::lock;
@@ -81,35 +82,56 @@ impl Node {
         all.0.extend(self.controller.warnings());
         all.0
     }
+}
 
-    /// Starts the thread that logs problems and uploads the drive layout and erases retired drives in the bucket.
-    pub(super) fn monitor(self) -> std::io::Result<Ticker> {
-        Ticker::start("strandline-node", TICK, move |ticks| {
-            // The codes of the problems that have been logged and persist.
-            let mut failures = BTreeSet::new();
-            let mut others = BTreeSet::new();
-            let mut held = Vec::new();
-            let mut next_check = Instant::now();
-            for tick in ticks {
-                let started = Instant::now();
-                if started >= next_check {
-                    held = [self.queue_problems(), self.replication().policy_problems()].concat();
-                    next_check = started + (started.elapsed() * 100).clamp(HOLD_CHECK_MIN, HOLD_CHECK_MAX);
-                }
-                self.register_assigned();
-                self.replication().expire_holds();
-                self.controller.check_saved_layout();
-                log_changes(&mut failures, [self.failures(), self.controller.warnings(), held.clone()].concat());
-                if tick.is_multiple_of(LISTING_TICKS) {
-                    log_changes(
-                        &mut others,
-                        self.problems().into_iter().filter(|own| !failures.contains(own.code)).collect(),
-                    );
-                }
-                self.controller.upload_layout();
-                self.controller.erase_retired();
-            }
-        })
+/// Logs problems, registers assigned groups, uploads the drive layout and erases retired drives in the bucket.
+pub(super) struct Monitor {
+    node: Node,
+    ticks: u64,
+    /// The codes of the problems that have been logged and persist.
+    failures: BTreeSet<&'static str>,
+    others: BTreeSet<&'static str>,
+    /// The problems of queues and of replicas' policies, and when they are checked again.
+    held: Vec<Problem>,
+    next_check: Instant,
+}
+
+impl Monitor {
+    pub fn new(node: Node) -> Monitor {
+        Monitor {
+            node,
+            ticks: 0,
+            failures: BTreeSet::new(),
+            others: BTreeSet::new(),
+            held: Vec::new(),
+            next_check: clock::now(),
+        }
+    }
+}
+
+impl Worker for Monitor {
+    const NAME: &'static str = "strandline-node";
+    const FIRST_PAUSE: Duration = TICK;
+
+    fn step(&mut self, now: Instant) -> Option<Duration> {
+        let node = &self.node;
+        self.ticks += 1;
+        if now >= self.next_check {
+            self.held = [node.queue_problems(), node.replication().policy_problems()].concat();
+            self.next_check = now + (clock::since(now) * 100).clamp(HOLD_CHECK_MIN, HOLD_CHECK_MAX);
+        }
+        node.register_assigned();
+        node.replication().expire_holds();
+        node.controller.check_saved_layout();
+        log_changes(&mut self.failures, [node.failures(), node.controller.warnings(), self.held.clone()].concat());
+        if self.ticks.is_multiple_of(LISTING_TICKS) {
+            let mut others = node.problems();
+            others.retain(|problem| !self.failures.contains(problem.code));
+            log_changes(&mut self.others, others);
+        }
+        node.controller.upload_layout();
+        node.controller.erase_retired();
+        Some(TICK)
     }
 }
 

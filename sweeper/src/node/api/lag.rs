@@ -2,6 +2,7 @@
 
 use super::{GroupOffset, Node};
 use crate::count::count;
+use crate::node::clock;
 use crate::node::problem::{listed, name};
 use crate::passes::series;
 use crate::sync::lock;
@@ -45,7 +46,7 @@ impl Node {
         let more = start.saturating_sub(offset.max(counted_to));
         expired.total += more;
         let loss =
-            Loss { log: log.clone(), offsets: before + more, counted_to: start.max(counted_to), seen: Instant::now() };
+            Loss { log: log.clone(), offsets: before + more, counted_to: start.max(counted_to), seen: clock::now() };
         expired.recent.insert(key, loss);
     }
 
@@ -57,7 +58,7 @@ impl Node {
         let Expired { recent, starts, .. } = &mut *lock(&self.common.expired);
         let exists =
             |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
-        recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
+        recent.retain(|(group, _), loss| loss.log.is_open() && clock::since(loss.seen) < WARNING_TIME && exists(group));
         starts.retain(|(group, _), start| start.log.is_open() && exists(group));
     }
 

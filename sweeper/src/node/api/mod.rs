@@ -22,10 +22,10 @@ pub use offsets::GroupOffset;
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
 
+use super::background::Background;
 use super::controller::{self, Owner, Sweeping};
 use super::drive::Drive;
 use super::error::Result;
-use super::ticker::Ticker;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::{Schedule, Sweeper};
 use crate::sync::lock;
@@ -68,7 +68,7 @@ struct Common {
 /// Stops the background work when it is dropped.
 #[derive(Debug)]
 struct Running {
-    thread: Option<Ticker>,
+    thread: Option<Background>,
     controller: Arc<Owner>,
 }
 
@@ -130,7 +130,7 @@ impl Node {
         self.running = known.upgrade();
         if self.running.is_none() {
             let running = Arc::new(Running {
-                thread: Some(self.without_workers().monitor()?),
+                thread: Some(Background::spawn(health::Monitor::new(self.without_workers()))?),
                 controller: self.controller.clone(),
             });
             *known = Arc::downgrade(&running);

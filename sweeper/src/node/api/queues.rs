@@ -1,14 +1,14 @@
 //! Registers consumer groups, and orders their commits with retention by consumption.
 
 use super::{AtomicChanges, Node};
+use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::Confirmation;
 use crate::node::topic::check_leader;
 use crate::passes::inputs::node_link::NodeLink;
 use crate::sync::lock;
 use futures_util::future::join_all;
-use std::time::{Duration, Instant};
-use strandline::pending::block_until;
+use std::time::Duration;
 use strandline::{Log, Topic};
 
 /// The offset of a group that has read nothing, as in Kafka.
@@ -108,7 +108,7 @@ impl Node {
             if entry.partitions.values().all(|log| self.committed(&group, log.id()).is_none()) {
                 let registration = self.register_assignment(&group, entry.partitions.values().cloned().collect());
                 // The next call repeats what fails or takes long.
-                if block_until(registration, Some(Instant::now() + Duration::from_secs(1))).is_none() {
+                if clock::block_for(registration, Duration::from_secs(1)).is_none() {
                     return;
                 }
             }

@@ -1,6 +1,7 @@
 //! Roles, fetches and the state of replication.
 
 use super::Node;
+use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::{Promotion, Replication, ReplicationStatus};
 use crate::node::topic::audit_event;
@@ -8,7 +9,7 @@ use crate::passes::series;
 use crate::topic_text::{label, read_bytes};
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::audit::AuditRecord;
 use strandline::outlined;
 use strandline::pending::block_on;
@@ -21,7 +22,7 @@ impl Node {
     /// Every partition that has a role: first those in trouble, and then those whose replicas lag most.
     pub fn replication_status(&self) -> Result<Vec<ReplicationStatus>> {
         let catalog = self.catalog()?;
-        let now = Instant::now();
+        let now = clock::now();
         let logs = catalog.topics().flat_map(|(_, entry)| entry.partitions.values());
         let mut all = Vec::from_iter(logs.filter_map(|log| self.replication().status(log, now)));
         outlined::sort_by_key(&mut all, |status| {

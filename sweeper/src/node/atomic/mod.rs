@@ -12,13 +12,13 @@ mod votes;
 
 pub use intents::IntentLog;
 
+use crate::node::background::{Background, Worker};
+use crate::node::clock;
 use crate::sync::lock;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
-use strandline::outlined;
 use strandline::{AppendError, Batch, Log, Offset, Store};
 
 /// Writes are added to a round until it has this much payload.
@@ -94,14 +94,12 @@ struct Inbox {
     writes: VecDeque<Write>,
     /// Whether a drive may have rounds to complete, abandon or trim.
     is_unsettled: bool,
-    is_waiting: bool,
-    is_closed: bool,
 }
 
 #[derive(Default)]
 struct Shared {
     inbox: Mutex<Inbox>,
-    changed: Condvar,
+
     /// Held during a round or a recovery.
     running: Mutex<()>,
 }
@@ -110,8 +108,7 @@ struct Shared {
 #[derive(Default)]
 pub struct Coordinator {
     shared: Arc<Shared>,
-    /// Stored with the process ID, since a forked child has no such thread.
-    thread: Mutex<Option<(JoinHandle<()>, u32)>>,
+    background: Background,
 }
 
 impl std::fmt::Debug for Coordinator {
@@ -149,92 +146,91 @@ impl Coordinator {
 
     /// Fails the queued writes, and waits for the thread.
     pub fn close(&self) {
-        let thread = lock(&self.thread).take();
-        if thread.as_ref().is_some_and(|(_, process)| *process != std::process::id()) {
-            return std::mem::forget(thread);
-        }
-        lock(&self.shared.inbox).is_closed = true;
-        self.shared.changed.notify_one();
-        // A caller's waker may drop the last handle of the node.
-        if let Some((thread, _)) = thread.filter(|(thread, _)| thread.thread().id() != std::thread::current().id()) {
-            _ = thread.join();
-        }
+        self.background.stop();
     }
 
     fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
-        let mut thread = lock(&self.thread);
+        self.background.start(|| Rounds {
+            shared: self.shared.clone(),
+            drives,
+            id: crate::passes::tiering::random(),
+            settle_at: clock::now(),
+        })?;
         let mut inbox = lock(&self.shared.inbox);
-        if inbox.is_closed {
-            drop((thread, inbox));
-            write.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
-            return Ok(());
-        }
-        if thread.is_none() {
-            let shared = self.shared.clone();
-            let started = outlined::spawn("strandline-atomic", Box::new(move || shared.run(&drives)))?;
-            *thread = Some((started, std::process::id()));
-        }
         if inbox.writes.len() == inbox.writes.capacity() {
             inbox.writes.retain(|write| write.caller.strong_count() > 0);
         }
         inbox.writes.extend(write);
         inbox.is_unsettled = true;
-        if std::mem::take(&mut inbox.is_waiting) {
-            drop(inbox);
-            self.shared.changed.notify_one();
+        drop(inbox);
+        self.background.wake();
+        if self.background.is_stopped() {
+            self.shared.refuse_queued();
         }
         Ok(())
     }
 }
 
 impl Shared {
-    fn run(&self, drives: &impl Drives) {
-        let mut id = crate::passes::tiering::random();
-        let mut settle_at = Instant::now();
-        while let Some(writes) = self.next_writes(settle_at) {
-            let _running = lock(&self.running);
-            if Instant::now() >= settle_at {
-                lock(&self.inbox).is_unsettled = !writes.is_empty();
-                let is_settled = settle::settle(drives);
-                lock(&self.inbox).is_unsettled |= !is_settled;
-                settle_at = Instant::now() + SETTLE_INTERVAL;
-            }
-            if !writes.is_empty() {
-                id = id.wrapping_add(1);
-                let postponed = round::run(id, writes, drives);
-                let mut inbox = lock(&self.inbox);
-                postponed.into_iter().rev().for_each(|write| inbox.writes.push_front(write));
-            }
-        }
-        let queued = std::mem::take(&mut lock(&self.inbox).writes);
-        queued.into_iter().for_each(|write| (write.done)(Err(WriteError::Refused(AppendError::Closed))));
-        let _running = lock(&self.running);
-        settle::settle(drives);
-    }
-
-    /// Waits for the writes of the next round. The list is empty if only recovery is due. Returns `None` once closed.
-    fn next_writes(&self, settle_at: Instant) -> Option<Vec<Write>> {
+    /// Takes the writes of the next round.
+    fn next_writes(&self) -> Vec<Write> {
         let mut inbox = lock(&self.inbox);
-        while inbox.writes.is_empty() && !inbox.is_closed && !(inbox.is_unsettled && Instant::now() >= settle_at) {
-            inbox.is_waiting = true;
-            inbox = if inbox.is_unsettled {
-                let timeout = settle_at.saturating_duration_since(Instant::now());
-                self.changed.wait_timeout(inbox, timeout).unwrap_or_else(PoisonError::into_inner).0
-            } else {
-                self.changed.wait(inbox).unwrap_or_else(PoisonError::into_inner)
-            };
-        }
-        inbox.is_waiting = false;
         let mut writes = Vec::new();
         let mut bytes = 0;
         while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
             bytes += write.parts.iter().map(|(_, batch)| batch.payload().len()).sum::<usize>();
             writes.push(write);
         }
-        if inbox.is_closed {
-            inbox.writes.extend(writes);
-            return None;
+        writes
+    }
+
+    fn refuse_queued(&self) {
+        let queued = std::mem::take(&mut lock(&self.inbox).writes);
+        for write in queued {
+            (write.done)(Err(WriteError::Refused(AppendError::Closed)));
         }
-        Some(writes)
+    }
+}
+
+/// Runs one round in each step, after the recovery of earlier ones if that is due.
+struct Rounds<D> {
+    shared: Arc<Shared>,
+    drives: D,
+    id: record::RoundId,
+    settle_at: Instant,
+}
+
+impl<D: Drives> Worker for Rounds<D> {
+    const NAME: &'static str = "strandline-atomic";
+    // A later step would trim the record of a round whose parts are not all stored.
+    const SURVIVES_PANICS: bool = false;
+
+    fn step(&mut self, now: Instant) -> Option<Duration> {
+        let Shared { inbox, running } = &*self.shared;
+        let _running = lock(running);
+        if now >= self.settle_at {
+            lock(inbox).is_unsettled = false;
+            let is_settled = settle::settle(&self.drives);
+            lock(inbox).is_unsettled |= !is_settled;
+            self.settle_at = clock::now() + SETTLE_INTERVAL;
+        }
+        let writes = self.shared.next_writes();
+        if writes.is_empty() {
+            return lock(inbox).is_unsettled.then(|| self.settle_at - now);
+        }
+        self.id = self.id.wrapping_add(1);
+        let postponed = round::run(self.id, writes, &self.drives);
+        let mut inbox = lock(inbox);
+        inbox.is_unsettled = true;
+        for write in postponed.into_iter().rev() {
+            inbox.writes.push_front(write);
+        }
+        Some(Duration::ZERO)
+    }
+
+    fn finish(&mut self) {
+        self.shared.refuse_queued();
+        let _running = lock(&self.shared.running);
+        settle::settle(&self.drives);
     }
 }

@@ -1,5 +1,6 @@
 //! Copies the audit records of each drive to all drives, so that they survive the loss of any.
 
+use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::passes::inputs::audit::{self, Content, Files, KINDS, Line, Trail};
@@ -74,7 +75,7 @@ impl Mirror {
                     tracing::warn!(%error, "cannot copy audit records to {}; retrying", drive.name());
                 }
                 progress.has_trail = result.is_ok();
-                progress.failed_at = result.is_err().then(Instant::now);
+                progress.failed_at = result.is_err().then(clock::now);
             }
             self.drives.insert(drive.number, progress);
         }
@@ -116,7 +117,7 @@ fn read(drive: &Drive, files: Files, mut progress: Progress) -> Result<Reading> 
         progress.seq = last;
     }
     let mut copy = None;
-    if !progress.has_trail && progress.failed_at.is_none_or(|at| at.elapsed() >= RETRY) {
+    if !progress.has_trail && progress.failed_at.is_none_or(|at| clock::since(at) >= RETRY) {
         copy = Some(Content::read(root, files.copy)?.lines().flatten().collect());
     }
     Ok(Reading { progress, new, copy })

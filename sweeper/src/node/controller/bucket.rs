@@ -1,14 +1,14 @@
 //! The node's bucket: a prefix for each drive, so that it can be restored alone, and a copy of the drive layout.
 
 use super::{Controller, SavedLayout, files};
+use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::passes::tiering::{below, erase_prefix, owner_of, owns_prefix};
 use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-use strandline::pending::block_until;
+use std::time::Duration;
 use strandline::remote::{Bucket, Condition, RemoteErrorKind};
 
 /// How long one attempt may take. Closing waits for it.
@@ -53,9 +53,7 @@ impl Controller {
             let put = bucket.put(SavedLayout::FILE, text.into_bytes().into(), Condition::Always).await;
             put.inspect_err(|error| tracing::debug!(%error, "cannot upload the layout; retrying")).ok()
         };
-        if self.uploads.uploaded.load(SeqCst) != revision
-            && block_until(upload, Some(Instant::now() + WAIT)).flatten().is_some()
-        {
+        if self.uploads.uploaded.load(SeqCst) != revision && clock::block_for(upload, WAIT).flatten().is_some() {
             self.uploads.uploaded.store(revision, SeqCst);
         }
     }
@@ -77,6 +75,6 @@ impl Controller {
                 .ok()?;
             Some(lock(&self.uploads.erased).insert(number))
         };
-        block_until(erase, Some(Instant::now() + WAIT));
+        clock::block_for(erase, WAIT);
     }
 }

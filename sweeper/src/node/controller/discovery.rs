@@ -2,13 +2,14 @@
 
 use super::files;
 use crate::count::count;
+use crate::node::clock;
 use crate::node::error::{Reason, Result};
 use crate::node::layout::{self, DriveRecord, Layout};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::pending::{block_until, unblock};
 use strandline::remote::Bucket;
 use strandline::{Store, Topic};
@@ -57,7 +58,7 @@ pub(super) fn resolve(path: &Path) -> PathBuf {
 }
 
 pub(super) fn read_all(paths: &[PathBuf]) -> Vec<Directory> {
-    let deadline = Instant::now() + READ_WAIT;
+    let deadline = clock::now() + READ_WAIT;
     let reads = Vec::from_iter(paths.iter().cloned().map(|path| unblock(move || Directory::read(&path))));
     let mut all: Vec<Directory> = Vec::new();
     for (read, path) in reads.into_iter().zip(paths) {

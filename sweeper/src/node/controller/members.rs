@@ -1,14 +1,16 @@
 //! Attaches, supervises, starts and closes the drives.
 
+use super::audit::Mirror;
 use super::sync::Progress;
 use super::topics::Wanted;
 use super::{Controller, Session, Sweeping, files};
 use crate::internal::has_internal_name;
+use crate::node::background::{Background, Worker};
 use crate::node::catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
+use crate::node::clock;
 use crate::node::drive::{Drive, DriveState, Supervisor};
 use crate::node::error::{NodeError, Result};
 use crate::node::layout::{DriveRecord, Name};
-use crate::node::ticker::Ticker;
 use crate::node::topic::ACTOR;
 use crate::passes::inputs::node_link::NodeLink;
 use crate::passes::schedule::Schedule;
@@ -39,7 +41,7 @@ const OFFLINE_CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// Keeps a node's drives open.
 #[derive(Debug)]
 pub(in crate::node) struct Owner {
-    thread: Mutex<Option<Ticker>>,
+    thread: Mutex<Option<Background>>,
     controller: Arc<Controller>,
 }
 
@@ -120,9 +122,45 @@ impl Drop for Owner {
     }
 }
 
+/// Applies the layout to the drives, and copies their audit records to each other.
+struct LayoutSync {
+    controller: Arc<Controller>,
+    mirrors: [Mirror; 2],
+    ticks: u64,
+}
+
+impl LayoutSync {
+    fn copy_audit_records(&mut self) {
+        for mirror in &mut self.mirrors {
+            mirror.sync(&self.controller.online());
+        }
+    }
+}
+
+impl Worker for LayoutSync {
+    const NAME: &'static str = "strandline-layout";
+    const FIRST_PAUSE: Duration = SYNC_INTERVAL;
+
+    fn step(&mut self, _now: Instant) -> Option<Duration> {
+        self.ticks += 1;
+        let mut session = self.controller.session();
+        session.sync();
+        if self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
+            session.heartbeat();
+        }
+        drop(session);
+        self.copy_audit_records();
+        Some(SYNC_INTERVAL)
+    }
+
+    fn finish(&mut self) {
+        self.copy_audit_records();
+    }
+}
+
 /// Runs `close` on the drives concurrently, and stops waiting for one that hangs.
 fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
-    let started = Instant::now();
+    let started = clock::now();
     let mut closing = Vec::new();
     for drive in drives {
         let wait = if drive.store.is_available() { CLOSE_WAIT } else { OFFLINE_CLOSE_WAIT };
@@ -217,21 +255,7 @@ impl Controller {
     /// Switches to multi-drive mode, and starts the thread that applies the drive layout to the drives.
     pub(super) fn activate(&self) -> Result<()> {
         self.has_layout.store(true, SeqCst);
-        let controller = self.shared();
-        let thread = Ticker::start("strandline-layout", SYNC_INTERVAL, move |ticks| {
-            let mut mirrors = super::audit::Mirror::all();
-            let mut copy_audit_records = || mirrors.iter_mut().for_each(|mirror| mirror.sync(&controller.online()));
-            for tick in ticks {
-                let mut session = controller.session();
-                session.sync();
-                if tick.is_multiple_of(HEARTBEAT_TICKS) {
-                    session.heartbeat();
-                }
-                drop(session);
-                copy_audit_records();
-            }
-            copy_audit_records();
-        })?;
+        let thread = Background::spawn(LayoutSync { controller: self.shared(), mirrors: Mirror::all(), ticks: 0 })?;
         *lock(&self.owner.upgrade().expect("the caller holds it").thread) = Some(thread);
         Ok(())
     }

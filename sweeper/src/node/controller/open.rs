@@ -2,13 +2,14 @@
 
 use super::discovery::{Directory, Discovery, read_all};
 use super::{Controller, Owner, SavedLayout, attach, files};
+use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::node::error::{Reason, Result};
 use crate::node::root::create_directories;
 use crate::node::topic::ACTOR;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::view::View;
 use strandline::{OpenError, Options, Store};
 
@@ -134,13 +135,13 @@ fn open_drives(options: Options, found: &Discovery) -> Result<Opened> {
 
 /// Waits until each drive has opened or failed. Returns true on a timeout.
 pub(super) fn wait_for_open(drives: &[Drive]) -> bool {
-    let started = Instant::now();
+    let started = clock::now();
     drives.iter().any(|drive| {
         while drive.is_opening() {
-            if started.elapsed().saturating_sub(OPEN_WAIT) > drive.store.config().lock_wait {
+            if clock::since(started).saturating_sub(OPEN_WAIT) > drive.store.config().lock_wait {
                 return true;
             }
-            std::thread::sleep(Duration::from_millis(2));
+            clock::sleep(Duration::from_millis(2));
         }
         false
     })

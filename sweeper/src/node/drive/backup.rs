@@ -4,6 +4,7 @@
 use super::Drive;
 use super::lifecycle::Exclusive;
 use crate::internal::{self, BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+use crate::node::clock;
 use crate::node::error::Result;
 use crate::node::rows::{RawRows, Row, append_rows};
 use std::time::{Duration, Instant};
@@ -97,12 +98,12 @@ fn upload_last(drive: &Drive) -> Result<()> {
 
 /// Returns whether the log was uploaded in time.
 fn await_upload(drive: &Drive, log: &Log) -> Result<bool> {
-    let (started, sweeper) = (Instant::now(), drive.sweeper());
+    let (started, sweeper) = (clock::now(), drive.sweeper());
     while !is_uploaded(drive, log)? {
         let worker = sweeper.as_ref().and_then(|sweeper| sweeper.tiering());
-        let Some(worker) = worker.filter(|_| started.elapsed() < LAST_UPLOAD) else { return Ok(false) };
+        let Some(worker) = worker.filter(|_| clock::since(started) < LAST_UPLOAD) else { return Ok(false) };
         worker.nudge();
-        std::thread::sleep(LAST_UPLOAD / 60);
+        clock::sleep(LAST_UPLOAD / 60);
     }
     Ok(true)
 }
@@ -137,7 +138,7 @@ impl Backup {
         // The offsets of a deleted topic must not wait, or a restore could apply them to its successor.
         let is_due = is_last
             || version.1 != self.version.1
-            || (self.uploading.is_none() && self.written.is_none_or(|at| at.elapsed() >= INTERVAL));
+            || (self.uploading.is_none() && self.written.is_none_or(|at| clock::since(at) >= INTERVAL));
         if is_due && version != self.version {
             let policy = Policy { max_age_ms: Bound::Off, max_bytes: Bound::Off, ..Policy::default() };
             // Checked first, since every attempt to create it is audited. A broker needs a log for its producers too.
@@ -152,7 +153,7 @@ impl Backup {
             let first = log.latest();
             append_copy(&log, drive.offset_rows())?;
             log.seal().wait()?;
-            *self = Backup { written: Some(Instant::now()), version, uploading: Some((log, first)) };
+            *self = Backup { written: Some(clock::now()), version, uploading: Some((log, first)) };
         }
         if is_last { self.trim_if(drive, await_upload) } else { Ok(()) }
     }

@@ -2,6 +2,7 @@
 
 use super::Drive;
 use crate::internal::has_internal_name;
+use crate::node::clock;
 use crate::node::error::Result;
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl Drive {
             return Ok(());
         }
         // A lost epoch may have begun in this very second.
-        std::thread::sleep(Duration::from_millis(1_000 - self.store.now().wall_ms % 1_000));
+        clock::sleep(Duration::from_millis(1_000 - self.store.now().wall_ms % 1_000));
         let now = (self.store.now().wall_ms.saturating_sub(ORIGIN_MS) / 1_000).clamp(OWN_EPOCH_MIN, 15 * OWN_EPOCH_MIN);
         for some in logs.chunks(self.requests_at_once()) {
             let begun = some.iter().map(|log| log.begin_epoch(now.max(log.leader_epoch() + 1)));

@@ -2,13 +2,14 @@
 
 use super::Drive;
 use crate::count::count;
+use crate::node::clock;
 use crate::node::problem::{NAMES_MAX, Problem, Problems, listed, name};
 use crate::passes::runtime::worker::{Pass, Worker};
 use crate::sync::lock;
 use crate::units::bytes;
 use std::collections::HashMap;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
 use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage, Store};
@@ -168,7 +169,7 @@ impl Drive {
     /// Repeats the failed reads that are listed, and forgets those that are resolved.
     pub(super) fn probe_reads(&self) {
         let mut probes = lock(&self.state.probes.0);
-        let deadline = Instant::now() + PROBE_WAIT;
+        let deadline = clock::now() + PROBE_WAIT;
         let is_unresolved = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
             let found = self.store.find_for_reading(&segment.log.topic, segment.log.range);
             let Ok(log) = strandline::pending::block_on(found) else { return true };

@@ -3,13 +3,13 @@
 use super::backup::Backup;
 use super::rolling::Followed;
 use super::{Drive, intent};
+use crate::node::background::{Background, Worker};
 use crate::node::error::Result;
-use crate::node::ticker::Ticker;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::{Schedule, Sweeper};
 use crate::sync::lock;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Recovery and failed reads are retried once per this many ticks.
@@ -18,7 +18,7 @@ const RETRY_TICKS: u64 = 5;
 /// Dropping them stops them, in this order.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
-    maintenance: Option<Ticker>,
+    maintenance: Option<Background>,
     sweeper: Option<Arc<Sweeper>>,
 }
 
@@ -38,15 +38,10 @@ impl Drive {
         if lock(&self.state.workers).maintenance.is_some() {
             return Ok(());
         }
-        let drive = self.clone();
-        let mut work = Work::default();
-        drive.follow_policies(&mut work.followed)?;
-        let thread = Ticker::start("strandline-drive", TICK, move |ticks| {
-            ticks.filter(|_| drive.store.is_available()).for_each(|tick| work.tick(&drive, tick));
-            if let Err(error) = work.backup.step(&drive, true) {
-                tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
-            }
-        })?;
+        let mut followed = Followed::default();
+        self.follow_policies(&mut followed)?;
+        let thread =
+            Background::spawn(Maintenance { drive: self.clone(), ticks: 0, followed, backup: Backup::default() })?;
         lock(&self.state.workers).maintenance = Some(thread);
         Ok(self.watch()?)
     }
@@ -61,15 +56,36 @@ impl Drive {
     }
 }
 
-#[derive(Default)]
-struct Work {
+struct Maintenance {
+    drive: Drive,
+    ticks: u64,
     followed: Followed,
     backup: Backup,
 }
 
-impl Work {
-    fn tick(&mut self, drive: &Drive, tick: u64) {
-        if tick.is_multiple_of(RETRY_TICKS) {
+impl Worker for Maintenance {
+    const NAME: &'static str = "strandline-drive";
+    const FIRST_PAUSE: Duration = TICK;
+
+    fn step(&mut self, _now: Instant) -> Option<Duration> {
+        self.ticks += 1;
+        if self.drive.store.is_available() {
+            self.maintain(self.ticks.is_multiple_of(RETRY_TICKS));
+        }
+        Some(TICK)
+    }
+
+    fn finish(&mut self) {
+        if let Err(error) = self.backup.step(&self.drive, true) {
+            tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
+        }
+    }
+}
+
+impl Maintenance {
+    fn maintain(&mut self, retries: bool) {
+        let drive = &self.drive;
+        if retries {
             drive.probe_reads();
             drive.forget_resolved_damage();
             drive.check_host();
@@ -91,7 +107,7 @@ impl Work {
         if let Err(error) = drive.follow_policies(&mut self.followed) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }
-        if tick.is_multiple_of(RETRY_TICKS) || lock(&drive.state.backup_error).is_none() {
+        if retries || lock(&drive.state.backup_error).is_none() {
             let error = self.backup.step(drive, false).err().filter(|_| drive.store.config().bucket().is_some());
             *lock(&drive.state.backup_error) = error.map(|error| error.to_string());
         }

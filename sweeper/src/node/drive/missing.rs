@@ -1,13 +1,14 @@
 //! Finds segment files and topic keys that are gone or cut short, before a consumer or producer does.
 
 use super::Drive;
+use crate::node::clock;
 use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::id::SegmentId;
-use strandline::pending::{block_on, block_until};
+use strandline::pending::block_on;
 use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, Topic, layout};
 
 /// The time that one check may spend on sealed segments. The next continues from there.
@@ -48,9 +49,9 @@ impl Drive {
         let keyless = self.store.topics_without_key_file();
         *lock(&self.state.files.keyless) = keyless;
         self.forget_resolved_damage();
-        let deadline = Instant::now() + CHECK_TIME;
+        let deadline = clock::now() + CHECK_TIME;
         let mut next = lock(&self.state.files.next);
-        for _ in logs.iter().take_while(|_| Instant::now() < deadline) {
+        for _ in logs.iter().take_while(|_| clock::now() < deadline) {
             *next = (*next + 1) % logs.len();
             let log = logs[*next];
             log.segments.iter().rev().skip(1).for_each(|segment| self.check_file(log, segment));
@@ -59,9 +60,9 @@ impl Drive {
 
     /// Reads the oldest and the newest local batch of one log of each encrypted topic.
     fn check_keys(&self, logs: &[&LogInfo]) {
-        let deadline = Instant::now() + CHECK_TIME;
+        let deadline = clock::now() + CHECK_TIME;
         let is_encrypted = self.store.config().key_provider().is_some();
-        for log in logs.iter().take_while(|_| is_encrypted && Instant::now() < deadline) {
+        for log in logs.iter().take_while(|_| is_encrypted && clock::now() < deadline) {
             if let Some(oldest) = log.segments.iter().find(|segment| !segment.is_remote())
                 && let start = oldest.base.max(log.bounds.start)
                 && start < log.bounds.end
@@ -70,7 +71,7 @@ impl Drive {
             {
                 for offset in [Offset(log.bounds.end.0 - 1), start] {
                     let read = handle.read_with(offset, ReadOptions { bytes: 1, past_durable: true });
-                    block_until(read, Some(Instant::now() + READ_WAIT));
+                    clock::block_for(read, READ_WAIT);
                 }
             }
         }
@@ -121,9 +122,7 @@ impl Drive {
         let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
         let lost = if bytes == 0 { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
         let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
-        if block_until(read, Some(Instant::now() + READ_WAIT)).is_some_and(|read| read.is_ok())
-            && self.has_lost(&id, &file)
-        {
+        if clock::block_for(read, READ_WAIT).is_some_and(|read| read.is_ok()) && self.has_lost(&id, &file) {
             lock(&self.state.files.unlinked).insert(id, file);
             // Further appends must go to a file that has a name.
             if segment.state == SegmentState::Active {

@@ -1,7 +1,8 @@
 //! Watches one drive from a thread of its own, and reopens its store once a failure is over.
 
 use super::Drive;
-use crate::node::ticker::Ticker;
+use crate::node::background::{Background, Worker};
+use crate::node::clock;
 use crate::sync::lock;
 use std::io::{self, Write};
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
-use strandline::pending::{block_until, unblock};
+use strandline::pending::unblock;
 use strandline::{OpenError, Store};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -35,7 +36,7 @@ pub(in crate::node) trait Supervisor: std::fmt::Debug + Send + Sync {
 
 #[derive(Debug, Default)]
 pub(super) struct Watched {
-    thread: Mutex<Option<Ticker>>,
+    thread: Mutex<Option<Background>>,
     supervisor: OnceLock<Arc<dyn Supervisor>>,
     is_removed: AtomicBool,
     /// Held while the store is released or reopened.
@@ -66,8 +67,8 @@ impl Drive {
         if thread.is_some() || !self.store.supervise() {
             return Ok(());
         }
-        let now = Instant::now();
-        let mut watch = Watch {
+        let now = clock::now();
+        let watch = Watch {
             drive: self.clone(),
             progress: 0,
             progress_at: now,
@@ -77,10 +78,7 @@ impl Drive {
             reopenings: 0,
             failed_logs: 0,
         };
-        *thread = Some(Ticker::start("strandline-watch", TICK, move |ticks| {
-            watch.tick();
-            ticks.for_each(|_| watch.tick());
-        })?);
+        *thread = Some(Background::spawn(watch)?);
         Ok(())
     }
 
@@ -161,31 +159,36 @@ struct Watch {
     failed_logs: usize,
 }
 
-impl Watch {
-    fn tick(&mut self) {
+impl Worker for Watch {
+    const NAME: &'static str = "strandline-watch";
+
+    fn step(&mut self, now: Instant) -> Option<Duration> {
         let Drive { state, store, .. } = self.drive.clone();
         let _reopening = lock(&state.watched.reopening);
-        match store.lasting_failure().or_else(|| self.log_failure()) {
+        match store.lasting_failure().or_else(|| self.log_failure(now)) {
             _ if state.watched.is_removed.load(SeqCst) => {}
             _ if !store.is_available() => self.recover(),
             Some(cause) => {
                 self.fail(cause);
                 self.recover();
             }
-            _ => self.check(),
+            _ => self.check(now),
         }
+        Some(TICK)
     }
+}
 
+impl Watch {
     /// Why single logs have failed, once the next attempt to recover them is due. Until then the others stay in service.
-    fn log_failure(&mut self) -> Option<String> {
+    fn log_failure(&mut self, now: Instant) -> Option<String> {
         let mut failed = self.drive.store.failed_logs();
         // Logs resume by themselves once there is space, and reopening brings no file back.
         failed.retain(|(_, error)| error.is_device_failure());
-        if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && self.attempt_at.elapsed() > STABLE {
+        if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && now - self.attempt_at > STABLE {
             self.reopenings = 0;
         }
         let pause = if self.reopenings >= QUICK_REOPENINGS { SLOW_BACKOFF } else { Duration::ZERO };
-        failed.first().filter(|_| Instant::now() >= self.attempt_at + pause).map(|(_, error)| error.to_string())
+        failed.first().filter(|_| now >= self.attempt_at + pause).map(|(_, error)| error.to_string())
     }
 
     fn fail(&self, cause: String) {
@@ -198,25 +201,25 @@ impl Watch {
     }
 
     /// Looks for the faults that no request reports: a hang, and a directory that is gone.
-    fn check(&mut self) {
-        if self.attempt_at.elapsed() > STABLE && self.failed_logs == 0 {
+    fn check(&mut self, now: Instant) {
+        if now - self.attempt_at > STABLE && self.failed_logs == 0 {
             self.attempts = 0;
             self.reopenings = 0;
         }
         let is_busy = self.drive.store.has_requests() || self.drive.state.watched.calls.load(SeqCst) > 0;
         if self.has_progressed() || !is_busy {
-            self.progress_at = Instant::now();
+            self.progress_at = now;
         }
-        let is_stalled = self.progress_at.elapsed() >= STALL;
-        if is_stalled || (self.drive.can_go_offline() && self.checked_at.elapsed() >= STALL) {
+        let is_stalled = now - self.progress_at >= STALL;
+        if is_stalled || (self.drive.can_go_offline() && now - self.checked_at >= STALL) {
             match self.probe(is_stalled) {
                 Err(error) if self.drive.can_go_offline() && !is_shortage(&error) => self.fail(error.to_string()),
                 _ => {}
             }
-            self.checked_at = Instant::now();
+            self.checked_at = clock::now();
         }
         if is_stalled {
-            self.progress_at = Instant::now();
+            self.progress_at = clock::now();
         }
         if self.drive.store.is_available() {
             *lock(&self.drive.state.watched.cause) = None;
@@ -236,7 +239,7 @@ impl Watch {
             if writes { check_writes(&drive.store.config().root) } else { Ok(()) }
         }));
         loop {
-            match block_until(&mut outcome, Some(Instant::now() + HANG)) {
+            match clock::block_for(&mut outcome, HANG) {
                 Some(result) => return result,
                 None if self.has_progressed() => {}
                 None => {
@@ -255,7 +258,7 @@ impl Watch {
         if self.drive.can_go_offline() || self.probe(false).is_err_and(|error| !is_shortage(&error)) {
             store.release();
         }
-        if Instant::now() < self.attempt_at {
+        if clock::now() < self.attempt_at {
             return;
         }
         if let Err(error) = self.probe(true) {
@@ -273,7 +276,7 @@ impl Watch {
             }
         };
         self.attempts += 1;
-        self.attempt_at = Instant::now() + BACKOFF_MAX.min(TICK * (1 << self.attempts.min(8)));
+        self.attempt_at = clock::now() + BACKOFF_MAX.min(TICK * (1 << self.attempts.min(8)));
         self.reopenings += u32::from(result.is_ok());
         if let Err(error) = resumed {
             return self.fail(error.to_string());

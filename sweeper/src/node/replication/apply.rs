@@ -4,11 +4,11 @@ use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update};
 use super::partition::{Failure, Partition};
 use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
 use super::{Defect, Replication, engine_error, offsets, unless_offline};
+use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::topic::no_such_topic;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
 use strandline::format::provenance::ProvenanceChange;
 use strandline::outlined::boxed_send;
 use strandline::{EncodedUpdates, Offset, ReplicaUpdate, ReplicationError, Reservation};
@@ -63,7 +63,7 @@ impl Member {
     pub fn note_failure(&self, error: &NodeError) -> bool {
         let is_conflict = matches!(error, NodeError::Refused(Reason::Conflict, _));
         if let Some(following) = &mut self.partition.state().following {
-            let since = following.failure.as_ref().map_or_else(Instant::now, |failure| failure.since);
+            let since = following.failure.as_ref().map_or_else(clock::now, |failure| failure.since);
             following.failure = Some(Failure { since, is_conflict, cause: error.to_string() });
         }
         is_conflict

@@ -4,10 +4,11 @@
 use super::Replication;
 use super::rules::writes::Stage;
 use super::term::{Progress, Term, Wanted};
+use crate::node::clock;
 use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline::pending::block_until;
 use strandline::{Log, LogId, Offset};
 
@@ -41,7 +42,7 @@ impl Replication {
                 _ => *consumed = Consumed::default(),
             }
         }
-        let deadline = Instant::now() + REPLICA_WAIT;
+        let deadline = clock::now() + REPLICA_WAIT;
         for (term, wanted, consumed) in asked {
             if let Some(wanted) = wanted {
                 block_until(term.confirm(wanted), Some(deadline));

@@ -7,6 +7,7 @@ use super::Replication;
 use super::apply::{Member, Next, Step};
 use super::messages::{Added, Applied, Header, LANES, Request, RequestExtension, Response, Slot};
 use super::partition::Partition;
+use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::sync::lock;
 use futures_util::{StreamExt, stream};
@@ -70,7 +71,7 @@ pub(super) struct Fetcher {
 impl Fetcher {
     pub fn add(&mut self, partition: Arc<Partition>) {
         if self.new.is_empty() && self.failed.is_empty() && self.session.slots.is_empty() {
-            self.heard_at = Some(Instant::now());
+            self.heard_at = Some(clock::now());
         }
         self.remove(&partition);
         self.new.insert(partition.log.handle_id(), partition);
@@ -89,7 +90,7 @@ impl Fetcher {
     fn retry_later(&mut self, partition: Arc<Partition>) {
         self.remove(&partition);
         self.failed.insert(partition.log.handle_id(), partition);
-        self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
+        self.retry_at.get_or_insert_with(|| clock::now() + RETRY_DELAY);
     }
 
     fn is_current(&self, fetch: &Fetch) -> bool {
@@ -97,7 +98,7 @@ impl Fetcher {
     }
 
     fn request(&mut self, replica: u64, leader: u64, lane: Option<usize>, drives_in_format_6: usize) -> Request {
-        let started = Instant::now();
+        let started = clock::now();
         let awaits_trims = lane.is_none();
         let lane = lane.unwrap_or(0);
         let first = || Header { leader, replica, session: crate::passes::tiering::random() as u64, sequence: 0 };
@@ -173,9 +174,9 @@ impl Fetcher {
         let fetch = self.lanes.iter_mut().flatten().find(|fetch| fetch.header == header && !fetch.has_response)?;
         fetch.has_response = true;
         let fetch = *fetch;
-        self.heard_at = Some(Instant::now());
+        self.heard_at = Some(clock::now());
         if !self.is_current(&fetch) {
-            self.late_responses += u32::from(fetch.started.elapsed() > LANE_TIMEOUT);
+            self.late_responses += u32::from(clock::since(fetch.started) > LANE_TIMEOUT);
             return Some((fetch, Vec::new()));
         }
         self.is_open &= has_session;

@@ -1,6 +1,7 @@
 //! A leader's record of the atomic writes that are unfinished in one partition.
 
 use super::rules::writes::{Link, Share, Stage};
+use crate::node::clock;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -30,7 +31,7 @@ impl Ledger {
         let last_sequence = shares.last().map_or(0, |last| last.link.sequence).max(last_released);
         let entries = shares
             .into_iter()
-            .map(|share| Entry { share, commits, added_at: Instant::now(), is_released: Arc::default() })
+            .map(|share| Entry { share, commits, added_at: clock::now(), is_released: Arc::default() })
             .collect();
         Ledger { entries, last_sequence, lost_commits: HashMap::new() }
     }
@@ -51,7 +52,7 @@ impl Ledger {
         assert_eq!(link.sequence, self.next_sequence(), "only the thread of atomic writes adds links");
         self.last_sequence = link.sequence;
         let share = Share { link, stage: Stage::Writing, is_present: true, is_replicated: false };
-        self.entries.push_back(Entry { share, commits: u64::MAX, added_at: Instant::now(), is_released });
+        self.entries.push_back(Entry { share, commits: u64::MAX, added_at: clock::now(), is_released });
     }
 
     /// Moves a link to a stage that was stored by the count `commits`. Without one, it forgets the link.

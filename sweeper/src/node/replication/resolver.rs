@@ -1,15 +1,16 @@
-//! The thread that takes atomic writes through their [stages](super::rules::writes) as the replicas report.
+//! Takes atomic writes through their [stages](super::rules::writes) as the replicas report.
 
 use super::rules::writes::{self, Action, Gap, Link, Share, Stage, WriteId};
 use super::{Replication, Term, changing_role, links, unless_offline};
+use crate::node::background::{Background, Worker};
+use crate::node::clock;
 use crate::node::drive::{Committed, GroupChange};
 use crate::node::error::Result;
 use crate::sync::lock;
-use crate::thread::Thread;
 use futures_util::future::join_all;
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 use strandline::Reservation;
 use strandline::pending::block_on;
@@ -21,52 +22,35 @@ const HANDOVER_TIME: Duration = Duration::from_secs(1);
 const ROLE_WAIT: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
-struct Inbox {
-    /// The terms that may have links, by the handle IDs of their logs.
-    terms: HashMap<(usize, u64), Weak<Term>>,
-    is_due: bool,
-    is_closed: bool,
-}
-
-#[derive(Default)]
 pub(super) struct Signal {
-    inbox: Mutex<Inbox>,
-    changed: Condvar,
+    /// The terms that may have links, by the handle IDs of their logs.
+    terms: Mutex<HashMap<(usize, u64), Weak<Term>>>,
+    background: Background,
 }
 
 impl Signal {
     /// Call it after a link was added to the term's ledger.
     pub fn watch(&self, term: &Arc<Term>) {
-        let mut inbox = lock(&self.inbox);
-        if inbox.terms.is_empty() {
-            self.changed.notify_one();
+        let mut terms = lock(&self.terms);
+        if terms.is_empty() {
+            self.wake();
         }
-        inbox.terms.insert((term.log.handle_id(), term.epoch), Arc::downgrade(term));
+        terms.insert((term.log.handle_id(), term.epoch), Arc::downgrade(term));
     }
 
     pub fn wake(&self) {
-        if !std::mem::replace(&mut lock(&self.inbox).is_due, true) {
-            self.changed.notify_one();
-        }
-    }
-
-    /// Returns false once it is closed.
-    fn wait(&self) -> bool {
-        let is_idle = |inbox: &mut Inbox| inbox.terms.is_empty() && !inbox.is_closed;
-        let inbox = self.changed.wait_while(lock(&self.inbox), is_idle).unwrap_or_else(PoisonError::into_inner);
-        let woken = self.changed.wait_timeout_while(inbox, RETRY_INTERVAL, |inbox| !inbox.is_due && !inbox.is_closed);
-        let mut inbox = woken.unwrap_or_else(PoisonError::into_inner).0;
-        inbox.is_due = false;
-        !inbox.is_closed
+        self.background.wake();
     }
 
     /// The terms that have links.
     pub fn terms(&self) -> Vec<Arc<Term>> {
         let mut terms = Vec::new();
-        lock(&self.inbox).terms.retain(|_, term| {
+        lock(&self.terms).retain(|_, term| {
             let term = term.upgrade().filter(|term| !term.has_ended() && !term.with_ledger(|ledger| ledger.is_empty()));
             term.map(|term| terms.push(term)).is_some()
         });
+        // The map's order depends on addresses, which a simulation cannot repeat.
+        strandline::outlined::sort_by(&mut terms, |one, other| one.log.id().cmp(other.log.id()));
         terms
     }
 }
@@ -74,7 +58,6 @@ impl Signal {
 #[derive(Default)]
 pub(super) struct Resolver {
     pub signal: Arc<Signal>,
-    thread: Mutex<Option<Thread>>,
     /// Held while links are removed.
     removing: Mutex<()>,
     /// When a term last ended.
@@ -83,9 +66,21 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub fn close(&self) {
-        lock(&self.signal.inbox).is_closed = true;
-        self.signal.changed.notify_one();
-        let _thread = lock(&self.thread).take();
+        self.signal.background.stop();
+    }
+}
+
+struct Resolving(Arc<Replication>);
+
+impl Worker for Resolving {
+    const NAME: &'static str = "strandline-links";
+    // The ledgers could differ from the stored links.
+    const SURVIVES_PANICS: bool = false;
+
+    fn step(&mut self, _now: Instant) -> Option<Duration> {
+        self.0.resolve();
+        let has_links = !lock(&self.0.resolver.signal.terms).is_empty();
+        has_links.then_some(RETRY_INTERVAL)
     }
 }
 
@@ -97,16 +92,7 @@ struct Steps {
 
 impl Replication {
     pub(super) fn start_resolver(self: &Arc<Self>) -> Result<()> {
-        let mut thread = lock(&self.resolver.thread);
-        if thread.is_none() {
-            let replication = self.clone();
-            *thread = Some(Thread::start("strandline-links", move || {
-                while replication.resolver.signal.wait() {
-                    replication.resolve();
-                }
-            })?);
-        }
-        Ok(())
+        Ok(self.resolver.signal.background.start(|| Resolving(self.clone()))?)
     }
 
     /// Keeps all links while the guard lives. A backup must not have one drive's pending link without the others.
@@ -141,7 +127,7 @@ impl Replication {
         for (term, shares) in terms.iter().zip(&partitions) {
             for Share { link, .. } in shares {
                 if !links::next_log(link).is_some_and(|next| at_hand.contains(&(next, link.write))) {
-                    let waited = term.with_ledger(|ledger| ledger.wait_time(Instant::now()));
+                    let waited = term.with_ledger(|ledger| ledger.wait_time(clock::now()));
                     let gap = self.gap_after(link, waited).unwrap_or(Gap::Undetermined);
                     gaps.entry(link.write).and_modify(|known| *known = gap.max(*known)).or_insert(gap);
                 }
@@ -201,7 +187,7 @@ impl Replication {
             role => role.is_some() && waited < ROLE_WAIT,
         };
         let is_handover =
-            requested.is_some() && lock(&self.resolver.resigned_at).is_some_and(|at| at.elapsed() < HANDOVER_TIME);
+            requested.is_some() && lock(&self.resolver.resigned_at).is_some_and(|at| clock::since(at) < HANDOVER_TIME);
         Ok(if may_lead || is_handover { Gap::Undetermined } else { Gap::Unknown })
     }
 

@@ -4,6 +4,7 @@ use super::ledger::Ledger;
 use super::partition::{Following, Partition, assign_id};
 use super::rules::writes::{self, Share, Stage, WriteId};
 use super::{Defect, Replication, Term, engine_error, links, unless_offline};
+use crate::node::clock;
 use crate::node::error::{Reason, Result};
 use crate::sync::lock;
 use futures_util::future::{BoxFuture, join_all};
@@ -285,7 +286,7 @@ impl Replication {
         let following = state.following.take();
         if let Some(term) = &term {
             state.lost_commits = term.with_ledger(|ledger| std::mem::take(&mut ledger.lost_commits));
-            *lock(&self.resolver.resigned_at) = Some(std::time::Instant::now());
+            *lock(&self.resolver.resigned_at) = Some(clock::now());
         }
         drop(state);
         term.inspect(|term| term.end());

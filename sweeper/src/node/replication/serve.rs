@@ -3,6 +3,7 @@
 use super::Replication;
 use super::messages::{self, Header, Request, Response};
 use super::session::{Outgoing, Session};
+use crate::node::clock;
 use crate::node::error::Result;
 use crate::sync::lock;
 use std::future::poll_fn;
@@ -46,7 +47,7 @@ impl Replication {
 
     fn session(&self, header: Header, is_extended: bool) -> Option<Arc<Mutex<Session>>> {
         let drives_in_format_6 = self.host().drives_in_format_6();
-        let used_at = Some(Instant::now());
+        let used_at = Some(clock::now());
         let mut sessions = lock(&self.sessions);
         if let Some(latest) = sessions.get_mut(&header.replica).filter(|latest| latest.id == header.session) {
             latest.used_at = used_at;
@@ -68,7 +69,7 @@ impl Replication {
     /// Whether a replica has fetched lately, or is doing so.
     pub(super) fn is_fetching(&self, node: u64) -> bool {
         lock(&self.sessions).get(&node).is_some_and(|latest| {
-            latest.used_at.is_some_and(|at| at.elapsed() <= HOLD_TIME) || Arc::strong_count(&latest.session) > 1
+            latest.used_at.is_some_and(|at| clock::since(at) <= HOLD_TIME) || Arc::strong_count(&latest.session) > 1
         })
     }
 
@@ -76,7 +77,7 @@ impl Replication {
     pub(in crate::node) fn expire_holds(&self) {
         let mut idle = Vec::new();
         for latest in lock(&self.sessions).values_mut() {
-            if latest.used_at.take_if(|at| at.elapsed() > HOLD_TIME).is_some() {
+            if latest.used_at.take_if(|at| clock::since(*at) > HOLD_TIME).is_some() {
                 idle.push(latest.session.clone());
             }
         }

@@ -6,6 +6,7 @@ use super::messages::{Added, Applied, LANES, Refusal, Request, Response, SentPol
 use super::read::{Contents, Read};
 use super::term::{Offer, Progress};
 use super::{Replication, Term, is_reserved_group};
+use crate::node::clock;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::passes::decide::DeletionPolicy;
@@ -218,8 +219,8 @@ impl Session {
     fn send_changed_policies(&mut self, replication: &Replication, response: &mut Outgoing) {
         let version = replication.host().policy_version();
         let pause = POLICY_PAUSE_PER_SLOT * self.members.len() as u32;
-        if self.policies_checked.is_none_or(|(checked, at)| checked != version && at.elapsed() >= pause) {
-            self.policies_checked = Some((version, Instant::now()));
+        if self.policies_checked.is_none_or(|(checked, at)| checked != version && clock::since(at) >= pause) {
+            self.policies_checked = Some((version, clock::now()));
             for slot in Vec::from_iter(self.members.keys().copied()) {
                 self.send_policy(replication, slot, response);
             }
@@ -283,7 +284,7 @@ impl Session {
             start: log.earliest(),
             watermark: None,
             policy: None,
-            offered: (Progress::default(), Instant::now()),
+            offered: (Progress::default(), clock::now()),
             tombstones: None,
             watch: log.watch(),
             waker: Arc::new(SlotWaker(added.slot, self.changes.clone())).into(),
@@ -320,7 +321,7 @@ impl Session {
         let waker = Waker::from(self.changes.clone());
         let context = &mut Context::from_waker(&waker);
         self.collect_reads(response, context);
-        let now = Instant::now();
+        let now = clock::now();
         for source in [Source::Bucket, Source::Disk] {
             let turns = self.turns[source as usize].len().max(1);
             let share = (response.max_bytes / turns).max(SHARE_BYTES_MIN.min(response.max_bytes / 4)).max(1);

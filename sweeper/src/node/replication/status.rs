@@ -1,6 +1,7 @@
 //! What an operator sees of replication.
 
 use super::Replication;
+use crate::node::clock;
 use crate::node::problem::{Problem, Problems, listed};
 use crate::sync::lock;
 use crate::topic_text::show;
@@ -128,7 +129,7 @@ impl Replication {
 
     /// Does not block.
     pub(in crate::node) fn problems(&self) -> Vec<Problem> {
-        let now = Instant::now();
+        let now = clock::now();
         let partitions =
             Vec::from_iter(lock(&self.partitions).values().filter(|partition| partition.log.is_open()).cloned());
         let all = partitions.iter().filter_map(|partition| self.status(&partition.log, now));

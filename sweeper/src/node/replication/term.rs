@@ -5,6 +5,7 @@ use super::ledger::Ledger;
 use super::resolver::Signal;
 use super::rules::writes::{Link, Stage};
 use super::status::ReplicaStatus;
+use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::sync::lock;
 use std::collections::BTreeMap;
@@ -217,7 +218,7 @@ impl Term {
     }
 
     pub(super) fn note_conflict(&self, node: u64) {
-        lock(&self.state).replica(node).conflict_at = Some(Instant::now());
+        lock(&self.state).replica(node).conflict_at = Some(clock::now());
     }
 
     /// For anything but a change to the links.

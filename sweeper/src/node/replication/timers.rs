@@ -1,16 +1,14 @@
 //! Deadlines for futures, on any runtime. Few are ever reached, so setting one rarely wakes the thread.
 
+use crate::node::background::{Background, Worker};
+use crate::node::clock;
 use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
-use strandline::outlined;
-
-/// The thread wakes at least this often, and ends once it finds no deadline.
-const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 type Key = (Instant, u64);
 
@@ -18,21 +16,18 @@ type Key = (Instant, u64);
 struct State {
     wakers: BTreeMap<Key, Waker>,
     count: u64,
-    /// When the thread wakes next. `None` if no thread is running.
+    /// When the worker wakes next. `None` if it waits for a first deadline.
     wakes_at: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
-    changed: Condvar,
+pub(super) struct Timers {
+    state: Arc<Mutex<State>>,
+    background: Background,
 }
 
-#[derive(Default)]
-pub(super) struct Timers(Arc<Shared>);
-
 struct Timer<'a> {
-    shared: &'a Arc<Shared>,
+    timers: &'a Timers,
     deadline: Instant,
     registered: Option<(Key, Waker)>,
 }
@@ -40,8 +35,8 @@ struct Timer<'a> {
 impl Timers {
     /// `None` if `work` is not complete in time.
     pub async fn within<F: Future>(&self, timeout: Duration, work: F) -> Option<F::Output> {
-        let Some(deadline) = Instant::now().checked_add(timeout) else { return Some(work.await) };
-        let mut timer = Timer { shared: &self.0, deadline, registered: None };
+        let Some(deadline) = clock::now().checked_add(timeout) else { return Some(work.await) };
+        let mut timer = Timer { timers: self, deadline, registered: None };
         let mut work = pin!(work);
         poll_fn(|context| match work.as_mut().poll(context) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
@@ -53,7 +48,7 @@ impl Timers {
 
 impl Timer<'_> {
     fn poll(&mut self, waker: &Waker) -> Poll<()> {
-        if Instant::now() >= self.deadline {
+        if clock::now() >= self.deadline {
             return Poll::Ready(());
         }
         if self.registered.as_ref().is_some_and(|(_, known)| known.will_wake(waker)) {
@@ -61,21 +56,18 @@ impl Timer<'_> {
         }
         // Dropped after the lock is released, since that runs the application's code.
         let _replaced;
-        let mut state = lock(&self.shared.state);
+        let mut state = lock(&self.timers.state);
         state.count += 1;
         let key = self.registered.as_ref().map_or((self.deadline, state.count), |(key, _)| *key);
         _replaced = (state.wakers.insert(key, waker.clone()), self.registered.replace((key, waker.clone())));
-        match state.wakes_at {
-            Some(at) if at <= self.deadline => return Poll::Pending,
-            Some(_) => self.shared.changed.notify_one(),
-            None => {
-                let shared = self.shared.clone();
-                // Without the thread, the call could only wait forever.
-                if outlined::spawn("strandline-timers", Box::new(move || shared.run())).is_err() {
-                    return Poll::Ready(());
-                }
-            }
+        if state.wakes_at.is_some_and(|at| at <= self.deadline) {
+            return Poll::Pending;
         }
+        // Without the worker, the call could only wait forever.
+        if self.timers.background.start(|| Expiry(self.timers.state.clone())).is_err() {
+            return Poll::Ready(());
+        }
+        self.timers.background.wake();
         state.wakes_at = Some(self.deadline);
         Poll::Pending
     }
@@ -83,27 +75,42 @@ impl Timer<'_> {
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let _waker = self.registered.as_ref().and_then(|(key, _)| lock(&self.shared.state).wakers.remove(key));
+        let _waker = self.registered.as_ref().and_then(|(key, _)| lock(&self.timers.state).wakers.remove(key));
     }
 }
 
-impl Shared {
-    fn run(&self) {
-        let mut state = lock(&self.state);
-        let mut last_count = 0;
-        while !state.wakers.is_empty() || std::mem::replace(&mut last_count, state.count) != state.count {
-            let now = Instant::now();
-            if let Some(due) = state.wakers.first_entry().filter(|first| first.key().0 <= now) {
-                let waker = due.remove();
-                drop(state);
-                waker.wake();
-                state = lock(&self.state);
-                continue;
-            }
-            let next = state.wakers.keys().next().map_or(now + SLEEP_MAX, |(at, _)| (now + SLEEP_MAX).min(*at));
-            state.wakes_at = Some(next);
-            state = self.changed.wait_timeout(state, next - now).unwrap_or_else(PoisonError::into_inner).0;
+struct Expiry(Arc<Mutex<State>>);
+
+impl Worker for Expiry {
+    const NAME: &'static str = "strandline-timers";
+
+    fn step(&mut self, now: Instant) -> Option<Duration> {
+        let mut state = lock(&self.0);
+        if let Some(due) = state.wakers.first_entry().filter(|first| first.key().0 <= now) {
+            let waker = due.remove();
+            drop(state);
+            waker.wake();
+            return Some(Duration::ZERO);
         }
-        state.wakes_at = None;
+        // A cancelled deadline still counts, so that the later ones need no wakeup.
+        let first = state.wakers.keys().next().map(|(at, _)| *at);
+        state.wakes_at = state.wakes_at.filter(|at| *at > now).or(first);
+        state.wakes_at.map(|at| at - now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_expires_only_what_is_due() {
+        let start = clock::now();
+        let week = Duration::from_secs(7 * 86_400);
+        let mut expiry = Expiry(Arc::default());
+        lock(&expiry.0).wakers.insert((start + week, 0), Waker::noop().clone());
+        assert_eq!(expiry.step(start), Some(week));
+        assert_eq!(expiry.step(start + week), Some(Duration::ZERO));
+        assert_eq!(expiry.step(start + week), None);
     }
 }

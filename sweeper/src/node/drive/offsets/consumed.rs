@@ -1,11 +1,11 @@
 //! What a drive's offsets say about retention by consumption.
 
+use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-use strandline::pending::block_until;
+use std::time::Duration;
 use strandline::{Log, LogId, Offset, Topic};
 
 /// The pass of another drive waits no longer for this one.
@@ -22,7 +22,7 @@ impl Drive {
             return false;
         }
         let Some(table) = self.offsets_table() else { return true };
-        let is_applied = matches!(block_until(table.catch_up(), Some(Instant::now() + CATCH_UP_WAIT)), Some(Ok(())));
+        let is_applied = matches!(clock::block_for(table.catch_up(), CATCH_UP_WAIT), Some(Ok(())));
         is_applied && !lock(&self.state.offsets.state).may_follow()
     }
 
