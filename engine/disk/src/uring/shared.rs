@@ -105,7 +105,7 @@ impl UringState {
     fn watch_doorbell(&self, ring: &mut Ring) -> Result<(), Errno> {
         let Some(event) = self.base.doorbell.event().filter(|_| !self.doorbell_watched.get()) else { return Ok(()) };
         let rung = rustix::io::read(event, &mut [0; 8]).is_ok();
-        let events = rustix::event::PollFlags::IN.bits().into();
+        let events = rustix::event::PollFlags::IN.bits() as u32;
         let watch = opcode::PollAdd::new(types::Fd(event.as_raw_fd()), events).multi(true).build().user_data(DOORBELL);
         // SAFETY: a poll points to no memory. A duplicate completion (invariant 2) only rearms it.
         unsafe { ring.push(&watch)? };
