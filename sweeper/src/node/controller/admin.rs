@@ -104,10 +104,11 @@ impl Controller {
         create_directories(&path)?;
         let record = DriveRecord { path: path.clone(), ..DriveRecord::default() };
         // Create the new drive in the others' format, so that an older release can still open it.
+        let lowest = self.online().iter().map(|drive| drive.store.policies().stored().levels.fields).min();
         if store.is_none()
-            && self.online().iter().any(|drive| drive.store.policies().stored().levels != Levels::CURRENT)
+            && let Some(level) = lowest.filter(|level| *level < Levels::CURRENT.fields)
         {
-            create_empty(self.options_for(&record, 1)?, crate::passes::tiering::random())?;
+            create_at_level(self.options_for(&record, 1)?, crate::passes::tiering::random(), level)?;
         }
         let (id, state) = self.with_store(&record, |store| Ok(store.tiers().state().wait()?))?;
         let record = record_of(id.0, &path, &state, false)?;
@@ -126,10 +127,14 @@ impl Controller {
 
 /// Creates a store of format 4 with this ID.
 pub fn create_empty(options: Options, store: u128) -> Result<()> {
+    create_at_level(options, store, FORMAT_4_LEVEL)
+}
+
+fn create_at_level(options: Options, store: u128, level: u32) -> Result<()> {
+    let levels = Levels { fields: level.max(FORMAT_4_LEVEL), ..policies::LEVELS };
     let config = options.check().map_err(OpenError::from)?;
     create_directories(&config.root)?;
-    let state =
-        State { policies: Arc::new(Policies { levels: policies::LEVELS, ..Policies::default() }), ..State::default() };
+    let state = State { policies: Arc::new(Policies { levels, ..Policies::default() }), ..State::default() };
     Ok(strandline::create_from_state(&config, || Ok::<_, OpenError>((StoreId(store), state)))?)
 }
 
