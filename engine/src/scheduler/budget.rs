@@ -113,7 +113,8 @@ impl Budget {
 
     /// The delay that the first part of the budget allows. By default, it is the usual latency.
     fn proportional_ns(&self, usual_ns_min: u64) -> u64 {
-        self.usual_ns.max(usual_ns_min) * self.budget_ns.min(PROPORTIONAL_BUDGET_NS) / PROPORTIONAL_BUDGET_NS
+        self.usual_ns.max(usual_ns_min).saturating_mul(self.budget_ns.min(PROPORTIONAL_BUDGET_NS))
+            / PROPORTIONAL_BUDGET_NS
     }
 
     /// The part of the budget above `PROPORTIONAL_BUDGET_NS`.
