@@ -88,6 +88,15 @@ impl Store {
         flush.is_device_failure().then(|| flush.to_string())
     }
 
+    /// Why its open directory no longer works, as after its file system was shut down and mounted again. Blocks.
+    pub fn directory_failure(&self) -> Option<DiskError> {
+        self.root_reader()
+            .ok()?
+            .first_block(&[layout::FORMAT_FILE.as_ref()])
+            .err()
+            .filter(|error| error.errno == Errno::IO)
+    }
+
     /// Rejects new requests until the store is reopened. Does not block.
     pub fn suspend(&self) {
         self.queues().for_each(|queue| queue.suspend());
@@ -173,6 +182,20 @@ impl Log {
     #[inline]
     pub fn is_available(&self) -> bool {
         !self.queue.is_suspended()
+    }
+
+    /// False if recovery could not read its last segment. [`Log::latest`] may then lie below acknowledged records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_end_known(&self) -> bool {
+        self.shared.is_end_known()
+    }
+
+    /// Whether its bounds can be relied on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_current_bounds(&self) -> bool {
+        self.is_available() && self.is_end_known()
     }
 
     /// Whether its store is [supervised](Store::supervise), and so is reopened after a failure.

@@ -27,6 +27,7 @@ enum Source {
 fn scan(follower: Follower, end: u64) -> Source {
     let from = follower.position();
     let was_available = follower.log().is_available();
+    let is_end_known = follower.log().is_end_known();
     let step = move |mut follower: Follower| async move {
         let position = follower.position();
         // The end of a log whose drive was offline may be outdated.
@@ -35,6 +36,10 @@ fn scan(follower: Follower, end: u64) -> Source {
         }
         // A start past the end is an error, which the first read reports.
         if position.0 == end || (position.0 > end && position > from) {
+            if !is_end_known {
+                // The read reports why, unless the log has recovered meanwhile.
+                return follower.next_available(1).await.and(Err(ReadError::ShardGone));
+            }
             return Ok(None);
         }
         let read = follower.next_available(READ_BYTES).await?;

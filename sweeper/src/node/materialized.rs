@@ -60,7 +60,10 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     fn has_reached(&self, end: Offset) -> bool {
         let view = lock(&self.view);
-        self.log.is_open() && self.is_valid(&view) && view.position >= end.min(self.readable_end())
+        self.log.is_open()
+            && self.log.is_end_known()
+            && self.is_valid(&view)
+            && view.position >= end.min(self.readable_end())
     }
 
     /// Applies everything that is durable now.

@@ -18,6 +18,7 @@ const TICK: Duration = Duration::from_millis(250);
 const STALL: Duration = Duration::from_secs(1);
 /// It is hung if neither the probe nor anything else completes in this time.
 const HANG: Duration = Duration::from_secs(3);
+const DIRECTORY_INTERVAL: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// A failure that survives this many reopenings is in one file, and quick retries would only disturb the other logs.
 const QUICK_REOPENINGS: u32 = 16;
@@ -73,6 +74,7 @@ impl Drive {
             progress: 0,
             progress_at: now,
             checked_at: now,
+            directory_check_at: now + DIRECTORY_INTERVAL,
             attempt_at: now,
             attempts: 0,
             reopenings: 0,
@@ -152,6 +154,7 @@ struct Watch {
     progress: u64,
     progress_at: Instant,
     checked_at: Instant,
+    directory_check_at: Instant,
     attempt_at: Instant,
     attempts: u32,
     /// Consecutive successful reopenings for which no probe has found a fault of the drive.
@@ -165,7 +168,7 @@ impl Worker for Watch {
     fn step(&mut self, now: Instant) -> Option<Duration> {
         let Drive { state, store, .. } = self.drive.clone();
         let _reopening = lock(&state.watched.reopening);
-        match store.lasting_failure().or_else(|| self.log_failure(now)) {
+        match store.lasting_failure().or_else(|| self.log_failure(now)).or_else(|| self.directory_failure(now)) {
             _ if state.watched.is_removed.load(SeqCst) => {}
             _ if !store.is_available() => self.recover(),
             Some(cause) => {
@@ -189,6 +192,18 @@ impl Watch {
         }
         let pause = if self.reopenings >= QUICK_REOPENINGS { SLOW_BACKOFF } else { Duration::ZERO };
         failed.first().filter(|_| now >= self.attempt_at + pause).map(|(_, error)| error.to_string())
+    }
+
+    /// A drive that left and returned between two writes fails no log, but nothing can be opened on it.
+    fn directory_failure(&mut self, now: Instant) -> Option<String> {
+        if now < self.directory_check_at || !self.drive.store.is_available() {
+            return None;
+        }
+        let failure = self.call(|drive| drive.store.directory_failure());
+        if failure.is_none() {
+            self.directory_check_at = now + DIRECTORY_INTERVAL;
+        }
+        failure.map(|error| error.to_string())
     }
 
     fn fail(&self, cause: String) {
@@ -231,13 +246,17 @@ impl Watch {
         std::mem::replace(&mut self.progress, records) != records
     }
 
-    /// Waits for the outcome however long that takes, and meanwhile reports a hang.
     fn probe(&mut self, writes: bool) -> io::Result<()> {
-        let drive = self.drive.clone();
-        let mut outcome = pin!(unblock(move || {
+        self.call(move |drive| {
             drive.check_presence(writes && !drive.store.is_available())?;
             if writes { check_writes(&drive.store.config().root) } else { Ok(()) }
-        }));
+        })
+    }
+
+    /// Waits for the outcome however long that takes, and meanwhile reports a hang.
+    fn call<T: Send + 'static>(&mut self, call: impl FnOnce(Drive) -> T + Send + 'static) -> T {
+        let drive = self.drive.clone();
+        let mut outcome = pin!(unblock(move || call(drive)));
         loop {
             match clock::block_for(&mut outcome, HANG) {
                 Some(result) => return result,

@@ -145,7 +145,7 @@ impl Fetcher {
         for partition in partitions {
             let log = &partition.log;
             let Some(member) = Member::join(&partition, leader) else { continue };
-            if !log.is_available() {
+            if !log.has_current_bounds() {
                 member.note_failure(&Reason::DriveOffline.because("its drive is offline"));
                 self.retry_later(partition);
                 continue;

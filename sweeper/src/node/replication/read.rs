@@ -32,7 +32,7 @@ pub(super) struct Contents {
 impl Read {
     pub async fn run(mut self) -> Result<Contents> {
         // The end of a log whose drive is offline may be outdated.
-        if !self.term.log.is_available() {
+        if !self.term.log.has_current_bounds() {
             return Err(Reason::DriveOffline.because("its drive is offline"));
         }
         let drive = self.drive.take().transpose()?;

@@ -157,7 +157,7 @@ impl Replication {
         let is_in_doubt = |share: &&Share| share.stage == Stage::InDoubt;
         let doubts = term.with_ledger(|ledger| Vec::from_iter(ledger.shares().filter(is_in_doubt).cloned()));
         let log = &term.log;
-        if doubts.is_empty() || log.reservation() == Reservation::Blocked || !log.is_available() {
+        if doubts.is_empty() || log.reservation() == Reservation::Blocked || !log.has_current_bounds() {
             return Ok(());
         }
         let drive = self.drive_of(log.id())?;

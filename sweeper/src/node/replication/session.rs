@@ -266,7 +266,7 @@ impl Session {
         let log = &term.log;
         let position = ReplicaPosition::from(added.position);
         let is_ahead = position.end > log.latest();
-        if is_ahead && added.last_epoch == term.epoch && log.is_available() {
+        if is_ahead && added.last_epoch == term.epoch && log.has_current_bounds() {
             term.note_conflict(self.replica);
             return Err(Refusal::Recreated);
         }
