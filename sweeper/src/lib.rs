@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod count;
+mod defect;
 mod internal;
 pub mod node;
 mod passes;

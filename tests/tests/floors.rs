@@ -75,7 +75,11 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
         ],
     ),
     ("engine/src", &["removal"], &[&["pool", "space"], &["reclaim"], &["workers"]]),
-    ("sweeper/src", &[], &[&["count", "internal", "sync", "thread", "topic_text", "units"], &["passes"], &["node"]]),
+    (
+        "sweeper/src",
+        &[],
+        &[&["count", "defect", "internal", "sync", "thread", "topic_text", "units"], &["passes"], &["node"]],
+    ),
     (
         "sweeper/src",
         &["passes"],
@@ -112,7 +116,7 @@ const DISK_BACKENDS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DIS
 const DISK_SELECTOR: &str = "real";
 
 /// Where `unsafe` is allowed: the disk crate, and test code that counts allocations or filters system calls.
-const UNSAFE_ALLOWED: [&str; 3] = ["engine/disk/", "tests/kit/", "tests/tests/allocations.rs"];
+const UNSAFE_ALLOWED: [&str; 4] = ["engine/disk/", "tests/kernel/", "tests/kit/", "tests/tests/allocations.rs"];
 
 const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;

@@ -6,6 +6,7 @@ use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
 use crate::id::Offset;
+use crate::policy::Levels;
 use crate::policy::{HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, is_own_field};
 use std::time::Duration;
 use strandline_disk::{BLOCK, HostClock};
@@ -338,6 +339,15 @@ impl CheckedConfig {
     #[cfg(feature = "simulation")]
     pub(crate) fn route_changes(&self) -> Option<u64> {
         self.1.route_changes
+    }
+
+    /// The feature levels of a store that is created.
+    pub(crate) fn new_levels(&self) -> Levels {
+        #[cfg(feature = "simulation")]
+        if let Some(fields) = self.1.new_level {
+            return Levels { fields, ..Levels::CURRENT };
+        }
+        Levels::CURRENT
     }
 
     /// Once this many logs await write-back, a shard may move small backlogs from memory to its spill file. With

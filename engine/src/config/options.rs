@@ -79,6 +79,8 @@ pub(super) struct Extras {
     pub spill_from: Option<usize>,
     #[cfg(feature = "simulation")]
     pub route_changes: Option<u64>,
+    #[cfg(feature = "simulation")]
+    pub new_level: Option<u32>,
 }
 
 /// Compares by identity.
@@ -222,6 +224,14 @@ impl Options {
     #[doc(hidden)]
     pub fn change_route_every(mut self, appends: Option<u64>) -> Options {
         self.extras.route_changes = appends;
+        self
+    }
+
+    /// Creates a store at the feature level of an earlier format.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn create_at_level(mut self, level: u32) -> Options {
+        self.extras.new_level = Some(level);
         self
     }
 

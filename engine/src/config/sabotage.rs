@@ -59,6 +59,8 @@ pub enum Defect {
     IgnoreOtherFlushes,
     /// Advance the journal's tail without syncing the spill file.
     TailBeforeSpill,
+    /// Expire segments of a log that has a role and does not lead.
+    ExpireWithoutLeading,
 }
 
 #[cfg(feature = "simulation")]

@@ -113,7 +113,10 @@ impl<A> Log<A> {
     }
 
     /// Whether it has a role and does not lead, so that only its leader may move its start.
-    pub fn may_follow(&self) -> bool {
+    pub fn may_follow(&self, config: &CheckedConfig) -> bool {
+        if crate::config::sabotaged!(config, ExpireWithoutLeading) {
+            return false;
+        }
         self.meta.fence().is_some_and(|until| {
             crate::role::StoredRole::from_fence(until).is_some() && !self.shared.access.is_exempt_from(until)
         })

@@ -75,7 +75,9 @@ pub async fn read<D: Disk>(disk: &D, marker: &'static str) -> Result<Option<Stor
 async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, OpenError> {
     prepare_root(disk, config).await?;
     let store = StoreId::checksummed(disk.random());
-    make(disk, &disk.root(), layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;
+    let mut state = State::of_a_new_store();
+    std::sync::Arc::make_mut(&mut state.policies).levels = config.new_levels();
+    make(disk, &disk.root(), layout::FORMAT_FILE, store, (&state, config.manifest_bytes)).await?;
     Ok(store)
 }
 

@@ -159,7 +159,8 @@ impl Strandline {
     }
 
     /// A handle without the workers, so that dropping it never waits for them.
-    pub(crate) fn node(&self) -> Result<Node> {
+    #[doc(hidden)]
+    pub fn node(&self) -> Result<Node> {
         Ok(self.services()?.node.without_workers())
     }
 

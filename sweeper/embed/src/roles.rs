@@ -140,9 +140,7 @@ impl Strandline {
         Ok(self.node()?.replication_status()?)
     }
 
-    /// For tests that inject a defect.
-    #[doc(hidden)]
-    pub fn replication(&self) -> Result<Arc<Replication>> {
+    pub(crate) fn replication(&self) -> Result<Arc<Replication>> {
         Ok(self.services()?.node.replication().clone())
     }
 

@@ -22,6 +22,8 @@ mod rows;
 mod topic;
 
 #[doc(hidden)]
+pub use crate::defect::Defect;
+#[doc(hidden)]
 pub use crate::internal::{ATOMIC_TOPIC, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 #[doc(hidden)]
@@ -36,7 +38,7 @@ pub use drive::{Drive, is_unfinished};
 pub use error::{NodeError, Reason, Result};
 pub use problem::Problem;
 #[doc(hidden)]
-pub use replication::{Confirmation, Defect, Promotion, Replication, reencode_fetch_message};
+pub use replication::{Confirmation, Promotion, Replication, reencode_fetch_message};
 pub use replication::{PartitionRole, ReplicaStatus, ReplicationStatus};
 #[doc(hidden)]
 pub use root::create_directories;

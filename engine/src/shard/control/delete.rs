@@ -24,7 +24,7 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, answer: Reply<Offset>) {
         let log = self.log();
-        if epoch != log.meta.epoch() || log.may_follow() {
+        if epoch != log.meta.epoch() || log.may_follow(&self.core.cx.config) {
             return answer.give(Ok(log.meta.start()));
         }
         self.trim(log.held_from().map_or(start, |held| held.min(start)), answer);
@@ -67,7 +67,7 @@ impl<D: Disk> Runner<'_, D> {
         if let Some(believed) = expected_end.filter(|expected| *expected != end) {
             return Err(OperationError::SegmentChanged { segment, end, believed });
         }
-        if expected_end.is_some() && log.may_follow() {
+        if expected_end.is_some() && log.may_follow(&self.core.cx.config) {
             return Err(OperationError::Host { segment, reason: "only its leader expires records".to_owned() });
         }
         if let Some(watermark) =

@@ -20,7 +20,7 @@ mod drive_backups;
 mod drive_rules;
 mod drives;
 mod encryption;
-mod failover;
+
 mod fault_isolation;
 mod full_disk;
 mod health;

@@ -1,6 +1,7 @@
 //! Registers consumer groups, and orders their commits with retention by consumption.
 
 use super::{AtomicChanges, Node};
+use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::Confirmation;
@@ -124,7 +125,10 @@ impl Node {
     /// Whether a group reads a topic with retention by consumption, and so must not expire. Does not block.
     #[must_use]
     pub fn holds_queue(&self, group: &str) -> bool {
-        let policies = self.stored_policies();
+        let mut policies = self.stored_policies();
+        if Defect::ExpireIdleGroups.is_injected() {
+            std::sync::Arc::make_mut(&mut policies).levels = crate::node::layout::policies::LEVELS;
+        }
         self.committed_by(group).iter().any(|(log, _)| {
             let topic = &log.id().topic;
             // An undefined policy may be that of a queue.

@@ -3,7 +3,8 @@
 use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update};
 use super::partition::{Failure, Partition};
 use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
-use super::{Defect, Replication, engine_error, offsets, unless_offline};
+use super::{Replication, engine_error, offsets, unless_offline};
+use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::topic::no_such_topic;
@@ -161,7 +162,7 @@ impl Member {
             Err(ReplicationError::Diverged { .. }) => return Err(self.conflict()),
             Err(error) => return Err(engine_error(error)),
         }
-        let verdict = self.verdict(&records, leader, replication.defect());
+        let verdict = self.verdict(&records, leader);
         if verdict != Verdict::Apply {
             boxed_send(self.start_over(replication, verdict, leader)).await?;
             return Ok(Next::Rejoin);
@@ -180,7 +181,7 @@ impl Member {
         Ok(Next::Report { position, has_offsets })
     }
 
-    fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>, defect: Option<Defect>) -> Verdict {
+    fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>) -> Verdict {
         let log = &self.partition.log;
         let bounds = log.bounds();
         let own = ReplicaState {
@@ -193,10 +194,10 @@ impl Member {
             cut: log.truncation_by(records).map(|cut| cut.0),
         };
         match copy::verdict(&own, records.leader_start().0, leader) {
-            Verdict::Conflict if defect == Some(Defect::IgnoreConflicts) => Verdict::Apply,
+            Verdict::Conflict if Defect::IgnoreConflicts.is_injected() => Verdict::Apply,
             // Before format 6, a copy cannot record that it has begun under the leader's floor.
             Verdict::Recopy | Verdict::RecopyLater | Verdict::RecopyOutsideSet
-                if !log.has_format_6() || defect == Some(Defect::IgnoreTombstones) =>
+                if !log.has_format_6() || Defect::IgnoreTombstones.is_injected() =>
             {
                 Verdict::Apply
             }

@@ -64,26 +64,6 @@ pub(super) trait Host: Send + Sync {
     fn between_rounds(&self, work: &mut dyn FnMut());
 }
 
-/// Breaks one safety rule, to show that the tests would notice. Only a build with `simulation` can have one.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Defect {
-    /// Decide an atomic write before it is replicated.
-    DecideAlone,
-    /// Let the high watermark pass an undecided write.
-    ReadUndecided,
-    /// Keep the incomplete writes at a promotion.
-    KeepIncomplete,
-    /// Answer without a later report of the replicas.
-    AnswerAlone,
-    /// Scan a new leader before it knows its high watermark.
-    ScanAtOnce,
-    /// Follow a leader that lacks acknowledged records.
-    IgnoreConflicts,
-    /// Keep a copy that may have missed a tombstone.
-    IgnoreTombstones,
-}
-
 /// A node's roles, terms and fetch sessions. A handle does not keep the node open.
 #[doc(hidden)]
 #[derive(Default)]
@@ -100,7 +80,6 @@ pub struct Replication {
     committing: Mutex<HashMap<(usize, String), usize>>,
     resolver: resolver::Resolver,
     timers: timers::Timers,
-    defect: OnceLock<Defect>,
 }
 
 impl std::fmt::Debug for Replication {
@@ -118,15 +97,6 @@ impl Replication {
     /// Only the first call counts.
     pub fn set_timeout(&self, timeout: Duration) {
         self.timeout.get_or_init(|| timeout);
-    }
-
-    #[cfg(feature = "simulation")]
-    pub fn inject(&self, defect: Defect) {
-        self.defect.get_or_init(|| defect);
-    }
-
-    fn defect(&self) -> Option<Defect> {
-        self.defect.get().copied()
     }
 
     fn timeout(&self) -> Duration {

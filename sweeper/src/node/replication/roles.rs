@@ -3,7 +3,8 @@
 use super::ledger::Ledger;
 use super::partition::{Following, Partition, assign_id};
 use super::rules::writes::{self, Share, Stage, WriteId};
-use super::{Defect, Replication, Term, engine_error, links, unless_offline};
+use super::{Replication, Term, engine_error, links, unless_offline};
+use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{Reason, Result};
 use crate::sync::lock;
@@ -100,6 +101,12 @@ impl Replication {
     /// Afterwards, the partition's records and links stay as they are.
     async fn take_role(&self, Candidate { partition, role, .. }: &Candidate) -> Result<()> {
         let log = &partition.log;
+        // Its writes would look incomplete, and be rolled back.
+        if !log.is_end_known() {
+            return Err(
+                Reason::DriveOffline.because(format!("log {} is not recovered: run `strandline doctor`", log.id()))
+            );
+        }
         if log.latest() == Offset(0) || (log.stored_role().is_none() && !log.is_replica()) {
             assign_id(log, role.epoch, true).await?;
         }
@@ -115,7 +122,7 @@ impl Replication {
     }
 
     fn incomplete_writes(&self, candidates: &[&Candidate]) -> Result<HashSet<WriteId>> {
-        if self.defect() == Some(Defect::KeepIncomplete) {
+        if Defect::KeepIncomplete.is_injected() {
             return Ok(HashSet::new());
         }
         let mut partitions = Vec::new();
@@ -183,7 +190,7 @@ impl Replication {
         if has_links {
             self.start_resolver()?;
         }
-        let term = Arc::new(Term::new(log.clone(), role.epoch, ledger, self.resolver.signal.clone(), self.defect()));
+        let term = Arc::new(Term::new(log.clone(), role.epoch, ledger, self.resolver.signal.clone()));
         term.set_in_sync(in_sync);
         partition.state().term = Some(term.clone());
         if has_links {

@@ -1,10 +1,10 @@
 //! A partition's time as the leader of one epoch: how far its replicas are, and the writes that wait for them.
 
-use super::Defect;
 use super::ledger::Ledger;
 use super::resolver::Signal;
 use super::rules::writes::{Link, Stage};
 use super::status::ReplicaStatus;
+use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::sync::lock;
@@ -116,7 +116,6 @@ pub(in crate::node) struct Term {
     /// The log's end when the term began.
     inherited: Offset,
     resolver: Arc<Signal>,
-    defect: Option<Defect>,
     state: Mutex<State>,
     pub(super) consumption: Mutex<Consumption>,
 }
@@ -130,10 +129,10 @@ pub(super) struct Consumption {
 }
 
 impl Term {
-    pub(super) fn new(log: Log, epoch: u64, ledger: Ledger, resolver: Arc<Signal>, defect: Option<Defect>) -> Term {
+    pub(super) fn new(log: Log, epoch: u64, ledger: Ledger, resolver: Arc<Signal>) -> Term {
         assert_eq!(log.leader_epoch(), epoch, "the epoch of {} is durable before its term", log.id());
         let state = Mutex::new(State { ledger, ..State::default() });
-        Term { inherited: log.latest(), log, epoch, resolver, defect, state, consumption: Mutex::default() }
+        Term { inherited: log.latest(), log, epoch, resolver, state, consumption: Mutex::default() }
     }
 
     /// What the leader itself has.
@@ -144,7 +143,7 @@ impl Term {
     /// All records, commits and atomic writes so far. Each in-sync replica has to report after this call, which shows that
     /// it has no later leader.
     pub(super) fn everything(&self) -> Wanted {
-        if self.defect != Some(Defect::AnswerAlone) {
+        if !Defect::AnswerAlone.is_injected() {
             self.log.note_commit();
         }
         let progress = self.current();
@@ -154,7 +153,7 @@ impl Term {
     /// What it takes for all records of earlier leaders to be readable. `None` if they are.
     pub(super) fn unreadable(&self) -> Option<Wanted> {
         let is_behind = self.log.high_watermark().is_some_and(|end| end < self.inherited);
-        (is_behind && self.defect != Some(Defect::ScanAtOnce)).then(|| Wanted::records(self.inherited))
+        (is_behind && !Defect::ScanAtOnce.is_injected()).then(|| Wanted::records(self.inherited))
     }
 
     /// `None` once the term has ended.
@@ -252,11 +251,10 @@ impl Term {
                 end: Offset(if is_pending { entry.share.link.end } else { 0 }),
                 commits: Some(entry.commits),
             };
-            (is_pending && self.defect == Some(Defect::DecideAlone))
+            (is_pending && Defect::DecideAlone.is_injected())
                 || !replicas.iter().any(|replica| replica.holds_up(wanted))
         });
-        *readable_end =
-            if self.defect == Some(Defect::ReadUndecided) { Offset(u64::MAX) } else { ledger.readable_end() };
+        *readable_end = if Defect::ReadUndecided.is_injected() { Offset(u64::MAX) } else { ledger.readable_end() };
         unsettled.clear();
         unsettled.extend(ledger.unsettled().map(|link| link.sequence));
         let in_sync = replicas.iter().filter(|replica| replica.is_in_sync);

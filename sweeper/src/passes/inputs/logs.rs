@@ -3,6 +3,7 @@
 use super::node_link::{Leadership, NodeLink, Purpose};
 use super::pins::PinBoard;
 use super::policy::{deletion_policy, in_force};
+use crate::defect::Defect;
 use crate::passes::decide::{Basis, DeletionPolicy, Effective, KeptLog, LogInput, Pin};
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
@@ -152,6 +153,9 @@ impl<'a> Source<'a> {
             if watermark != Some(from) {
                 pins.push(Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() });
             }
+        }
+        if Defect::ExpireWithoutLeading.is_injected() {
+            return pins;
         }
         let Some(role) = info.fence.and_then(StoredRole::from_fence) else { return pins };
         if role.is_replica {

@@ -3,6 +3,7 @@
 //! The store durably records each new start before it deletes any data.
 
 use super::report::{Failure, PassReport, SegmentOperation};
+use crate::defect::Defect;
 use crate::passes::decide::{Deletion, LogPlan, Now};
 use crate::passes::inputs::approval::Approval;
 use crate::passes::inputs::logs::Source;
@@ -110,7 +111,9 @@ impl Executor<'_> {
         let ends = link.consumed(store, &ids, Purpose::Report).into_iter().map(|consumed| consumed.end);
         let consumed = HashMap::<LogId, Offset>::from_iter(ids.into_iter().cloned().zip(ends));
         for (plan, log) in jobs {
-            let leads = log.stored_role().is_none() || link.leadership(store, &plan.log) == Leadership::Leads;
+            let leads = log.stored_role().is_none()
+                || link.leadership(store, &plan.log) == Leadership::Leads
+                || Defect::ExpireWithoutLeading.is_injected();
             let pinned = self.source.pins.lowest_since(&plan.log, plan.basis.pin_changes);
             let is_allowed = |Deletion { offsets, reasons, .. }: &Deletion| {
                 let is_wanted = reasons.size.is_some()

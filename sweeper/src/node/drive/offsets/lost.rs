@@ -4,6 +4,7 @@
 //! be written, each queue gets a group that stands in for the lost ones until an operator deletes it.
 
 use super::{Committed, GroupChange};
+use crate::defect::Defect;
 use crate::internal::{self, OFFSETS_TOPIC};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
@@ -31,6 +32,7 @@ fn hold() -> GroupChange {
 impl Drive {
     pub(in crate::node) fn has_lost_offsets(&self) -> bool {
         self.store.policies().stored().definitions.contains_key(LOST_OFFSETS)
+            && !Defect::IgnoreLostOffsets.is_injected()
     }
 
     /// The row that a partition is about to get, if the drive has lost offsets.

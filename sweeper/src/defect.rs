@@ -1,0 +1,47 @@
+//! Deliberate defects, which show that the simulation of nodes would notice a broken rule.
+
+/// Breaks one safety rule in the whole process. Only a build with `simulation` can have one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// Decide an atomic write before it is replicated.
+    DecideAlone,
+    /// Let the high watermark pass an undecided write.
+    ReadUndecided,
+    /// Keep the incomplete writes at a promotion.
+    KeepIncomplete,
+    /// Answer without a later report of the replicas.
+    AnswerAlone,
+    /// Scan a new leader before it knows its high watermark.
+    ScanAtOnce,
+    /// Follow a leader that lacks acknowledged records.
+    IgnoreConflicts,
+    /// Keep a copy that may have missed a tombstone.
+    IgnoreTombstones,
+    /// Read the policies as of format 4, which hides queues from the expiry of idle groups.
+    ExpireIdleGroups,
+    /// Let queues expire after their drive has lost consumer offsets.
+    IgnoreLostOffsets,
+    /// Let a replica, or a leader that may have been replaced, delete by its own policy.
+    ExpireWithoutLeading,
+}
+
+#[cfg(feature = "simulation")]
+static INJECTED: std::sync::OnceLock<Defect> = std::sync::OnceLock::new();
+
+impl Defect {
+    /// Only the first call counts.
+    #[cfg(feature = "simulation")]
+    pub fn inject(self) {
+        INJECTED.get_or_init(|| self);
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn is_injected(self) -> bool {
+        INJECTED.get() == Some(&self)
+    }
+
+    #[cfg(not(feature = "simulation"))]
+    pub(crate) fn is_injected(self) -> bool {
+        false
+    }
+}

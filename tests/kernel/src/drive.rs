@@ -1,0 +1,244 @@
+//! A drive with a journalled file system. Changes to names become durable in order, when any directory is synced.
+
+use crate::calls::wall_time;
+use crate::file::{BLOCK, File};
+use crate::scheduler::{self, Event, random};
+use crate::{Global, Result};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const ROOT: usize = 1;
+
+/// How a drive responds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Health {
+    /// It works.
+    #[default]
+    Good,
+    /// Every change and sync fails.
+    Failing,
+    /// Every call waits.
+    Hung,
+    /// Its paths do not exist, and its descriptors fail.
+    Absent,
+}
+
+/// An inode, for as long as its drive stays mounted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub drive: usize,
+    pub mount: usize,
+    pub inode: usize,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Inode {
+    pub is_directory: bool,
+    pub file: File,
+    pub links: usize,
+    pub opens: usize,
+    pub changed_at: Duration,
+}
+
+/// A directory's inode, and a name in it.
+pub(crate) type Name = (usize, String);
+/// What some names refer to. `None` removes one.
+type Edit = Vec<(Name, Option<usize>)>;
+
+/// A simulated drive. A clone is an image of it.
+#[derive(Clone, Default)]
+pub struct Drive {
+    /// How it responds.
+    pub health: Health,
+    /// Its size in bytes.
+    pub capacity: usize,
+    /// The bytes that other programs use.
+    pub foreign_bytes: usize,
+    /// The usual time of a request.
+    pub latency: Duration,
+    mount: usize,
+    inodes: BTreeMap<usize, Inode>,
+    last_inode: usize,
+    names: BTreeMap<Name, usize>,
+    /// Undoes each change to the names that is not durable.
+    undo: Vec<Edit>,
+}
+
+static DRIVES: Global<Vec<Drive>> = Global::new(Vec::new());
+
+/// Adds an empty drive, and returns its number. Drive 7 has the path `/7`.
+pub fn mount(capacity: usize, latency: Duration) -> usize {
+    DRIVES.with(|drives| {
+        let mut drive = Drive { capacity, latency, last_inode: ROOT, ..Drive::default() };
+        drive.erase();
+        drives.push(drive);
+        drives.len() - 1
+    })
+}
+
+/// Inspects or changes a drive.
+pub fn with_drive<R>(number: usize, access: impl FnOnce(&mut Drive) -> R) -> R {
+    scheduler::wake(Event::Drive(number), usize::MAX);
+    DRIVES.with(|drives| access(&mut drives[number]))
+}
+
+pub(crate) fn root(name: &str) -> Result<Place> {
+    let drive: usize = name.parse().map_err(|_| libc::ENOENT)?;
+    DRIVES.with(|drives| match drives.get(drive) {
+        Some(found) if found.health != Health::Absent => Ok(Place { drive, mount: found.mount, inode: ROOT }),
+        _ => Err(libc::ENOENT),
+    })
+}
+
+pub(crate) fn release(place: Place) {
+    DRIVES.with(|drives| {
+        if drives[place.drive].mount == place.mount {
+            drives[place.drive].inode(place.inode).opens -= 1;
+        }
+    });
+}
+
+impl Place {
+    /// Waits while the drive hangs.
+    pub fn access<R>(self, access: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
+        while DRIVES.with(|drives| drives[self.drive].health) == Health::Hung {
+            scheduler::wait(&[Event::Drive(self.drive)], None);
+        }
+        DRIVES.with(|drives| {
+            let drive = &mut drives[self.drive];
+            if drive.mount != self.mount || drive.health == Health::Absent { Err(libc::EIO) } else { access(drive) }
+        })
+    }
+
+    /// Takes the time of one request, which is sometimes much longer than usual.
+    pub fn delay(self) {
+        let tenths = if random(50) == 0 { random(300) } else { random(20) };
+        scheduler::sleep(DRIVES.with(|drives| drives[self.drive].latency) * tenths as u32 / 10);
+    }
+
+    pub fn change<R>(self, change: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
+        self.delay();
+        self.access(|drive| if drive.health == Health::Failing { Err(libc::EIO) } else { change(drive) })
+    }
+}
+
+impl Drive {
+    /// The bytes of the files that have a name or are open.
+    pub fn used_bytes(&self) -> usize {
+        self.inodes.values().filter(|inode| inode.links + inode.opens > 0).map(|inode| inode.file.allocated()).sum()
+    }
+
+    /// The bytes that can still be allocated.
+    pub fn free_bytes(&self) -> usize {
+        self.capacity.saturating_sub(self.used_bytes() + self.foreign_bytes)
+    }
+
+    /// Keeps what is durable and a random part of the rest. Descriptors that are open fail from then on.
+    pub fn cut_power(&mut self) {
+        let kept = random(self.undo.len() as u64 + 1) as usize;
+        for edit in self.undo.split_off(kept).into_iter().rev() {
+            self.edit(edit);
+        }
+        for inode in self.inodes.values_mut() {
+            inode.file.cut_power();
+            inode.opens = 0;
+        }
+        self.sync_names();
+        self.mount += 1;
+    }
+
+    /// Removes everything.
+    pub fn erase(&mut self) {
+        let inodes = BTreeMap::from([(ROOT, Inode { is_directory: true, links: 1, ..Inode::default() })]);
+        self.restore(&Drive { inodes, ..Drive::default() });
+    }
+
+    /// Takes the contents that an image would have after a power cut.
+    pub fn restore(&mut self, image: &Drive) {
+        self.inodes.clone_from(&image.inodes);
+        self.names.clone_from(&image.names);
+        self.undo.clone_from(&image.undo);
+        self.cut_power();
+    }
+
+    pub(crate) fn inode(&mut self, number: usize) -> &mut Inode {
+        self.inodes.get_mut(&number).expect("it has a name or is open")
+    }
+
+    pub(crate) fn find(&self, directory: usize, path: &str) -> Result<usize> {
+        let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
+        parts.try_fold(directory, |at, part| self.names.get(&(at, part.to_owned())).copied().ok_or(libc::ENOENT))
+    }
+
+    /// The name that a path has or would have.
+    pub(crate) fn name(&self, directory: usize, path: &str) -> Result<Name> {
+        let (parent, last) = path.rsplit_once('/').unwrap_or(("", path));
+        let parent = self.find(directory, parent)?;
+        if self.inodes[&parent].links == 0 { Err(libc::ENOENT) } else { Ok((parent, last.to_owned())) }
+    }
+
+    /// The first entry of a directory whose name is greater than `previous`.
+    pub(crate) fn next_entry(&self, directory: usize, previous: &str) -> Option<(String, usize)> {
+        let ((parent, name), inode) = self.names.range((directory, format!("{previous}\0"))..).next()?;
+        (*parent == directory).then(|| (name.clone(), *inode))
+    }
+
+    pub(crate) fn create(&mut self, directory: usize, path: &str, is_directory: bool) -> Result<usize> {
+        if self.find(directory, path).is_ok() {
+            return Err(libc::EEXIST);
+        }
+        let name = self.name(directory, path)?;
+        if self.free_bytes() < BLOCK {
+            return Err(libc::ENOSPC);
+        }
+        self.last_inode += 1;
+        self.inodes.insert(self.last_inode, Inode { is_directory, ..Inode::default() });
+        self.edit(vec![(name, Some(self.last_inode))]);
+        Ok(self.last_inode)
+    }
+
+    /// Changes names atomically.
+    pub(crate) fn edit(&mut self, mut edit: Edit) {
+        for (name, target) in &mut edit {
+            let old = self.names.remove(name);
+            if let Some(old) = old {
+                self.inode(old).links -= 1;
+            }
+            if let Some(new) = *target {
+                self.names.insert(name.clone(), new);
+                self.inode(new).links += 1;
+                self.inode(new).changed_at = wall_time();
+            }
+            self.inode(name.0).changed_at = wall_time();
+            *target = old;
+        }
+        edit.reverse();
+        self.undo.push(edit);
+    }
+
+    /// Extends a file to at least this length.
+    pub(crate) fn grow(&mut self, number: usize, length: usize) -> Result<()> {
+        let more = length.next_multiple_of(BLOCK).saturating_sub(self.inode(number).file.allocated());
+        if more > 0 && more > self.free_bytes() {
+            return Err(libc::ENOSPC);
+        }
+        let inode = self.inode(number);
+        inode.changed_at = wall_time();
+        if length > inode.file.length() {
+            inode.file.resize(length);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sync_names(&mut self) {
+        self.undo.clear();
+        self.inodes.retain(|_, inode| inode.links + inode.opens > 0);
+    }
+
+    pub(crate) fn sync_all(&mut self) {
+        self.sync_names();
+        for inode in self.inodes.values_mut() {
+            inode.file.sync(0..usize::MAX);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The bytes of a file, and what a power cut leaves of them.
+
+use crate::scheduler::random;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+pub const BLOCK: usize = 4_096;
+const SECTOR: usize = 512;
+static ZEROS: [u8; BLOCK] = [0; BLOCK];
+
+/// `None` is all zeros.
+type Block = Option<Rc<[u8; BLOCK]>>;
+
+fn bytes_of(block: &Block) -> &[u8; BLOCK] {
+    block.as_deref().unwrap_or(&ZEROS)
+}
+
+fn bytes_mut(block: &mut Block) -> &mut [u8; BLOCK] {
+    Rc::make_mut(block.get_or_insert_with(|| Rc::new(ZEROS)))
+}
+
+/// It has no holes: all blocks below its length are allocated.
+#[derive(Clone, Default)]
+pub struct File {
+    blocks: Vec<Block>,
+    length: usize,
+    durable_length: usize,
+    /// The durable versions of the blocks that have changed since.
+    unsynced: BTreeMap<usize, Block>,
+}
+
+impl File {
+    pub fn length(&self) -> usize {
+        self.length
+    }
+
+    pub fn allocated(&self) -> usize {
+        self.blocks.len() * BLOCK
+    }
+
+    pub fn read(&self, position: usize, buffer: &mut [u8]) -> usize {
+        let count = buffer.len().min(self.length.saturating_sub(position));
+        let mut done = 0;
+        while done < count {
+            let rest = &bytes_of(&self.blocks[(position + done) / BLOCK])[(position + done) % BLOCK..];
+            let step = rest.len().min(count - done);
+            buffer[done..done + step].copy_from_slice(&rest[..step]);
+            done += step;
+        }
+        count
+    }
+
+    /// Writes within its length.
+    pub fn write(&mut self, mut position: usize, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let start = position % BLOCK;
+            let (part, rest) = bytes.split_at(bytes.len().min(BLOCK - start));
+            let block = &mut self.blocks[position / BLOCK];
+            if bytes_of(block)[start..start + part.len()] != *part {
+                self.unsynced.entry(position / BLOCK).or_insert_with(|| block.clone());
+                bytes_mut(block)[start..start + part.len()].copy_from_slice(part);
+            }
+            position += part.len();
+            bytes = rest;
+        }
+    }
+
+    /// Shrinking is durable at once.
+    pub fn resize(&mut self, length: usize) {
+        self.blocks.resize(length.div_ceil(BLOCK), None);
+        self.unsynced.split_off(&self.blocks.len());
+        if length < self.length && !length.is_multiple_of(BLOCK) {
+            bytes_mut(&mut self.blocks[length / BLOCK])[length % BLOCK..].fill(0);
+        }
+        self.length = length;
+        self.durable_length = self.durable_length.min(length);
+    }
+
+    /// Makes a range durable, with the length that it needs.
+    pub fn sync(&mut self, range: Range<usize>) {
+        self.unsynced.retain(|index, _| !(range.start / BLOCK..range.end.div_ceil(BLOCK)).contains(index));
+        if range.end > self.durable_length {
+            self.durable_length = self.length;
+        }
+    }
+
+    /// Loses none, some or all of the sectors that are not durable.
+    pub fn cut_power(&mut self) {
+        let lost_of_16 = [0, 1, 8, 16, 16][random(5) as usize];
+        for (index, old) in std::mem::take(&mut self.unsynced) {
+            for (new, old) in bytes_mut(&mut self.blocks[index]).chunks_mut(SECTOR).zip(bytes_of(&old).chunks(SECTOR)) {
+                if random(16) < lost_of_16 {
+                    new.copy_from_slice(old);
+                }
+            }
+        }
+        if random(2) == 0 {
+            self.resize(self.durable_length);
+        }
+        self.durable_length = self.length;
+    }
+}

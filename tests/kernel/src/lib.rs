@@ -1,0 +1,45 @@
+//! A simulated kernel, on which unchanged programs run deterministically inside one real process.
+//!
+//! [`run`] redirects the system calls of its thread. Threads become coroutines that a seeded scheduler runs one at a
+//! time, the clocks jump to the next deadline, and files live on [drives](mount) in memory. Each thread belongs to a
+//! [`Process`], which can be killed at any point.
+//!
+//! Linking this library replaces several functions of glibc, so the program cannot start real threads.
+#![cfg(all(target_arch = "x86_64", target_env = "gnu"))]
+
+mod calls;
+mod descriptors;
+mod drive;
+mod entry;
+mod file;
+mod file_calls;
+mod heap;
+mod scheduler;
+mod thread_locals;
+
+pub use drive::{Drive, Health, mount, with_drive};
+pub use scheduler::{Process, Task, fingerprint, leap, now, run, sleep};
+
+use std::cell::RefCell;
+
+/// The result of a system call, or its `errno`.
+type Result<T = i64> = std::result::Result<T, i32>;
+
+/// The kernel's state. No borrow lasts across a switch of threads.
+struct Global<T>(RefCell<T>);
+
+// SAFETY: the program has only one real thread.
+unsafe impl<T> Sync for Global<T> {}
+
+impl<T> Global<T> {
+    const fn new(value: T) -> Global<T> {
+        Global(RefCell::new(value))
+    }
+
+    fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
+        let owner = heap::charge(Process::HOST);
+        let result = access(&mut self.0.borrow_mut());
+        heap::charge(owner);
+        result
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs many histories, each in a child process, and shrinks one that fails.
+
+use super::Case;
+use super::oracle::Rule;
+use super::plan::{FAULTS, FEATURES, STEPS};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use strandline_sweeper::node::Defect;
+
+/// Each defect, and the rules whose violation shows it. A panic does not count.
+const CONTROLS: [(Defect, &[Rule]); 10] = [
+    (Defect::DecideAlone, &[Rule::SkippedInput, Rule::TornWrite]),
+    (Defect::ReadUndecided, &[Rule::LostRecord, Rule::TornWrite]),
+    (Defect::KeepIncomplete, &[Rule::TornWrite]),
+    (Defect::AnswerAlone, &[Rule::DeposedLeader]),
+    (Defect::ScanAtOnce, &[Rule::ShortScan]),
+    (Defect::IgnoreConflicts, &[Rule::LostRecord, Rule::ShortScan]),
+    (Defect::IgnoreTombstones, &[Rule::WrongRow, Rule::UnequalCopies]),
+    (Defect::ExpireIdleGroups, &[Rule::EarlyDeletion]),
+    (Defect::IgnoreLostOffsets, &[Rule::EarlyDeletion]),
+    (Defect::ExpireWithoutLeading, &[Rule::EarlyDeletion]),
+];
+/// From this many histories on, every feature must have met every fault.
+const COVERING_HISTORIES: u64 = 100;
+/// Only a thread that never waits makes a history take this long.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+pub fn parse_defect(name: &str) -> Result<Defect, String> {
+    let all = CONTROLS.map(|(defect, _)| defect);
+    all.into_iter().find(|defect| format!("{defect:?}") == name).ok_or_else(|| format!("use one of {all:?}"))
+}
+
+impl Case {
+    fn arguments(&self) -> Vec<String> {
+        let mut all = vec!["replay".to_owned(), self.seed.to_string()];
+        if let Some(defect) = self.defect {
+            all.push(format!("--defect={defect:?}"));
+        }
+        if let Some(steps) = &self.steps {
+            all.push("--steps".to_owned());
+            all.push(Vec::from_iter(steps.iter().map(u16::to_string)).join(","));
+        }
+        all.retain(|argument| !argument.is_empty());
+        all
+    }
+
+    fn command(&self) -> io::Result<Command> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(self.arguments()).env_clear().env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
+        Ok(command)
+    }
+}
+
+/// What a history has printed, as an error if it has failed.
+type Outcome = Result<String, String>;
+
+struct Running {
+    case: Case,
+    child: Child,
+    started: Instant,
+}
+
+impl Running {
+    fn start(case: Case) -> io::Result<Running> {
+        let child = case.command()?.arg("--quiet").stderr(Stdio::piped()).spawn()?;
+        Ok(Running { case, child, started: Instant::now() })
+    }
+
+    fn has_ended(&mut self) -> io::Result<bool> {
+        if self.started.elapsed() > TIMEOUT {
+            self.child.kill()?;
+        }
+        Ok(self.child.try_wait()?.is_some())
+    }
+
+    fn outcome(&mut self) -> io::Result<Outcome> {
+        let mut text = String::new();
+        self.child.stderr.take().expect("it is piped").read_to_string(&mut text)?;
+        let status = self.child.wait()?;
+        match status.code().map(|code| code as u8) {
+            Some(0) => Ok(Ok(text)),
+            Some(1) => Ok(Err(text.trim_end().to_owned())),
+            Some(crate::UNSUPPORTED) => Err(io::Error::new(io::ErrorKind::Unsupported, text)),
+            _ => Ok(Err(format!("Crash: {status} {text}"))),
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+    }
+}
+
+/// Runs cases on all cores, and returns the first in their order that `is_wanted`.
+fn find(
+    mut cases: impl Iterator<Item = Case>,
+    mut is_wanted: impl FnMut(&Case, Outcome) -> bool,
+) -> io::Result<Option<Case>> {
+    let cores = std::thread::available_parallelism()?.get();
+    let mut queue = VecDeque::<Running>::new();
+    loop {
+        let mut idle = cores;
+        for running in &mut queue {
+            idle -= usize::from(!running.has_ended()?);
+        }
+        for case in cases.by_ref().take(idle.min(512 - queue.len())) {
+            queue.push_back(Running::start(case)?);
+        }
+        let Some(first) = queue.front_mut() else { return Ok(None) };
+        if !first.has_ended()? {
+            std::thread::sleep(Duration::from_millis(3));
+            continue;
+        }
+        let outcome = first.outcome()?;
+        if is_wanted(&first.case, outcome) {
+            return Ok(Some(first.case.clone()));
+        }
+        queue.pop_front();
+    }
+}
+
+fn broken_rule(outcome: &Outcome) -> Option<&str> {
+    outcome.as_ref().err()?.split(':').next()
+}
+
+/// Returns whether all histories are clean.
+pub fn run(seeds: Range<u64>, keep_going: bool) -> io::Result<bool> {
+    let started = Instant::now();
+    let count = seeds.end - seeds.start;
+    let mut failures = 0;
+    let mut counts = BTreeMap::<String, u64>::new();
+    let failed = find(seeds.map(|seed| Case { seed, steps: None, defect: None }), |case, outcome| {
+        match outcome {
+            Ok(text) => {
+                for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
+                    *counts.entry(name.to_owned()).or_default() += count.parse().unwrap_or(0);
+                }
+            }
+            Err(violation) => {
+                println!("seed {}: {violation}", case.seed);
+                failures += 1;
+            }
+        }
+        failures > 0 && !keep_going
+    })?;
+    if let Some(case) = failed {
+        return shrink(case).and(Ok(false));
+    }
+    let count_of = |name: &str| counts.get(name).copied().unwrap_or(0);
+    let mut unmet = 0;
+    println!("{:14}{}", "", FEATURES.map(|feature| format!("{feature:>11}")).concat());
+    for fault in FAULTS {
+        let row = FEATURES.map(|feature| count_of(&format!("{fault:?} with {feature}")));
+        unmet += row.iter().filter(|count| **count == 0).count();
+        println!("{:14}{}", format!("{fault:?}"), row.map(|count| format!("{count:>11}")).concat());
+    }
+    let rate = count as f64 * 60.0 / started.elapsed().as_secs_f64();
+    println!("{} calls succeeded, and {} returned an error", count_of("successes"), count_of("errors"));
+    println!("{count} histories of {STEPS} steps at {rate:.0} a minute: {failures} failed, {unmet} pairs never met");
+    Ok(failures == 0 && (unmet == 0 || count < COVERING_HISTORIES))
+}
+
+/// Returns whether every defect was found.
+pub fn run_controls(histories: u64) -> io::Result<bool> {
+    let mut has_found_all = true;
+    for (defect, rules) in CONTROLS {
+        let cases = (0..histories).map(|seed| Case { seed, steps: None, defect: Some(defect) });
+        let found = find(cases, |case, outcome| {
+            let shows = rules.iter().any(|rule| broken_rule(&outcome) == Some(&format!("{rule:?}")));
+            if shows && let Err(violation) = outcome {
+                println!("{defect:?} is found by seed {}: {violation}", case.seed);
+            }
+            shows
+        })?;
+        if found.is_none() {
+            println!("{defect:?} is NOT found in {histories} histories");
+            has_found_all = false;
+        }
+    }
+    Ok(has_found_all)
+}
+
+/// Returns whether the history is clean.
+pub fn shrink(mut case: Case) -> io::Result<bool> {
+    let mut original = Ok(String::new());
+    find([case.clone()].into_iter(), |_, outcome| {
+        original = outcome;
+        true
+    })?;
+    if original.is_ok() {
+        println!("seed {} is clean", case.seed);
+        return Ok(true);
+    }
+    for size in [100, 50, 25, 12, 6, 3, 1] {
+        let mut end = STEPS;
+        loop {
+            let steps = case.steps.clone().unwrap_or_else(|| Vec::from_iter(0..STEPS as u16));
+            end = end.min(steps.len());
+            let without = |end: usize| Case {
+                steps: Some([&steps[..end.saturating_sub(size)], &steps[end..]].concat()),
+                ..case.clone()
+            };
+            let shorter = find((1..=end).rev().step_by(size).map(without), |_, outcome| {
+                end = end.saturating_sub(size);
+                broken_rule(&outcome) == broken_rule(&original)
+            })?;
+            let Some(shorter) = shorter else { break };
+            case = shorter;
+        }
+    }
+    case.command()?.status()?;
+    println!("To repeat it: strandline-nodes {}", case.arguments().join(" "));
+    Ok(false)
+}

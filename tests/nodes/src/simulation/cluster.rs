@@ -1,0 +1,227 @@
+//! The machines of a history, and the state that its threads share. No borrow lasts across a call of the product.
+
+use super::application::Application;
+use super::disasters::Backup;
+use super::metadata::Metadata;
+use super::oracle::{Id, Oracle, Partition, Rule, Topic};
+use super::plan::{Configuration, FEATURES, Fault};
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_harness::bucket::SimBucket;
+use strandline_kernel::{Health, Process, Task, mount, now, sleep, with_drive};
+use strandline_testkit::Random;
+
+pub const DRIVE_BYTES: usize = 64 << 20;
+/// Longer than any timeout or backoff of the product.
+pub const PATIENCE: Duration = Duration::from_secs(400);
+
+/// The generation of each topic that a node may have. `None` while it is being deleted.
+pub type Generations = BTreeMap<Topic, Option<u32>>;
+
+pub struct Machine {
+    pub drives: Vec<usize>,
+    pub bucket: Arc<SimBucket>,
+    pub application: Cell<Option<&'static Application>>,
+    /// The application's durable state.
+    pub generations: RefCell<Generations>,
+    /// Whether it misses the changes to the metadata.
+    pub is_uninformed: Cell<bool>,
+    pub loss_percent: Cell<usize>,
+    pub backup: RefCell<Option<Rc<Backup>>>,
+}
+
+impl Machine {
+    pub fn paths(&self) -> Vec<String> {
+        self.drives.iter().map(|drive| format!("/{drive}/store")).collect()
+    }
+
+    pub fn has_good_drives(&self) -> bool {
+        self.drives
+            .iter()
+            .all(|drive| with_drive(*drive, |drive| drive.health == Health::Good && drive.foreign_bytes == 0))
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.application.get().is_some()
+            && !self.is_uninformed.get()
+            && self.loss_percent.get() == 0
+            && self.has_good_drives()
+    }
+}
+
+pub struct Cluster {
+    pub configuration: Configuration,
+    pub machines: Vec<Machine>,
+    pub metadata: RefCell<Metadata>,
+    oracle: RefCell<Oracle>,
+    pub calls: RefCell<Vec<(String, Task<()>)>>,
+    pub counts: RefCell<BTreeMap<String, u64>>,
+    pub last_id: Cell<Id>,
+    /// The last write before the cluster last settled, and whether the later ones may tear.
+    pub settled_id: Cell<Id>,
+    pub may_tear: Cell<bool>,
+}
+
+impl Cluster {
+    /// Drive 0 holds the settings, the key and the backups.
+    pub fn new(configuration: Configuration, random: &mut Random) -> &'static Cluster {
+        mount(1 << 40, Duration::from_micros(10));
+        let machine = |_| Machine {
+            drives: (0..configuration.drives)
+                .map(|_| mount(DRIVE_BYTES, Duration::from_micros(random.pick(&[20, 100, 500]))))
+                .collect(),
+            bucket: Arc::new(SimBucket::new(random.bits(), BTreeMap::new())),
+            application: Cell::default(),
+            generations: RefCell::default(),
+            is_uninformed: Cell::default(),
+            loss_percent: Cell::default(),
+            backup: RefCell::default(),
+        };
+        Box::leak(Box::new(Cluster {
+            machines: (0..configuration.nodes).map(machine).collect(),
+            metadata: RefCell::new(Metadata { format: configuration.format, ..Metadata::default() }),
+            configuration,
+            oracle: RefCell::default(),
+            calls: RefCell::default(),
+            counts: RefCell::default(),
+            last_id: Cell::default(),
+            settled_id: Cell::default(),
+            may_tear: Cell::default(),
+        }))
+    }
+
+    pub fn nodes(&self) -> std::ops::Range<usize> {
+        0..self.configuration.nodes
+    }
+
+    pub fn is_replicated(&self) -> bool {
+        self.configuration.nodes > 1
+    }
+
+    pub fn oracle(&self) -> RefMut<'_, Oracle> {
+        self.oracle.borrow_mut()
+    }
+
+    /// For a change after which less may be deleted.
+    pub fn restrict(&self) -> RefMut<'_, Oracle> {
+        self.oracle().allow_deletions(now());
+        self.oracle()
+    }
+
+    pub fn next_id(&self) -> Id {
+        self.last_id.update(|id| id + 1);
+        self.last_id.get()
+    }
+
+    pub fn snapshot(&self) -> Metadata {
+        self.metadata.borrow().clone()
+    }
+
+    pub fn change(&self) -> RefMut<'_, Metadata> {
+        let mut metadata = self.metadata.borrow_mut();
+        metadata.version += 1;
+        metadata
+    }
+
+    pub fn leader_of(&self, partition: Partition) -> usize {
+        self.metadata.borrow().partitions[&partition].leader
+    }
+
+    pub fn count(&self, name: &str) {
+        *self.counts.borrow_mut().entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// Counts a fault with each feature that is in use.
+    pub fn note_fault(&self, fault: Fault) {
+        let oracle = self.oracle();
+        let has_records =
+            |topic| oracle.partitions.iter().any(|(partition, history)| partition.topic == topic && history.end() > 0);
+        let in_use = [
+            self.configuration.drives == 1,
+            self.configuration.drives == 3,
+            self.metadata.borrow().format < 6,
+            self.configuration.is_tiered,
+            self.configuration.is_encrypted,
+            !oracle.rows.is_empty(),
+            has_records(Topic::Jobs),
+            has_records(Topic::Results),
+            self.is_replicated(),
+        ];
+        for (feature, is_used) in FEATURES.iter().zip(in_use) {
+            if is_used {
+                self.count(&format!("{fault:?} with {feature}"));
+            }
+        }
+    }
+
+    pub fn start(&'static self, node: usize) {
+        if self.machines[node].application.get().is_none() {
+            self.machines[node].application.set(Some(Application::start(self, node)));
+        }
+    }
+
+    pub fn kill(&self, node: usize) {
+        let Some(application) = self.machines[node].application.take() else { return };
+        trace!("node {node} ends");
+        application.process.kill();
+        if self.is_replicated() {
+            for history in self.restrict().partitions.values_mut() {
+                history.leaders.remove(&node);
+            }
+        }
+    }
+
+    /// Closes the node first. It must not take long on drives that work.
+    pub fn stop(&self, node: usize) {
+        let Some(application) = self.machines[node].application.get() else { return };
+        let must_end = self.machines[node].has_good_drives();
+        let timeout = if must_end { PATIENCE } else { Duration::from_secs(5) };
+        if application.process.spawn(|| application.close()).join(timeout).is_none() && must_end {
+            Rule::NoProgress.fail(format!("node {node} does not close"));
+        }
+        self.kill(node);
+    }
+
+    /// Starts a call on a node, if that runs.
+    pub fn spawn(&self, node: usize, call: impl FnOnce(&'static Application) -> Result<(), String> + 'static) {
+        if let Some(application) = self.machines[node].application.get() {
+            let task = application.process.spawn(move || drop(call(application)));
+            self.calls.borrow_mut().push((format!("the call that began at {:?} on node {node}", now()), task));
+        }
+    }
+
+    /// Runs a call on a node that has no fault.
+    pub fn run<T: 'static>(&self, node: usize, call: impl FnOnce(&'static Application) -> T + 'static) -> T {
+        let application = self.machines[node].application.get().expect("it was started");
+        finish(application.process, move || call(application))
+    }
+
+    pub fn check_calls_ended(&self) -> Result<(), String> {
+        let mut calls = self.calls.borrow_mut();
+        calls.retain(|(_, task)| !task.has_ended());
+        calls.first().map_or(Ok(()), |(name, _)| Err(format!("{name} has not ended")))
+    }
+}
+
+pub fn finish<T: 'static>(process: Process, call: impl FnOnce() -> T + 'static) -> T {
+    let started = now();
+    process
+        .spawn(call)
+        .join(PATIENCE)
+        .unwrap_or_else(|| Rule::NoProgress.fail(format!("the call that began at {started:?} has not ended")))
+}
+
+/// Repeats an attempt, and fails the rule if it never succeeds.
+pub fn eventually<T>(rule: Rule, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let started = now();
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(why) if now() > started + PATIENCE => rule.fail(why),
+            Err(_) => sleep(Duration::from_millis(5) + (now() - started) / 3),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The command line. A `campaign` runs each history in a process of its own.
+//!
+//! A `plan` lists a history's steps. They act on a `cluster`, whose nodes each run the `application` with its `clients`
+//! and `network`, and suffer `faults` and `disasters`. The `oracle` judges what the clients and the `checks` see.
+
+#[macro_use]
+mod trace;
+
+mod application;
+mod campaign;
+mod checks;
+mod clients;
+mod cluster;
+mod disasters;
+mod faults;
+mod history;
+mod metadata;
+mod network;
+mod oracle;
+mod plan;
+
+use clap::Parser;
+use std::process::ExitCode;
+use strandline_sweeper::node::Defect;
+
+/// Simulates whole nodes. Exits with 1 after a violation.
+#[derive(Parser)]
+enum Command {
+    /// Run many histories, and print how often each feature met each fault.
+    Run {
+        /// The number of histories.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+        histories: u32,
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        first: u32,
+        /// List every seed that fails, instead of shrinking the first.
+        #[arg(long)]
+        keep_going: bool,
+    },
+    /// Inject each defect, and run ordinary histories until one shows it.
+    Controls {
+        /// The most histories for one defect.
+        #[arg(long, default_value_t = 3_000)]
+        histories: u32,
+    },
+    /// Run one history, and print its steps, calls and warnings.
+    Replay {
+        #[command(flatten)]
+        case: Case,
+        /// Print only the outcome.
+        #[arg(long)]
+        quiet: bool,
+    },
+    /// Leave out the steps that a failing history does not need, and replay the rest.
+    Shrink(Case),
+}
+
+/// One history.
+#[derive(Clone, clap::Args)]
+struct Case {
+    /// It determines the configuration, the steps and all timing.
+    seed: u64,
+    /// Run only the steps with these numbers.
+    #[arg(long, value_delimiter = ',', num_args = 0.., value_parser = clap::value_parser!(u16).range(..plan::STEPS as i64))]
+    steps: Option<Vec<u16>>,
+    /// Inject this defect.
+    #[arg(long, value_parser = campaign::parse_defect)]
+    defect: Option<Defect>,
+}
+
+pub fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Run { histories, first, keep_going } => {
+            campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going)
+        }
+        Command::Controls { histories } => campaign::run_controls(histories.into()),
+        Command::Replay { case, quiet } => history::run(case, quiet).map(|()| true),
+        Command::Shrink(case) => campaign::shrink(case),
+    };
+    match result {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(if error.kind() == std::io::ErrorKind::Unsupported { crate::UNSUPPORTED } else { 2 })
+        }
+    }
+}
