@@ -14,6 +14,7 @@
 #[doc(hidden)]
 pub mod audit;
 pub mod batch;
+mod claimant;
 pub mod config;
 pub mod encryption;
 pub mod error;
@@ -96,7 +97,7 @@ pub use strandline_disk::cooperate;
 pub use strandline_disk::host::Backend;
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 #[doc(hidden)]
-pub use {log::access::Reservation, role::StoredRole};
+pub use {claimant::Claimant, log::access::Reservation, role::StoredRole, shard::protocol::Room};
 
 // The names under which these types were first released.
 pub use error::VerbError;

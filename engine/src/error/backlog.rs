@@ -17,6 +17,17 @@ impl AppendError {
         AppendError::Host { log, reason }
     }
 
+    /// Whether the disk is full, so that the append can succeed once space is freed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            AppendError::DiskFull { .. } | AppendError::DiskAlmostFull { .. } => true,
+            AppendError::Latched { latch, .. } => latch.source.is_full(),
+            _ => false,
+        }
+    }
+
     /// Whether the log has reached the policy field `backlog.max_bytes`. Nothing was stored, and the append can be retried.
     #[must_use]
     pub fn is_backlog_full(&self) -> bool {

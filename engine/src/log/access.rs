@@ -24,8 +24,8 @@ pub struct Access {
     /// Whether the application has confirmed this log as leader. Appends then pass the fence that stores its role.
     pub is_leading: AtomicBool,
     pub is_deleted: AtomicBool,
-    /// Whether its appends free more than they take, and so may use half of the space below the hard threshold.
-    pub frees_space: AtomicBool,
+    /// Whether it was at half of its backlog limit when an append last measured it.
+    pub has_long_backlog: AtomicBool,
     /// The `Reservation` in the lowest two bits, and above them the `ChangeNumber` that set it.
     reservation: AtomicU64,
     /// Counts the changes to the log's consumer offsets.
@@ -33,11 +33,6 @@ pub struct Access {
 }
 
 impl Access {
-    /// The free space below which the log allocates nothing.
-    pub fn least_free(&self, hard: u64) -> u64 {
-        if self.frees_space.load(SeqCst) { hard / 2 } else { hard }
-    }
-
     pub fn fence(&self) -> Option<Offset> {
         self.fence.load(SeqCst).checked_sub(1).map(Offset)
     }

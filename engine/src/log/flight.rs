@@ -93,6 +93,8 @@ pub struct Queued {
     pub previous_store_time_ms: u64,
     /// A replicated batch, which a fence may allow.
     pub repairs: bool,
+    /// It belongs to an atomic write that was admitted.
+    pub is_reserved: bool,
     /// `None` once acknowledged at `Level::Accepted`.
     pub ticket: Option<Ticket>,
 }

@@ -9,6 +9,7 @@ use super::pipeline::Pipeline;
 use super::segments::SegmentList;
 use super::successor::NextSegment;
 use super::{Flight, Queued, SharedLog};
+use crate::claimant::Claimant;
 use crate::config::{CheckedConfig, LogOptions, grade};
 use crate::error::{AppendError, OperationError};
 use crate::id::{Cut, LogId, Offset, SegmentId, Seq};
@@ -110,6 +111,14 @@ impl<A> Log<A> {
     /// The lower of the lowest pin and the high watermark.
     pub fn held_from(&self) -> Option<Offset> {
         self.shared.pins.lowest().into_iter().chain(self.shared.replica.high_watermark()).min()
+    }
+
+    /// Who needs the space for its next append.
+    pub fn claimant(&self) -> Claimant {
+        if self.appends.queued().front().is_some_and(|first| first.is_reserved) {
+            return Claimant::Bookkeeping;
+        }
+        Claimant::of(&self.id.topic)
     }
 
     /// Whether it has a role and does not lead, so that only its leader may move its start.

@@ -36,6 +36,13 @@ impl Policy {
 }
 
 impl Policies {
+    /// Whether any policy has retention by consumption.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_queues(&self) -> bool {
+        self.definitions.values().chain([&self.global]).any(|own| own.expires_consumed() == Some(true))
+    }
+
     /// The policy that sets a field for a topic, unless the topic cannot be a queue.
     fn queue_policy(&self, topic: &Topic, field: &str) -> Option<&Policy> {
         let own = match self.bindings.get(topic) {

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 const PASS_BYTES: u64 = 32 << 20;
 /// The same for logs that are over their size limit.
 const OVERRUN_BYTES: u64 = 4 << 20;
+/// The same for consumer offsets on a full disk.
+const BOOKKEEPING_BYTES_MIN: u64 = 64 << 10;
 /// Further logs wait for a pass that lists all.
 const GROWN_MAX: usize = 1 << 16;
 /// For this long after a retention pass, nothing more is assumed to expire, unless a segment is sealed.
@@ -22,6 +24,10 @@ pub enum Demand {
     Sealed,
     /// Appends are waiting for retention to free space.
     Space,
+    /// A queue may have consumed records that its producers wait for.
+    Consumed,
+    /// Consumer offsets are using up the last free space.
+    Compaction,
 }
 
 /// Runs on a shard's thread, so it must not block.
@@ -40,9 +46,10 @@ struct State {
     last_seal_ns: u64,
     current_until_ns: u64,
     requested_ns: Option<u64>,
-    /// Whether a log was trimmed or consumed, and whether one was near its backlog limit, since the last pass began.
+    /// Whether a log was trimmed or consumed since the last pass began.
     has_consumption: bool,
-    has_long_backlog: bool,
+    /// What bookkeeping has written on a full disk, since compaction was last requested.
+    bookkeeping_bytes: u64,
 }
 
 impl State {
@@ -71,9 +78,7 @@ impl Sweeps {
 
     /// Precedes a pass that reads all logs.
     pub fn begin_retention_pass(&self) {
-        let mut state = self.state();
-        // Without consumption this pass cannot shorten the backlog.
-        state.has_long_backlog &= !std::mem::take(&mut state.has_consumption);
+        self.state().has_consumption = false;
     }
 
     #[must_use]
@@ -85,22 +90,23 @@ impl Sweeps {
     pub fn note_consumption(&self) {
         let mut state = self.state();
         state.current_until_ns = 0;
-        if !std::mem::replace(&mut state.has_consumption, true) && state.has_long_backlog {
-            notify(state, Demand::Sealed);
-        }
+        state.has_consumption = true;
     }
 
-    pub(crate) fn note_long_backlog(&self, log: &LogId, bytes: u64) {
+    /// Requests a retention pass that plans for this log, without listing the others.
+    pub fn request_pass_for(&self, log: &LogId) {
         let mut state = self.state();
-        state.note_growth(log, bytes);
-        if !std::mem::replace(&mut state.has_long_backlog, true) {
-            notify(state, Demand::Sealed);
-        }
+        state.note_growth(log, OVERRUN_BYTES);
+        notify(state, Demand::Consumed);
     }
 
-    #[must_use]
-    pub fn has_long_backlog(&self) -> bool {
-        self.state().has_long_backlog
+    pub(crate) fn note_bookkeeping(&self, bytes: u64, free: u64) {
+        let mut state = self.state();
+        state.bookkeeping_bytes += bytes;
+        if state.bookkeeping_bytes >= (free / 8).clamp(BOOKKEEPING_BYTES_MIN, PASS_BYTES) {
+            state.bookkeeping_bytes = 0;
+            notify(state, Demand::Compaction);
+        }
     }
 
     /// The logs that have sealed a segment or neared their backlog limit since the last call, with those bytes.

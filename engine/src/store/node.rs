@@ -23,9 +23,8 @@ pub(super) const ENTRIES_PER_COMMIT: usize = 64;
 /// Checks with the node whether a store may open or create a log. `None` allows it at once.
 type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
 
-/// The topic with the records of atomic writes that may be unfinished.
 #[doc(hidden)]
-pub const ATOMIC_TOPIC: &str = "strandline:atomic";
+pub use crate::claimant::ATOMIC_TOPIC;
 
 /// Takes a snapshot with this name and actor, between two atomic writes. `None` leaves it to the store.
 type TakeSnapshot = fn(&Store, &str, &str) -> Option<Result<Audited<Snapshot>, SnapshotError>>;

@@ -38,9 +38,9 @@ impl Log {
         self.request(|answer| Operation::ExpireRecords { start, epoch, answer })
     }
 
-    /// Lets appends go on while the disk is almost full, until the store closes, because they make other data expire.
-    pub fn allow_on_full_disk(&self) {
-        self.shared.access.frees_space.store(true, Ordering::Relaxed);
+    /// Whether it was at half of its backlog limit when an append last measured it.
+    pub fn has_long_backlog(&self) -> bool {
+        self.shared.access.has_long_backlog.load(Ordering::SeqCst)
     }
 
     pub fn is_deleted(&self) -> bool {

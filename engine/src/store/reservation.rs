@@ -8,6 +8,7 @@ use crate::id::{Offset, Uid};
 use crate::log::access::{ChangeNumber, Reservation};
 use crate::log::{AppendPosition, Level};
 use crate::pending::pair;
+use crate::shard::protocol::Room;
 use crate::shard::protocol::{Command, Queue, Reserved};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -41,10 +42,10 @@ impl Log {
         self.shared.access.set_reservation(Reservation::Blocked, ChangeNumber::next());
     }
 
-    /// Changes reservations, with one handoff per shard. For a reservation that becomes active, the result says whether
-    /// the log would accept an append. If so, all earlier appends are durable, and its end stays at [`Log::latest`].
-    pub async fn reserve(changes: &[(&Log, Reservation)]) -> Vec<Result<(), AppendError>> {
-        let mut results = vec![Ok(()); changes.len()];
+    /// Changes reservations, with one handoff per shard. For a reservation that becomes active, the result says what
+    /// the log can take. All earlier appends are durable, and its end stays at [`Log::latest`].
+    pub async fn reserve(changes: &[(&Log, Reservation)]) -> Vec<Result<Room, AppendError>> {
+        let mut results = vec![Ok(Room::default()); changes.len()];
         let mut waiting = Vec::from_iter(0..changes.len());
         let change = ChangeNumber::next();
         while !waiting.is_empty() {
@@ -63,7 +64,7 @@ impl Log {
                 for index in indexes {
                     let (log, reservation) = changes[index];
                     match states.next() {
-                        Some(Reserved::Ready) => {}
+                        Some(Reserved::Ready(room)) => results[index] = Ok(room),
                         Some(Reserved::Refused(error)) => results[index] = Err(error),
                         Some(Reserved::Draining(drained)) => {
                             log.unless_offline(drained).await;
@@ -79,6 +80,19 @@ impl Log {
             }
         }
         results
+    }
+
+    /// Fails as an append would now, if that did not wait for space.
+    pub async fn check_room(&self) -> Result<(), AppendError> {
+        if !self.is_available() {
+            return Err(stopped_error(&self.queue));
+        }
+        let (answer, response) = pair();
+        self.queue.push(Command::Room { log: self.number, answer });
+        let room =
+            self.unless_offline(response).await.and_then(Result::ok).ok_or_else(|| stopped_error(&self.queue))??;
+        room.check_disk(self.id(), crate::claimant::Claimant::Producer, 0, 0)?;
+        room.check_backlog(self.id(), 0)
     }
 
     /// Checks a batch and encrypts it if need be, for [`Log::append_reserved`].

@@ -3,6 +3,7 @@
 use crate::topics::topic_of;
 use crate::{Error, Log, Policy, Result, Strandline};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use strandline::pending::block_on;
 
 impl Strandline {
@@ -114,5 +115,39 @@ impl Strandline {
         let (_, confirmation) =
             self.call(|node| async move { Ok(node.delete_replicated_offsets(&group, &topic).await?) }).await?;
         Ok(confirmation.wait().await?)
+    }
+}
+
+impl Log {
+    /// Waits until the partition is below its [backlog limit](Policy::with_backlog_max_bytes) and its disk takes appends.
+    /// It reserves nothing, so another producer can take the room first.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use strandline_embed::{ErrorKind, Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// let limit = Policy::default().with_backlog_max_bytes(1 << 10);
+    /// let jobs = store.create_queue("jobs", 1, &limit, &["workers"])?.remove(0);
+    /// jobs.append([0; 2_000])?;
+    /// assert_eq!(jobs.wait_for_room(Duration::ZERO).unwrap_err().kind(), ErrorKind::BacklogFull);
+    /// store.commit("workers", &jobs, 1)?;
+    /// jobs.wait_for_room(Duration::from_secs(60))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`BacklogFull`](crate::ErrorKind::BacklogFull) or [`Full`](crate::ErrorKind::Full) after `timeout`. Any other
+    /// error of [`Log::append`] ends the wait, as when the topic is deleted or the store closes.
+    #[inline]
+    pub fn wait_for_room(&self, timeout: Duration) -> Result<()> {
+        block_on(self.wait_for_room_async(timeout))
+    }
+
+    /// The non-blocking form of [`Log::wait_for_room`]. Cancel-safe.
+    pub async fn wait_for_room_async(&self, timeout: Duration) -> Result<()> {
+        let waiting = self.store()?.node()?.await_room(self.inner.clone(), timeout);
+        Ok(waiting.await?)
     }
 }

@@ -98,10 +98,10 @@ impl Log {
         Ok(self.store()?.replication()?.lag(&self.inner)?)
     }
 
-    fn store(&self) -> Result<&Strandline> {
+    pub(crate) fn store(&self) -> Result<&Strandline> {
         self._store
             .as_ref()
-            .ok_or_else(|| Error::Invalid("replication needs a log from `Strandline`, not the engine".to_owned()))
+            .ok_or_else(|| Error::Invalid("this call needs a log from `Strandline`, not the engine".to_owned()))
     }
 }
 

@@ -193,6 +193,19 @@ impl Sweeper {
         }
     }
 
+    /// Deletes what is due in these logs, on the caller's thread. A pass repeats what fails.
+    pub(crate) fn delete_from(&self, logs: &[LogId]) {
+        let limits = self.schedule().retention.limits;
+        if limits.dry_run || self.store.passes_suspended() {
+            return;
+        }
+        let now = self.clock.look(self.store.now().into());
+        if let Ok(done) = crate::passes::retention::pass::delete_from(&self.store, logs, &self.pins, now, &limits) {
+            self.retention.edit_counts(|counts| counts.note(&done.report));
+            crate::sync::lock(&self.retention_status).note(&done, false);
+        }
+    }
+
     /// The current schedule.
     #[must_use]
     pub fn schedule(&self) -> Schedule {

@@ -14,7 +14,7 @@ pub(crate) struct Triggers {
     retention: Worker<Sweep>,
     compaction: Option<Worker<CompactSweep>>,
     /// For each [`Demand`], whether it was raised since the last poll.
-    demands: Arc<[AtomicBool; 2]>,
+    demands: Arc<[AtomicBool; 4]>,
     /// The count of policy changes that has last started passes, and when it did.
     policy_changes: (u64, Instant),
     /// How often disk pressure had risen, at the last poll.
@@ -35,7 +35,7 @@ impl Triggers {
         retention: Worker<Sweep>,
         compaction: Option<Worker<CompactSweep>>,
     ) -> Triggers {
-        let demands = Arc::<[AtomicBool; 2]>::default();
+        let demands = Arc::<[AtomicBool; 4]>::default();
         let raised = demands.clone();
         let listener: Arc<Listener> = Arc::new(move |demand| {
             raised[demand as usize].store(true, Relaxed);
@@ -55,8 +55,9 @@ impl Triggers {
 
     /// Requests passes for what happened since the last poll. `nudge` starts one at once, and `hint` may delay it.
     pub fn poll(&mut self, store: &Store) {
-        let [has_sealed, needs_space] =
-            [Demand::Sealed, Demand::Space].map(|demand| self.demands[demand as usize].swap(false, Relaxed));
+        let [has_sealed, needs_space, has_consumed, needs_compaction] =
+            [Demand::Sealed, Demand::Space, Demand::Consumed, Demand::Compaction]
+                .map(|demand| self.demands[demand as usize].swap(false, Relaxed));
         let mut has_changed =
             std::mem::replace(&mut self.pressure_rises, store.pressure().risen) != self.pressure_rises;
         let (changes, since) = self.policy_changes;
@@ -69,11 +70,11 @@ impl Triggers {
             store.pressure().stage != strandline::Stage::Calm && store.scheduler().sweeps.has_consumption();
         if has_changed || needs_space {
             self.retention.nudge();
-        } else if has_sealed || has_overrun || may_relieve {
+        } else if has_sealed || has_consumed || has_overrun || may_relieve {
             self.retention.hint();
         }
         match &self.compaction {
-            Some(worker) if has_changed => worker.nudge(),
+            Some(worker) if has_changed || needs_compaction => worker.nudge(),
             Some(worker) if has_sealed => worker.hint(),
             _ => {}
         }

@@ -1,8 +1,10 @@
 //! The latest sample of free disk space. The removal thread writes it, and shards and callers read it.
 
 use super::pressure::{Pressure, Stage};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use crate::claimant::Claimant;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use strandline_disk::Disk;
 
 #[derive(Debug, Default)]
 pub struct Gauge {
@@ -13,6 +15,22 @@ pub struct Gauge {
     /// An operation ran out of space.
     full: AtomicBool,
     sample: Mutex<Pressure>,
+    /// The bytes that are being allocated.
+    granted: AtomicU64,
+    /// Removal or a queue's commit needs the emergency reserve.
+    pub(crate) needs_reserve: AtomicBool,
+}
+
+/// Permission to allocate. Until it is dropped, its bytes do not count as free.
+pub(crate) struct Grant<'a> {
+    gauge: &'a Gauge,
+    pub bytes: u64,
+}
+
+impl Drop for Grant<'_> {
+    fn drop(&mut self) {
+        self.gauge.granted.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl Gauge {
@@ -30,6 +48,29 @@ impl Gauge {
     #[must_use]
     pub fn read(&self) -> Pressure {
         *self.sample.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a segment allocate the bytes that `choose` takes, given those above the hard threshold. The sample is up to a
+    /// second old, and many files can grow in that time, so this measures again.
+    pub(crate) fn grant(
+        &self,
+        disk: &impl Disk,
+        claimant: Claimant,
+        choose: impl FnOnce(u64) -> u64,
+    ) -> Option<Grant<'_>> {
+        let hard = self.read().marks.hard;
+        let free = self.free_now(disk);
+        if free < claimant.least_free(hard) {
+            return None;
+        }
+        let bytes = choose(free.saturating_sub(hard));
+        self.granted.fetch_add(bytes, Ordering::Relaxed);
+        Some(Grant { gauge: self, bytes })
+    }
+
+    pub(crate) fn free_now(&self, disk: &impl Disk) -> u64 {
+        let granted = self.granted.load(Ordering::Relaxed);
+        disk.space().map_or(u64::MAX, |space| space.free).saturating_sub(granted)
     }
 
     /// Publishes a sample.

@@ -75,6 +75,13 @@ impl StoreServices {
             .backlog(work, |backlog| backlog.is_active(now_ns) || backlog.has_progressed_within(SETTLE_NS, now_ns))
     }
 
+    /// Has the emergency reserve released.
+    pub(crate) fn request_reserve(&self) {
+        self.gauge.needs_reserve.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.note_space_use(true);
+        self.inbox.nudge();
+    }
+
     pub(crate) fn wake_ns(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
         self.wake_ns.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }

@@ -71,6 +71,8 @@ impl<D: Disk> Runner<'_, D> {
             Change::Trim(start, answer) => {
                 self.log_mut().trim(start);
                 let log = self.log();
+                // The next append measures its backlog again.
+                log.next_limit_check.update(|(changes, _)| (changes, 0));
                 if start == log.appends.end() && (log.segments.active().is_some() || log.segments.idle().is_some()) {
                     self.core.cx.common.services.scheduler.sweeps.note_consumption();
                 }

@@ -128,9 +128,8 @@ impl<D: Disk> Shard<D> {
                 core.logs.open(&core.cx, log, options, answer).inspect(|number| apply_options(core, *number));
             }
             Command::Close { answer } => self.begin_closing(answer),
-            Command::Reserve { logs, change, answer } => {
-                answer.give(Ok(logs.into_iter().map(|(log, state)| self.reserve(log, state, change)).collect()))
-            }
+            Command::Reserve { logs, change, answer } => answer.give(Ok(self.reserve_all(logs, change))),
+            Command::Room { log, answer } => answer.give(Ok(self.room(log, self.free_bytes()))),
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {
                 if let Some(catalog) = &mut self.catalog {

@@ -6,8 +6,9 @@ use crate::error::{AppendError, OperationError};
 use crate::log::AppendPosition;
 use crate::log::access::{ChangeNumber, Reservation};
 use crate::pending::pair;
+use crate::shard::protocol::Room;
 use crate::shard::protocol::{Class, Command, LogNumber, Operation, Reserved};
-use crate::shard::writer::refusal;
+use crate::shard::writer::{almost_full, lacks_space, room};
 use std::collections::BTreeMap;
 use strandline_disk::Disk;
 
@@ -36,7 +37,8 @@ impl<D: Disk> Shard<D> {
             }
             (_, Command::Append { batch, ticket, .. }) => {
                 shared.note_refusal();
-                self.core.cx.ledger().refuse(ticket, batch.payload().len(), &AppendError::ShardGone);
+                let error = self.why_blocked(number);
+                self.core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
             }
             (_, Command::Operation { operation, .. }) => operation.refuse(OperationError::ShardGone),
             _ => unreachable!("only appends and operations get here"),
@@ -44,20 +46,43 @@ impl<D: Disk> Shard<D> {
         None
     }
 
-    pub(super) fn reserve(&mut self, number: LogNumber, reservation: Reservation, change: ChangeNumber) -> Reserved {
+    fn why_blocked(&self, number: LogNumber) -> AppendError {
+        let log = &self.core.logs[number];
+        if lacks_space(&self.core.cx, log) { almost_full(&self.core.cx, log) } else { AppendError::ShardGone }
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.core.cx.common.services.gauge.free_now(&self.core.cx.env().disk)
+    }
+
+    pub(super) fn room(&mut self, number: LogNumber, free: u64) -> Result<Room, AppendError> {
+        if self.core.logs[number].health.is_resumable() {
+            self.writer.try_resume(&mut self.core, number);
+        }
+        if self.core.logs[number].shared.access.reservation() == Reservation::Blocked {
+            return Err(self.why_blocked(number));
+        }
+        room(&self.core.cx, &self.core.logs[number], free)
+    }
+
+    pub(super) fn reserve_all(&mut self, logs: Vec<(LogNumber, Reservation)>, change: ChangeNumber) -> Vec<Reserved> {
+        let free = if logs.iter().any(|(_, new)| *new == Reservation::Active) { self.free_bytes() } else { 0 };
+        logs.into_iter().map(|(log, new)| self.reserve(log, new, change, free)).collect()
+    }
+
+    fn reserve(&mut self, number: LogNumber, reservation: Reservation, change: ChangeNumber, free: u64) -> Reserved {
         self.core.logs[number].shared.access.set_reservation(reservation, change);
         if reservation != Reservation::Active {
             self.deferred.remove(&number).into_iter().flatten().for_each(|command| self.dispatch(command));
-            return Reserved::Ready;
-        }
-        if self.core.logs[number].health.is_resumable() {
-            self.writer.try_resume(&mut self.core, number);
+            return Reserved::Ready(Room::default());
         }
         let log = &self.core.logs[number];
         let is_quiet = log.gate.is_idle() && log.appends.end() == log.shared.bounds().end;
         if is_quiet || log.health.is_failed() || log.meta.is_deleted() {
-            return refusal(&self.core.cx, log).map_or(Reserved::Ready, Reserved::Refused);
+            return self.room(number, free).map_or_else(Reserved::Refused, Reserved::Ready);
         }
+        // Its appends stop waiting for space.
+        self.core.logs.schedule(number);
         // Only a barrier: any operation waits for earlier ones, and makes earlier appends durable.
         let (answer, drained) = pair();
         let admitted = self.core.cx.queue.admit_beyond_limit(Class::Control);

@@ -1,5 +1,6 @@
 //! The commands that a shard accepts.
 
+use super::Room;
 use super::catalog::{AuditRequest, OrphanRequest, PolicyRequest, SnapshotRequest};
 use super::operation::{LogInfo, Operation, OperationResult};
 use super::queue::Admitted;
@@ -94,6 +95,11 @@ pub enum Command {
         logs: Vec<(LogNumber, Reservation)>,
         change: ChangeNumber,
         answer: Answer<OperationResult<Vec<Reserved>>>,
+    },
+    /// Measures what a log can take, without waiting for its appends.
+    Room {
+        log: LogNumber,
+        answer: Answer<OperationResult<Result<Room, AppendError>>>,
     },
     /// Sets the roll age immediately, without waiting for earlier operations.
     SegmentMaxAge {
@@ -220,7 +226,7 @@ pub enum Command {
 
 /// The state of a log whose reservation was changed.
 pub enum Reserved {
-    Ready,
+    Ready(Room),
     /// It would reject an append.
     Refused(AppendError),
     /// Earlier appends or operations are running. Retry once this resolves.

@@ -10,6 +10,7 @@ mod model_support;
 mod operation;
 mod queue;
 mod read;
+mod room;
 #[cfg(all(test, shuttle))]
 mod shuttle_models;
 
@@ -19,6 +20,7 @@ pub use command::*;
 pub use operation::*;
 pub use queue::*;
 pub use read::*;
+pub use room::Room;
 
 pub use operation::ReplicaChange;
 

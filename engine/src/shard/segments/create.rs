@@ -4,6 +4,7 @@
 //! records. Otherwise an acknowledged record could be in a file that nothing refers to.
 
 use super::release::release_unused;
+use crate::claimant::Claimant;
 use crate::config::{Preallocate, sabotaged};
 use crate::format::manifest::Edit;
 use crate::format::scan::last_nonzero;
@@ -11,10 +12,12 @@ use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use crate::layout;
+use crate::log::preallocation::BYTES_MIN;
 use crate::manifest::ManifestError;
 use crate::outlined::boxed;
 use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
+use crate::removal::space::gauge::Grant;
 use crate::removal::space::pressure::Stage;
 use crate::segment::active::PreparedFile;
 use crate::segment::source::SegmentSource;
@@ -52,8 +55,7 @@ pub struct Creator<D> {
     pub expected: u64,
     /// How much of a new file to allocate.
     pub allocation: u64,
-    /// Whether the log may use space below the hard threshold.
-    pub frees_space: bool,
+    pub claimant: Claimant,
 }
 
 impl<D: Disk> Creator<D> {
@@ -68,7 +70,9 @@ impl<D: Disk> Creator<D> {
             let permit = self.env.descriptors.reserve(2).await?;
             match ahead.open(&self.env.disk).await {
                 Ok(prepared) => {
-                    let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
+                    let grant = if self.allocation > prepared.allocated { self.grant() } else { None };
+                    let allocated =
+                        prepared.allocated.max(grant.as_ref().map_or(0, |grant| grant.bytes).min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
                         let file = prepared.file.allocated_up_to(prepared.allocated);
                         files::grow_or_undo(&self.env.disk, &file, prepared.allocated, allocated).await?;
@@ -94,7 +98,7 @@ impl<D: Disk> Creator<D> {
             return Err(PrepareError::Manifest(error));
         }
         // The claim stops the directory being treated as an orphan before the manifest lists it.
-        let ((header, file, written), _claim) = loop {
+        let ((header, file, allocated), _claim) = loop {
             let claim = self.env.common.claim(vec![segment.clone()]);
             let created = match (&claim, self.env.common.services.pending.newest(&segment)) {
                 (Ok(_), None) => self.create_file(&segment).await?,
@@ -106,18 +110,22 @@ impl<D: Disk> Creator<D> {
             segment.seq = segment.seq.next().ok_or(PrepareError::Exhausted)?;
         };
         let SegmentHeader { uid, generation, size, look_ahead, .. } = header;
+        let written = allocated.is_none();
         let edit = Edit::Prepared { segment: segment.clone(), uid, generation, size, look_ahead, written };
         let durable = self.env.edits.submit(replaced.as_ref().map(release_unused).into_iter().chain([edit]).collect());
         if !sabotaged!(self.env.config, RecordBeforeEdit) {
             durable.await.map_err(PrepareError::Manifest)?;
         }
-        let allocated = if written { size } else { self.allocation };
+        let allocated = allocated.unwrap_or(size);
         Ok(PreparedFile { id: segment, allocated, uid, generation, size, look_ahead, prewritten: written, file })
     }
 
-    /// Durably creates the file, from a spare if possible, and reports whether it is fully written. `None` if the
+    /// Durably creates the file, from a spare if possible, and reports what it has allocated if not. `None` if the
     /// segment number is unusable.
-    async fn create_file(&self, segment: &SegmentId) -> Result<Option<(SegmentHeader, File, bool)>, PrepareError> {
+    async fn create_file(
+        &self,
+        segment: &SegmentId,
+    ) -> Result<Option<(SegmentHeader, File, Option<u64>)>, PrepareError> {
         let header = SegmentHeader {
             uid: Uid(self.env.disk.random()),
             store: self.env.store,
@@ -148,20 +156,19 @@ impl<D: Disk> Creator<D> {
             )
             .await?
         {
-            return Ok(Some((header, file, true)));
+            return Ok(Some((header, file, None)));
         }
-        let services = &self.env.common.services;
-        if services.gauge.stage() == Stage::Hard && !self.frees_space {
-            // Leave the remaining space for work that frees some.
+        let Some(grant) = self.grant() else {
             return Err(DiskError::new(
                 OperationKind::Allocate,
                 layout::directory_name(segment).as_str(),
                 Errno::NOSPC,
             )
             .into());
-        }
+        };
         let Some(directory) = self.create_directory(segment).await? else { return Ok(None) };
-        let file = self.allocate(segment, &directory).await?;
+        let allocated = grant.bytes;
+        let file = self.allocate(segment, &directory, grant).await?;
         drop(permit);
         let Env { disk, config, syncs, .. } = &*self.env;
 
@@ -180,19 +187,15 @@ impl<D: Disk> Creator<D> {
         };
         let (contents, (inner, outer)) = join(boxed(transfer::sync(disk, &file)), boxed(names)).await;
         contents.and(inner).and(outer)?;
-        Ok(Some((header, file, false)))
+        Ok(Some((header, file, Some(allocated))))
     }
 
     /// Creates a segment's file. Without space for it, removes the directory too, so that a spare can take its name.
-    async fn allocate(&self, segment: &SegmentId, directory: &Directory) -> Result<File, DiskError> {
+    async fn allocate(&self, segment: &SegmentId, directory: &Directory, grant: Grant<'_>) -> Result<File, DiskError> {
         let disk = &self.env.disk;
         let name = layout::data_file_name(Generation(0));
-        let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
+        let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { grant.bytes };
         let error = match files::create(disk, directory, &name, allocation).await {
-            Ok(file) if self.was_below_hard_limit() => {
-                files::discard(disk, directory, &name, &file).await?;
-                DiskError::new(OperationKind::Allocate, name.as_str(), Errno::NOSPC)
-            }
             Err(error) if error.is_full() => error,
             created => return created,
         };
@@ -202,11 +205,15 @@ impl<D: Disk> Creator<D> {
         Err([file, directory].into_iter().filter_map(Result::err).find(DiskError::is_failed_flush).unwrap_or(error))
     }
 
-    /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
-    /// and many rolls since could use up the space that compaction needs.
-    fn was_below_hard_limit(&self) -> bool {
-        let hard = self.env.common.services.gauge.read().marks.hard / if self.frees_space { 2 } else { 1 };
-        hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.allocation) < hard)
+    /// Allocates ahead of the data only from the space above the hard threshold.
+    fn grant(&self) -> Option<Grant<'_>> {
+        let gauge = &self.env.common.services.gauge;
+        if gauge.stage() == Stage::Hard && self.claimant == Claimant::Producer {
+            return None;
+        }
+        let choose =
+            |available: u64| self.allocation.min((available / 2).next_multiple_of(BLOCK as u64).max(BYTES_MIN));
+        gauge.grant(&self.env.disk, self.claimant, choose)
     }
 
     /// Creates the segment's directory. `None` if an unlisted live segment or a foreign entry has the name, which is

@@ -44,6 +44,12 @@ impl Segments {
         }
         match log.segments.growth() {
             Growth::Running => {}
+            // A producer may have been refused.
+            Growth::Failed(_, at_ns)
+                if log.appends.queued().front().is_some_and(|first| first.is_reserved && first.start_ns > *at_ns) =>
+            {
+                self.grow(core, number, length)
+            }
             Growth::Failed(source, at_ns) if core.cx.now().boot_ns.saturating_sub(*at_ns) < RETRY_NS => {
                 return Err(rejection(&core.cx, log.id.clone(), (**source).clone()));
             }
@@ -70,7 +76,7 @@ impl Segments {
     fn grow<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) {
         let (logs, env) = (core.logs.len() as u64, core.cx.env());
         let step = preallocation::headroom(&core.logs[number], core.logs.len());
-        let shared = core.logs[number].shared.clone();
+        let claimant = core.logs[number].claimant();
         let segments = &mut core.logs[number].segments;
         let Some(active) = segments.active() else { return };
         let (uid, size, allocated, end) =
@@ -84,16 +90,14 @@ impl Segments {
         let grow = async move {
             let (file, services) = (file.await?, &env.common.services);
             services.note_space_use(false);
-            // The gauge is up to a second old, and many files can grow in that time.
-            let (free, hard) = (
-                env.disk.space().map_or(u64::MAX, |space| space.free),
-                shared.access.least_free(services.gauge.read().marks.hard),
-            );
-            if free < hard {
+            let choose = |available| {
+                let wanted = (end + step.min(share_of(available, logs))) / BLOCK as u64 * BLOCK as u64;
+                wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size).saturating_sub(allocated)
+            };
+            let Some(grant) = services.gauge.grant(&env.disk, claimant, choose) else {
                 return Err(DiskError::new(OperationKind::Allocate, file.path().clone(), Errno::NOSPC));
-            }
-            let wanted = (end + step.min(share_of(free - hard, logs))) / BLOCK as u64 * BLOCK as u64;
-            let bytes = wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size);
+            };
+            let bytes = allocated + grant.bytes;
             files::grow_or_undo(&env.disk, &file.allocated_up_to(from), kept, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });

@@ -51,8 +51,14 @@ impl Segments {
         // A spare file is worth taking for a log that will fill most of it.
         let (expected, allocation) =
             (preallocation::expected_bytes(log) * 4, preallocation::for_next_segment(log, size, logs));
-        let frees_space = log.shared.access.frees_space.load(std::sync::atomic::Ordering::Relaxed);
-        let creator = Creator { env: core.cx.env(), epoch: log.meta.epoch(), size, expected, allocation, frees_space };
+        let creator = Creator {
+            env: core.cx.env(),
+            epoch: log.meta.epoch(),
+            size,
+            expected,
+            allocation,
+            claimant: log.claimant(),
+        };
         core.files.note_open(&core.logs, number);
         self.spawn(
             core,

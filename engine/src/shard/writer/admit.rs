@@ -2,16 +2,19 @@
 
 use super::{Writer, throttle};
 use crate::batch::Batch;
+use crate::claimant::Claimant;
 use crate::config::OFFSET_MAX;
 use crate::error::AppendError;
 use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
 use crate::log::payloads::PREFETCH_BYTES;
 use crate::log::{AppendPosition, Level, Log, Queued, STAMP_AHEAD_MAX_MS, Waiting};
+use crate::removal::space::pressure::Stage;
 use crate::scheduler::observer::Arrival;
 use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
+use crate::shard::protocol::Room;
 use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch_bytes;
@@ -29,8 +32,17 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        let awaits_space = throttle::lacks_space(&core.cx, log);
-        if let Some(error) = rejection(&core.cx, log, place, batch.span, awaits_space) {
+        let is_reserved = matches!(place, AppendPosition::Reserved(_));
+        let mut awaits_space = false;
+        if core.cx.common.services.gauge.stage() == Stage::Hard {
+            if Claimant::of(&log.id.topic) == Claimant::Bookkeeping {
+                throttle::note_bookkeeping(&core.cx, HEADER_BYTES + batch.payload().len());
+            } else {
+                awaits_space = !is_reserved;
+            }
+        }
+        if let Some(error) = rejection(log, place, batch.span).or_else(|| shortage(&core.cx, log, place, awaits_space))
+        {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
                 if !error.is_backlog_full() {
@@ -63,7 +75,17 @@ impl Writer {
         let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
         log.appends.borrow_queues(&mut self.spare_queues);
         log.appends.enqueue(
-            Queued { batch, receipt, arrival, start_ns, awaits_space, previous_store_time_ms, repairs, ticket },
+            Queued {
+                batch,
+                receipt,
+                arrival,
+                start_ns,
+                awaits_space,
+                previous_store_time_ms,
+                repairs,
+                is_reserved,
+                ticket,
+            },
             now.boot_ns,
         );
         core.logs.schedule(number);
@@ -109,19 +131,37 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
     log.backlog.prefetch(log.appends.queued_bytes() + queued * HEADER_BYTES, HEADER_BYTES + bytes);
 }
 
-/// Why the log would reject an ordinary append now.
-pub fn refusal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
-    rejection(cx, log, AppendPosition::Next, 1, throttle::lacks_space(cx, log))
+/// What the log can take with `free` bytes on its disk, unless it would reject an append for another reason.
+pub fn room<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, free: u64) -> Result<Room, AppendError> {
+    if let Some(error) = rejection(log, AppendPosition::Next, 1) {
+        return Err(error);
+    }
+    let services = &cx.common.services;
+    let pressure = services.gauge.read();
+    let is_full = pressure.stage == Stage::Hard;
+    if is_full || free < pressure.marks.hard {
+        services.note_space_use(!is_full);
+        throttle::expects_space(cx);
+    }
+    Ok(Room { free, hard: pressure.marks.hard, is_full, backlog: super::backlog_limit::measure(cx, log) })
 }
 
 #[inline]
-fn rejection<D: Disk>(
+fn shortage<D: Disk>(
     cx: &Context<D>,
     log: &Log<Admitted>,
     place: AppendPosition,
-    records: u32,
     lacks_space: bool,
 ) -> Option<AppendError> {
+    if lacks_space && !throttle::expects_space(cx) {
+        return Some(throttle::almost_full(cx, log));
+    }
+    // A copy or a part of an atomic write is committed already.
+    if place.offset().is_some() { None } else { super::backlog_limit::check(cx, log) }
+}
+
+#[inline]
+fn rejection(log: &Log<Admitted>, place: AppendPosition, records: u32) -> Option<AppendError> {
     let id = || log.id.clone();
     let end = log.appends.end();
     let passes_fence = |until| {
@@ -149,9 +189,6 @@ fn rejection<D: Disk>(
         (AppendPosition::Copy { refusals, .. }, _) if refusals != log.shared.refusals() as u32 => {
             AppendError::Overtaking { log: id() }
         }
-        _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),
-        // A copy or a part of an atomic write is committed already.
-        _ if place.offset().is_some() => return None,
-        _ => return super::backlog_limit::check(cx, log),
+        _ => return None,
     })
 }

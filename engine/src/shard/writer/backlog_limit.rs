@@ -8,6 +8,7 @@ use crate::segment::index::SegmentIndex;
 use crate::shard::context::Context;
 use crate::shard::protocol::Admitted;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 #[inline]
 pub fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
@@ -16,22 +17,30 @@ pub fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
     if seen == changes && log.appends.accepted_bytes() < until_bytes {
         return None;
     }
-    measure(cx, log, changes)
+    let (bytes, limit) = measure(cx, log)?;
+    (bytes >= limit).then(|| AppendError::backlog_full(log.id.clone(), bytes, limit))
 }
 
-#[cold]
-fn measure<D>(cx: &Context<D>, log: &Log<Admitted>, changes: u64) -> Option<AppendError> {
+/// The log's backlog and its limit, if it has one.
+#[inline(never)]
+pub fn measure<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<(u64, u64)> {
+    let changes = cx.common.policies.as_ref()?.changes();
+    if log.next_limit_check.get() == (changes, u64::MAX) {
+        return None;
+    }
     let Some(limit) = cx.common.policies.as_ref()?.read().backlog_max_bytes(&log.id.topic) else {
         log.next_limit_check.set((changes, u64::MAX));
         return None;
     };
     let bytes = readable_bytes(log) + log.appends.queued_bytes() as u64;
-    if bytes >= limit / 2 {
-        cx.common.services.scheduler.sweeps.note_long_backlog(&log.id, bytes);
+    // A pass releases what was consumed before, and the later commits release the rest.
+    let is_long = bytes >= limit / 2;
+    if !log.shared.access.has_long_backlog.swap(is_long, Ordering::SeqCst) && is_long {
+        cx.common.services.scheduler.sweeps.request_pass_for(&log.id);
     }
     // Padding and markers take space too, so it looks again well before the limit.
     log.next_limit_check.set((changes, log.appends.accepted_bytes().saturating_add(limit.saturating_sub(bytes) / 4)));
-    (bytes >= limit).then(|| AppendError::backlog_full(log.id.clone(), bytes, limit))
+    Some((bytes, limit))
 }
 
 fn readable_bytes(log: &Log<Admitted>) -> u64 {

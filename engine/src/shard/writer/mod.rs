@@ -20,7 +20,8 @@ mod throttle;
 mod write_back;
 
 pub use acknowledge::Acknowledged;
-pub use admit::refusal;
+pub use admit::room;
+pub use throttle::{almost_full, lacks_space};
 
 use crate::config::CheckedConfig;
 use crate::log::SpareQueues;

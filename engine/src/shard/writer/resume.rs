@@ -5,7 +5,6 @@
 
 use super::{Writer, WriterCompletion};
 use crate::id::Offset;
-use crate::removal::space::pressure::Stage;
 use crate::segment::active::{Active, PreparedFile};
 use crate::segment::scan::{Expected, Scanned, Scanner};
 use crate::segment::source::SegmentSource;
@@ -38,8 +37,7 @@ impl Writer {
 
         let is_busy =
             log.gate.is_exclusive() || log.gate.has_background_tasks() || log.appends.has_io() || core.cx.is_closing();
-        let Some(active) =
-            log.segments.active().filter(|_| !is_busy && env.common.services.gauge.stage() < Stage::Hard)
+        let Some(active) = log.segments.active().filter(|_| !is_busy && !super::throttle::lacks_space(&core.cx, log))
         else {
             return;
         };

@@ -1,7 +1,10 @@
 //! Back-pressure: delays appends in their log's queue while space reclamation lags, or is about to free space for them.
 
+use crate::claimant::Claimant;
 use crate::error::AppendError;
 use crate::log::Log;
+use crate::log::access::Reservation;
+use crate::log::preallocation::BYTES_MIN;
 use crate::removal::space::pressure::{Pressure, Stage};
 use crate::scheduler::backlog::Work;
 use crate::shard::context::Context;
@@ -9,7 +12,7 @@ use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogNumber};
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 use strandline_disk::Disk;
 
@@ -17,6 +20,9 @@ use strandline_disk::Disk;
 const REPORT_BYTES: usize = 256 << 10;
 /// How often a throttled log checks whether it still has to wait.
 const POLL: Duration = Duration::from_millis(20);
+
+/// How long bookkeeping waits for compaction or the emergency reserve.
+const BOOKKEEPING_WAIT_NS: u64 = 500_000_000;
 
 #[derive(Default)]
 pub struct Throttle {
@@ -72,13 +78,21 @@ impl Throttle {
 /// Whether the disk is too full for a log's appends.
 #[inline]
 pub fn lacks_space<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
-    let gauge = &cx.common.services.gauge;
-    if gauge.stage() != Stage::Hard {
-        return false;
-    }
-    let Pressure { free, marks, .. } = gauge.read();
-    let least = log.shared.access.least_free(marks.hard);
-    least == marks.hard || free < least
+    cx.common.services.gauge.stage() == Stage::Hard && log.claimant() == Claimant::Producer
+}
+
+/// Has the consumer offsets compacted before they take much of what is left.
+#[cold]
+pub fn note_bookkeeping<D>(cx: &Context<D>, bytes: usize) {
+    let services = &cx.common.services;
+    services.scheduler.sweeps.note_bookkeeping(bytes as u64, services.gauge.read().free);
+}
+
+/// A pass could not get to the logs of an atomic write, so neither that nor the appends before it wait for one.
+fn may_await_space<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+    let is_in_round = log.shared.access.reservation() == Reservation::Active
+        || log.appends.queued().front().is_some_and(|first| first.is_reserved);
+    expects_space(cx) && !is_in_round
 }
 
 /// Whether the log's next append cannot be staged now. It is then either rejected or scheduled again later.
@@ -88,12 +102,10 @@ pub fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: Lo
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;
     if first.awaits_space && lacks_space(&core.cx, log) {
-        // A log that frees space has a threshold of its own.
-        let checks_itself = log.shared.access.frees_space.load(Ordering::Relaxed);
-        if !expects_space(&core.cx) {
+        if !may_await_space(&core.cx, log) {
             let error = almost_full(&core.cx, log);
             core.reject_queued(number, &error);
-        } else if checks_itself || queue.join(number) {
+        } else if queue.join(number) {
             core.cx.set_timer(number, Timer::Throttle, POLL);
         }
         return true;
@@ -113,7 +125,22 @@ pub fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: Lo
 
 /// Retries the log's queued appends later if space is being freed, and rejects them otherwise.
 pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
-    if !expects_space(&core.cx) {
+    let log = &core.logs[number];
+    let mut waits = may_await_space(&core.cx, log);
+    if log.claimant() == Claimant::Bookkeeping && !core.cx.is_closing() {
+        let common = &core.cx.common;
+        if common.services.gauge.free_now(&core.cx.env().disk) < 2 * BYTES_MIN
+            && common.policies.as_ref().is_some_and(|all| all.read().has_queues())
+        {
+            common.services.request_reserve();
+        }
+        waits |= log
+            .appends
+            .queued()
+            .front()
+            .is_some_and(|first| core.cx.now().boot_ns < first.start_ns + BOOKKEEPING_WAIT_NS);
+    }
+    if !waits {
         return core.reject_queued(number, error);
     }
     core.logs[number].appends.await_space();

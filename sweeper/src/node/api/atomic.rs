@@ -2,6 +2,7 @@
 
 use super::offsets::Change;
 use super::{Node, Table};
+use crate::node::atomic::Credit;
 use crate::node::atomic::{Addition, CheckError, Write, WriteError, WriteResult};
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
@@ -209,19 +210,31 @@ impl Node {
         };
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
-        let mut write = Write {
+        let write = Write {
             logs: logs.all,
             parts,
             expected_ends,
             read_keys,
             changed_keys,
             check: Box::new(check),
+            credit: Credit::default(),
             done: Box::new(drop),
             caller,
         };
+        self.submit_write(write, &conditions, &changes.commits, &notified).await
+    }
+
+    /// Repeats a write until a round has decided it. The replicas of the `notified` logs then get their offsets.
+    async fn submit_write(
+        &self,
+        mut write: Write,
+        conditions: &Conditions,
+        commits: &[(String, Log, i64)],
+        notified: &[Log],
+    ) -> Result<Vec<Range<u64>>> {
         loop {
             let (sender, receiver) = oneshot::channel::<WriteResult>();
-            let notified = notified.clone();
+            let notified = notified.to_vec();
             write.done = Box::new(move |result| {
                 for log in notified {
                     log.note_commit();
@@ -232,6 +245,17 @@ impl Node {
             write = match receiver.await.map_err(|_| AppendError::Closed)? {
                 Ok(offsets) => return Ok(offsets),
                 Err(WriteError::NotReady(write)) => *write,
+                Err(WriteError::NoRoom(refused, error)) => {
+                    write = *refused;
+                    if write.credit.is_empty() {
+                        let bytes = write.parts.iter().map(|(_, batch)| batch.payload().len() as u64).sum();
+                        write.credit = self.credit_for(commits, bytes).await;
+                        if !write.credit.is_empty() {
+                            continue;
+                        }
+                    }
+                    return Err(error.into());
+                }
                 Err(WriteError::Refused(AppendError::OutOfSync { log, expected, end })) => {
                     return Err(Reason::Conflict.because(format!("log {log} ends at {end}, not at {expected}")));
                 }

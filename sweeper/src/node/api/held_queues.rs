@@ -36,7 +36,7 @@ fn held_on(drive: &Drive) -> Option<Vec<HeldQueue>> {
     let source = crate::passes::retention::pass::Limits::default().source(&drive.store, &pins).ok()?;
     let policies = &source.policies;
     let mut all = Vec::new();
-    if !policies.definitions.values().chain([&policies.global]).any(|own| own.expires_consumed() == Some(true)) {
+    if !policies.has_queues() {
         return Some(all);
     }
     let age_ms = |at_ms: u64| drive.store.now().wall_ms.saturating_sub(at_ms);

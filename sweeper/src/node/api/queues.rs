@@ -2,24 +2,80 @@
 
 use super::{AtomicChanges, Node};
 use crate::defect::Defect;
+use crate::node::atomic::Credit;
 use crate::node::clock;
+use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::Confirmation;
 use crate::node::topic::check_leader;
 use crate::passes::inputs::node_link::NodeLink;
 use crate::sync::lock;
 use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
-use strandline::{Log, Topic};
+use strandline::Log;
+use strandline::Offset;
+use strandline::{ReadOptions, StoredBatch};
 
 /// The offset of a group that has read nothing, as in Kafka.
 const NO_OFFSET: i64 = -1;
 
+const CREDIT_READ: ReadOptions = ReadOptions { bytes: 16 << 10, past_durable: false };
+const ROOM_POLL_MIN: Duration = Duration::from_millis(1);
+const ROOM_POLL_MAX: Duration = Duration::from_millis(50);
+
 /// What a commit means for a topic with retention by consumption.
 pub(super) struct QueueEffect {
-    topic: Topic,
+    log: Log,
+    is_deletion: bool,
     /// Its group is new, or moves back.
     holds: bool,
+}
+
+/// Deletes the consumed records of the queues that are near their limits. A small share is left to a pass, so that not
+/// every commit of a long backlog waits for a trim.
+async fn release(drive: &Drive, queues: &[&Log]) {
+    let is_urgent = |log: &Log| {
+        log.has_long_backlog() && drive.consumed_records(log) > log.latest().0.saturating_sub(log.earliest().0) / 8
+    };
+    let urgent = Vec::from_iter(queues.iter().filter(|log| is_urgent(log)).map(|log| log.id().clone()));
+    for log in queues.iter().filter(|log| !urgent.contains(log.id())) {
+        drive.note_consumption(log);
+    }
+    if urgent.is_empty() {
+        return;
+    }
+    let queues = Vec::from_iter(queues.iter().copied().cloned());
+    // The commit has succeeded, even if the drive goes offline now.
+    _ = drive
+        .call_async(move |drive| {
+            if let Some(sweeper) = drive.sweeper() {
+                sweeper.delete_from(&urgent);
+            }
+            for log in &queues {
+                drive.note_consumption(log);
+            }
+            Ok(())
+        })
+        .await;
+}
+
+/// The sizes of a batch's records at these offsets. Those of a foreign batch are taken to be equal.
+fn record_sizes(batch: &StoredBatch, offsets: &Range<Offset>) -> Vec<u64> {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let mut sizes = Vec::new();
+    for record in batch.records() {
+        let Ok(record) = record else {
+            let count = offsets.end.min(batch.end()).0.saturating_sub(offsets.start.max(batch.first()).0);
+            return vec![batch.payload().len() as u64 / batch.end().since(batch.first()).max(1); count as usize];
+        };
+        if offsets.contains(&record.offset) {
+            let headers: usize = record.headers().map(|header| header.name.len() + length(header.value)).sum();
+            sizes.push((length(record.key) + length(record.value) + headers) as u64);
+        }
+    }
+    sizes
 }
 
 impl Node {
@@ -27,7 +83,7 @@ impl Node {
     pub(super) fn queue_effect(&self, group: &str, log: &Log, offset: Option<i64>) -> QueueEffect {
         let old = self.controller.drive_of(log.id()).ok().and_then(|drive| drive.committed(group, log.id()));
         let holds = offset.is_some_and(|new| old.is_none_or(|old| new < old.offset));
-        QueueEffect { topic: log.id().topic.clone(), holds }
+        QueueEffect { log: log.clone(), is_deletion: offset.is_none(), holds }
     }
 
     /// Call it after the commit, since its topic may have become a queue meanwhile. When it returns, no pass acts on
@@ -36,15 +92,67 @@ impl Node {
         // The store does not know the bindings that an application keeps.
         if !effects.is_empty() && self.store().config().host.is_none() {
             let policies = self.stored_policies();
-            effects.retain(|effect| policies.is_queue(&effect.topic));
+            effects.retain(|effect| policies.is_queue(&effect.log.id().topic));
         }
         if effects.is_empty() {
             return;
         }
         for drive in self.controller.drives().iter() {
-            drive.store.scheduler().sweeps.note_consumption();
+            // The group has also held the partitions in which it had no row.
+            if effects.iter().any(|effect| effect.is_deletion)
+                && let Some(sweeper) = drive.sweeper()
+            {
+                sweeper.retention().nudge();
+            }
+            let own = effects.iter().map(|effect| &effect.log).filter(|log| drive.store.owns(log));
+            release(drive, &Vec::from_iter(own)).await;
             if effects.iter().any(|effect| effect.holds) {
                 drive.store.unless_offline(NodeLink::of(&drive.store).await_passes()).await;
+            }
+        }
+    }
+
+    /// Measures what these commits would consume, up to about `bytes_max` of each partition.
+    pub(super) async fn credit_for(&self, commits: &[(String, Log, i64)], bytes_max: u64) -> Credit {
+        let mut credit = Credit::default();
+        // A partition counts once, by its last commit.
+        let last = BTreeMap::from_iter(commits.iter().map(|commit| (commit.1.id(), commit)));
+        for (id, (group, log, offset)) in last {
+            if !self.stored_policies().is_queue(&id.topic) {
+                continue;
+            }
+            let stored = || Some(self.controller.drive_of(id).ok()?.committed(group, id)?.offset);
+            let old = self.replication().last_commit(log, group).or_else(stored).unwrap_or(0);
+            let mut offsets = Offset(old.max(0) as u64).max(log.earliest())..Offset((*offset).max(0) as u64);
+            let mut total = 0;
+            while total < bytes_max
+                && !offsets.is_empty()
+                && let Some(Ok(read)) = log.unless_offline(log.read_when_room(offsets.start, CREDIT_READ)).await
+                && read.next > offsets.start
+            {
+                for bytes in read.batches.iter().flat_map(|batch| record_sizes(batch, &offsets)) {
+                    credit.add_record(&id.topic, bytes);
+                    total += bytes.max(1);
+                }
+                offsets.start = read.next;
+            }
+        }
+        credit
+    }
+
+    /// Waits until a log would take an append. After `timeout`, it fails as that would. It does not keep the node open.
+    #[doc(hidden)]
+    pub fn await_room(&self, log: Log, timeout: Duration) -> impl Future<Output = Result<()>> + Send + use<> {
+        let replication = self.replication().clone();
+        async move {
+            let started = clock::now();
+            loop {
+                let waited = clock::since(started);
+                match log.check_room().await {
+                    Err(error) if waited < timeout && (error.is_backlog_full() || error.is_out_of_space()) => {}
+                    result => return Ok(result?),
+                }
+                replication.sleep((waited / 4).clamp(ROOM_POLL_MIN, ROOM_POLL_MAX).min(timeout - waited)).await;
             }
         }
     }
@@ -70,7 +178,7 @@ impl Node {
             }
         }
         // The call that stored them may have been cancelled, or may still wait.
-        self.apply_queue_effects(vec![QueueEffect { topic: log.id().topic.clone(), holds: true }]).await;
+        self.apply_queue_effects(vec![QueueEffect { log: log.clone(), is_deletion: false, holds: true }]).await;
         let mut confirmation = self.replication().confirmation();
         confirmation.add(log)?;
         Ok(confirmation.of_everything())
@@ -119,7 +227,7 @@ impl Node {
     /// Adds the group that holds a drive's queues, if it has lost offsets. The background work does that too.
     #[doc(hidden)]
     pub fn hold_queues(&self) -> Result<()> {
-        self.try_each(crate::node::drive::Drive::hold_queues)
+        self.try_each(Drive::hold_queues)
     }
 
     /// Whether a group reads a topic with retention by consumption, and so must not expire. Does not block.

@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard};
+use strandline::Stage;
 use strandline::pending::block_on;
 use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, RangeNumber, ReadError, Store};
 
 /// A record is stored in chunks, each a batch of its own. Its key has these flags.
 const FIRST_CHUNK: u8 = 1;
 const LAST_CHUNK: u8 = 2;
+const SEAL_BYTES_MIN: u64 = 64 << 10;
 const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
@@ -62,6 +64,8 @@ pub(super) struct State {
     pub is_end_uncertain: bool,
     /// Whether the log has records that are no longer needed.
     pub needs_trim: bool,
+    /// An upper bound of the bytes in its active segment, which a trim does not free.
+    pub unsealed_bytes: u64,
     /// The logs that reject appends now.
     pub blocked: Vec<Log>,
 }
@@ -78,6 +82,12 @@ impl State {
     /// The logs that must reject all other appends.
     pub fn reserved(&self) -> impl Iterator<Item = &Log> {
         self.unfinished.values().flat_map(|round| &round.parts).map(|part| &part.log).chain(&self.abandoned)
+    }
+
+    /// Whether the records take much of the free space that is left.
+    pub fn is_crowding(&self, store: &Store) -> bool {
+        let pressure = store.pressure();
+        pressure.stage != Stage::Calm && self.unsealed_bytes > SEAL_BYTES_MIN.max(pressure.free / 8)
     }
 
     pub fn is_settled(&self) -> bool {
@@ -108,8 +118,6 @@ impl IntentLog {
 
     /// Sets the underlying log, once its topic exists.
     pub fn set_log(&self, log: &Log) {
-        // The logs of a write decide whether it has space. A queue's commits do, even on a full disk.
-        log.allow_on_full_disk();
         *lock(&self.log) = Some(log.clone());
     }
 
@@ -148,6 +156,7 @@ impl IntentLog {
                 Ok(())
             })?;
             state.needs_trim = log.earliest() < log.latest();
+            state.unsealed_bytes = log.stats().wait()?.segments.last().map_or(0, |last| last.byte_size);
             self.set_log(&log);
         }
         state.blocked = state.reserved().cloned().collect();
@@ -187,6 +196,18 @@ impl IntentLog {
             }
         }
         Ok(Storing { appends: Log::append_reserved(batches), log })
+    }
+
+    /// Lets the next trim free the finished records, if the disk needs their space.
+    pub(super) fn seal_if_crowding(&self, state: &mut State, store: &Store) {
+        if state.is_crowding(store)
+            && let Ok(log) = self.log()
+        {
+            // After a failure, further records lead to another attempt.
+            _ = block_on(log.unless_offline(log.seal()));
+            state.unsealed_bytes = 0;
+            state.needs_trim = true;
+        }
     }
 
     /// Durably drops all records but those of the unfinished rounds, which move to the end of the log.

@@ -4,12 +4,14 @@
 //! record in that drive's intent log. It is committed once all its drives have their record, and only then
 //! are the parts appended. After a crash or a failure, recovery completes or abandons it.
 
+mod admission;
 mod intents;
 pub mod record;
 mod round;
 mod settle;
 mod votes;
 
+pub use admission::Credit;
 pub use intents::IntentLog;
 
 use crate::node::background::{Background, Worker};
@@ -46,6 +48,8 @@ pub type Check = dyn Fn(&[Range<u64>]) -> Result<Option<Addition>, CheckError> +
 pub enum WriteError {
     /// Its check cannot run yet. It can be submitted again, with a new `done`.
     NotReady(Box<Write>),
+    /// A disk or a backlog is full. It can be submitted again likewise, with a `credit`.
+    NoRoom(Box<Write>, AppendError),
     /// Nothing was written, and nothing will be.
     Refused(AppendError),
     /// The caller's check failed, so nothing was written.
@@ -66,6 +70,7 @@ pub struct Write {
     pub changed_keys: Vec<(usize, Vec<u8>)>,
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
     pub check: Box<Check>,
+    pub credit: Credit,
     pub done: Box<dyn FnOnce(WriteResult) + Send>,
     /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
     pub caller: Weak<()>,
@@ -208,7 +213,9 @@ impl<D: Drives> Worker for Rounds<D> {
     fn step(&mut self, now: Instant) -> Option<Duration> {
         let Shared { inbox, running } = &*self.shared;
         let _running = lock(running);
-        if now >= self.settle_at {
+        let is_crowding =
+            |drive: &Participant| drive.intents.state().is_some_and(|state| state.is_crowding(&drive.store));
+        if now >= self.settle_at || self.drives.list().iter().any(is_crowding) {
             lock(inbox).is_unsettled = false;
             let is_settled = settle::settle(&self.drives);
             lock(inbox).is_unsettled |= !is_settled;

@@ -1,9 +1,11 @@
 //! Runs the writes of one round together: they share the reservation, one record on each drive, and the commits.
 
+use super::admission::{self, Admission};
 use super::intents::{NotStored, Part, Unfinished};
 use super::record::{self, RoundId};
 use super::{Addition, Drives, Participant, Write, WriteError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use strandline::Room;
 use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{AppendError, Log, Offset, Reservation};
@@ -15,6 +17,7 @@ struct Target {
     drive: Result<usize, AppendError>,
     is_reserved: bool,
     history: [u64; 2],
+    room: Room,
     /// The log's end offset, including the writes admitted so far.
     end: Offset,
 }
@@ -37,6 +40,7 @@ struct Round<'a> {
     indexes: HashMap<usize, usize>,
     changed_keys: HashSet<(usize, Vec<u8>)>,
     admitted: Vec<Admitted>,
+    admission: Admission,
     postponed: Vec<Write>,
 }
 
@@ -44,7 +48,16 @@ struct Round<'a> {
 pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Write> {
     let drives = all.list();
     let (targets, indexes, changed_keys, admitted, postponed) = Default::default();
-    let mut round = Round { id, drives: &drives, targets, indexes, changed_keys, admitted, postponed };
+    let mut round = Round {
+        id,
+        drives: &drives,
+        targets,
+        indexes,
+        changed_keys,
+        admitted,
+        admission: Admission::default(),
+        postponed,
+    };
     round.reserve(&writes);
     writes.into_iter().for_each(|write| round.admit(write));
     let records = round.encode();
@@ -56,13 +69,40 @@ pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Wri
             storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(|storing| storing.wait());
         Some((drive, stored.err()?))
     }));
-    records.keys().filter_map(|drive| drives[*drive].intents.state()).for_each(|mut state| state.needs_trim = true);
+    for (drive, record) in &records {
+        let mut state = drives[*drive].intents.state().expect("its logs were reserved");
+        state.needs_trim = true;
+        state.unsealed_bytes += record.len() as u64;
+    }
     if failures.is_empty() {
         round.commit(&records, all)
     } else {
         round.abandon(&records, &failures)
     }
     round.postponed
+}
+
+/// Why a log cannot be reserved. An earlier write may be waiting for space.
+fn why_unavailable(log: &Log) -> AppendError {
+    if log.is_deleted() {
+        return AppendError::Deleted { log: log.id().clone() };
+    }
+    block_on(log.check_room()).err().unwrap_or(AppendError::ShardGone)
+}
+
+/// `own` has the target of each of the write's logs.
+fn parts_of<'a>(write: &'a Write, own: &[usize], targets: &'a [Target]) -> Vec<admission::Part<'a>> {
+    let part = |(index, batch): &'a (usize, _)| {
+        let Target { log, drive, room, .. } = &targets[own[*index]];
+        admission::Part {
+            log,
+            target: own[*index],
+            drive: *drive.as_ref().expect("it is reserved"),
+            room: *room,
+            batch,
+        }
+    };
+    write.parts.iter().map(part).collect()
 }
 
 impl Round<'_> {
@@ -73,8 +113,15 @@ impl Round<'_> {
                     self.drives[*drive].intents.state().is_some() && log.reservation() == Reservation::None
                 });
                 let is_reserved = drive.is_some();
-                let drive = drive.ok_or(AppendError::ShardGone);
-                self.targets.push(Target { log: log.clone(), drive, is_reserved, history: [0; 2], end: Offset(0) });
+                let drive = drive.ok_or_else(|| why_unavailable(log));
+                self.targets.push(Target {
+                    log: log.clone(),
+                    drive,
+                    is_reserved,
+                    history: [0; 2],
+                    room: Room::default(),
+                    end: Offset(0),
+                });
                 self.targets.len() - 1
             });
         }
@@ -82,7 +129,10 @@ impl Round<'_> {
         let results =
             block_on(Log::reserve(&Vec::from_iter(reserved.map(|target| (&target.log, Reservation::Active)))));
         for (target, result) in self.targets.iter_mut().filter(|target| target.is_reserved).zip(results) {
-            target.drive = result.and(target.drive.clone());
+            match result {
+                Ok(room) => target.room = room,
+                Err(error) => target.drive = Err(error),
+            }
             target.history = target.log.history();
             target.end = target.log.latest();
         }
@@ -113,6 +163,11 @@ impl Round<'_> {
                 return (write.done)(Err(WriteError::Refused(error)));
             }
         }
+        let own_parts = parts_of(&write, &own, &self.targets);
+        if let Err(error) = self.admission.check(&own_parts, &write.credit) {
+            let done = std::mem::replace(&mut write.done, Box::new(drop));
+            return done(Err(WriteError::NoRoom(Box::new(write), error)));
+        }
         let mut spans =
             Vec::from_iter(own.iter().map(|target| self.targets[*target].end.0..self.targets[*target].end.0));
         for (log, batch) in &write.parts {
@@ -126,6 +181,7 @@ impl Round<'_> {
             }
             Err(error) => return (write.done)(Err(WriteError::Check(error))),
         };
+        self.admission.add(&own_parts);
         let own_parts = write.parts.len();
         write.parts.extend(parts);
         self.changed_keys.extend(write.changed_keys.iter().map(|(log, key)| (own[*log], key.clone())));

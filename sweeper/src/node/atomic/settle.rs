@@ -31,6 +31,7 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
         settle_round(id, &mut loaded, drives, &mut causes);
     }
     for (number, (drive, state)) in &mut loaded {
+        drive.intents.seal_if_crowding(state, &drive.store);
         if state.needs_trim
             && drive.store.is_available()
             && let Err(error) = drive.intents.trim(state)

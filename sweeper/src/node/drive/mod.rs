@@ -30,7 +30,7 @@ use crate::passes::schedule::Sweeper;
 use crate::sync::lock;
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::atomic::Ordering::SeqCst;
+
 use std::sync::{Arc, Mutex, Weak};
 use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
@@ -144,6 +144,11 @@ impl Drive {
         block_on(self.run_on(&self.state.calls, erase(call))).map(restore)
     }
 
+    /// Like [`Drive::call`], but async. Once polled, the call runs even if the future is dropped.
+    pub(super) async fn call_async(&self, call: impl FnOnce(&Drive) -> Result<()> + Send + 'static) -> Result<()> {
+        boxed_send(self.run_on(&self.state.calls, erase(call))).await.map(restore)
+    }
+
     /// Like [`Drive::call`], but async, and runs after all calls that it queued earlier.
     pub(super) async fn call_in_order<T: Send + 'static>(
         &self,
@@ -161,9 +166,8 @@ impl Drive {
             return Err(self.offline());
         }
         let drive = self.clone();
-        self.state.watched.calls.fetch_add(1, SeqCst);
+        let _in_flight = self.state.watched.calls.clone();
         let result = self.store.unless_offline(pool.run(move || call(&drive))).await;
-        self.state.watched.calls.fetch_sub(1, SeqCst);
         result.unwrap_or_else(|| Err(self.offline()))
     }
 }

@@ -44,8 +44,8 @@ pub(super) struct Watched {
     reopening: Mutex<()>,
     opens: AtomicU64,
     recoveries: AtomicU64,
-    /// The node's own I/O that is in flight.
-    pub calls: AtomicU64,
+    /// Each of the node's own calls holds a clone while it is awaited.
+    pub calls: Arc<()>,
     cause: Mutex<Option<String>>,
     open_error: Mutex<Option<OpenError>>,
 }
@@ -221,7 +221,7 @@ impl Watch {
             self.attempts = 0;
             self.reopenings = 0;
         }
-        let is_busy = self.drive.store.has_requests() || self.drive.state.watched.calls.load(SeqCst) > 0;
+        let is_busy = self.drive.store.has_requests() || Arc::strong_count(&self.drive.state.watched.calls) > 1;
         if self.has_progressed() || !is_busy {
             self.progress_at = now;
         }

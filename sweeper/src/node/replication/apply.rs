@@ -23,7 +23,13 @@ pub(super) enum Step {
 
 /// What the next request says about a partition.
 pub(super) enum Next {
-    Report { position: Position, has_offsets: bool },
+    Report {
+        position: Position,
+        has_offsets: bool,
+    },
+
+    /// The records were refused. It stays in the session, since only commits and trims can free its disk.
+    Full(Position, NodeError),
     Wait,
     Rejoin,
 }
@@ -174,11 +180,28 @@ impl Member {
         {
             trimming.await?;
         }
-        let has_offsets = stored?;
-        if let Some(following) = &mut self.partition.state().following {
-            following.failure = None;
+        let mut state = self.partition.state();
+        // A leader that sends no policy is of a release that would send the records again at once.
+        let can_pause = state.following.as_ref().is_some_and(|following| following.policy.is_some());
+        match stored {
+            Err(NodeError::Append(error))
+                if error.is_out_of_space()
+                    && can_pause
+                    && records.matched().is_some()
+                    && records.end() > log.latest()
+                    && log.latest() >= records.first() =>
+            {
+                Ok(Next::Full(position, error.into()))
+            }
+            Err(error) => Err(error),
+            Ok(has_offsets) => {
+                let is_paused = records.end() == records.first() && leader.is_some_and(|own| own.end > records.end().0);
+                if !is_paused && let Some(following) = &mut state.following {
+                    following.failure = None;
+                }
+                Ok(Next::Report { position, has_offsets })
+            }
         }
-        Ok(Next::Report { position, has_offsets })
     }
 
     fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>) -> Verdict {
@@ -242,6 +265,7 @@ impl Member {
         leader: Option<&LeaderState>,
         changes: Option<OffsetChanges>,
     ) -> Result<bool> {
+        assert!(self.partition.state().term.is_none(), "a leader copies nothing");
         self.partition.check_unreserved()?;
         let log = &self.partition.log;
         // Links precede their records, and the ID, which says that the copy has all links.

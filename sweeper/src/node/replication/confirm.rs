@@ -36,7 +36,7 @@ impl Confirmation {
 
     /// Asks for the commits that they have now.
     pub fn of_commits(self) -> Confirmation {
-        self.of(|term| Wanted { progress: term.current(), ..Wanted::default() })
+        self.of(Term::all_commits)
     }
 
     /// Asks for all that they have now, and for proof that they still lead.

@@ -3,7 +3,7 @@
 
 use super::Replication;
 use super::rules::writes::Stage;
-use super::term::{Progress, Term, Wanted};
+use super::term::{Term, Wanted};
 use crate::node::clock;
 use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
@@ -49,19 +49,15 @@ impl Replication {
             }
             let end = confirmed_end(&term);
             // A report asks nothing, and removes nothing.
-            let is_likely = !is_pass && term.is_confirmed(&all_commits(&term));
+            let is_likely = !is_pass && term.is_confirmed(&term.all_commits());
             if end < consumed.end && !is_likely {
                 *consumed = Consumed { end, holder: Holder::Replicas };
                 if is_pass && let Ok(drive) = self.drive_of(term.log.id()) {
-                    drive.store.scheduler().sweeps.note_consumption();
+                    drive.note_consumption(&term.log);
                 }
             }
         }
     }
-}
-
-fn all_commits(term: &Term) -> Wanted {
-    Wanted { progress: Progress { end: Offset(0), ..term.current() }, ..Wanted::default() }
 }
 
 /// Asks the replicas to confirm the commits up to `end`, unless an earlier question is open.
@@ -79,7 +75,7 @@ fn ask(term: &Term, end: Offset) -> Option<Wanted> {
     }
     // A commit can be read before it is counted. This also shows that the replicas have no later leader.
     term.log.note_commit();
-    Some(consumption.next.insert((end, all_commits(term))).1.clone())
+    Some(consumption.next.insert((end, term.all_commits())).1.clone())
 }
 
 fn confirmed_end(term: &Term) -> Offset {

@@ -51,6 +51,7 @@ struct Session {
     removed: Vec<Slot>,
     conflicts: Vec<Slot>,
     applied: Vec<Applied>,
+    full: Vec<Slot>,
 }
 
 #[derive(Default)]
@@ -128,6 +129,7 @@ impl Fetcher {
             request.added = self.join(leader, started);
             request.removed = std::mem::take(&mut self.session.removed);
             request.applied = std::mem::take(&mut self.session.applied);
+            request.full = std::mem::take(&mut self.session.full);
             extension.conflicts = std::mem::take(&mut self.session.conflicts);
         }
         self.lanes[lane] = Some(Fetch { header: request.header, started, has_response: false, awaits_trims });
@@ -205,6 +207,12 @@ impl Fetcher {
                 _ if !self.is_current(fetch) || !self.session.slots.contains_key(&slot) => {}
                 Ok(Next::Report { position, has_offsets }) => {
                     self.session.applied.push(Applied { slot, position, has_offsets })
+                }
+                Ok(Next::Full(position, error)) => {
+                    self.session.applied.push(Applied { slot, position, has_offsets: false });
+                    self.session.full.push(slot);
+                    member.note_failure(&error);
+                    failures.push((member.partition.log.clone(), error));
                 }
                 Ok(Next::Wait) => {}
                 Ok(Next::Rejoin) => self.add(member.partition),

@@ -40,6 +40,9 @@ pub(super) struct Request {
     pub applied: Vec<Applied>,
     #[serde(skip)]
     pub extension: Option<RequestExtension>,
+    /// Those of the applied slots that had no space for their records. It follows the extension, from release 0.1.6 on.
+    #[serde(skip)]
+    pub full: Vec<Slot>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -190,6 +193,9 @@ impl Request {
         if let Some(extension) = &self.extension {
             rmp_serde::encode::write(&mut bytes, extension).expect("plain data");
         }
+        if !self.full.is_empty() {
+            rmp_serde::encode::write(&mut bytes, &self.full).expect("plain data");
+        }
         with_trailer(bytes, 0, REQUEST)
     }
 
@@ -198,6 +204,9 @@ impl Request {
             let mut request: Request = rmp_serde::from_read(&mut fields).ok()?;
             if !fields.is_empty() {
                 request.extension = Some(rmp_serde::from_read(&mut fields).ok()?);
+            }
+            if !fields.is_empty() {
+                request.full = rmp_serde::from_read(&mut fields).ok()?;
             }
             Some(request)
         };

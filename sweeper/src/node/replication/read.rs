@@ -16,6 +16,8 @@ pub(super) struct Read {
     pub offer: Offer,
     pub position: ReplicaPosition,
     pub is_verified: bool,
+    /// Whether the replica has no space for records.
+    pub is_paused: bool,
     pub bytes: usize,
     /// The log's drive, if the replica lacks changes to the offsets, and which of them it has.
     pub drive: Option<Result<Drive>>,
@@ -45,10 +47,11 @@ impl Read {
             Box::pin(assign_id(log, self.term.epoch, false)).await?;
         }
         let end = self.offer.progress.end;
+        let limit = if self.is_paused { end.min(self.position.end) } else { end };
         // The floor must cover each tombstone that the records lack, and none whose value they still have.
         let (records, provenance) = loop {
             let floor = log.provenance().tombstone_floor;
-            let records = log.fetch_update(self.position, self.bytes, end, self.is_verified).await?;
+            let records = log.fetch_update(self.position, self.bytes, limit, self.is_verified).await?;
             let provenance = log.provenance();
             if provenance.tombstone_floor == floor {
                 break (records, provenance);

@@ -214,12 +214,22 @@ impl Replication {
                 ledger.advance(&share.link, stage, log.commit_count());
             }
         });
+        let has_commits =
+            steps.iter().any(|(share, action)| *action == Action::Decide && !share.link.groups.is_empty());
+        if has_commits && drive.store.policies().stored().is_queue(&log.id().topic) {
+            drive.note_consumption(log);
+        }
         Ok(())
     }
 }
 
 /// The changes are in an order of which a crash may keep any prefix.
 fn changes_of(steps: &[(Share, Action)], last_released: u64) -> Vec<GroupChange> {
+    for (share, action) in steps {
+        assert!(*action != Action::Decide || share.is_present, "a commit never outlives its output");
+        assert!(share.stage != Stage::Decided || share.is_replicated, "a decision stays until the replicas have it");
+    }
+    assert!(steps.is_sorted_by_key(|(share, _)| share.link.sequence), "commits take effect in order");
     let mut changes = Vec::new();
     // A released link must never look missing.
     if let Some((last, _)) = steps.iter().rfind(|(_, action)| *action == Action::Release) {

@@ -161,6 +161,8 @@ impl Replication {
             }
         }
         if let Some(cut) = cut {
+            assert!(cut >= watermark, "a promotion rolls back nothing of {} that was readable", log.id());
+            assert!(partition.state().term.is_none(), "{} is truncated before its term", log.id());
             log.truncate_to(cut).await?;
         }
         Ok(())
@@ -172,6 +174,7 @@ impl Replication {
         // The latest goes first, so that no crash leaves a write without one that it follows.
         for Share { link, .. } in links::shares(&drive, log).iter().rev() {
             if writes.contains(&link.write) {
+                assert!(!link.decided, "a decided write in {} is never rolled back", log.id());
                 changes.push(links::removed(link));
             }
         }
@@ -192,7 +195,8 @@ impl Replication {
         }
         let term = Arc::new(Term::new(log.clone(), role.epoch, ledger, self.resolver.signal.clone()));
         term.set_in_sync(in_sync);
-        partition.state().term = Some(term.clone());
+        let previous = partition.state().term.replace(term.clone());
+        assert!(previous.is_none(), "{} has one term at a time", log.id());
         if has_links {
             self.resolver.signal.watch(&term);
         }

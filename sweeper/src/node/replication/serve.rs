@@ -38,6 +38,7 @@ impl Replication {
                 // Let the writers that this request has confirmed run first, so that the leader commits while the
                 // replica does.
                 yield_now().await;
+                let max_wait = max_wait.min(lock(&session).wait_max());
                 let filled = poll_fn(|context| lock(&session).poll_fill(self, &mut response, context));
                 self.timers.within(max_wait, filled).await;
             }

@@ -24,6 +24,8 @@ use strandline::{LogId, LogWatch, Offset, RangeNumber, ReplicaPosition, Tombston
 const SHARE_BYTES_MIN: usize = 64 << 10;
 /// The reads in flight may add up to this many responses, from the disks and again from the bucket.
 const READ_AHEAD_RESPONSES: usize = 8;
+/// A replica whose disk is full gets everything but records for this long.
+const FULL_PAUSE: Duration = Duration::from_millis(200);
 /// A series of changes to topics makes a session compare its policies at most this often for each slot.
 const POLICY_PAUSE_PER_SLOT: Duration = Duration::from_micros(100);
 
@@ -94,6 +96,10 @@ struct Member {
     phase: Phase,
     position: ReplicaPosition,
     is_verified: bool,
+    /// Whether its disk has lately refused records.
+    is_paused: bool,
+    /// The commit count that it was last offered while paused. Offsets past its end have to wait for their records.
+    paused_commits: Option<u64>,
     /// The commit count, changes to offsets, start offset and high watermark as the replica knows them.
     commits: Option<u64>,
     cursor: Option<GroupCursor>,
@@ -112,9 +118,10 @@ impl Member {
     fn needs_update(&self, offer: &Offer) -> bool {
         !self.is_verified
             || !offer.is_known
-            || self.position.end < offer.progress.end
+            || (self.position.end < offer.progress.end && !self.is_paused)
             || self.position.end > self.term.log.latest()
-            || self.commits != offer.progress.commits
+            || (self.commits != offer.progress.commits
+                && (!self.is_paused || self.paused_commits != offer.progress.commits))
             || self.start != self.term.log.earliest()
     }
 
@@ -162,6 +169,8 @@ pub(super) struct Session {
     /// The node's version of the policies when all slots were last compared, and when that was.
     policies_checked: Option<([u64; 2], Instant)>,
     policies_sent: u64,
+    /// The paused slots, and when each is tried again.
+    paused: VecDeque<(Instant, Slot)>,
 }
 
 impl Session {
@@ -213,7 +222,37 @@ impl Session {
         for applied in request.applied {
             self.note_applied(&applied);
         }
+        self.pause(replication, request.full);
         true
+    }
+
+    /// Also ends the pauses that are over.
+    fn pause(&mut self, replication: &Replication, full: Vec<Slot>) {
+        while let Some((_, slot)) = self.paused.pop_front_if(|(until, _)| *until <= clock::now()) {
+            if let Some(member) = self.members.get_mut(&slot) {
+                member.is_paused = false;
+                member.waker.wake_by_ref();
+            }
+        }
+        for slot in full {
+            if let Some(member) = self.members.get_mut(&slot).filter(|member| !member.is_paused) {
+                member.is_paused = true;
+                member.paused_commits = None;
+                self.paused.push_back((clock::now() + FULL_PAUSE, slot));
+                // The leader's own disk may have no need for a pass.
+                let log = &member.term.log;
+                if let Ok(drive) = replication.drive_of(log.id())
+                    && drive.consumed_records(log) > 0
+                {
+                    drive.store.scheduler().sweeps.request_pass_for(log.id());
+                }
+            }
+        }
+    }
+
+    /// A pause ends only with a request, so none may wait much longer.
+    pub fn wait_max(&self) -> Duration {
+        if self.paused.is_empty() { Duration::MAX } else { FULL_PAUSE }
     }
 
     fn send_changed_policies(&mut self, replication: &Replication, response: &mut Outgoing) {
@@ -279,6 +318,8 @@ impl Session {
             phase: Phase::Turn,
             position,
             is_verified: false,
+            is_paused: false,
+            paused_commits: None,
             commits: None,
             cursor: None,
             start: log.earliest(),
@@ -394,6 +435,7 @@ impl Session {
             return None;
         }
         member.phase = Phase::Read;
+        member.paused_commits = offer.progress.commits;
         member.start = log.earliest();
         member.offered = (offer.progress, now);
         Some(Read {
@@ -401,6 +443,7 @@ impl Session {
             offer,
             position: member.position,
             is_verified: member.is_verified,
+            is_paused: member.is_paused,
             bytes,
             drive: (member.commits != offer.progress.commits).then(|| replication.drive_of(log.id())),
             cursor: if self.is_extended { member.cursor } else { None },

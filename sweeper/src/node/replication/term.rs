@@ -140,6 +140,11 @@ impl Term {
         Progress { end: self.log.latest(), commits: Some(self.log.commit_count()) }
     }
 
+    /// The commits so far. A replica reports those only once it has the records below them, so later ones do not matter.
+    pub(super) fn all_commits(&self) -> Wanted {
+        Wanted { progress: Progress { end: Offset(0), ..self.current() }, ..Wanted::default() }
+    }
+
     /// All records, commits and atomic writes so far. Each in-sync replica has to report after this call, which shows that
     /// it has no later leader.
     pub(super) fn everything(&self) -> Wanted {

@@ -17,11 +17,14 @@ use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use strandline::Claimant;
 use strandline::scheduler::backlog::{Backlog, Work};
 use strandline::{LogId, Store};
 
 /// A compaction that reads fewer bytes than this never causes a low-yield backoff.
 const CHEAP_BYTES: u64 = 128 << 10;
+/// On a full disk, the active segment of the consumer offsets is compacted from this size on.
+const OFFSETS_SEAL_BYTES: u64 = 48 << 10;
 
 /// Runs compaction passes over one store and tracks per-log backoff.
 ///
@@ -194,8 +197,14 @@ impl Pass for CompactSweep {
 /// On a full disk active segments never fill up, yet they may hold the only reclaimable data.
 fn seal_active_segments(store: &Store, logs: &[KeptLog]) -> usize {
     let compacts = logs.iter().filter(|log| log.effective.cleanup.value.compacts());
-    let has_data =
-        |log: &&KeptLog| log.segments.last().is_some_and(|last| last.state == State::Active && last.holds_data());
+    // Commits go on, and may depend on what their segment has allocated.
+    let bytes_min =
+        |log: &KeptLog| if Claimant::of(&log.id.topic) == Claimant::Bookkeeping { OFFSETS_SEAL_BYTES } else { 0 };
+    let has_data = |log: &&KeptLog| {
+        log.segments
+            .last()
+            .is_some_and(|last| last.state == State::Active && last.holds_data() && last.byte_size >= bytes_min(log))
+    };
     let found = compacts.filter(has_data).filter_map(|log| store.find(&log.id.topic, log.id.range).ok()?);
     found.filter(|log| log.seal().wait().is_ok()).count()
 }

@@ -13,6 +13,14 @@ const INTERVAL_MS: u64 = 30_000;
 /// Up to this size, a file is not worth a rewrite or an early roll.
 pub(super) const SMALL_FILE_BYTES: u64 = 256 << 10;
 
+/// The same once nearly all of it is trimmed, since thousands of such files can fill a disk.
+const TINY_FILE_BYTES: u64 = 16 << 10;
+
+/// Whether a file of this size is worth a roll and a rewrite, with only these of its records left.
+fn is_worth_shrinking(bytes: u64, left: u64, stored: u64) -> bool {
+    (bytes > SMALL_FILE_BYTES && left <= stored / 2) || (bytes > TINY_FILE_BYTES && left <= stored / 4)
+}
+
 /// Why a log's oldest segment is rewritten without its trimmed batches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rewrite {
@@ -59,16 +67,23 @@ impl History {
         let is_urgent = *stage != Stage::Calm && active.byte_size > SMALL_FILE_BYTES;
         if start < active.end {
             // A busy queue is never quite drained. Its segment is freed when the consumers have read the rest.
-            return (is_urgent && start.since(active.base) >= active.end.since(start)).then_some(RollReason::Space);
+            let bytes = if *stage == Stage::Hard {
+                active.byte_size.max(active.file_bytes.min(SMALL_FILE_BYTES))
+            } else {
+                active.byte_size
+            };
+            let is_due = *stage != Stage::Calm
+                && is_worth_shrinking(bytes, active.end.since(start), active.end.since(active.base));
+            return is_due.then_some(RollReason::Space);
         }
         // A new log of the same name starts below the old one's end.
         let has_just_rolled = self.drained.get(&info.id).is_some_and(|(end, _)| active.base >= *end);
         (is_urgent || *stage == Stage::Hard || !has_just_rolled).then_some(RollReason::Drained(active.end))
     }
 
-    /// The rewrite for a full disk, if half of the oldest segment's stored records lie below `start`.
+    /// The rewrite for a disk that is short of space, if most of the oldest segment's stored records lie below `start`.
     pub(super) fn rewrite(&self, LogInput { info, stage, .. }: &LogInput, start: Offset) -> Option<Rewrite> {
-        if *stage != Stage::Hard || info.failed.is_some() || has_internal_name(&info.id.topic) {
+        if *stage == Stage::Calm || info.failed.is_some() || has_internal_name(&info.id.topic) {
             return None;
         }
         let oldest = info.segments.iter().find(|segment| segment.end > start)?;
@@ -82,8 +97,8 @@ impl History {
         let stored = oldest.end.0.saturating_sub(first_stored.0);
         let left = oldest.end.since(start);
         let is_due = oldest.state == SegmentState::Sealed
-            && oldest.file_bytes > SMALL_FILE_BYTES
-            && left <= stored / 2
+            && is_worth_shrinking(oldest.file_bytes, left, stored)
+            && (*stage == Stage::Hard || left <= stored / 8)
             && info.pinned.is_none_or(|pinned| pinned >= start);
         let new_bytes = oldest.byte_size.checked_div(stored)?.saturating_mul(left);
         is_due.then_some(Rewrite::Space { seq: oldest.seq, start, old_bytes: oldest.byte_size, new_bytes })

@@ -4,6 +4,7 @@ use super::execute::{Executor, logs_at_once};
 use super::report::{PassReport, Report, RetentionCounts, RollTimer};
 use super::round::Round;
 use super::status::Status;
+use crate::passes::decide::Now;
 use crate::passes::decide::{Caps, HeldBy, LogPlan, Reading};
 use crate::passes::inputs::clock::SharedClock;
 pub use crate::passes::inputs::logs::Skip;
@@ -216,8 +217,30 @@ impl Sweep {
 
 /// Whether appends may be waiting for the records that commits have released.
 fn awaits_consumption(store: &Store) -> bool {
-    let sweeps = &store.scheduler().sweeps;
-    sweeps.has_consumption() && (sweeps.has_long_backlog() || store.pressure().stage != Stage::Calm)
+    store.scheduler().sweeps.has_consumption() && store.pressure().stage != Stage::Calm
+}
+
+/// Takes the deletions of these logs' plans, beside the worker. Their rolls and rewrites are left to that.
+pub(crate) fn delete_from(
+    store: &Store,
+    logs: &[LogId],
+    pins: &PinBoard,
+    now: Now,
+    limits: &Limits,
+) -> Result<PassReport, Skip> {
+    let mut source = limits.source(store, pins)?;
+    source.purpose = Purpose::Pass(now.ms);
+    let pass =
+        Executor { source: &source, now, stopping: &Stopping::default(), done: PassReport::new(now, false).into() };
+    let mut round = Round::default();
+    round.plan_again(&pass, logs)?;
+    let mut plans = round.due.take(logs, &limits.caps);
+    for plan in &mut plans {
+        plan.roll = None;
+        plan.rewrite = None;
+    }
+    pass.run(plans, limits.deadline);
+    Ok(pass.done.into_inner())
 }
 
 /// Executes a pass's plans, and reports the backlog to the scheduler.

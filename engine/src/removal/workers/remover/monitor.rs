@@ -6,6 +6,7 @@ use crate::removal::workers::services::StoreServices;
 use crate::scheduler::backlog::Work;
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use strandline_disk::{Disk, DiskError};
 
 const INTERVAL_NS: u64 = 1_000_000_000;
@@ -17,7 +18,7 @@ pub(super) struct SpaceMonitor<D> {
     services: Arc<StoreServices>,
     marks: WatermarkConfig,
     maintained_ns: Cell<Option<u64>>,
-    needs_reserve: Cell<bool>,
+
     lacks_reserve: Cell<bool>,
     has_warned: Cell<bool>,
 }
@@ -29,7 +30,7 @@ impl<D: Disk> SpaceMonitor<D> {
             services,
             marks,
             maintained_ns: Cell::new(None),
-            needs_reserve: Cell::new(false),
+
             lacks_reserve: Cell::new(false),
             has_warned: Cell::new(false),
         }
@@ -37,7 +38,10 @@ impl<D: Disk> SpaceMonitor<D> {
 
     /// When [`SpaceMonitor::maintain`] is due; `None` while nothing has changed.
     pub fn due_ns(&self) -> Option<u64> {
-        let Some(last_ns) = self.maintained_ns.get().filter(|_| !self.needs_reserve.get()) else { return Some(0) };
+        let Some(last_ns) = self.maintained_ns.get().filter(|_| !self.services.gauge.needs_reserve.load(Relaxed))
+        else {
+            return Some(0);
+        };
         if self.marks.is_off() && !self.lacks_reserve.get() {
             return None;
         }
@@ -53,9 +57,7 @@ impl<D: Disk> SpaceMonitor<D> {
 
     /// Requests the release of the emergency reserve, because removal itself has run out of space.
     pub fn request_reserve(&self) {
-        self.needs_reserve.set(true);
-        self.services.note_space_use(true);
-        self.services.inbox.nudge();
+        self.services.request_reserve();
     }
 
     /// Samples free space after a removal, so that a shortage ends as soon as enough was freed.
@@ -84,10 +86,10 @@ impl<D: Disk> SpaceMonitor<D> {
         }
         self.sample(was_refused);
         let mut result = Ok(());
-        if self.needs_reserve.take() {
+        if self.services.gauge.needs_reserve.swap(false, Relaxed) {
             let released = reserve.spend(&self.disk).await;
             if released == Ok(true) {
-                tracing::warn!("removal ran out of disk space; released the reserve");
+                tracing::warn!("the work that frees space has run out of it; released the reserve");
             }
             result = self.report(released.map(drop));
         } else if reserve.is_missing() && self.services.gauge.stage() == Stage::Calm {

@@ -52,11 +52,23 @@ impl Drive {
         }
     }
 
-    /// A queue's consumers must be able to commit on a full disk, or it would stay full.
-    pub(super) fn allow_queue_commits(&self, offsets: &Log, changes: &[(Log, Option<super::Committed>)]) {
-        let policies = self.store.policies().stored();
-        if changes.iter().any(|(log, _)| policies.is_queue(&log.id().topic)) {
-            offsets.allow_on_full_disk();
+    /// How many of a log's records all groups with a row in it have committed. Only the plan knows whether they may go.
+    pub(in crate::node) fn consumed_records(&self, log: &Log) -> u64 {
+        let lowest = lock(&self.state.offsets.state).with_groups(|groups| {
+            let names = groups.logs.get(log.id())?.iter().filter(|name| !name.starts_with('\0'));
+            names.filter_map(|name| Some(groups.rows.get(name)?.get(log.id())?.offset)).min()
+        });
+        (lowest.unwrap_or(0).max(0) as u64).saturating_sub(log.earliest().0)
+    }
+
+    /// Call it when a commit has taken effect in a queue. Producers that may be waiting get a pass for that log alone.
+    pub(in crate::node) fn note_consumption(&self, log: &Log) {
+        if self.consumed_records(log) > 0 {
+            let sweeps = &self.store.scheduler().sweeps;
+            sweeps.note_consumption();
+            if log.has_long_backlog() {
+                sweeps.request_pass_for(log.id());
+            }
         }
     }
 

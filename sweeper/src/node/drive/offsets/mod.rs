@@ -390,9 +390,6 @@ impl Drive {
                 None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
             }
         }
-        if let Some(table) = &state.table {
-            self.allow_queue_commits(&table.log, changes);
-        }
         let has_copies =
             |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);
         let is_protected =

@@ -51,6 +51,19 @@ fn is_other_partition(own: PartitionId, leader: PartitionId) -> bool {
 }
 
 pub fn verdict(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -> Verdict {
+    let verdict = decide(own, leader_start, leader);
+    let acknowledged = own.start.max(leader_start)..own.watermark.min(own.end);
+    let keeps_them = match verdict {
+        Verdict::Apply => own.cut.is_none_or(|cut| cut >= acknowledged.end),
+        Verdict::Discard => false,
+        Verdict::Recopy => leader.is_some_and(|leader| leader.watermark >= acknowledged.end),
+        Verdict::Conflict | Verdict::RecopyOutsideSet | Verdict::RecopyLater => true,
+    };
+    assert!(keeps_them || acknowledged.is_empty(), "{verdict:?} would lose acknowledged records of {own:?}");
+    verdict
+}
+
+fn decide(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -> Verdict {
     let acknowledged = own.watermark.max(own.provenance.recopy_end.unwrap_or_default().0);
     // What either side has trimmed is no loss, and their epochs say nothing about it.
     if own.cut.is_some_and(|cut| cut.max(own.start).max(leader_start) < acknowledged) {

@@ -1,0 +1,58 @@
+//! Who may use the space below the hard threshold. Every admission and allocation of an append follows this table.
+//!
+//! Trims, deletions and changes of roles only edit the manifest, which is allocated in advance. Everything else that
+//! frees space writes consumer offsets or the records of atomic writes. Compaction and rewrites have no limit either.
+
+use crate::id::Topic;
+
+/// The topic with the records of atomic writes that may be unfinished.
+pub const ATOMIC_TOPIC: &str = "strandline:atomic";
+pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// What a write is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claimant {
+    /// New records, and a replica's copies of them.
+    Producer,
+    /// An atomic write that consumes at least what it adds.
+    Worker,
+    /// Consumer offsets, and all that an atomic write stores once it is admitted.
+    Bookkeeping,
+}
+
+impl Claimant {
+    /// It follows from the name alone, so that it holds during recovery and before the first commit.
+    #[must_use]
+    pub fn of(topic: &Topic) -> Claimant {
+        let is_bookkeeping = [OFFSETS_TOPIC, ATOMIC_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes());
+        if is_bookkeeping { Claimant::Bookkeeping } else { Claimant::Producer }
+    }
+
+    /// The free space below which it is refused.
+    pub(crate) fn least_free(self, hard: u64) -> u64 {
+        match self {
+            Claimant::Producer => hard,
+            // Rewrites may take the upper half.
+            Claimant::Worker => hard / 4,
+            Claimant::Bookkeeping => 0,
+        }
+    }
+
+    /// Whether it may take `bytes` at once. Its last write can pass its limit, by up to half.
+    pub(crate) fn admits(self, bytes: u64, free: u64, hard: u64) -> bool {
+        let least = self.least_free(hard);
+        least == 0 || free >= least.max((least / 2).saturating_add(bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Claimant::*;
+
+    #[test]
+    fn each_claimant_leaves_room_for_the_next() {
+        assert!(Producer.admits(50, 100, 100) && !Producer.admits(51, 100, 100) && !Producer.admits(1, 99, 100));
+        assert!(Worker.admits(13, 25, 100) && !Worker.admits(14, 25, 100) && !Worker.admits(1, 24, 100));
+        assert!(Bookkeeping.admits(1, 0, 100) && Producer.admits(1, 0, 0));
+    }
+}
