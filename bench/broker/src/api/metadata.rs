@@ -76,7 +76,7 @@ pub(super) fn hide_full_partitions(broker: &Broker, response: &mut MetadataRespo
         }
         for partition in &mut topic.partitions {
             if served.partitions.get(&partition.partition_index).is_some_and(is_full) {
-                partition.error_code = ResponseError::LeaderNotAvailable.code();
+                // With an error code, kafkajs would fail the sends to every partition.
                 partition.leader_id = (-1).into();
             }
         }
