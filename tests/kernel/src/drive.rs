@@ -5,6 +5,7 @@ use crate::file::{BLOCK, File};
 use crate::scheduler::{self, Event, random};
 use crate::{Global, Result};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 const ROOT: usize = 1;
@@ -216,17 +217,14 @@ impl Drive {
         self.undo.push(edit);
     }
 
-    /// Extends a file to at least this length.
-    pub(crate) fn grow(&mut self, number: usize, length: usize) -> Result<()> {
-        let more = length.next_multiple_of(BLOCK).saturating_sub(self.inode(number).file.allocated());
+    pub(crate) fn allocate(&mut self, number: usize, range: Range<usize>) -> Result<()> {
+        let more = self.inode(number).file.missing(&range);
         if more > 0 && more > self.free_bytes() {
             return Err(libc::ENOSPC);
         }
         let inode = self.inode(number);
         inode.changed_at = wall_time();
-        if length > inode.file.length() {
-            inode.file.resize(length);
-        }
+        inode.file.allocate(&range);
         Ok(())
     }
 

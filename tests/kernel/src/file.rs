@@ -12,6 +12,10 @@ static ZEROS: [u8; BLOCK] = [0; BLOCK];
 /// `None` is all zeros.
 type Block = Option<Rc<[u8; BLOCK]>>;
 
+fn blocks_of(range: &Range<usize>) -> Range<usize> {
+    range.start / BLOCK..range.end.div_ceil(BLOCK)
+}
+
 fn bytes_of(block: &Block) -> &[u8; BLOCK] {
     block.as_deref().unwrap_or(&ZEROS)
 }
@@ -20,10 +24,12 @@ fn bytes_mut(block: &mut Block) -> &mut [u8; BLOCK] {
     Rc::make_mut(block.get_or_insert_with(|| Rc::new(ZEROS)))
 }
 
-/// It has no holes: all blocks below its length are allocated.
 #[derive(Clone, Default)]
 pub struct File {
     blocks: Vec<Block>,
+    /// False for the blocks of holes, and how many others there are.
+    is_allocated: Vec<bool>,
+    allocated_blocks: usize,
     length: usize,
     durable_length: usize,
     /// The durable versions of the blocks that have changed since.
@@ -36,7 +42,20 @@ impl File {
     }
 
     pub fn allocated(&self) -> usize {
-        self.blocks.len() * BLOCK
+        self.allocated_blocks * BLOCK
+    }
+
+    /// The bytes that it takes to allocate a range.
+    pub fn missing(&self, range: &Range<usize>) -> usize {
+        blocks_of(range).filter(|index| self.is_allocated.get(*index) != Some(&true)).count() * BLOCK
+    }
+
+    pub fn allocate(&mut self, range: &Range<usize>) {
+        if range.end > self.length {
+            self.resize(range.end);
+        }
+        self.allocated_blocks += self.missing(range) / BLOCK;
+        self.is_allocated[blocks_of(range)].fill(true);
     }
 
     pub fn read(&self, position: usize, buffer: &mut [u8]) -> usize {
@@ -51,7 +70,7 @@ impl File {
         count
     }
 
-    /// Writes within its length.
+    /// Writes to an allocated range.
     pub fn write(&mut self, mut position: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let start = position % BLOCK;
@@ -69,6 +88,8 @@ impl File {
     /// Shrinking is durable at once.
     pub fn resize(&mut self, length: usize) {
         self.blocks.resize(length.div_ceil(BLOCK), None);
+        self.allocated_blocks -= self.is_allocated.iter().skip(self.blocks.len()).filter(|is_set| **is_set).count();
+        self.is_allocated.resize(self.blocks.len(), false);
         self.unsynced.split_off(&self.blocks.len());
         if length < self.length && !length.is_multiple_of(BLOCK) {
             bytes_mut(&mut self.blocks[length / BLOCK])[length % BLOCK..].fill(0);
@@ -79,7 +100,7 @@ impl File {
 
     /// Makes a range durable, with the length that it needs.
     pub fn sync(&mut self, range: Range<usize>) {
-        self.unsynced.retain(|index, _| !(range.start / BLOCK..range.end.div_ceil(BLOCK)).contains(index));
+        self.unsynced.retain(|index, _| !blocks_of(&range).contains(index));
         if range.end > self.durable_length {
             self.durable_length = self.length;
         }

@@ -6,6 +6,7 @@ use crate::drive::{self, Drive, Place};
 use crate::file::BLOCK;
 use crate::{Process, Result};
 use libc::AT_FDCWD;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ pub fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result {
         libc::SYS_fsync | libc::SYS_fdatasync => sync(place(a)?, false)?,
         libc::SYS_syncfs => sync(place(a)?, true)?,
         libc::SYS_fallocate if b.int() != 0 => return Err(libc::EOPNOTSUPP),
-        libc::SYS_fallocate => allocate(place(a)?, c.size() + d.size())?,
+        libc::SYS_fallocate => allocate(place(a)?, c.size()..c.size() + d.size())?,
         libc::SYS_ftruncate => truncate(place(a)?, b.size())?,
         libc::SYS_flock => descriptors::lock(a.int(), b.int())?,
         libc::SYS_mkdir => create_directory(at(AT_FDCWD, a)?)?,
@@ -108,7 +109,7 @@ fn read(file: Place, buffer: &mut [u8], position: usize) -> Result {
 
 fn write(file: Place, bytes: &[u8], position: usize, is_durable: bool) -> Result {
     file.change(|drive| {
-        drive.grow(file.inode, position + bytes.len())?;
+        drive.allocate(file.inode, position..position + bytes.len())?;
         drive.inode(file.inode).file.write(position, bytes);
         Ok(())
     })?;
@@ -169,13 +170,12 @@ fn sync(place: Place, is_whole_drive: bool) -> Result<()> {
     })
 }
 
-fn allocate(file: Place, length: usize) -> Result<()> {
-    file.change(|drive| drive.grow(file.inode, length))
+fn allocate(file: Place, range: Range<usize>) -> Result<()> {
+    file.change(|drive| drive.allocate(file.inode, range))
 }
 
 fn truncate(file: Place, length: usize) -> Result<()> {
     file.change(|drive| {
-        drive.grow(file.inode, length)?;
         // The journal has the earlier changes to names before this one.
         drive.sync_names();
         drive.inode(file.inode).file.resize(length);

@@ -6,6 +6,7 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::io::{Error, ErrorKind};
 use std::rc::Rc;
 use std::time::Duration;
 use strandline_testkit::Random;
@@ -101,8 +102,9 @@ impl Scheduler {
 /// # Errors
 /// This machine cannot redirect system calls or switch thread-local variables.
 pub fn run<T: 'static>(seed: u64, main: impl FnOnce() -> T + 'static) -> std::io::Result<T> {
+    let unsupported = |what| Error::new(ErrorKind::Unsupported, format!("the simulation needs {what}"));
     if !thread_locals::is_supported() {
-        return Err(std::io::Error::other("the processor lacks FSGSBASE"));
+        return Err(unsupported("a processor with FSGSBASE"));
     }
     let scheduler = Scheduler {
         random: Random::new(seed),
@@ -118,7 +120,7 @@ pub fn run<T: 'static>(seed: u64, main: impl FnOnce() -> T + 'static) -> std::io
     };
     assert!(SCHEDULER.with(|slot| slot.replace(scheduler)).is_none(), "a simulation has run already");
     let main = Process::HOST.spawn(main);
-    entry::start_redirecting()?;
+    entry::start_redirecting().map_err(|_| unsupported("a kernel with syscall user dispatch"))?;
     while !main.has_ended() {
         run_next();
     }

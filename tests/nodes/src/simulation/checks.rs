@@ -11,11 +11,17 @@ use strandline_kernel::now;
 use strandline_testkit::Random;
 
 /// What a node without topics may keep for each shard.
-const IDLE_HEAP_BYTES: usize = 2 << 20;
+const IDLE_HEAP_BYTES: usize = 4 << 20;
 /// Compaction waits until half of a log is dirty.
 const IDLE_ROWS: usize = 48;
 const IDLE_DESCRIPTORS: usize = 30;
-const IDLE_FILE_BYTES: u64 = 3 << 20;
+const IDLE_FILE_BYTES: u64 = 2 << 20;
+
+const CHURN_TOPICS: usize = 16;
+/// What each deleted topic may add to the bounded lists of recent changes.
+const CHURN_BYTES: usize = 256;
+/// By then, the caches are full.
+const CHURN_ROUNDS_MAX: usize = 100;
 
 /// One node's copy of a partition.
 #[derive(Debug, PartialEq)]
@@ -52,6 +58,9 @@ impl Application {
         self.report("write()", store.write(Default::default()))?;
         for log in self.all_logs()? {
             log.flush().map_err(|error| format!("node {}: {error}", self.node))?;
+            if log.engine().reservation() == strandline::Reservation::Blocked {
+                return Err(format!("node {}: {} waits for an atomic write", self.node, log.topic()));
+            }
         }
         let problems = store.node().map_err(|error| error.to_string())?.failures();
         if let Some(problem) = problems.iter().find(|problem| problem.code == "recovery_incomplete") {
@@ -68,6 +77,7 @@ impl Application {
     /// Deletes the groups that were removed, and the one that stands in for lost offsets.
     fn delete_unknown_groups(&self) -> Result<(), String> {
         let store = self.store()?;
+        self.report("hold_queues()", store.node().and_then(|node| Ok(node.hold_queues()?)))?;
         for group in self.report("consumer_groups()", store.consumer_groups())?.into_keys() {
             if group != PROCESSOR && !self.cluster.snapshot().groups.contains_key(&group) {
                 match store.delete_consumer_group(&group) {
@@ -77,6 +87,14 @@ impl Application {
             }
         }
         Ok(())
+    }
+
+    /// Uses a topic and a group under a new name, and deletes them.
+    fn churn(&self) -> Result<(), String> {
+        let store = self.store()?;
+        let name = format!("events{}", self.cluster.next_id());
+        let used = store.log(&name, 0).and_then(|log| store.commit(&name, &log, log.append("record")? + 1));
+        self.report(format_args!("delete_topic({name:?})"), used.and_then(|()| store.delete_topic(&name)))
     }
 
     fn check_leaks(&self) -> Result<(), String> {
@@ -261,9 +279,29 @@ impl Cluster {
         self.change().partitions.clear();
         self.await_metadata();
         self.await_cleanup();
+        if !self.is_replicated() && random.one_in(16) {
+            self.check_churn();
+        }
         for node in self.nodes() {
             self.stop(node);
         }
+    }
+
+    /// A history is too short for a small leak to exceed the caches, so this repeats some work until the heap levels off.
+    fn check_churn(&self) {
+        let mut sizes = Vec::new();
+        for _ in 0..CHURN_ROUNDS_MAX {
+            self.run(0, |own| (0..CHURN_TOPICS).try_for_each(|_| own.churn()))
+                .unwrap_or_else(|why| Rule::NoProgress.fail(why));
+            self.await_cleanup();
+            sizes.push(self.run(0, |own| own.process.heap_bytes()));
+            if let [.., before, after] = sizes[..]
+                && after < before + CHURN_TOPICS * CHURN_BYTES
+            {
+                return trace!("the heap levels off: {sizes:?}");
+            }
+        }
+        Rule::Leak.fail(format!("the heap grows with each {CHURN_TOPICS} deleted topics: {sizes:?}"));
     }
 
     /// Each stage takes up to a week: the tombstones, a roll, compaction, the tombstones' expiry and the bucket.

@@ -27,7 +27,7 @@ pub enum Backup {
     /// An image of a replica's drives and bucket, as a snapshot of its machine would have them.
     Image { drives: Vec<Drive>, objects: Objects, generations: Generations },
     /// The output of `strandline backup` for a single node, with all that was true of it.
-    Directory { path: String, oracle: Oracle, metadata: Metadata, generations: Generations },
+    Directory { path: String, oracle: Box<Oracle>, metadata: Metadata, generations: Generations },
 }
 
 fn run_command(root: &str, arguments: &str) {
@@ -126,6 +126,7 @@ impl Cluster {
             self.oracle().lose_commits();
         } else {
             self.oracle().of(partition).known.retain(|offset, _| !damaged.contains(offset));
+            self.oracle().was_damaged = true;
         }
         // As after a repair of a stopped node, nothing is left in memory.
         self.stop(node);
@@ -155,7 +156,7 @@ impl Cluster {
                 .map(|entry| entry.path().display().to_string());
             machine.backup.replace(Some(Rc::new(Backup::Directory {
                 path: paths.find(|path| path.ends_with('Z')).expect("a complete backup"),
-                oracle: self.oracle().clone(),
+                oracle: Box::new(self.oracle().clone()),
                 metadata: self.snapshot(),
                 generations: machine.generations.borrow().clone(),
             })));
@@ -196,6 +197,10 @@ impl Cluster {
                 self.restore_from_bucket(node)
             }
             None => return None,
+        }
+        // A restore moves offsets back to the last record that it can verify.
+        if self.oracle().was_damaged {
+            self.oracle().lose_commits();
         }
         self.start(node);
         Some(())

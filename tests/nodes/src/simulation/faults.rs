@@ -38,6 +38,7 @@ impl Cluster {
             }
             Fault::PowerCut => self.cut_power(node),
             Fault::FullDrive => self.fill(drive, random.pick(&[0, 100 << 10, 600 << 10, 1_100 << 10])),
+            Fault::Flood => self.flood(node, random)?,
             Fault::AbsentDrive => with_drive(drive, |drive| {
                 drive.cut_power();
                 drive.health = Health::Absent;
@@ -55,6 +56,17 @@ impl Cluster {
             }
             Fault::Election => self.elect(node, random)?,
             Fault::IdleWeek => self.idle_for_a_week(),
+        }
+        // Something that the node may miss.
+        if random.one_in(2) {
+            self.take_step(
+                random.pick(&[Action::ChangePolicy, Action::ChangePolicy, Action::Evict, Action::RegisterGroup]),
+                Random::new(random.bits()),
+            );
+            if random.one_in(3) {
+                sleep(Duration::from_millis(50));
+                self.take_step(Action::Wait, Random::new(random.bits()));
+            }
         }
         if matches!(fault, Fault::Restart | Fault::Kill | Fault::PowerCut) && !random.one_in(3) {
             self.start(node);

@@ -3,6 +3,7 @@
 use super::Case;
 use super::application::{ENGINE_DEFECT, HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS, SETTINGS_FILE};
 use super::cluster::{Cluster, eventually};
+use super::faults::pass_time;
 use super::metadata::PROCESSOR;
 use super::oracle::{Limits, Partition, Rule, Topic};
 use super::plan::{self, Action};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use strandline::PolicyChange;
 use strandline::policy::Gate;
 use strandline_embed::AtomicWrite;
-use strandline_kernel::{fingerprint, leap, sleep};
+use strandline_kernel::{fingerprint, sleep};
 use strandline_sweeper::node::Defect;
 use strandline_testkit::Random;
 
@@ -26,7 +27,7 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     if case.defect == Some(Defect::ExpireWithoutLeading) {
         ENGINE_DEFECT.get_or_init(|| strandline::config::Defect::ExpireWithoutLeading);
     }
-    let simulated = strandline_kernel::run(case.seed, move || {
+    let counts = strandline_kernel::run(case.seed, move || {
         let (configuration, steps) = plan::draw(case.seed);
         trace!("{configuration:?}");
         let random = &mut Random::salted(case.seed, 2);
@@ -41,9 +42,6 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         }
         cluster.finish(random);
         cluster.counts.take()
-    });
-    let counts = simulated.map_err(|error| {
-        io::Error::new(io::ErrorKind::Unsupported, format!("this machine cannot run the simulation: {error}"))
     })?;
     if is_quiet {
         eprint!("{}", String::from_iter(counts.iter().map(|(name, count)| format!("{name}: {count}\n"))));
@@ -134,7 +132,7 @@ impl Cluster {
             Action::BackUp => self.back_up(random.below(self.configuration.nodes)),
             Action::Evict => self.evict(self.troubled_node(&mut random)),
             Action::Readmit => _ = self.readmit(),
-            Action::Wait if random.one_in(2) => leap(random.pick(&[HOUR / 50, HOUR * 2])),
+            Action::Wait if random.one_in(2) => pass_time(2, random.pick(&[HOUR / 50, HOUR * 2])),
             Action::Wait => sleep(Duration::from_millis(random.pick(&[600, 1_500, 1_500, 5_000]))),
             Action::Heal => self.heal(self.troubled_node(&mut random)),
             Action::Settle => self.settle(),

@@ -13,11 +13,13 @@ mod clients;
 mod cluster;
 mod disasters;
 mod faults;
+mod flood;
 mod history;
 mod metadata;
 mod network;
 mod oracle;
 mod plan;
+mod scenarios;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -54,6 +56,14 @@ enum Command {
     },
     /// Leave out the steps that a failing history does not need, and replay the rest.
     Shrink(Case),
+    /// Run a fixed history of a full queue or disk.
+    Scenario {
+        /// Without one, the names are listed.
+        name: Option<String>,
+        /// It determines the timing.
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
 }
 
 /// One history.
@@ -76,6 +86,7 @@ pub fn main() -> ExitCode {
         }
         Command::Controls { histories } => campaign::run_controls(histories.into()),
         Command::Replay { case, quiet } => history::run(case, quiet).map(|()| true),
+        Command::Scenario { name, seed } => scenarios::run(name, seed).map(|()| true),
         Command::Shrink(case) => campaign::shrink(case),
     };
     match result {

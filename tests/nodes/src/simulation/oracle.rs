@@ -189,6 +189,7 @@ pub struct Oracle {
     /// The writes of which the replication guide promises only that no input is skipped.
     pub may_tear: BTreeSet<Id>,
     pub was_full: bool,
+    pub was_damaged: bool,
 }
 
 impl Oracle {

@@ -13,6 +13,7 @@ pub enum Fault {
     Kill,
     PowerCut,
     FullDrive,
+    Flood,
     AbsentDrive,
     FailingDrive,
     HungDrive,
@@ -24,13 +25,14 @@ pub enum Fault {
     IdleWeek,
 }
 
-pub const FAULTS: [Fault; 13] = {
+pub const FAULTS: [Fault; 14] = {
     use Fault::*;
     [
         Restart,
         Kill,
         PowerCut,
         FullDrive,
+        Flood,
         AbsentDrive,
         FailingDrive,
         HungDrive,
@@ -152,6 +154,7 @@ fn weighted_actions(random: &mut Random, configuration: &Configuration) -> Vec<A
         let weight = match fault {
             Fault::LostMessages => 6 * replicated,
             Fault::Election => 0,
+            Fault::Flood => 1,
             Fault::BucketOutage => 3 * usize::from(configuration.is_tiered),
             _ => 2,
         };
