@@ -23,6 +23,7 @@ EXEMPT = [
     ("embedding", "[dependencies]", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "target_os", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
+    ("queues", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replication", "--example replicated_broker", "builds an example, which .ci/run runs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
 ]

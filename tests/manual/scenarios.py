@@ -147,6 +147,18 @@ def retention(sh: Terminal) -> None:
 
 
 @scenario
+def queues(sh: Terminal) -> None:
+    deployed(sh, "queues")
+    sh.block("define bounded")
+    assert sh.block("work jobs retries").endswith("\npoison")
+    # The second run finds every job committed.
+    assert sh.block("work jobs retries") == "poison"
+    for topic, end in {"jobs": 3, "retries": 2}.items():
+        sh.until(f"strandline sweep --once && {KCAT} -Q -t {topic}:0:-2 | grep 'offset {end}$'")
+    assert sh.run(consume("dead")) == "poison"
+
+
+@scenario
 def compaction(sh: Terminal) -> None:
     deployed(sh, "compaction")
     produce(sh, "orders", range(100))

@@ -11,5 +11,6 @@ pages! {
     readme: "README.md",
 
     embedding: "docs/guides/embedding.md",
+    queues: "docs/guides/queues.md",
     replication: "docs/guides/replication.md",
 }
