@@ -20,7 +20,7 @@ use crate::segment::compact::{Filtered, filter_batch};
 use crate::segment::filter::{CompactionFilter, Merge, SharedFilter, Sifted};
 use crate::segment::group::Group;
 use crate::segment::pacer::{JobPacer, Pace};
-use crate::segment::reader::SegmentReader;
+use crate::segment::reader::{SegmentError, SegmentReader};
 use crate::segment::scrub::Target;
 use crate::segment::source::SegmentSource;
 use crate::segment::stream::IoSize;
@@ -212,10 +212,17 @@ impl<D: Disk> Compactor<D> {
         reader.stream.pacer = Some(self.pacer(pass));
         output.iter_mut().for_each(|output| output.pacer = reader.stream.pacer.clone());
         let (mut keys, mut plain) = (Decryptor::new(&self.services.keyring, &target.segment.log.topic), Vec::new());
+        let mut next = target.base;
         loop {
             let position = reader.position();
-            let batch = reader.next().await.map_err(|error| Interrupted::Failed(error.in_segment(&target.segment)))?;
-            let Some((header, payload)) = batch else { return Ok(false) };
+            let (header, payload) = match reader.next().await {
+                Ok(Some(batch)) => batch,
+                Ok(None) => return Ok(false),
+                // Only durable markers follow the last record, and no repair would rebuild those.
+                Err(SegmentError::Corrupt(_)) if next == target.end => return Ok(false),
+                Err(error) => return Err(Interrupted::Failed(error.in_segment(&target.segment))),
+            };
+            next = header.end;
             if !header.is_mark() && header.end > pass.from {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
                 let sifted = &mut pass.sifted;
