@@ -1,13 +1,13 @@
 //! Who may use the space below the hard threshold. Every admission and allocation of an append follows this table.
 //!
 //! Trims, deletions and changes of roles only edit the manifest, which is allocated in advance. Everything else that
-//! frees space writes consumer offsets or the records of atomic writes. Compaction and rewrites have no limit either.
+//! frees space writes consumer offsets or the records of atomic writes. Compaction, rewrites and a
+//! promotion's truncations have no limit either.
 
 use crate::id::Topic;
 
 /// The topic with the records of atomic writes that may be unfinished.
 pub const ATOMIC_TOPIC: &str = "strandline:atomic";
-pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// What a write is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Claimant {
     Producer,
     /// An atomic write that consumes at least what it adds.
     Worker,
-    /// Consumer offsets, and all that an atomic write stores once it is admitted.
+    /// Consumer offsets, a broker's state, and all that an atomic write stores once it is admitted.
     Bookkeeping,
 }
 
@@ -24,7 +24,7 @@ impl Claimant {
     /// It follows from the name alone, so that it holds during recovery and before the first commit.
     #[must_use]
     pub fn of(topic: &Topic) -> Claimant {
-        let is_bookkeeping = [OFFSETS_TOPIC, ATOMIC_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes());
+        let is_bookkeeping = crate::policy::has_internal_name(topic) || topic.as_bytes() == ATOMIC_TOPIC.as_bytes();
         if is_bookkeeping { Claimant::Bookkeeping } else { Claimant::Producer }
     }
 

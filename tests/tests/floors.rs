@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The layers of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
-    &["id", "layout", "outlined", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
+    &["claimant", "id", "layout", "outlined", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
     &["route", "scheduler"],
@@ -333,8 +333,8 @@ fn no_assertion_is_turned_off_by_the_test_profile() {
 #[test]
 fn the_node_has_one_clock_and_one_supervisor() {
     let owners = [
-        ("clock.rs", ["Instant::now", "SystemTime::now", "thread::sleep"]),
-        ("background.rs", ["Thread::start", "thread::spawn", "outlined::spawn"]),
+        ("clock.rs", ["Instant::now", "SystemTime::now", ".elapsed()", "thread::sleep"]),
+        ("background.rs", ["Thread::start", "thread::spawn", "thread::Builder", "outlined::spawn"]),
     ];
     for source in sources("sweeper/src/node") {
         let code = source.code();

@@ -92,7 +92,7 @@ impl Log {
         let room =
             self.unless_offline(response).await.and_then(Result::ok).ok_or_else(|| stopped_error(&self.queue))??;
         room.check_disk(self.id(), crate::claimant::Claimant::Producer, 0, 0)?;
-        room.check_backlog(self.id(), 0)
+        room.check_backlog(self.id(), 0, 1)
     }
 
     /// Checks a batch and encrypts it if need be, for [`Log::append_reserved`].

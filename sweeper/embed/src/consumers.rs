@@ -53,7 +53,7 @@ impl Strandline {
     ///
     /// - [`Invalid`](crate::ErrorKind::Invalid) if the group's name is too long or reserved.
     /// - [`Limit`](crate::ErrorKind::Limit) if a new group would exceed [`groups_max`](crate::Builder::groups_max).
-    /// - [`Full`](crate::ErrorKind::Full) if the disk is full.
+    /// - [`Full`](crate::ErrorKind::Full) if the disk has no space left at all. Commits may use what appends must leave.
     /// - [`NotLeader`](crate::ErrorKind::NotLeader) on a replica.
     /// - [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if the replicas do not confirm it in time.
     #[inline]

@@ -2,7 +2,7 @@
 //!
 //! Wall time, which is stored and can jump, comes from `Store::now`.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use strandline::pending::block_until;
 
 pub(super) fn now() -> Instant {
@@ -11,6 +11,11 @@ pub(super) fn now() -> Instant {
 
 pub(super) fn since(earlier: Instant) -> Duration {
     now().saturating_duration_since(earlier)
+}
+
+/// The age of a file's timestamp. `None` if that lies in the future.
+pub(super) fn age_of(time: SystemTime) -> Option<Duration> {
+    time.elapsed().ok()
 }
 
 pub(super) fn sleep(time: Duration) {

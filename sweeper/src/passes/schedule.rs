@@ -196,7 +196,7 @@ impl Sweeper {
     /// Deletes what is due in these logs, on the caller's thread. A pass repeats what fails.
     pub(crate) fn delete_from(&self, logs: &[LogId]) {
         let limits = self.schedule().retention.limits;
-        if limits.dry_run || self.store.passes_suspended() {
+        if logs.is_empty() || limits.dry_run || self.store.passes_suspended() {
             return;
         }
         let now = self.clock.look(self.store.now().into());

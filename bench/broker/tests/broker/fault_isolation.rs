@@ -169,6 +169,12 @@ fn healthy_partitions_keep_working(fault: DriveFault) {
     let leaders = |client: &mut Client| {
         let topics = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
         let topic = topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed");
+        assert!(
+            topic
+                .partitions
+                .iter()
+                .all(|partition| partition.error_code == 0 || !partition.offline_replicas.is_empty())
+        );
         [first, second].map(|index| *topic.partitions[index as usize].leader_id >= 0)
     };
     let commit = |offsets: [i64; 2]| {

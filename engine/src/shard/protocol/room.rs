@@ -25,10 +25,10 @@ impl Room {
         Ok(())
     }
 
-    /// Whether the backlog is below its limit, after these bytes were `added` since the measurement.
-    pub fn check_backlog(&self, log: &LogId, added: u64) -> Result<(), AppendError> {
+    /// Whether the backlog is below this `multiple` of its limit, after these bytes were `added` since the measurement.
+    pub fn check_backlog(&self, log: &LogId, added: u64, multiple: u64) -> Result<(), AppendError> {
         match self.backlog {
-            Some((bytes, limit)) if bytes + added >= limit => {
+            Some((bytes, limit)) if bytes + added >= limit.saturating_mul(multiple) => {
                 Err(AppendError::backlog_full(log.clone(), bytes + added, limit))
             }
             _ => Ok(()),

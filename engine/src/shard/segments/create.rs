@@ -47,6 +47,10 @@ impl From<DiskError> for PrepareError {
     }
 }
 
+fn no_space(segment: &SegmentId) -> PrepareError {
+    DiskError::new(OperationKind::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into()
+}
+
 pub struct Creator<D> {
     pub env: Rc<Env<D>>,
     pub epoch: Epoch,
@@ -55,6 +59,8 @@ pub struct Creator<D> {
     pub expected: u64,
     /// How much of a new file to allocate.
     pub allocation: u64,
+    /// How much of that the waiting batch needs.
+    pub needed: u64,
     pub claimant: Claimant,
 }
 
@@ -73,6 +79,9 @@ impl<D: Disk> Creator<D> {
                     let grant = if self.allocation > prepared.allocated { self.grant() } else { None };
                     let allocated =
                         prepared.allocated.max(grant.as_ref().map_or(0, |grant| grant.bytes).min(prepared.size));
+                    if allocated < self.needed.min(self.allocation).min(prepared.size) {
+                        return Err(no_space(&prepared.id));
+                    }
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
                         let file = prepared.file.allocated_up_to(prepared.allocated);
                         files::grow_or_undo(&self.env.disk, &file, prepared.allocated, allocated).await?;
@@ -159,12 +168,7 @@ impl<D: Disk> Creator<D> {
             return Ok(Some((header, file, None)));
         }
         let Some(grant) = self.grant() else {
-            return Err(DiskError::new(
-                OperationKind::Allocate,
-                layout::directory_name(segment).as_str(),
-                Errno::NOSPC,
-            )
-            .into());
+            return Err(no_space(segment));
         };
         let Some(directory) = self.create_directory(segment).await? else { return Ok(None) };
         let allocated = grant.bytes;
@@ -211,8 +215,9 @@ impl<D: Disk> Creator<D> {
         if gauge.stage() == Stage::Hard && self.claimant == Claimant::Producer {
             return None;
         }
-        let choose =
-            |available: u64| self.allocation.min((available / 2).next_multiple_of(BLOCK as u64).max(BYTES_MIN));
+        let choose = |available: u64| {
+            self.allocation.min((available / 2).next_multiple_of(BLOCK as u64).max(self.needed).max(BYTES_MIN))
+        };
         gauge.grant(&self.env.disk, self.claimant, choose)
     }
 

@@ -192,7 +192,7 @@ impl Segments {
 }
 
 /// The allocation for data up to `end` and its index.
-fn least_for(end: u64) -> u64 {
+pub(super) fn least_for(end: u64) -> u64 {
     (end + 2 * reserve_bytes(end) + BLOCK as u64).next_multiple_of(BLOCK as u64)
 }
 

@@ -3,6 +3,8 @@
 use super::create::{Creator, PrepareError};
 use super::release::{ReleasedFile, remove_files};
 use super::{RETRY_NS, SegmentCompletion, Segments, size_limit};
+use crate::format::batch::total_length;
+use crate::format::segment::DATA_START;
 use crate::log::preallocation;
 use crate::log::{Successor, Unprepared};
 use crate::segment::active::PreparedFile;
@@ -51,12 +53,16 @@ impl Segments {
         // A spare file is worth taking for a log that will fill most of it.
         let (expected, allocation) =
             (preallocation::expected_bytes(log) * 4, preallocation::for_next_segment(log, size, logs));
+        let first_end =
+            log.appends.queued().front().map(|first| DATA_START.plus(total_length(first.batch.payload().len())));
+        let needed = first_end.map_or(0, |end| super::grow::least_for(end.0));
         let creator = Creator {
             env: core.cx.env(),
             epoch: log.meta.epoch(),
             size,
             expected,
             allocation,
+            needed,
             claimant: log.claimant(),
         };
         core.files.note_open(&core.logs, number);

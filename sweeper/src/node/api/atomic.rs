@@ -202,11 +202,14 @@ impl Node {
             commits,
         });
         let own = conditions.clone();
-        let check = move |spans: &[Range<u64>]| -> std::result::Result<_, CheckError> {
+        let check = move |spans: Option<&[Range<u64>]>| -> std::result::Result<_, CheckError> {
             if !own.check()? {
                 return Ok(None);
             }
-            Ok(linker.as_ref().map_or(Ok(Some(Addition::default())), |linker| linker.link(spans))?)
+            Ok(linker
+                .as_ref()
+                .zip(spans)
+                .map_or(Ok(Some(Addition::default())), |(linker, spans)| linker.link(spans))?)
         };
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);

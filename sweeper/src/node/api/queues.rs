@@ -36,29 +36,34 @@ pub(super) struct QueueEffect {
 /// Deletes the consumed records of the queues that are near their limits. A small share is left to a pass, so that not
 /// every commit of a long backlog waits for a trim.
 async fn release(drive: &Drive, queues: &[&Log]) {
-    let is_urgent = |log: &Log| {
-        log.has_long_backlog() && drive.consumed_records(log) > log.latest().0.saturating_sub(log.earliest().0) / 8
-    };
-    let urgent = Vec::from_iter(queues.iter().filter(|log| is_urgent(log)).map(|log| log.id().clone()));
-    for log in queues.iter().filter(|log| !urgent.contains(log.id())) {
-        drive.note_consumption(log);
+    let mut urgent = Vec::new();
+    for log in queues {
+        if is_urgent(drive, log) {
+            urgent.push(Log::clone(log));
+        } else {
+            drive.note_consumption(log);
+        }
     }
     if urgent.is_empty() {
         return;
     }
-    let queues = Vec::from_iter(queues.iter().copied().cloned());
+    let delete = move |drive: &Drive| {
+        // A concurrent commit may have released them meanwhile.
+        let logs = Vec::from_iter(urgent.iter().filter(|log| is_urgent(drive, log)).map(|log| log.id().clone()));
+        if let Some(sweeper) = drive.sweeper() {
+            sweeper.delete_from(&logs);
+        }
+        for log in &urgent {
+            drive.note_consumption(log);
+        }
+        Ok(())
+    };
     // The commit has succeeded, even if the drive goes offline now.
-    _ = drive
-        .call_async(move |drive| {
-            if let Some(sweeper) = drive.sweeper() {
-                sweeper.delete_from(&urgent);
-            }
-            for log in &queues {
-                drive.note_consumption(log);
-            }
-            Ok(())
-        })
-        .await;
+    _ = drive.call_async(delete).await;
+}
+
+fn is_urgent(drive: &Drive, log: &Log) -> bool {
+    log.has_long_backlog() && drive.consumed_records(log) > log.latest().0.saturating_sub(log.earliest().0) / 8
 }
 
 /// The sizes of a batch's records at these offsets. Those of a foreign batch are taken to be equal.
@@ -121,8 +126,11 @@ impl Node {
             if !self.stored_policies().is_queue(&id.topic) {
                 continue;
             }
-            let stored = || Some(self.controller.drive_of(id).ok()?.committed(group, id)?.offset);
-            let old = self.replication().last_commit(log, group).or_else(stored).unwrap_or(0);
+            let Ok(drive) = self.controller.drive_of(id) else { continue };
+            let stored = drive.committed(group, id).map_or(0, |row| row.offset);
+            let is_slowest = stored <= (drive.consumed_records(log) + log.earliest().0) as i64;
+            let old = self.replication().last_commit(log, group).unwrap_or(stored);
+            let mut sizes = Vec::new();
             let mut offsets = Offset(old.max(0) as u64).max(log.earliest())..Offset((*offset).max(0) as u64);
             let mut total = 0;
             while total < bytes_max
@@ -131,11 +139,12 @@ impl Node {
                 && read.next > offsets.start
             {
                 for bytes in read.batches.iter().flat_map(|batch| record_sizes(batch, &offsets)) {
-                    credit.add_record(&id.topic, bytes);
+                    sizes.push(bytes);
                     total += bytes.max(1);
                 }
                 offsets.start = read.next;
             }
+            credit.add(&id.topic, &sizes, is_slowest, drive.store.pressure().stage);
         }
         credit
     }

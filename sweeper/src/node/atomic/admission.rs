@@ -1,11 +1,14 @@
 //! Decides whether the disks and backlogs have room for a write. Once it is admitted, no limit refuses its parts.
 
 use std::collections::BTreeMap;
+use strandline::Stage;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::{AppendError, Batch, Claimant, Log, Room, Topic};
 
 /// What a write's output may have beyond its input, for each record: framing, encryption and a few more headers.
 const ALLOWANCE_BYTES: u64 = 256;
+/// A group that is ahead of another can requeue until the backlog has this multiple of its limit.
+const LEADING_GROUP_MULTIPLE: u64 = 2;
 /// A part may make its segment grow by this much beyond its own size.
 const GROWTH_BYTES: u64 = 32 << 10;
 
@@ -28,19 +31,32 @@ impl Amount {
     }
 }
 
-/// What a write's commits consume of each queue.
+/// What a write's commits consume. It lets the write add as much to a full queue or disk.
 #[derive(Default)]
-pub struct Credit(BTreeMap<Topic, Amount>);
+pub struct Credit(Vec<Consumption>);
+
+struct Consumption {
+    queue: Topic,
+    amount: Amount,
+    /// Whether no group is behind this one. Otherwise it frees nothing yet.
+    is_slowest: bool,
+    is_short_of_space: bool,
+}
 
 impl Credit {
-    pub fn add_record(&mut self, queue: &Topic, bytes: u64) {
-        let amount = self.0.entry(queue.clone()).or_default();
-        amount.records += 1;
-        amount.bytes += bytes;
+    /// Adds the sizes of the records that are consumed in one partition, on a drive in this `stage`.
+    pub fn add(&mut self, queue: &Topic, sizes: &[u64], is_slowest: bool, stage: Stage) {
+        let amount = Amount { records: sizes.len() as u64, bytes: sizes.iter().sum() };
+        self.0.push(Consumption { queue: queue.clone(), amount, is_slowest, is_short_of_space: stage != Stage::Calm });
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.iter().all(|own| own.amount.records == 0)
+    }
+
+    fn covers<'a>(&self, counts: impl Fn(&Consumption) -> bool, parts: impl Iterator<Item = &'a Part<'a>>) -> bool {
+        let consumed = Amount::sum(self.0.iter().filter(|own| counts(own)).map(|own| own.amount));
+        consumed.records > 0 && consumed.covers(Amount::sum(parts.map(Part::amount)))
     }
 }
 
@@ -77,7 +93,7 @@ pub(super) struct Admission {
 impl Admission {
     pub fn check(&self, parts: &[Part<'_>], credit: &Credit) -> Result<(), AppendError> {
         let data = || parts.iter().filter(|part| part.is_data());
-        let is_worker = Amount::sum(credit.0.values().copied()).covers(Amount::sum(data().map(Part::amount)));
+        let is_worker = credit.covers(|own| own.is_slowest && own.is_short_of_space, data());
         let claimant = if is_worker { Claimant::Worker } else { Claimant::Producer };
         let mut needed = BTreeMap::<usize, u64>::new();
         for part in data() {
@@ -86,9 +102,11 @@ impl Admission {
             *bytes += self.disk_bytes(part);
             part.room.check_disk(log, claimant, *bytes, self.drives.get(&part.drive).copied().unwrap_or(0))?;
             // Only a queue's own records pay for it, or a full queue could not slow the stage before it.
-            let added = || Amount::sum(data().filter(|other| other.log.id().topic == log.topic).map(Part::amount));
-            if !credit.0.get(&log.topic).is_some_and(|consumed| consumed.covers(added())) {
-                part.room.check_backlog(log, self.logs.get(&part.target).copied().unwrap_or(0))?;
+            let added = || data().filter(|other| other.log.id().topic == log.topic);
+            if !credit.covers(|own| own.queue == log.topic && own.is_slowest, added()) {
+                let multiple =
+                    if credit.covers(|own| own.queue == log.topic, added()) { LEADING_GROUP_MULTIPLE } else { 1 };
+                part.room.check_backlog(log, self.logs.get(&part.target).copied().unwrap_or(0), multiple)?;
             }
         }
         Ok(())

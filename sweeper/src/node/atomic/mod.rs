@@ -42,8 +42,9 @@ pub struct Addition {
     pub on_end: Option<Box<dyn FnOnce(bool)>>,
 }
 
-/// Gets the offsets that the write would have in each of its logs. `None` returns the write to its caller.
-pub type Check = dyn Fn(&[Range<u64>]) -> Result<Option<Addition>, CheckError> + Send;
+/// Gets the offsets that the write would have in each of its logs, unless it is refused anyway.
+/// A result of `None` returns the write to its caller.
+pub type Check = dyn Fn(Option<&[Range<u64>]>) -> Result<Option<Addition>, CheckError> + Send;
 
 pub enum WriteError {
     /// Its check cannot run yet. It can be submitted again, with a new `done`.

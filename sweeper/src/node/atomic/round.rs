@@ -165,6 +165,10 @@ impl Round<'_> {
         }
         let own_parts = parts_of(&write, &own, &self.targets);
         if let Err(error) = self.admission.check(&own_parts, &write.credit) {
+            // Waiting for room would not end a conflict.
+            if let Err(conflict) = (write.check)(None) {
+                return (write.done)(Err(WriteError::Check(conflict)));
+            }
             let done = std::mem::replace(&mut write.done, Box::new(drop));
             return done(Err(WriteError::NoRoom(Box::new(write), error)));
         }
@@ -173,7 +177,7 @@ impl Round<'_> {
         for (log, batch) in &write.parts {
             spans[*log].end += u64::from(batch.record_count());
         }
-        let Addition { parts, on_end } = match (write.check)(&spans) {
+        let Addition { parts, on_end } = match (write.check)(Some(&spans)) {
             Ok(Some(addition)) => addition,
             Ok(None) => {
                 let done = std::mem::replace(&mut write.done, Box::new(drop));

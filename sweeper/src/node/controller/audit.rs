@@ -107,7 +107,7 @@ fn read(drive: &Drive, files: Files, mut progress: Progress) -> Result<Reading> 
     for (name, known) in files.own.into_iter().zip(&mut progress.modified) {
         let modified = root.join(AUDIT_DIRECTORY).join(name).metadata().and_then(|file| file.modified()).ok();
         if modified != *known {
-            *known = modified.filter(|time| !time.elapsed().is_ok_and(|age| age < SETTLING));
+            *known = modified.filter(|time| clock::age_of(*time).is_none_or(|age| age >= SETTLING));
             new.extend(Content::read(root, name)?.lines().rev().flatten().take_while(|line| line.seq > progress.seq));
         }
     }

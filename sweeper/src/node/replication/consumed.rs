@@ -53,7 +53,7 @@ impl Replication {
             if end < consumed.end && !is_likely {
                 *consumed = Consumed { end, holder: Holder::Replicas };
                 if is_pass && let Ok(drive) = self.drive_of(term.log.id()) {
-                    drive.note_consumption(&term.log);
+                    drive.store.scheduler().sweeps.note_consumption();
                 }
             }
         }

@@ -220,7 +220,7 @@ impl Session {
             }
         }
         for applied in request.applied {
-            self.note_applied(&applied);
+            self.note_applied(replication, &applied);
         }
         self.pause(replication, request.full);
         true
@@ -277,7 +277,7 @@ impl Session {
         }
     }
 
-    fn note_applied(&mut self, &Applied { slot, position, has_offsets }: &Applied) {
+    fn note_applied(&mut self, replication: &Replication, &Applied { slot, position, has_offsets }: &Applied) {
         let Some(member) = self.members.get_mut(&slot) else { return };
         let Phase::Report { verifies, cursor } = member.phase else { return };
         let (offered, offered_at) = member.offered;
@@ -292,6 +292,14 @@ impl Session {
             member.term.set_progress(self.replica, progress, (progress.end >= offered.end).then_some(offered_at));
         } else {
             member.term.forget_progress(self.replica);
+        }
+        // Its producers may be waiting for the release of what these commits have consumed.
+        let log = &member.term.log;
+        if has_offsets
+            && log.has_long_backlog()
+            && let Ok(drive) = replication.drive_of(log.id())
+        {
+            drive.note_consumption(log);
         }
         member.phase = Phase::Turn;
         self.turns[member.source() as usize].push_back(slot);

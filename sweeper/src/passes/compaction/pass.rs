@@ -9,6 +9,7 @@ pub use super::context::CompactLimits;
 use super::context::PassContext;
 use super::report::CompactCounts;
 pub use super::report::{CompactReport, LogCompacted};
+use crate::internal::{self, OFFSETS_TOPIC};
 use crate::passes::decide::{self, Choice, Chosen, Gain, KeptLog, NotDue, Reading, State};
 use crate::passes::inputs::clock::SharedClock;
 use crate::passes::inputs::logs::Skip;
@@ -112,6 +113,10 @@ impl CompactSweep {
             if self.stopping.is_asked() || store.policies().changes() != changes {
                 break;
             }
+            // Commits go on meanwhile, and use up the space that their own compaction needs.
+            if needs_room && !limits.dry_run {
+                self.compact_offsets(store, limits, &context)?;
+            }
             let outcome = by_id.get(&log).and_then(|kept| self.compact(&context, kept));
             let (outcome, dirty_bytes) = outcome.unzip();
             update_backlog(Backlog::complete, dirty_bytes.unwrap_or(reach.dirty_bytes));
@@ -123,6 +128,16 @@ impl CompactSweep {
         report.stopped = self.stopping.is_asked();
         report.failed_logs = self.backoff.lock().failed_logs();
         Ok(report)
+    }
+
+    fn compact_offsets(&self, store: &Store, limits: &CompactLimits, context: &PassContext<'_>) -> Result<(), Skip> {
+        let id = LogId { topic: internal::topic(OFFSETS_TOPIC), range: Default::default() };
+        for input in limits.source(store, &self.pins)?.read_logs(&[id])? {
+            if seal_active_segments(store, std::slice::from_ref(&input.kept)) > 0 {
+                self.compact(context, &input.kept);
+            }
+        }
+        Ok(())
     }
 
     /// Compacts one log and updates its backoff. Also returns the dirty bytes that it cleaned; `None` if it is not due.

@@ -2,7 +2,7 @@
 
 use super::Case;
 use super::oracle::Rule;
-use super::plan::{FAULTS, FEATURES, STEPS};
+use super::plan::{self, FAULTS, FEATURES, STEPS};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -165,11 +165,22 @@ pub fn run(seeds: Range<u64>, keep_going: bool) -> io::Result<bool> {
     Ok(failures == 0 && (unmet == 0 || count < COVERING_HISTORIES))
 }
 
+/// Whether a seed draws the smallest cluster that has the defect's code. Its steps do not matter.
+fn is_cheap_for(defect: Defect, seed: u64) -> bool {
+    let (configuration, _) = plan::draw(seed);
+    let nodes = if matches!(defect, Defect::ExpireIdleGroups | Defect::IgnoreLostOffsets) { 1 } else { 3 };
+    (configuration.nodes, configuration.drives, configuration.format) == (nodes, 1, 6)
+}
+
 /// Returns whether every defect was found.
-pub fn run_controls(histories: u64) -> io::Result<bool> {
+pub fn run_controls(histories: usize) -> io::Result<bool> {
     let mut has_found_all = true;
     for (defect, rules) in CONTROLS {
-        let cases = (0..histories).map(|seed| Case { seed, steps: None, defect: Some(defect) });
+        let cases = (0..).filter(|seed| is_cheap_for(defect, *seed)).take(histories).map(|seed| Case {
+            seed,
+            steps: None,
+            defect: Some(defect),
+        });
         let found = find(cases, |case, outcome| {
             let shows = rules.iter().any(|rule| broken_rule(&outcome) == Some(&format!("{rule:?}")));
             if shows && let Err(violation) = outcome {

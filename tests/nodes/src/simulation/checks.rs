@@ -11,7 +11,9 @@ use strandline_kernel::now;
 use strandline_testkit::Random;
 
 /// What a node without topics may keep for each shard.
-const IDLE_HEAP_BYTES: usize = 4 << 20;
+const IDLE_HEAP_BYTES: usize = 2 << 20;
+/// The spare buffers for reads from the bucket.
+const TIERED_HEAP_BYTES: usize = 8 << 20;
 /// Compaction waits until half of a log is dirty.
 const IDLE_ROWS: usize = 48;
 const IDLE_DESCRIPTORS: usize = 30;
@@ -100,7 +102,17 @@ impl Application {
     fn check_leaks(&self) -> Result<(), String> {
         let shards = self.cluster.configuration.drives * self.cluster.configuration.shards;
         for log in self.all_logs()? {
-            let rows = log.records(log.offsets().start).count();
+            let mut rows = 0;
+            for row in log.records(log.offsets().start).flatten() {
+                trace!(
+                    "  {} has {} at {}: {:?}",
+                    log.topic(),
+                    row.key().unwrap_or_default().escape_ascii(),
+                    row.offset(),
+                    row.value().map(<[u8]>::len)
+                );
+                rows += 1;
+            }
             if rows > IDLE_ROWS {
                 return Err(format!("node {} keeps {rows} rows in {}", self.node, log.topic()));
             }
@@ -124,7 +136,11 @@ impl Application {
         let objects = self.machine().bucket.lock().objects.len();
         let usage = [
             ("bytes in files", bytes as usize, IDLE_FILE_BYTES as usize),
-            ("bytes of heap", self.process.heap_bytes(), IDLE_HEAP_BYTES),
+            (
+                "bytes of heap",
+                self.process.heap_bytes(),
+                IDLE_HEAP_BYTES + if objects > 0 { TIERED_HEAP_BYTES } else { 0 },
+            ),
             ("descriptors", self.process.descriptors(), IDLE_DESCRIPTORS),
             ("threads", self.process.threads(), 80),
             ("objects", objects, 16),

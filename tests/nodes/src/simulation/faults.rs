@@ -89,6 +89,18 @@ impl Cluster {
         }
         let time_us = random.pick(&[1_000, 5_000, 20_000]);
         sleep(Duration::from_micros(random.below_u64(time_us)));
+        // Whatever a tailing consumer gets to see now has to survive.
+        for (partition, assignment) in self.snapshot().partitions {
+            if partition.topic != Topic::State {
+                self.spawn(assignment.leader, move |own| {
+                    for _ in 0..3 {
+                        own.read(partition, own.log(partition)?.offsets().end.saturating_sub(1), 1)?;
+                        sleep(Duration::from_millis(2));
+                    }
+                    Ok(())
+                });
+            }
+        }
     }
 
     pub fn cut_power(&self, node: usize) {

@@ -84,7 +84,7 @@ pub fn main() -> ExitCode {
         Command::Run { histories, first, keep_going } => {
             campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going)
         }
-        Command::Controls { histories } => campaign::run_controls(histories.into()),
+        Command::Controls { histories } => campaign::run_controls(histories as usize),
         Command::Replay { case, quiet } => history::run(case, quiet).map(|()| true),
         Command::Scenario { name, seed } => scenarios::run(name, seed).map(|()| true),
         Command::Shrink(case) => campaign::shrink(case),

@@ -1,8 +1,9 @@
-//! Fixed histories of full queues and disks, with the default settings and more data than a random history has.
+//! Fixed histories, mostly of full queues and disks, with the default settings and more data than a random history has.
 
 use super::cluster::{PATIENCE, finish};
 use super::oracle::Rule;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use strandline_embed::{AtomicWrite, Batch, ErrorKind, Log, Policy, Record, Result, Strandline};
@@ -32,6 +33,10 @@ scenarios! {
     a_dead_consumer_causes_no_passes,
     one_write_passes_the_limit,
     a_producer_waits_for_room,
+    large_jobs_pass_a_full_disk,
+    a_dead_group_bounds_the_requeues,
+    a_damaged_marker_does_not_stop_compaction,
+    a_drive_that_returns_while_idle_is_reopened,
 }
 
 /// A failure ends the process.
@@ -291,6 +296,9 @@ fn a_job_is_requeued_at_the_limit() -> Result<()> {
             Err(ErrorKind::BacklogFull)
         );
     }
+    let mut outdated = AtomicWrite::default();
+    outdated.expect_committed("workers", &jobs, Some(5)).append(&jobs, batch(&jobs, 1));
+    assert_eq!(store.write(outdated).map_err(|error| error.kind()), Err(ErrorKind::Conflict));
     // A retry adds a little, such as a header that counts the attempts.
     for offset in 1..100 {
         write(&store, &[(&jobs, JOB_BYTES + offset as usize)], Some((&jobs, offset)))?;
@@ -360,4 +368,58 @@ fn a_producer_waits_for_room() -> Result<()> {
         assert_eq!(last.join(SECOND), Some(Err(ErrorKind::Closed)));
     }
     Ok(())
+}
+
+fn large_jobs_pass_a_full_disk() -> Result<()> {
+    const BYTES: usize = 600 << 10;
+    let (store, jobs) = open(0, &Policy::default())?;
+    fill(ErrorKind::Full, || {
+        jobs.append(vec![0; BYTES])?;
+        Ok(jobs.engine().seal().wait().map(drop)?)
+    });
+    fill_disk(&jobs);
+    for offset in 1..20 {
+        write(&store, &[(&jobs, BYTES)], Some((&jobs, offset)))?;
+        sleep(SECOND);
+    }
+    assert_drains(&store, &jobs)
+}
+
+fn a_dead_group_bounds_the_requeues() -> Result<()> {
+    let (store, jobs) = open(1, &limited(10 * JOB_BYTES))?;
+    store.register_consumer_group("audit", "jobs")?;
+    fill(ErrorKind::BacklogFull, || append(&jobs));
+    let requeued =
+        (1..50).take_while(|offset| write(&store, &[(&jobs, JOB_BYTES)], Some((&jobs, *offset))).is_ok()).count();
+    assert_eq!(requeued, 10);
+    let mut slowest = AtomicWrite::default();
+    slowest.append(&jobs, batch(&jobs, JOB_BYTES)).commit("audit", &jobs, 1);
+    store.write(slowest).map(drop)
+}
+
+fn a_damaged_marker_does_not_stop_compaction() -> Result<()> {
+    let (store, _) = open(1, &Policy::default())?;
+    let table = store.table("rows")?;
+    table.put("key", "old")?;
+    table.put("key", "new")?;
+    // An idle log writes a marker behind its last batch.
+    sleep(40 * SECOND);
+    table.log().engine().seal().wait()?;
+    let bytes = table.log().engine().stats().wait()?.segments[0].byte_size;
+    std::fs::File::options()
+        .write(true)
+        .open("/1/store/rows-r0-s0/data.0")?
+        .write_all_at(&[0xff; 16], 4_096 + bytes - 24)?;
+    sleep(90 * SECOND);
+    assert_eq!(table.log().read(0, 9, 1 << 20)?.len(), 1);
+    Ok(())
+}
+
+fn a_drive_that_returns_while_idle_is_reopened() -> Result<()> {
+    let (_store, jobs) = open(1, &Policy::default())?;
+    append(&jobs)?;
+    sleep(200 * SECOND);
+    with_drive(1, strandline_kernel::Drive::cut_power);
+    sleep(10 * SECOND);
+    append(&jobs)
 }
