@@ -31,7 +31,7 @@ pub(crate) fn catch_signals() -> std::io::Result<()> {
         let signal = caught.load(SeqCst) as i32;
         std::thread::spawn(move || {
             let all = snapshots();
-            all.iter().for_each(|snapshot| _ = super::remove(snapshot));
+            all.iter().for_each(|snapshot| _ = super::remove_snapshot(snapshot));
             emulate_default_handler(signal)
         });
         std::thread::sleep(CLEANUP_MAX);

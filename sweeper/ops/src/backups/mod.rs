@@ -24,3 +24,12 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         Err(error) => Err(error),
     }
 }
+
+/// Removes a snapshot durably, if it exists. One that a power cut brought back would keep deleted records on the disk.
+pub(crate) fn remove_snapshot(path: &Path) -> io::Result<()> {
+    remove(path)?;
+    match path.parent().filter(|parent| parent.exists()) {
+        Some(parent) => fs::File::open(parent)?.sync_all(),
+        None => Ok(()),
+    }
+}

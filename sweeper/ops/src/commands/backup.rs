@@ -269,7 +269,7 @@ impl Run<'_> {
         let paths = Vec::from_iter(self.roots.iter().map(|root| self.path_in(root)));
         let mut registered = snapshots();
         registered.retain(|path| !paths.contains(path));
-        let results = Vec::from_iter(paths.iter().map(|path| remove(path)));
+        let results = Vec::from_iter(paths.iter().map(|path| crate::backups::remove_snapshot(path)));
         results.into_iter().collect::<io::Result<()>>().map_err(|error| self.options.failed(error))
     }
 
