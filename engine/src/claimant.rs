@@ -14,7 +14,7 @@ pub const ATOMIC_TOPIC: &str = "strandline:atomic";
 pub enum Claimant {
     /// New records, and a replica's copies of them.
     Producer,
-    /// An atomic write that consumes at least what it adds.
+    /// An atomic write that consumes at least what it adds, or only deletes rows.
     Worker,
     /// Consumer offsets, a broker's state, and all that an atomic write stores once it is admitted.
     Bookkeeping,
@@ -38,10 +38,15 @@ impl Claimant {
         }
     }
 
-    /// Whether it may take `bytes` at once. Its last write can pass its limit, by up to half.
+    /// What it leaves in any case. Its last write and its topics' keys can pass its limit.
+    pub(crate) fn least_left(self, hard: u64) -> u64 {
+        self.least_free(hard) / 2
+    }
+
+    /// Whether it may take `bytes` at once.
     pub(crate) fn admits(self, bytes: u64, free: u64, hard: u64) -> bool {
         let least = self.least_free(hard);
-        least == 0 || free >= least.max((least / 2).saturating_add(bytes))
+        least == 0 || free >= least.max(self.least_left(hard).saturating_add(bytes))
     }
 }
 

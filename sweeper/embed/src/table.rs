@@ -180,7 +180,18 @@ impl Table {
 
     /// The non-blocking form of [`Table::delete`].
     pub async fn delete_async(&self, key: impl AsRef<[u8]>) -> Result<()> {
-        self.set(key.as_ref(), None).await
+        match self.set(key.as_ref(), None).await {
+            Err(Error::Append(full)) if full.is_out_of_space() => {
+                // An atomic write that only deletes may use the reserve. Older formats have none.
+                let mut write = AtomicWrite::default();
+                write.delete(self, key.as_ref());
+                match self.store.write_async(write).await {
+                    Err(Error::Invalid(_)) => Err(full.into()),
+                    result => result.map(drop),
+                }
+            }
+            result => result,
+        }
     }
 
     /// Durably replaces the value of a key if it is `expected`, and returns whether it was. `None` means absent.

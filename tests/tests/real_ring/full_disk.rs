@@ -331,9 +331,10 @@ fn a_segment_that_does_not_fit_leaves_nothing_allocated() {
     (0..60).for_each(|_| _ = append(&log, &[7; 500_000]));
     log.seal().wait().expect("sealed");
     store.snapshot("waits-for-the-shrink", "test").expect("a snapshot");
-    Ballast::fill(&root, 8 << 20);
+    Ballast::fill(&root, 256 << 10);
 
-    assert!(matches!(attempt(&log), Err(AppendError::DiskFull { .. })));
+    let refused = log.append(one(&log, &[7; 1_000_000])).expect("queued").wait();
+    assert!(matches!(refused, Err(AppendError::DiskFull { .. })));
     assert_eq!(std::fs::metadata(root.join("log-r0-s1/data.0")).map_or(0, |file| file.len()), 0);
 }
 

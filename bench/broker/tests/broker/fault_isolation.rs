@@ -195,7 +195,7 @@ fn healthy_partitions_keep_working(fault: DriveFault) {
     assert_eq!([broker.produce(first), broker.fetch(first, 0)], [0, 0], "{fault:?}");
     assert_eq!(
         [commit([2, 1]), commit([1, 0]), commit([2, 1])],
-        [[true, true], [true, false], [true, true]],
+        [[true, true], [true, fault == DriveFault::Full], [true, true]],
         "{fault:?}"
     );
     if fault == DriveFault::Full {

@@ -1,6 +1,7 @@
 //! The emergency reserve is a preallocated, empty file. Removal frees it when it runs out of space itself, and
 //! recreates it once there is enough.
 
+use super::pressure::{Pressure, Stage};
 use crate::layout;
 use strandline_disk::files;
 use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
@@ -21,6 +22,14 @@ impl Reserve {
     /// Whether it should be created.
     pub(crate) fn is_missing(&self) -> bool {
         self.bytes > 0 && !self.is_allocated
+    }
+
+    /// Whether it can be created without taking space that work on a full disk needs.
+    pub(crate) fn fits(&self, &Pressure { stage, free, marks, .. }: &Pressure) -> bool {
+        // Above the soft threshold, that stage means that an allocation has just failed.
+        let has_little_space =
+            stage == Stage::Soft && marks.hard > 0 && (marks.hard + self.bytes..marks.soft).contains(&free);
+        stage == Stage::Calm || has_little_space
     }
 
     /// Adopts an existing file of the right size. If the reserve is disabled, removes any leftover file.

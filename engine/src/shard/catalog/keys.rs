@@ -1,18 +1,21 @@
 //! Creates, imports, rewraps and destroys topic keys. The keyring's lock orders the changes of all shards.
 
 use super::Catalog;
+use crate::claimant::Claimant;
 use crate::encryption::{Key, KeyError, Keyring, StoredKey, random};
 use crate::format::key::{KeyRecord, WrappedKey};
 use crate::id::Topic;
 use crate::manifest::key_files::KeyFiles;
 use crate::pending::Answer;
 use crate::policy::FORMAT_3_LEVEL;
+use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{Admitted, KeyChange, OperationResult};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{Directory, Disk, DiskError};
+use strandline_disk::{Errno, OperationKind};
 
 type Files<'a, D> = KeyFiles<'a, D, Rc<Env<D>>>;
 
@@ -57,6 +60,12 @@ async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> OperationResult<
     let changed = with_files(env, async |files, keyring| match change {
         KeyChange::Create(topic) => {
             let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };
+            let gauge = &env.common.services.gauge;
+            if gauge.stage() == Stage::Hard
+                && gauge.free_now(&env.disk) < Claimant::of(&topic).least_left(gauge.read().marks.hard)
+            {
+                return Err(DiskError::new(OperationKind::Allocate, "a topic's key", Errno::NOSPC));
+            }
             let key = Arc::new(Key::generate());
             add(files, keyring, KeyRecord { topic, is_own: true, wrapped: master.wrap(&key, 0, random()) }, Some(key))
                 .await

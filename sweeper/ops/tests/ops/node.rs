@@ -76,7 +76,8 @@ fn a_topic_that_was_deleted_on_a_full_disk_leaves_its_successor_no_offsets() {
     store.delete_topic("t").expect("deleted");
     store.create_topic("t", 1, &Policy::default()).expect("created");
     assert_eq!(committed(&store, "g"), None);
-    assert!(store.commit("g", &log(&store), 0).is_err(), "the disk is full");
+    store.commit("other", &log(&store), 0).expect("commits have the reserve");
+    assert_eq!(committed(&store, "g"), None);
     drop(store);
     filler.set_len(0).expect("freed");
     let store = open(&disk.root());

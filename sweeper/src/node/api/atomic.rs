@@ -66,6 +66,7 @@ struct Plan {
     offsets: Vec<(Drive, Change)>,
     /// One for each replicated partition, if the write needs links.
     members: Vec<Member>,
+    only_deletes: bool,
 }
 
 /// What is checked while nothing else can change the tables or the offsets.
@@ -188,7 +189,7 @@ impl Node {
     ) -> Result<Vec<Range<u64>>> {
         let expected_ends =
             changes.expected_ends.iter().map(|(log, end)| (plan.logs.index(log), Offset(*end))).collect();
-        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, .. } = plan;
+        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, only_deletes, .. } = plan;
         self.open_intent_logs(&logs.all).await?;
         let mut commits = Vec::new();
         for expected in changes.expected_commits {
@@ -221,6 +222,7 @@ impl Node {
             changed_keys,
             check: Box::new(check),
             credit: Credit::default(),
+            only_deletes,
             done: Box::new(drop),
             caller,
         };
@@ -293,7 +295,8 @@ impl Node {
 
 /// Plans everything but the commits.
 fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
-    let mut plan = Plan::default();
+    let only_deletes = changes.appends.is_empty() && changes.rows.iter().all(|(_, (_, value))| value.is_none());
+    let mut plan = Plan { only_deletes, ..Plan::default() };
     for (log, batch) in changes.appends.drain(..) {
         plan.parts.push((plan.logs.index(&log), log.prepare_reserved(batch)?));
     }

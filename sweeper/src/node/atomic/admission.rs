@@ -91,9 +91,9 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub fn check(&self, parts: &[Part<'_>], credit: &Credit) -> Result<(), AppendError> {
+    pub fn check(&self, parts: &[Part<'_>], credit: &Credit, only_deletes: bool) -> Result<(), AppendError> {
         let data = || parts.iter().filter(|part| part.is_data());
-        let is_worker = credit.covers(|own| own.is_slowest && own.is_short_of_space, data());
+        let is_worker = only_deletes || credit.covers(|own| own.is_slowest && own.is_short_of_space, data());
         let claimant = if is_worker { Claimant::Worker } else { Claimant::Producer };
         let mut needed = BTreeMap::<usize, u64>::new();
         for part in data() {

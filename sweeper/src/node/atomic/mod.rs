@@ -72,6 +72,8 @@ pub struct Write {
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
     pub check: Box<Check>,
     pub credit: Credit,
+    /// Whether all its records are tombstones.
+    pub only_deletes: bool,
     pub done: Box<dyn FnOnce(WriteResult) + Send>,
     /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
     pub caller: Weak<()>,

@@ -164,7 +164,7 @@ impl Round<'_> {
             }
         }
         let own_parts = parts_of(&write, &own, &self.targets);
-        if let Err(error) = self.admission.check(&own_parts, &write.credit) {
+        if let Err(error) = self.admission.check(&own_parts, &write.credit, write.only_deletes) {
             // Waiting for room would not end a conflict.
             if let Err(conflict) = (write.check)(None) {
                 return (write.done)(Err(WriteError::Check(conflict)));

@@ -43,6 +43,8 @@ pub(crate) type PassGuard = oneshot::Sender<()>;
 pub(crate) struct NodeLink {
     node: Mutex<Option<Weak<dyn NodeState>>>,
     passes: Mutex<Vec<Shared<oneshot::Receiver<()>>>>,
+    /// Held while a pass or a commit moves the starts of logs, so that each deletion is counted once.
+    pub deleting: Mutex<()>,
 }
 
 impl NodeLink {

@@ -36,21 +36,27 @@ pub(super) struct Executor<'a> {
 /// A plan with its log.
 type Job = (LogPlan, Log);
 
+fn is_consumption(own: &Deletion) -> bool {
+    own.reasons.age.is_none() && own.reasons.size.is_none()
+}
+
 impl Executor<'_> {
     /// `timeout` applies to the application's registry. A dry run reports the same steps, and takes none.
     pub fn run(&self, plans: Vec<LogPlan>, timeout: Duration) {
         let store = self.source.store;
         // A commit that adds a hold is either seen by the check, or waits for this guard before it returns.
-        let guard = NodeLink::of(store).begin_pass();
+        let link = NodeLink::of(store);
+        let guard = link.begin_pass();
         let mut jobs = self.open(plans);
         self.check_holds(&mut jobs);
         self.ask_registry(&mut jobs, Instant::now() + timeout);
+        let turn = crate::sync::lock(&link.deleting);
         // Concurrent deletions share manifest commits.
         let deleting = stream::iter(&mut jobs).map(|(plan, log)| self.delete(plan, log)).buffered(logs_at_once(store));
         for deletion in block_on(deleting.concat()) {
             self.done.borrow_mut().note_deleted(deletion);
         }
-        drop(guard);
+        drop((turn, guard));
         // These need disk space, so they come last.
         self.rewrite_and_roll(&jobs);
     }
@@ -104,7 +110,6 @@ impl Executor<'_> {
     fn check_holds(&self, jobs: &mut [Job]) {
         let store = self.source.store;
         let link = NodeLink::of(store);
-        let is_consumption = |own: &Deletion| own.reasons.age.is_none() && own.reasons.size.is_none();
         let queues = jobs.iter().filter(|(plan, _)| plan.deletions().any(is_consumption));
         let mut ids = Vec::from_iter(queues.map(|(plan, _)| &plan.log));
         outlined::sort(&mut ids);
@@ -155,6 +160,7 @@ impl Executor<'_> {
 
     /// Moves a log's start step by step, and returns the steps taken. The first that fails ends the plan.
     async fn delete(&self, plan: &mut LogPlan, log: &Log) -> Vec<Deletion> {
+        let start = log.earliest();
         let mut deleted = Vec::new();
         for deletion in plan.deletions() {
             match self.move_start(plan, log, deletion).await.map_err(Refused::from) {
@@ -171,6 +177,16 @@ impl Executor<'_> {
         if deleted.len() < plan.deletions().count() {
             plan.stop_at(deleted.len());
         }
+        // A commit may have deleted and counted some of them since the plan was made.
+        deleted.retain_mut(|deletion| {
+            if !is_consumption(deletion) || start <= deletion.offsets.start {
+                return true;
+            }
+            let each_bytes = deletion.bytes / deletion.records().max(1);
+            deletion.offsets.start = start.min(deletion.offsets.end);
+            deletion.bytes = each_bytes * deletion.records();
+            deletion.records() > 0
+        });
         deleted
     }
 

@@ -43,7 +43,8 @@ impl Round {
         self.unresolved = decide::unresolved_policies(bound, &policies.definitions).into_iter().cloned().collect();
         let pressure = pass.source.store.pressure();
         // A snapshot may keep the old files, so rewritten ones must fit beside them.
-        self.due = DueLogs::new(self.due.turn.clone(), pressure.free.saturating_sub(pressure.marks.hard / 2));
+        let rewrite_bytes = pressure.free - pressure.free.min(pressure.marks.hard) / 2;
+        self.due = DueLogs::new(self.due.turn.clone(), rewrite_bytes);
         let mut findings = Plan::default();
         let mut timers = Vec::new();
         for input in inputs.into_iter().inspect(yield_every(256)) {

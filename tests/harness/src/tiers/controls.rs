@@ -196,6 +196,11 @@ fn journal_rows() -> Vec<Control> {
             By::Test("journal/spill.rs", "spilled_records_survive_a_crash_and_need_the_file_and_its_flush"),
             &[],
         ),
+        journal(
+            config::Defect::ExpireWithoutLeading,
+            By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"),
+            &[],
+        ),
         journal(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),
         journal(TailBeforeSync, By::PowerCuts { cuts: 400, mode: None }, LOST),
         journal(ReplayIgnoresTruncation, By::PowerCuts { cuts: 200, mode: None }, WRONG_OR_LOST),

@@ -10,8 +10,8 @@ use strandline_embed::{DriveStatus, ErrorKind};
 use strandline_kernel::now;
 use strandline_testkit::Random;
 
-/// What a node without topics may keep for each shard.
-const IDLE_HEAP_BYTES: usize = 2 << 20;
+/// What a node without topics may keep for each shard. Most of the heap is pools of buffers.
+const IDLE_HEAP_BYTES: usize = 4 << 20;
 /// The spare buffers for reads from the bucket.
 const TIERED_HEAP_BYTES: usize = 8 << 20;
 /// Compaction waits until half of a log is dirty.

@@ -58,14 +58,14 @@ impl Cluster {
             Fault::IdleWeek => self.idle_for_a_week(),
         }
         // Something that the node may miss.
-        if random.one_in(2) {
+        if machine.is_uninformed.get() || random.one_in(3) {
             self.take_step(
                 random.pick(&[Action::ChangePolicy, Action::ChangePolicy, Action::Evict, Action::RegisterGroup]),
                 Random::new(random.bits()),
             );
-            if random.one_in(3) {
+            if random.one_in(if machine.is_uninformed.get() { 2 } else { 6 }) {
                 sleep(Duration::from_millis(50));
-                self.take_step(Action::Wait, Random::new(random.bits()));
+                pass_time(2, random.pick(&[HOUR / 50, HOUR * 2, HOUR * 80]));
             }
         }
         if matches!(fault, Fault::Restart | Fault::Kill | Fault::PowerCut) && !random.one_in(3) {

@@ -34,6 +34,10 @@ scenarios! {
     one_write_passes_the_limit,
     a_producer_waits_for_room,
     large_jobs_pass_a_full_disk,
+    a_full_table_deletes_rows,
+    keys_leave_the_reserve,
+    a_store_with_little_space_has_its_emergency_reserve,
+    small_queues_free_a_disk_that_another_program_filled,
     a_dead_group_bounds_the_requeues,
     a_damaged_marker_does_not_stop_compaction,
     a_drive_that_returns_while_idle_is_reopened,
@@ -269,15 +273,26 @@ fn a_disk_that_another_program_filled_drains() -> Result<()> {
 }
 
 fn small_queues_free_a_full_disk() -> Result<()> {
+    free_small_queues(0)
+}
+
+fn small_queues_free_a_disk_that_another_program_filled() -> Result<()> {
+    free_small_queues(RESERVE_BYTES / 4 * 3)
+}
+
+fn free_small_queues(foreign_bytes: usize) -> Result<()> {
     let (store, jobs) = open(0, &Policy::default())?;
     let queues = store.create_queue("small", 200, &Policy::default(), &["workers"])?;
     for _ in 0..3 {
         fill(ErrorKind::Full, || queues.iter().try_for_each(|log| log.append([0; 4_000]).map(drop)));
         sleep(2 * SECOND);
     }
+    with_drive(0, |drive| drive.foreign_bytes = foreign_bytes);
+    sleep(2 * SECOND);
     for log in &queues {
         store.commit("workers", log, log.offsets().end - 1)?;
     }
+    jobs.wait_for_room(30 * SECOND)?;
     assert_freed(&jobs)?;
     for log in &queues {
         assert_eq!(log.read(log.offsets().start, 9, 1 << 20)?.len(), 1);
@@ -422,4 +437,39 @@ fn a_drive_that_returns_while_idle_is_reopened() -> Result<()> {
     with_drive(1, strandline_kernel::Drive::cut_power);
     sleep(10 * SECOND);
     append(&jobs)
+}
+
+fn a_full_table_deletes_rows() -> Result<()> {
+    let (store, jobs) = open(0, &Policy::default())?;
+    let table = store.table("rows")?;
+    let mut count = 0;
+    fill(ErrorKind::Full, || {
+        count += 1;
+        table.put(count.to_string(), [0; JOB_BYTES])
+    });
+    fill_disk(&jobs);
+    for key in 1..count {
+        table.delete(key.to_string())?;
+    }
+    jobs.wait_for_room(200 * SECOND)?;
+    assert_freed(&jobs)
+}
+
+fn keys_leave_the_reserve() -> Result<()> {
+    std::fs::write("/1/key", "0123456789abcdef".repeat(4))?;
+    let store = Strandline::builder("/0/store").key_file("/1/key").open()?;
+    fill_disk(&store.log("jobs", 0)?);
+    for number in 0..1_000 {
+        store.log(&format!("topic{number}"), 0)?.append("job").expect_err("the disk is full");
+    }
+    assert!(free_bytes() > RESERVE_BYTES / 5 * 2, "{}", usage());
+    Ok(())
+}
+
+fn a_store_with_little_space_has_its_emergency_reserve() -> Result<()> {
+    with_drive(0, |drive| drive.foreign_bytes = DRIVE_BYTES / 2);
+    let _open = open(0, &Policy::default())?;
+    sleep(3 * SECOND);
+    assert_eq!(std::fs::metadata("/0/store/strandline.reserve")?.len(), 1 << 20);
+    Ok(())
 }

@@ -92,7 +92,7 @@ impl<D: Disk> SpaceMonitor<D> {
                 tracing::warn!("the work that frees space has run out of it; released the reserve");
             }
             result = self.report(released.map(drop));
-        } else if reserve.is_missing() && self.services.gauge.stage() == Stage::Calm {
+        } else if reserve.is_missing() && reserve.fits(&self.services.gauge.read()) {
             result = self.report(reserve.create(&self.disk).await);
         }
         self.lacks_reserve.set(reserve.is_missing());
