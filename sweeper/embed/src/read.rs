@@ -50,7 +50,9 @@ impl Log {
     }
 
     async fn read_entries(&self, from: u64, count: usize, bytes: usize) -> Result<Vec<Entry>> {
-        if let Some(readable) = self._store.as_ref().and_then(|store| store.until_readable(&self.inner)) {
+        if let Some(store) = &self._store
+            && let Some(readable) = store.until_readable(&self.inner)?
+        {
             readable.wait().await.map_err(|_| Error::NotReadable(not_readable(&self.inner)))?;
         }
         if self.inner.is_deleted() {

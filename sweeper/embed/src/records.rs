@@ -65,10 +65,13 @@ pub struct Follow {
 impl Follow {
     /// Reads to the log's current end.
     pub(crate) fn scan(log: &Log, from: u64) -> Follow {
-        let readable = log._store.as_ref().and_then(|store| store.until_readable(&log.inner));
+        let readable = log._store.as_ref().map_or(Ok(None), |store| store.until_readable(&log.inner));
         let mut scan = Follow::new(log, from, Some(log.offsets().end));
-        if let Some(readable) = readable {
-            scan.source = Source::Unreadable(Box::pin(async { readable.wait().await.is_ok() }));
+        match readable {
+            Ok(None) => {}
+            Ok(Some(readable)) => scan.source = Source::Unreadable(Box::pin(async { readable.wait().await.is_ok() })),
+            // The end is unknown, and the scan must not look complete.
+            Err(_closed) => scan.source = Source::Scan(stream::iter([Err(ReadError::Closed)]).boxed()),
         }
         scan
     }

@@ -155,9 +155,11 @@ impl Strandline {
     }
 
     /// On a new leader: what it takes until every record that the previous leader acknowledged is readable.
-    pub(crate) fn until_readable(&self, log: &strandline::Log) -> Option<Confirmation> {
-        log.high_watermark()?;
-        self.replication().ok()?.until_readable(log)
+    pub(crate) fn until_readable(&self, log: &strandline::Log) -> Result<Option<Confirmation>> {
+        if log.high_watermark().is_none() {
+            return Ok(None);
+        }
+        Ok(self.replication()?.until_readable(log))
     }
 }
 

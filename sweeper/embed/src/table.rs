@@ -251,7 +251,7 @@ impl Table {
     }
 
     async fn await_readable(&self) -> Result<()> {
-        let Some(readable) = self.store.until_readable(self.inner.log()) else { return Ok(()) };
+        let Some(readable) = self.store.until_readable(self.inner.log())? else { return Ok(()) };
         readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log())))
     }
 }
