@@ -173,12 +173,17 @@ impl Member {
             boxed_send(self.start_over(replication, verdict, leader)).await?;
             return Ok(Next::Rejoin);
         }
+        let cuts = log.cuts();
         let stored = self.store(replication, &records, leader, offsets).await;
         let position = log.replica_position().into();
         if let Some(trimming) = log.trim_for(&records)
             && (awaits_trim || stored.is_err())
         {
             trimming.await?;
+        }
+        // Starting over at the leader's start has moved the copied offsets back, and only a new member gets them all.
+        if records.matched().is_some() && log.cuts() != cuts {
+            return stored.map(|_| Next::Rejoin);
         }
         let mut state = self.partition.state();
         // A leader that sends no policy is of a release that would send the records again at once.
