@@ -81,13 +81,13 @@ pub fn wall_time() -> Duration {
     BOOTED_AT + scheduler::now()
 }
 
-/// Whether Linux serves the call: memory, standard error, and the end of the program.
+/// Whether Linux serves the call: memory, printing, and the end of the program.
 pub fn is_real(number: i64, args: [i64; 6]) -> bool {
     match number {
         libc::SYS_brk | libc::SYS_mmap | libc::SYS_mprotect | libc::SYS_mremap | libc::SYS_munmap => true,
         libc::SYS_exit_group | libc::SYS_rt_sigaction => true,
         libc::SYS_madvise => args[2] as i32 == libc::MADV_DONTNEED,
-        libc::SYS_write => args[0] as i32 == libc::STDERR_FILENO,
+        libc::SYS_write => matches!(args[0] as i32, libc::STDOUT_FILENO | libc::STDERR_FILENO),
         _ => false,
     }
 }
@@ -110,7 +110,7 @@ pub fn simulate(number: i64, args: [Argument; 6]) -> Result {
             let due = c.read::<libc::itimerspec>().map(|timer| duration(timer.it_value));
             descriptors::set(a.int(), Object::Timer(due));
         }
-        libc::SYS_write if a.int() == libc::STDOUT_FILENO => return Ok(c.0),
+
         libc::SYS_read | libc::SYS_write => {
             let Object::Counter(count) = descriptors::get(a.int())? else { return file_calls::simulate(number, args) };
             return access_counter(a.int(), count, b, number == libc::SYS_write);

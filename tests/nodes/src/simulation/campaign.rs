@@ -65,7 +65,7 @@ struct Running {
 
 impl Running {
     fn start(case: Case) -> io::Result<Running> {
-        let child = case.command()?.arg("--quiet").stderr(Stdio::piped()).spawn()?;
+        let child = case.command()?.arg("--quiet").stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         Ok(Running { case, child, started: Instant::now() })
     }
 

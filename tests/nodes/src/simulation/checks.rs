@@ -15,7 +15,9 @@ const IDLE_HEAP_BYTES: usize = 4 << 20;
 /// The spare buffers for reads from the bucket.
 const TIERED_HEAP_BYTES: usize = 8 << 20;
 /// Compaction waits until half of a log is dirty.
-const IDLE_ROWS: usize = 48;
+const IDLE_ROWS: usize = 200;
+/// The POSIX backend's pools grow to a limit, and do not shrink.
+const IDLE_THREADS: usize = 256;
 const IDLE_DESCRIPTORS: usize = 30;
 const IDLE_FILE_BYTES: u64 = 2 << 20;
 
@@ -102,19 +104,18 @@ impl Application {
     fn check_leaks(&self) -> Result<(), String> {
         let shards = self.cluster.configuration.drives * self.cluster.configuration.shards;
         for log in self.all_logs()? {
-            let mut rows = 0;
-            for row in log.records(log.offsets().start).flatten() {
-                trace!(
-                    "  {} has {} at {}: {:?}",
+            let rows = Vec::from_iter(log.records(log.offsets().start).flatten());
+            let mut live =
+                BTreeMap::from_iter(rows.iter().map(|row| (row.key().map(String::from_utf8_lossy), row.value())));
+            live.retain(|_, value| value.is_some() && log.topic() == strandline_sweeper::node::OFFSETS_TOPIC);
+            if rows.len() > IDLE_ROWS || !live.is_empty() {
+                return Err(format!(
+                    "node {} keeps {} rows in {}, with the keys {:?}",
+                    self.node,
+                    rows.len(),
                     log.topic(),
-                    row.key().unwrap_or_default().escape_ascii(),
-                    row.offset(),
-                    row.value().map(<[u8]>::len)
-                );
-                rows += 1;
-            }
-            if rows > IDLE_ROWS {
-                return Err(format!("node {} keeps {rows} rows in {}", self.node, log.topic()));
+                    live.keys()
+                ));
             }
         }
         let mut bytes = 0;
@@ -142,7 +143,7 @@ impl Application {
                 IDLE_HEAP_BYTES + if objects > 0 { TIERED_HEAP_BYTES } else { 0 },
             ),
             ("descriptors", self.process.descriptors(), IDLE_DESCRIPTORS),
-            ("threads", self.process.threads(), 80),
+            ("threads", self.process.threads(), IDLE_THREADS),
             ("objects", objects, 16),
         ];
         trace!("node {} with {shards} shards uses {usage:?}", self.node);

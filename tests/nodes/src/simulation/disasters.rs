@@ -14,6 +14,7 @@ use strandline::encryption::KeyFile;
 use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
 use strandline_embed::ops::commands;
+use strandline_embed::ops::error::Exit;
 use strandline_embed::{Config, Log, Options};
 use strandline_harness::bucket::Objects;
 use strandline_kernel::{Drive, Process, sleep, with_drive};
@@ -35,7 +36,8 @@ fn run_command(root: &str, arguments: &str) {
     trace!("  {line}");
     let process = Process::create();
     finish(process, move || match commands::run_matches(&commands::syntax().get_matches_from(line.split(' '))) {
-        Ok(strandline_embed::ops::error::Exit::Well) => {}
+        // It also reports damage that has lost nothing, such as a missing footer. The oracle judges the records.
+        Ok(Exit::Well | Exit::Found) => {}
         other => Rule::NoProgress.fail(format!("`{line}` ends with {other:?}")),
     });
     process.kill();
