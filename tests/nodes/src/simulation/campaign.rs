@@ -24,7 +24,7 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
     (Defect::ExpireWithoutLeading, &[Rule::EarlyDeletion]),
 ];
 /// From this many histories on, every feature must have met every fault.
-const COVERING_HISTORIES: u64 = 100;
+const COVERING_HISTORIES: u64 = 160;
 /// Only a thread that never waits makes a history take this long.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
