@@ -62,3 +62,9 @@ unsafe impl GlobalAlloc for Counting {
         }
     }
 }
+
+/// Turns address randomization off for the programs that this one executes, unless a sandbox forbids that.
+pub fn disable_aslr() {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::personality(libc::ADDR_NO_RANDOMIZE as libc::c_ulong) };
+}

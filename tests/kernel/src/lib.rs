@@ -18,6 +18,7 @@ mod scheduler;
 mod thread_locals;
 
 pub use drive::{Drive, Health, mount, with_drive};
+pub use heap::disable_aslr;
 pub use scheduler::{Process, Task, fingerprint, leap, now, run, sleep};
 
 use std::cell::RefCell;

@@ -47,7 +47,7 @@ impl Case {
         all
     }
 
-    fn command(&self) -> io::Result<Command> {
+    pub fn command(&self) -> io::Result<Command> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(self.arguments()).env_clear().env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         Ok(command)

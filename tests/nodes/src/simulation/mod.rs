@@ -22,6 +22,7 @@ mod plan;
 mod scenarios;
 
 use clap::Parser;
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 use strandline_sweeper::node::Defect;
 
@@ -79,13 +80,24 @@ struct Case {
     defect: Option<Defect>,
 }
 
+/// Starts the program again with the same addresses as in every other run, since a node hashes and compares some.
+/// The arguments occupy the heap, so `--quiet` moves to a variable of constant length.
+fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
+    const QUIET: &str = "STRANDLINE_NODES_QUIET";
+    if let Some(quiet) = std::env::var_os(QUIET) {
+        return history::run(case, quiet == "1");
+    }
+    strandline_kernel::disable_aslr();
+    Err(case.command()?.arg0("strandline-nodes").env(QUIET, if is_quiet { "1" } else { "0" }).exec())
+}
+
 pub fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run { histories, first, keep_going } => {
             campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going)
         }
         Command::Controls { histories } => campaign::run_controls(histories as usize),
-        Command::Replay { case, quiet } => history::run(case, quiet).map(|()| true),
+        Command::Replay { case, quiet } => replay(case, quiet).map(|()| true),
         Command::Scenario { name, seed } => scenarios::run(name, seed).map(|()| true),
         Command::Shrink(case) => campaign::shrink(case),
     };

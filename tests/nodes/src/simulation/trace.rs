@@ -13,11 +13,10 @@ macro_rules! trace {
     ($($text:tt)*) => { $crate::simulation::trace::print(format_args!($($text)*)) };
 }
 
+/// The line is formatted either way, so that the heap has the same layout.
 pub fn print(text: Arguments<'_>) {
-    if IS_ON.load(Relaxed) {
-        let line = format!("{:.4} {text}\n", now().as_secs_f64());
-        eprint!("{line}");
-    }
+    let line = format!("{:.4} {text}\n", now().as_secs_f64());
+    eprint!("{}", if IS_ON.load(Relaxed) { line.as_str() } else { "" });
 }
 
 /// The subscriber is installed either way, since a log line's fields may read the clock.
@@ -34,11 +33,9 @@ impl Subscriber for Printer {
     }
 
     fn event(&self, event: &Event<'_>) {
-        if IS_ON.load(Relaxed) {
-            let mut text = String::new();
-            event.record(&mut |field: &Field, value: &dyn Debug| _ = write!(text, " {field}={value:?}"));
-            trace!("    log of {:?}:{text}", Process::current());
-        }
+        let mut text = String::new();
+        event.record(&mut |field: &Field, value: &dyn Debug| _ = write!(text, " {field}={value:?}"));
+        trace!("    log of {:?}:{text}", Process::current());
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
