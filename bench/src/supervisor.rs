@@ -92,7 +92,7 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Handles the child's events until it exits or a signal arrives. Returns its final event, if it sent one.
+    /// Handles the child's events until it exits, and kills it after a signal. Returns its final event, if it sent one.
     fn follow(&self, child: &mut Child, progress: &Progress, outcomes: &mut Vec<Outcome>) -> Option<Event> {
         let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
         let (sender, events) = channel();
@@ -110,7 +110,9 @@ impl Supervisor<'_> {
                 Ok(Event::Partial(outcome)) => upsert_outcome(outcomes, outcome),
                 Ok(last) => return Some(last),
                 Err(RecvTimeoutError::Timeout) if !self.interrupt.is_set() => {}
-                Err(_) => return None,
+                // The pipe may still hold results, so it is read to its end.
+                Err(RecvTimeoutError::Timeout) => child.kill().ok()?,
+                Err(RecvTimeoutError::Disconnected) => return None,
             }
         }
     }
