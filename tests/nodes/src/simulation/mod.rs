@@ -83,7 +83,7 @@ struct Case {
 /// Starts the program again with the same addresses as in every other run, since a node hashes and compares some.
 /// The arguments occupy the heap, so `--quiet` moves to a variable of constant length.
 fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
-    const QUIET: &str = "STRANDLINE_NODES_QUIET";
+    const QUIET: &str = "SIMULATION_QUIET";
     if let Some(quiet) = std::env::var_os(QUIET) {
         return history::run(case, quiet == "1");
     }
