@@ -11,6 +11,7 @@ pub struct OperationGate {
     admits_appends: bool,
     truncating: bool,
     linking: bool,
+    is_release_deferred: bool,
     background_tasks: usize,
 }
 
@@ -67,6 +68,15 @@ impl OperationGate {
 
     pub fn set_linking(&mut self, running: bool) {
         self.linking = running;
+    }
+
+    /// Notes that trimmed segments wait for the end of the exclusive operation.
+    pub fn defer_release(&mut self) {
+        self.is_release_deferred = true;
+    }
+
+    pub fn take_deferred_release(&mut self) -> bool {
+        std::mem::take(&mut self.is_release_deferred)
     }
 
     pub fn begin_background(&mut self) {

@@ -155,6 +155,9 @@ impl Segments {
 
     /// Catches up on what an exclusive operation held back.
     pub fn after_exclusive<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        if core.logs[number].gate.take_deferred_release() && !core.logs[number].meta.is_deleted() {
+            self.release_trimmed(core, number);
+        }
         core.logs.schedule(number);
         schedule_mark(core, number);
         schedule_clean(&mut core.cx, number);

@@ -150,8 +150,11 @@ impl Segments {
             !is_held && self.shrinking(number) != Some(closed.id.seq)
         };
         let files: Vec<_> = trimmed.take_while(is_releasable).take(RELEASED_AT_ONCE).map(ReleasedFile::from).collect();
-        if files.is_empty() || log.gate.is_exclusive() {
+        if files.is_empty() {
             return;
+        }
+        if log.gate.is_exclusive() {
+            return core.logs[number].gate.defer_release();
         }
         let edits = files.iter().map(|file| file.expired_edit(&log.id)).collect();
         if sabotaged!(core.cx.config, ReleaseBeforeEdit) {

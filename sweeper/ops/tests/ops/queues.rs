@@ -53,7 +53,9 @@ fn a_drained_segment_is_freed_at_most_so_often_and_its_end_and_epoch_survive() {
     for round in 0..4 {
         log.trim(log.append("x").expect("stored") + 1).expect("trimmed");
         let report = sweep.pass(&store, read_of(&store), &Limits::default()).expect("a pass");
-        assert_eq!((report.rolled.len(), segments(log.engine())), if round == 0 { (1, 0) } else { (0, 1) });
+        assert_eq!(report.rolled.len(), usize::from(round == 0));
+        // A segment that is being shrunk is released afterwards, with those that follow it.
+        until(|| segments(log.engine()) == usize::from(round > 0));
     }
     store.close().expect("closed");
     for left in [1, 0] {
@@ -61,7 +63,29 @@ fn a_drained_segment_is_freed_at_most_so_often_and_its_end_and_epoch_survive() {
         let log = log_of(&store);
         assert_eq!((log.offsets(), log.engine().history()[1], segments(log.engine())), (9..9, 1, left));
         Sweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &Limits::default()).expect("a pass");
-        assert_eq!(segments(log.engine()), 0);
+        until(|| segments(log.engine()) == 0);
+    }
+}
+
+#[test]
+fn a_segment_that_is_unpinned_during_another_operation_is_freed_after_it() {
+    let host = Host::new();
+    let store = strandline::Store::open(strandline::Config::new(host.path("a"))).expect("opened");
+    let log = Log::from(store.log(&strandline::Topic::new("t").expect("a name"), Default::default()).expect("opened"));
+    for delay in 0..4 {
+        let pin = log.engine().pin(log.engine().earliest()).expect("pinned");
+        for _ in 0..8 {
+            log.append(vec![7; 500_000]).expect("stored");
+        }
+        log.engine().seal().wait().expect("sealed");
+        log.trim(log.offsets().end).expect("trimmed");
+        // Its shrinking would release it too.
+        until(|| log.engine().stats().wait().expect("listed").segments[0].file_bytes < 8 << 20);
+        let verifying = log.engine().verify(None);
+        std::thread::sleep(std::time::Duration::from_micros(300 << delay));
+        drop(pin);
+        verifying.wait().expect("verified");
+        until(|| segments(log.engine()) == 0);
     }
 }
 
