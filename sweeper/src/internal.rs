@@ -19,6 +19,9 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
     [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
+/// How the key of a link's row in [`OFFSETS_TOPIC`] starts. Each atomic write has keys of its own.
+pub(crate) const LINK_KEY_PREFIX: &[u8] = br#"["\u0000strandline:link:"#;
+
 pub(crate) const CREATION_MARKER: &str = "strandline:creating:";
 
 /// Whether a policy records a topic's creation or deletion, or a loss of offsets. Listings leave it out.

@@ -16,6 +16,8 @@ pub struct Replica {
     pub is_save_due: AtomicBool,
     /// How many replicas need compaction to keep the tombstones.
     pub tombstone_holds: AtomicU32,
+    /// How often a segment was replaced by a rewritten one.
+    pub rewrites: AtomicU32,
 }
 
 impl Replica {

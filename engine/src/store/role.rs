@@ -51,6 +51,11 @@ impl Log {
         self.shared.replica.tombstone_holds.load(SeqCst) > 0
     }
 
+    /// Changes before a rewritten segment can be read.
+    pub fn rewrite_count(&self) -> u32 {
+        self.shared.replica.rewrites.load(SeqCst)
+    }
+
     /// Lets appends pass the fence of a leader's role, until the store is closed.
     pub fn set_leading(&self, is_leading: bool) {
         self.shared.access.is_leading.store(is_leading, SeqCst);

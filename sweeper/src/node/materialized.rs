@@ -1,6 +1,7 @@
 //! The latest value of each key of a log, in memory. It follows appends, truncations and compaction.
 
 use super::error;
+use crate::internal::OFFSETS_TOPIC;
 use crate::sync::lock;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
@@ -138,6 +139,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         loop {
             let stamp = self.log.stamp();
             let (start, end) = (self.log.earliest(), self.readable_end());
+            let rewrites = self.log.rewrite_count();
             let mut reader = self.log.table();
             let mut rows = R::default();
             // The second read fails if recovery could not find the log's end.
@@ -151,6 +153,10 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
                 }
                 read => read?,
             };
+            // Compaction drops a link's tombstone together with its row, which may have been read by then.
+            if self.log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() && rewrites != self.log.rewrite_count() {
+                continue;
+            }
             let end = end.max(self.readable_end());
             *lock(&self.view) = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
             return Ok(());

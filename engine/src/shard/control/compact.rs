@@ -122,6 +122,7 @@ impl<D: Disk> Runner<'_, D> {
     pub fn install(&mut self, next: Closed) {
         self.invalidate_caches(Some(next.end));
         let log = self.log_mut();
+        log.shared.replica.rewrites.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         log.meta.allow_gaps();
         log.segments.replace(next);
     }

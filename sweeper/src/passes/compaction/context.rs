@@ -3,6 +3,7 @@
 use super::cleaner::{Ended, Outcome, Task, clean_keeping};
 use super::filters::Tombstones;
 use super::storage::LogStorage;
+use crate::internal::{LINK_KEY_PREFIX, OFFSETS_TOPIC};
 use crate::passes::decide::{
     self, CleanablePrefix, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reading, Terms,
 };
@@ -115,6 +116,9 @@ impl<'a> PassContext<'a> {
             task.terms.delete_retention_ms = None;
         }
         let mut tombstones = Tombstones::default();
+        if log.id.topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
+            tombstones.transient_prefix = Some(LINK_KEY_PREFIX);
+        }
         let mut storage = LogStorage {
             store: self.store,
             log: &handle,

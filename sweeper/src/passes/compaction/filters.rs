@@ -77,6 +77,8 @@ impl CompactionFilter for MapFilter {
 pub(crate) struct Tombstones {
     /// The record just before this offset is never removed.
     pub(crate) kept_end: Option<Offset>,
+    /// The tombstones of keys with this prefix have no retention, since their only reader detects a rewrite.
+    pub(crate) transient_prefix: Option<&'static [u8]>,
     /// Receives the offset after the last tombstone that the filter has dropped.
     pub(crate) dropped_end: Arc<AtomicU64>,
 }
@@ -132,7 +134,14 @@ impl CompactionFilter for RetainFilter {
 
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
         let StoredRecord { offset, key, value, .. } = *record;
-        let verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
+        let mut verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
+        if verdict == Verdict::Stays
+            && value.is_none()
+            && key.zip(self.tombstones.transient_prefix).is_some_and(|(key, prefix)| key.starts_with(prefix))
+            && self.survivors.is_clean_below(&self.batch)
+        {
+            verdict = Verdict::TombstoneExpired;
+        }
         if verdict == Verdict::TombstoneExpired && self.tombstones.kept_end == Some(offset.plus(1)) {
             // Do not count it as a pending tombstone, or its log would be due in every pass.
             self.tally.kept += 1;

@@ -145,7 +145,7 @@ impl Survivors {
     }
 
     /// Whether this pass leaves no older record of any key in the batch.
-    fn is_clean_below(&self, batch: &BatchSpan) -> bool {
+    pub(crate) fn is_clean_below(&self, batch: &BatchSpan) -> bool {
         batch.end <= self.end && !self.is_after_skipped(batch)
     }
 
