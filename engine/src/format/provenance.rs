@@ -7,6 +7,9 @@ use crate::id::Offset;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 
+/// No log reaches this end, so no release lets such a copy lead or count.
+const DAMAGED: Offset = Offset(u64::MAX);
+
 /// Identifies a partition across its copies. A leader assigns it, and the replicas adopt it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionId {
@@ -22,7 +25,8 @@ pub struct Provenance {
     pub id: Option<PartitionId>,
     /// Below this offset, compaction may have dropped tombstones, here or before the records were copied.
     pub tombstone_floor: Offset,
-    /// While the log is copied again: the end of the acknowledged records that it has to get back.
+    /// Set while the copy is not whole: the end of the acknowledged records that it has to get back, as far as that is
+    /// known, or a mark that it [is damaged](Provenance::is_damaged).
     pub recopy_end: Option<Offset>,
 }
 
@@ -35,10 +39,24 @@ pub enum ProvenanceChange {
     AdoptTombstoneFloor(Offset),
     RecopyEnd(Option<Offset>),
     Clear,
+    /// A repair has dropped records.
+    Damaged,
+    /// Its records were discarded, and it has to catch up with a leader.
+    Emptied,
+    /// It has all that was acknowledged, unless a repair has come first.
+    CaughtUp,
+    /// It counts as whole again, as another partition than the copies that have what it lacks.
+    AcceptLoss(PartitionId),
 }
 
 impl Provenance {
     pub(super) const BYTES: usize = 17 + 8 + 9;
+
+    /// Whether it has a hole, which only a new copy can fill.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.recopy_end == Some(DAMAGED)
+    }
 
     /// The result of a change to a log that ends at `end`.
     #[must_use]
@@ -50,6 +68,10 @@ impl Provenance {
             ProvenanceChange::AdoptTombstoneFloor(_) => self.tombstone_floor = self.tombstone_floor.min(end),
             ProvenanceChange::RecopyEnd(end) => self.recopy_end = end,
             ProvenanceChange::Clear => self = Provenance::default(),
+            ProvenanceChange::Damaged => self.recopy_end = Some(DAMAGED),
+            ProvenanceChange::Emptied => self = Provenance { recopy_end: Some(Offset(0)), ..Provenance::default() },
+            ProvenanceChange::CaughtUp => self.recopy_end = self.recopy_end.filter(|end| *end == DAMAGED),
+            ProvenanceChange::AcceptLoss(id) => self = Provenance { id: Some(id), recopy_end: None, ..self },
         }
         self
     }

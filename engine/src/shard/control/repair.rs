@@ -5,12 +5,16 @@
 use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
+use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason};
+use crate::format::provenance::{Provenance, ProvenanceChange};
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Offset, Seq};
 use crate::manifest::ManifestError;
+use crate::policy::FORMAT_6_LEVEL;
 use crate::removal::workers::successor::Successor;
+use crate::role::StoredRole;
 use crate::segment::aside;
 use crate::segment::closed::Closed;
 use crate::segment::salvage::{Diagnosis, Predecessors, find_predecessor};
@@ -21,12 +25,15 @@ use crate::shard::protocol::{Loss, OperationResult, Repaired, Rot};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, File, files, transfer};
 
 struct Rebuilt {
     next: Closed,
     found: Diagnosis,
     aside: Option<String>,
+    /// Set if the log is now marked as damaged.
+    provenance: Option<Provenance>,
 }
 
 pub struct RepairDone {
@@ -54,7 +61,9 @@ impl<D: Disk> Runner<'_, D> {
             return answer.give(Ok(Repaired { rot: Vec::new(), index: None, aside: None }));
         }
         let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
+        let has_role = log.meta.fence().and_then(StoredRole::from_fence).is_some();
         let repair = RepairTask {
+            provenance: has_role.then(|| log.shared.replica.with(|replica| replica.provenance())),
             env: cx.env(),
             loss,
             predecessors,
@@ -78,10 +87,17 @@ impl<D: Disk> Runner<'_, D> {
             closed.fenced |= fenced;
         }
         self.core.fail_on_flush_error(&result);
-        let Rebuilt { next, found: Diagnosis { damage, index, .. }, aside } = match result {
+        let Rebuilt { next, found: Diagnosis { damage, index, .. }, aside, provenance } = match result {
             Ok(Some(rebuilt)) => rebuilt,
             other => return answer.give(other.map(|_| Repaired { rot: Vec::new(), index: None, aside: None })),
         };
+        // Before the hole can be read, so that no replica copies it.
+        if let Some(provenance) = provenance {
+            let shared = &self.log().shared;
+            shared.replica.with(|replica| replica.set_provenance(provenance));
+            shared.access.is_leading.store(false, Ordering::SeqCst);
+            shared.wake_tailing_readers();
+        }
         self.install(next);
         self.segments.clear_seal_error(self.number, old.id.seq);
         remove_files(self.core, self.number, [ReleasedFile::from(&old)]);
@@ -99,6 +115,8 @@ struct RepairTask<D> {
     now_ms: u64,
     /// Records in the manifest that the log may have gaps from now on.
     first_gap: Option<Edit>,
+    /// That of a log with a role.
+    provenance: Option<Provenance>,
     /// Set once the manifest records the segment as corrupt.
     fenced: Cell<bool>,
 }
@@ -142,12 +160,24 @@ impl<D: Disk> RepairTask<D> {
         {
             edits.push(Edit::Policy(PolicyEdit::Defined { name, policy: Default::default() }));
         }
-        let committed = self.env.edits.submit(edits).await;
+        let provenance = self.provenance_after(&found);
+        let mut entries = Vec::from_iter(edits.into_iter().map(Entry::Edit));
+        entries.extend(provenance.map(|provenance| Entry::Provenance { log: closed.id.log.clone(), provenance }));
+        let committed = self.env.edits.submit_entries(entries).await;
         if !matches!(committed, Err(ManifestError::Full { .. })) {
             successor.keep(); // The edit may be durable despite the error; the next open decides.
         }
         committed?;
-        Ok(Some(Rebuilt { next, found, aside }))
+        Ok(Some(Rebuilt { next, found, aside, provenance }))
+    }
+
+    /// The mark of a replicated log that loses records, if the store's format can hold it.
+    fn provenance_after(&self, found: &Diagnosis) -> Option<Provenance> {
+        let loses_records = found.damage.iter().any(|damage| damage.from.max(self.start) < damage.to);
+        if !loses_records || self.env.common.policies.as_ref()?.read().levels.fields < FORMAT_6_LEVEL {
+            return None;
+        }
+        Some(self.provenance?.changed(ProvenanceChange::Damaged, self.start))
     }
 
     /// Records an unsealed segment as damaged. Otherwise the next open would try to write to the now hard-linked file
