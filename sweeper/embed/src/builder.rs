@@ -31,6 +31,7 @@ pub struct Builder {
     retention: DefaultRetention,
     pins: PinBoard,
     replica_timeout: Duration,
+    copies_min: Option<usize>,
     limits: TopicLimits,
     tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
     #[cfg(feature = "remote")]
@@ -60,6 +61,7 @@ impl Strandline {
             remote: None,
             pins: PinBoard::default(),
             replica_timeout: Duration::from_secs(30),
+            copies_min: None,
             limits: TopicLimits::default(),
             #[cfg(feature = "ops")]
             ops: OpsSettings::default(),
@@ -78,6 +80,18 @@ impl Builder {
     /// Sets how long a leader's tables, commits and atomic writes wait for its replicas. The default is 30 s.
     pub fn replica_timeout(mut self, timeout: Duration) -> Builder {
         self.replica_timeout = timeout;
+        self
+    }
+
+    /// Sets how many copies of a partition, including the leader's, have to be in sync, as Kafka's `min.insync.replicas`
+    /// does. With fewer, [`Log::append_replicated`](crate::Log::append_replicated), tables and atomic writes refuse new
+    /// records with [`Error::TooFewCopies`](crate::Error::TooFewCopies). Commits and deletions go on, since they free
+    /// space, and so do appends that do not wait for replicas.
+    ///
+    /// By default nothing is refused, and a leader without replicas is reported as the problem `too_few_copies`. Set it
+    /// to 1 if such leaders are intended.
+    pub fn copies_min(mut self, copies: usize) -> Builder {
+        self.copies_min = Some(copies);
         self
     }
 
@@ -222,6 +236,7 @@ impl Builder {
             schedule,
             pins: self.pins,
             replica_timeout: self.replica_timeout,
+            copies_min: self.copies_min,
             limits: self.limits,
             #[cfg(feature = "ops")]
             ops: (OpsSettings { sources, ..self.ops }, settings),
@@ -238,6 +253,7 @@ struct Plan {
     limits: TopicLimits,
     pins: PinBoard,
     replica_timeout: Duration,
+    copies_min: Option<usize>,
     #[cfg(feature = "ops")]
     ops: (OpsSettings, Settings),
 }
@@ -247,6 +263,9 @@ impl Plan {
         let node = Node::open_drives(self.options, &self.drives)?.start(self.schedule, self.pins)?;
         node.set_limits(self.limits);
         node.replication().set_timeout(self.replica_timeout);
+        if let Some(copies) = self.copies_min {
+            node.replication().set_copies_min(copies);
+        }
         #[cfg(feature = "ops")]
         let admin = {
             let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;

@@ -72,7 +72,8 @@ impl Strandline {
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
-    /// restore. Blocks only on a replica, or if the offsets were unreadable when the store opened.
+    /// restore. The commit of an atomic write counts once that write is decided. Blocks only on a replica,
+    /// or if the offsets were unreadable when the store opened.
     ///
     /// # Errors
     ///

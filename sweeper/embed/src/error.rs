@@ -85,6 +85,10 @@ pub enum Error {
     /// call can be repeated once records were consumed or trimmed.
     #[error(transparent)]
     BacklogFull(AppendError),
+    /// Fewer copies of the partition are in sync than [`copies_min`](crate::Builder::copies_min). Nothing was written,
+    /// and the call can be repeated.
+    #[error("{0}")]
+    TooFewCopies(String),
 }
 
 impl From<AppendError> for Error {
@@ -115,6 +119,7 @@ impl From<NodeError> for Error {
             NodeError::Refused(Reason::NotLeader, why) => Error::NotLeader(why),
             NodeError::Refused(Reason::Conflict, why) => Error::Conflict(why),
             NodeError::Refused(Reason::Unconfirmed, why) => Error::Unconfirmed(why),
+            NodeError::Refused(Reason::TooFewCopies, why) => Error::TooFewCopies(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }
@@ -174,6 +179,7 @@ impl Error {
             Error::DriveOffline(_)
             | Error::NotReadable(_)
             | Error::BacklogFull(_)
+            | Error::TooFewCopies(_)
             | Error::Append(AppendError::ShardGone)
             | Error::Log(LogError::ShardGone)
             | Error::Policy(PolicyError::ShardGone)

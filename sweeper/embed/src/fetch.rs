@@ -42,7 +42,7 @@ impl Strandline {
     /// truncations, start offsets, high watermarks and consumer offsets of the leader.
     ///
     /// Returns the partitions that could not be copied, which later requests retry. [`Error::NotLeader`] is normal while
-    /// roles change. After [`Error::Conflict`], the leader lacks records that the replica knows to be acknowledged, as when
+    /// roles change. After [`Error::Conflict`], the leader lacks records or commits that the replica knows to be acknowledged, as when
     /// its topic was recreated. To accept that, call [`Log::reset_replica`].
     #[inline]
     pub fn apply_fetch(&self, response: Vec<u8>) -> Result<Vec<(Log, Error)>> {

@@ -31,7 +31,7 @@ pub enum ErrorKind {
     NotLeader,
     /// The write may or may not take effect.
     Unconfirmed,
-    /// The store is overloaded, or a drive or the bucket is away. Retry later.
+    /// The store is overloaded, or a drive, the bucket or too many replicas are away. Retry later.
     Unavailable,
     /// The store is closed.
     Closed,
@@ -97,7 +97,7 @@ fn of_reason(reason: Reason) -> ErrorKind {
     match reason {
         Reason::NoSuchTopic => ErrorKind::Deleted,
         Reason::Limit => ErrorKind::Limit,
-        Reason::DriveOffline => ErrorKind::Unavailable,
+        Reason::DriveOffline | Reason::TooFewCopies => ErrorKind::Unavailable,
         Reason::NotLeader => ErrorKind::NotLeader,
         Reason::Conflict => ErrorKind::Conflict,
         Reason::Unconfirmed => ErrorKind::Unconfirmed,

@@ -33,8 +33,9 @@ impl Log {
     /// replicas `in_sync`, which do not include this node.
     ///
     /// Epochs start at 1, and each has one leader. Call this again with the same epoch to change the set, and after a
-    /// restart. An earlier epoch than the log has seen fails with [`Error::NotLeader`]. Promote partitions that
-    /// share atomic writes with [`Strandline::become_leader_of`].
+    /// restart. An earlier epoch than the log has seen fails with [`Error::NotLeader`], as does a copy that is
+    /// [not whole](Log::accept_loss). Promote partitions that share atomic writes with
+    /// [`Strandline::become_leader_of`].
     #[inline]
     pub fn become_leader(&self, epoch: u64, in_sync: &[u64]) -> Result<()> {
         block_on(self.become_leader_async(epoch, in_sync))
@@ -62,7 +63,7 @@ impl Log {
     /// Durably deletes this replica's records and consumer offsets, so that it copies its leader from the start. This
     /// ends an [`Error::Conflict`], and gives up what the leader lacks. Other partitions stay as they are.
     ///
-    /// The replica must not be elected until it has caught up. A partition that is no replica is refused.
+    /// The replica refuses to lead until it has caught up. A partition that is no replica is refused.
     pub fn reset_replica(&self) -> Result<()> {
         self.store()?.node()?.reset_replica(&self.inner, ACTOR)?;
         Ok(())
@@ -72,6 +73,38 @@ impl Log {
     pub async fn reset_replica_async(&self) -> Result<()> {
         let log = self.clone();
         self.store()?.unblock(move |_| log.reset_replica()).await
+    }
+
+    /// Durably deletes this node's copy of the partition, with its consumer offsets, and stops following the leader. The
+    /// partition stays listed, empty and read-only, and refuses to lead. [`Log::become_replica`] copies it again.
+    ///
+    /// Remove the node from the leader's in-sync set first, or writes wait for it. A partition that is no replica is
+    /// refused.
+    pub fn drop_replica(&self) -> Result<()> {
+        self.store()?.node()?.drop_replica(&self.inner, ACTOR)?;
+        Ok(())
+    }
+
+    /// The non-blocking form of [`Log::drop_replica`].
+    pub async fn drop_replica_async(&self) -> Result<()> {
+        let log = self.clone();
+        self.store()?.unblock(move |_| log.drop_replica()).await
+    }
+
+    /// Lets this copy lead although a repair has dropped records of it, or it has not caught up since it was emptied.
+    /// **What it lacks is lost,** so call this only if no whole copy is left. Then call [`Log::become_leader`].
+    ///
+    /// Other copies with acknowledged records report [`Error::Conflict`] until they are [reset](Log::reset_replica). The
+    /// call does nothing to a whole copy.
+    pub fn accept_loss(&self) -> Result<()> {
+        self.store()?.node()?.accept_loss(&self.inner, ACTOR)?;
+        Ok(())
+    }
+
+    /// The non-blocking form of [`Log::accept_loss`].
+    pub async fn accept_loss_async(&self) -> Result<()> {
+        let log = self.clone();
+        self.store()?.unblock(move |_| log.accept_loss()).await
     }
 
     /// Like [`Log::append_batch`], but on a leader it also waits until all replicas in sync have the batch durably

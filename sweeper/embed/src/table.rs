@@ -244,7 +244,12 @@ impl Table {
     }
 
     async fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let confirmation = self.store.confirmation(self.inner.log())?;
+        let mut confirmation = self.store.confirmation(self.inner.log())?;
+        if let Some(confirmation) = &mut confirmation
+            && value.is_some()
+        {
+            confirmation.require_copies()?;
+        }
         self.inner.set(key, value).await?;
         let Some(confirmation) = confirmation else { return Ok(()) };
         Ok(confirmation.of_records().wait().await?)

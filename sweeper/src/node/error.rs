@@ -84,6 +84,8 @@ pub enum Reason {
     Conflict,
     /// The replicas have not confirmed a write in time. Unlike after other refusals, it may still take effect.
     Unconfirmed,
+    /// Fewer copies of the partition are in sync than the node requires.
+    TooFewCopies,
 }
 
 /// How every message of these reasons starts.
@@ -127,6 +129,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::BadReplication, _) => "replication_refused",
             NodeError::Refused(Reason::Conflict, _) => "conflict",
             NodeError::Refused(Reason::Unconfirmed, _) => "unconfirmed",
+            NodeError::Refused(Reason::TooFewCopies, _) => "too_few_copies",
             NodeError::Operation(error) => error.code(),
             NodeError::Policy(error) => error.code(),
             NodeError::Log(_) => "no_log",

@@ -18,7 +18,7 @@ pub(super) fn compacted() -> Policy {
     Policy::default().with_cleanup(Cleanup::Compact)
 }
 
-pub(super) fn batch_of(log: &Log, rows: &[Row]) -> Result<Batch> {
+pub(super) fn batch_of<'a>(log: &Log, rows: impl IntoIterator<Item = &'a Row>) -> Result<Batch> {
     let mut batch = log.batch();
     for (key, value) in rows {
         batch.push(&Record { key: Some(key), value: value.as_deref(), ..Record::default() })?;

@@ -66,8 +66,13 @@ pub(super) fn audit_creation(
     })
 }
 
-/// Fails if the log has a replication role and is not the current leader.
+pub(super) fn check_undeleted(log: &Log) -> Result<()> {
+    if log.is_deleted() { Err(no_such_topic(&log.id().topic)) } else { Ok(()) }
+}
+
+/// Fails if the log is deleted, or has a replication role and is not the current leader.
 pub(super) fn check_leader(log: &Log) -> Result<()> {
+    check_undeleted(log)?;
     log.check_leader().map_err(|error| Reason::NotLeader.because(error.to_string()))
 }
 

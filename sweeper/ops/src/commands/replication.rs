@@ -1,4 +1,4 @@
-//! `replication`: shows roles and lag, and resets a replica.
+//! `replication`: shows roles and lag, resets a replica, and accepts the loss of records.
 
 use super::prompt;
 use crate::cli::Cli;
@@ -11,31 +11,46 @@ use strandline_sweeper::node::{ReplicaStatus, ReplicationStatus};
 
 #[derive(clap::Subcommand)]
 pub(super) enum ReplicationCommand {
-    /// List the partitions that have a role. The exit code is 1 if one is in conflict or stalled.
+    /// List the partitions that have a role. The exit code is 1 if one is in conflict, stalled or damaged.
     #[command(after_help = "Example:\n  strandline replication list")]
     List,
     /// Delete the records and offsets of one replica, so that it copies its leader from the start.
     #[command(after_help = "Example:\n  strandline replication reset orders --partition 3")]
-    Reset {
-        /// Topic name.
-        topic: String,
-        /// Partition number.
-        #[arg(long)]
-        partition: u32,
-        /// Do not ask for confirmation.
-        #[arg(long)]
-        yes: bool,
-    },
+    Reset(Target),
+    /// Let a copy lead that was damaged or emptied, if no whole copy is left.
+    #[command(after_help = "Example:\n  strandline replication accept-loss orders --partition 3")]
+    AcceptLoss(Target),
+}
+
+#[derive(clap::Args)]
+pub(super) struct Target {
+    /// Topic name.
+    topic: String,
+    /// Partition number.
+    #[arg(long)]
+    partition: u32,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
 }
 
 impl ReplicationCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let ReplicationCommand::Reset { topic, partition, yes } = self else { return list(cli) };
-        prompt::require(
-            yes,
-            "This permanently deletes this node's copy of the partition, with the records that its leader lacks.",
-        )?;
-        super::topic::perform(cli, Operation::ResetReplica { topic, partition })
+        let operation = match self {
+            ReplicationCommand::List => return list(cli),
+            ReplicationCommand::Reset(Target { topic, partition, yes }) => {
+                prompt::require(
+                    yes,
+                    "This permanently deletes this node's copy of the partition, with the records that its leader lacks.",
+                )?;
+                Operation::ResetReplica { topic, partition }
+            }
+            ReplicationCommand::AcceptLoss(Target { topic, partition, yes }) => {
+                prompt::require(yes, "This lets the copy lead without the acknowledged records that it lacks.")?;
+                Operation::AcceptLoss { topic, partition }
+            }
+        };
+        super::topic::perform(cli, operation)
     }
 }
 
@@ -48,14 +63,20 @@ fn list(cli: &Cli) -> Result<Exit, OpsError> {
         text.extend(cause.iter().map(|cause| format!("{topic}-r{partition}: {}\n", escaped(cause))));
     }
     if cli.json { print_json(&all) } else { print_text(&text) }?;
-    Ok(if all.iter().any(|status| status.in_conflict || status.stalled) { Exit::Found } else { Exit::Well })
+    Ok(if all.iter().any(|status| status.in_conflict || status.stalled || status.damaged) {
+        Exit::Found
+    } else {
+        Exit::Well
+    })
 }
 
 fn row(status: &ReplicationStatus) -> [String; 7] {
     let mut role = status.role.name().to_owned();
     role.extend(status.leader.map(|leader| format!(" of {leader}")));
-    if status.recopying {
-        role += ", recopying";
+    if status.damaged {
+        role += ", damaged";
+    } else if status.recopying {
+        role += if status.leader.is_some() { ", recopying" } else { ", incomplete" };
     }
     let lag = |ReplicaStatus { node, in_sync, lag, lag_ms, .. }: &ReplicaStatus| {
         format!("{node}: lag {lag}, {:.1} s{}", *lag_ms as f64 / 1e3, if *in_sync { "" } else { ", not in sync" })

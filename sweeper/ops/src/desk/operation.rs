@@ -60,6 +60,10 @@ pub(crate) enum Operation {
         topic: String,
         partition: u32,
     },
+    AcceptLoss {
+        topic: String,
+        partition: u32,
+    },
     /// Runs a single-drive request on every drive.
     OnEachDrive(AdminRequest),
     SnapshotNode {
@@ -209,6 +213,11 @@ impl AdminService {
                     format!("replica {} is empty, and copies its leader from the start", log.id()),
                     unaudited,
                 ))
+            }
+            Operation::AcceptLoss { topic, partition } => {
+                let log = self.log(&topic, partition)?;
+                let Audited { unaudited, .. } = self.node().accept_loss(&log, actor)?;
+                Done(super::done(format!("this copy of {} can lead", log.id()), unaudited))
             }
             Operation::OnEachDrive(request) => Response::OnEachDrive { drives: self.on_each_drive(&request, actor) },
             Operation::SnapshotNode { name } => Response::Snapshots(self.snapshot_node(&name, actor)),

@@ -131,6 +131,7 @@ fn each_reason_has_one_kind() {
         (Reason::BadReplication, ErrorKind::Invalid),
         (Reason::Conflict, ErrorKind::Conflict),
         (Reason::Unconfirmed, ErrorKind::Unconfirmed),
+        (Reason::TooFewCopies, ErrorKind::Unavailable),
     ];
     for (reason, kind) in table {
         let message = match reason {

@@ -47,6 +47,7 @@ mod reexports;
 mod repair;
 mod replication;
 mod replication_bucket;
+mod replication_copies;
 mod replication_rules;
 mod retention_plan;
 mod serve;

@@ -37,7 +37,9 @@ pub fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
 pub fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
     let mut work = pin!(work);
     let step = || assert_eq!(format!("{:?}", exchange(nodes, leader, 1 - leader)), "[]");
+    let started = Instant::now();
     loop {
+        assert!(started.elapsed() < 2 * LONG, "the call has not ended");
         if let Some(result) = poll(work.as_mut()) {
             (0..2).for_each(|_| step());
             return result.expect("acknowledged");

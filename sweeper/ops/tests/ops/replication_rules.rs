@@ -19,7 +19,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    fn new(partitions: u32) -> Pair {
+    pub fn new(partitions: u32) -> Pair {
         Pair::on([Host::new(), Host::new()], partitions, &Policy::default())
     }
 
@@ -38,18 +38,18 @@ impl Pair {
         catch_up(&self.nodes, leader, &self.logs[leader]);
     }
 
-    fn restart(&mut self, node: usize) {
+    pub fn restart(&mut self, node: usize) {
         self.nodes[node].clone().close().expect("closed");
         self.nodes[node] = self.hosts[node].open(&["a"]);
         self.logs[node] = topic(&self.nodes[node], self.logs[node].len() as u32);
     }
 
-    fn await_conflict(&self, leader: usize) {
+    pub fn await_conflict(&self, leader: usize) {
         until(|| exchange(&self.nodes, leader, 1 - leader).iter().any(|(_, error)| error.is_conflict()));
     }
 
     /// Like `catch_up`, for partitions that have failed before.
-    fn converge(&self, leader: usize) {
+    pub fn converge(&self, leader: usize) {
         until(|| {
             exchange(&self.nodes, leader, 1 - leader);
             self.logs[leader].iter().all(|log| log.replica_lag().expect("a leader").values().eq([&0]))
@@ -58,23 +58,28 @@ impl Pair {
     }
 
     /// Copies the next partition that has changed.
-    fn copy_one(&self) {
+    pub fn copy_one(&self) {
         let response = self.nodes[0].serve_fetch(&self.nodes[1].fetch_request(1, 0).expect("open"), 1, SHORT);
         self.nodes[1].apply_fetch(response.expect("served")).expect("applied");
     }
 
     /// Stores a write on the leader that commits in partition 0 and appends to the others, and does not wait for it.
-    fn transform(&self, offset: u64) {
+    pub fn transform(&self, offset: u64) {
+        let ends = || Vec::from_iter(self.logs[0][1..].iter().map(|log| log.engine().latest().0));
+        let wanted = Vec::from_iter(ends().iter().map(|end| end + 1));
+        let commits = self.logs[0][0].engine().commit_count();
         let mut write = AtomicWrite::default();
         for log in &self.logs[0][1..] {
             write.append(log, batch(log, "output"));
         }
         write.commit("g", &self.logs[0][0], offset);
         let mut writing = pin!(self.nodes[0].write_async(write));
-        until(|| poll(writing.as_mut()).is_none() && self.committed(0) == Some(offset));
+        until(|| {
+            poll(writing.as_mut()).is_none() && ends() == wanted && self.logs[0][0].engine().commit_count() > commits
+        });
     }
 
-    fn committed(&self, node: usize) -> Option<u64> {
+    pub fn committed(&self, node: usize) -> Option<u64> {
         self.nodes[node].committed("g", &self.logs[node][0]).expect("known")
     }
 }
@@ -97,6 +102,8 @@ fn a_write_is_whole_or_absent_after_a_joint_promotion_and_its_commit_never_outli
             for some in all.chunks(if is_together { 3 } else { 1 }) {
                 pair.nodes[1].become_leader_of(some).expect("promoted");
             }
+            // This waits until the write is decided or released.
+            pair.logs[1][0].append_replicated(pair.logs[1][0].batch(), LONG).expect("confirmed");
             let committed = pair.committed(1).unwrap_or(0);
             assert!(copied > 2 || committed == 0);
             for log in &pair.logs[1][1..] {
@@ -116,11 +123,16 @@ fn a_leader_that_loses_the_output_drops_the_commit_and_refuses_to_skip_its_input
     pair.fill(0, 3);
     pair.transform(1);
     assign(2, 1, &pair.logs[1][1..], &pair.logs[0][1..]);
-    assert_eq!(pair.committed(0), None);
-    let skipping =
-        replicating(&pair.nodes, 0, async { Ok(pair.nodes[0].commit_async("g", &pair.logs[0][0], 2).await) });
-    assert!(skipping.expect_err("refused").is_conflict());
-    assert_eq!([pair.committed(0), pair.committed(1)], [None; 2]);
+    let [leader, _] = &pair.nodes;
+    let input = &pair.logs[0][0];
+    let commit = |offset| replicating(&pair.nodes, 0, async { Ok(leader.commit_async("g", input, offset).await) });
+    // No read lifts the guard, since the reader may not be the consumer.
+    for _ in 0..2 {
+        assert!(commit(2).expect_err("refused").is_conflict());
+        assert_eq!([pair.committed(0), pair.committed(1)], [None; 2]);
+    }
+    commit(0).expect("it repeats the stored offset");
+    commit(2).expect("the group has started over");
 }
 
 #[test]
@@ -128,8 +140,9 @@ fn a_restarted_leader_keeps_an_unconfirmed_write_whole() {
     let mut pair = Pair::new(3);
     pair.fill(0, 1);
     pair.transform(1);
+    assert_eq!(pair.committed(0), None, "it is undecided");
     pair.restart(0);
-    assert_eq!(pair.committed(0), Some(1));
+    assert_eq!(pair.committed(0), None, "it is undecided");
     for log in &pair.logs[0] {
         log.become_leader(1, &[1]).expect("confirmed");
         (0..4).for_each(|_| pair.copy_one());

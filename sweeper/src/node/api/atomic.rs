@@ -8,7 +8,7 @@ use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::replication::{Confirmation, Linker, Member, Replication};
 use crate::node::rows::{Row, batch_of, batches_of};
-use crate::node::topic::check_leader;
+use crate::node::topic::{check_leader, check_undeleted};
 use futures_channel::oneshot;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -33,6 +33,16 @@ pub struct AtomicChanges {
     pub expected_ends: Vec<(Log, u64)>,
     pub expected_rows: Vec<(Table, Row)>,
     pub expected_commits: Vec<ExpectedCommit>,
+}
+
+impl AtomicChanges {
+    fn logs(&self) -> impl Iterator<Item = &Log> {
+        let appended = self.appends.iter().map(|(log, _)| log);
+        let tables = self.rows.iter().chain(&self.expected_rows).map(|(table, _)| table.log());
+        let committed = self.commits.iter().map(|(_, log, _)| log);
+        let ends = self.expected_ends.iter().map(|(log, _)| log);
+        appended.chain(tables).chain(committed).chain(ends).chain(self.expected_commits.iter().map(|(_, log, _)| log))
+    }
 }
 
 /// The offsets of the appends or a conflict. Either holds only once the replicas have confirmed it.
@@ -81,6 +91,7 @@ struct Conditions {
 impl Node {
     /// The drive of a log, which must be of this node and have format 5.
     pub(super) fn drive_in_format_5(&self, log: &Log) -> Result<Drive> {
+        check_undeleted(log)?;
         let drive = self.controller.drives().iter().find(|drive| drive.store.owns(log)).cloned();
         let drive = drive.ok_or_else(|| match log.is_available() {
             true => Reason::NoSuchTopic
@@ -100,6 +111,7 @@ impl Node {
     /// Durably makes all changes or none. The batches are built and encrypted on the caller's thread.
     pub async fn write(&self, mut changes: AtomicChanges) -> Result<Written> {
         let appends = changes.appends.len();
+        changes.logs().try_for_each(check_undeleted)?;
         let effects = Vec::from_iter(
             changes.commits.iter().map(|(group, log, offset)| self.queue_effect(group, log, Some(*offset))),
         );
@@ -107,6 +119,9 @@ impl Node {
         let mut confirmation = self.replication().confirmation();
         for log in &plan.replicated.all {
             confirmation.add(log)?;
+        }
+        if !plan.only_deletes {
+            confirmation.require_copies()?;
         }
         let has_one_part = plan.has_one_replicated_part(&changes);
         if !has_one_part {
@@ -120,7 +135,7 @@ impl Node {
                 self.apply_queue_effects(effects).await;
                 offsets.truncate(appends);
                 let confirmation = match linker {
-                    Some(linker) => linker.confirmation(),
+                    Some(linker) => linker.complete(confirmation),
                     None if has_one_part => confirmation.of_records(),
                     None => confirmation.of_everything(),
                 };

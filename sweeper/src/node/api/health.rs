@@ -122,6 +122,8 @@ impl Worker for Monitor {
         }
         node.register_assigned();
         node.replication().expire_holds();
+        node.replication().withdraw_damaged();
+        node.replication().save_confirmed();
         node.controller.check_saved_layout();
         log_changes(&mut self.failures, [node.failures(), node.controller.warnings(), self.held.clone()].concat());
         if self.ticks.is_multiple_of(LISTING_TICKS) {

@@ -3,9 +3,9 @@
 use super::Node;
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::replication::{Confirmation, is_reserved_group};
+use crate::node::replication::{Confirmation, is_reserved_group, next_version_rows};
 use crate::node::rows::{RawRows, Row};
-use crate::node::topic::check_leader;
+use crate::node::topic::{check_leader, check_undeleted};
 use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -114,8 +114,10 @@ impl Node {
             effects.push(self.queue_effect(group, log, new.as_ref().map(|new| new.offset)));
             turns.extend(self.replication().order_commit(log, group, new.as_ref().map_or(-1, |new| new.offset)).await?);
         }
-        let commits =
-            Vec::from_iter(by_drive.values().map(|(drive, changes)| drive.commit(group, changes, Author::Consumer)));
+        let terms = &Vec::from_iter(turns.iter().map(|turn| turn.term.clone()));
+        let commits = Vec::from_iter(by_drive.values().map(|(drive, changes)| async move {
+            drive.commit(group, changes, Author::Consumer, &|| next_version_rows(drive, terms)).await
+        }));
         let results = join_all(commits).await;
         drop(turns);
         self.apply_queue_effects(effects).await;
@@ -152,6 +154,7 @@ impl Node {
         }
         let mut by_drive = BTreeMap::new();
         for change @ (log, committed) in changes {
+            check_undeleted(log)?;
             let drive = self.controller.drive_of(log.id())?;
             check_leader(log)?;
             if let Some(previous) =
@@ -195,10 +198,7 @@ impl Node {
         // A replica that has lost offsets adds this group by itself, so no leader would delete it.
         if group == strandline::policy::LOST_OFFSETS {
             for (log, _) in &copies {
-                self.controller
-                    .drive_of(log.id())?
-                    .change_groups(log, vec![(group.to_owned(), None)], &|| Ok(()))
-                    .await?;
+                self.controller.drive_of(log.id())?.change_groups(log, vec![(group.to_owned(), None)]).await?;
                 count += 1;
             }
         } else if let (0, Some((log, _))) = (count, copies.first()) {
@@ -252,12 +252,10 @@ impl Node {
         Ok(())
     }
 
-    /// A group's position in a partition. Does not block.
+    /// A group's position in a partition, without the commits of undecided atomic writes. Does not block.
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
-        let drive = self.controller.drive_of(log).ok()?;
-        let pending = self.replication().pending_commit(&drive, log, group);
-        pending.map(Committed::new).or_else(|| drive.committed(group, log))
+        self.controller.drive_of(log).ok()?.committed(group, log)
     }
 
     /// Whether committing this position would change nothing. Does not block.

@@ -3,7 +3,7 @@
 use super::Node;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::replication::{Promotion, Replication, ReplicationStatus};
+use crate::node::replication::{Afterwards, Promotion, Replication, ReplicationStatus};
 use crate::node::topic::audit_event;
 use crate::passes::series;
 use crate::topic_text::{label, read_bytes};
@@ -76,15 +76,38 @@ impl Node {
         self.replication().follow(log, epoch, leader).await
     }
 
-    /// Deletes a replica's records and offsets.
+    /// Deletes a replica's records and offsets, and copies them again.
     pub fn reset_replica(&self, log: &Log, actor: &str) -> Result<Audited<()>> {
-        let reset = || {
+        self.change_copy(log, actor, "replica_reset", &|| {
+            block_on(self.replication().reset(log, Afterwards::CopyAgain))
+        })
+    }
+
+    /// Deletes a replica's records and offsets, and stops following.
+    pub fn drop_replica(&self, log: &Log, actor: &str) -> Result<Audited<()>> {
+        self.change_copy(log, actor, "replica_dropped", &|| {
+            block_on(self.replication().reset(log, Afterwards::StayEmpty))
+        })
+    }
+
+    pub fn accept_loss(&self, log: &Log, actor: &str) -> Result<Audited<()>> {
+        self.change_copy(log, actor, "loss_accepted", &|| block_on(self.replication().accept_loss(log)))
+    }
+
+    fn change_copy(
+        &self,
+        log: &Log,
+        actor: &str,
+        event: &'static str,
+        change: &dyn Fn() -> Result<()>,
+    ) -> Result<Audited<()>> {
+        let run = || {
             self.check_replicable(log)?;
-            block_on(self.replication().reset(log))
+            change()
         };
-        self.lead().store().audited_as(actor, reset, |_, base| AuditRecord {
+        self.lead().store().audited_as(actor, run, |_, base| AuditRecord {
             range: Some(log.id().range.get()),
-            ..audit_event("replica_reset", &log.id().topic, base)
+            ..audit_event(event, &log.id().topic, base)
         })
     }
 

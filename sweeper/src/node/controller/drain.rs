@@ -109,7 +109,7 @@ pub(in crate::node) fn copy_logs(source: &Drive, target: &Drive, logs: &[LogId])
         let moved = |(log, committed): (Log, _)| Some((Log::clone(copies.get(log.id())?), Some(committed)));
         let changes = Vec::from_iter(source.committed_by(&group).into_iter().filter_map(moved));
         block_on(futures_util::future::try_join_all(
-            changes.chunks(1).map(|change| target.commit(&group, change, Author::Copy)),
+            changes.chunks(1).map(|change| target.commit(&group, change, Author::Copy, &|| Ok(Vec::new()))),
         ))?;
     }
     let mut state_of = source.partition_states()?;

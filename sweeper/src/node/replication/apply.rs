@@ -3,6 +3,7 @@
 use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update};
 use super::partition::{Failure, Partition};
 use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
+use super::rules::history::Version;
 use super::{Replication, engine_error, offsets, unless_offline};
 use crate::defect::Defect;
 use crate::node::clock;
@@ -63,6 +64,13 @@ impl Member {
             && following.policy.is_none_or(|(known, _)| known <= order)
         {
             following.policy = Some((order, sent.policy));
+        }
+    }
+
+    pub fn note_confirmed(&self, version: Version) {
+        let mut state = self.partition.state();
+        if state.generation == self.generation {
+            state.confirmed = state.confirmed.max(Some(version));
         }
     }
 
@@ -168,6 +176,13 @@ impl Member {
             Err(ReplicationError::Diverged { .. }) => return Err(self.conflict()),
             Err(error) => return Err(engine_error(error)),
         }
+        if let Some(offsets) = offsets.as_ref().filter(|offsets| offsets.is_complete)
+            && leader.is_some_and(|leader| leader.id.is_some() && leader.id == log.provenance().id)
+            && !Defect::IgnoreConflicts.is_injected()
+            && !boxed_send(replication.has_confirmed(&self.partition, offsets)).await?
+        {
+            return Err(self.conflict_over("commits"));
+        }
         let verdict = self.verdict(&records, leader);
         if verdict != Verdict::Apply {
             boxed_send(self.start_over(replication, verdict, leader)).await?;
@@ -222,7 +237,9 @@ impl Member {
             cut: log.truncation_by(records).map(|cut| cut.0),
         };
         match copy::verdict(&own, records.leader_start().0, leader) {
-            Verdict::Conflict if Defect::IgnoreConflicts.is_injected() => Verdict::Apply,
+            Verdict::Conflict if Defect::IgnoreConflicts.is_injected() && !own.provenance.is_damaged() => {
+                Verdict::Apply
+            }
             // Before format 6, a copy cannot record that it has begun under the leader's floor.
             Verdict::Recopy | Verdict::RecopyLater | Verdict::RecopyOutsideSet
                 if !log.has_format_6() || Defect::IgnoreTombstones.is_injected() =>
@@ -243,10 +260,19 @@ impl Member {
         let log = &self.partition.log;
         let missed = format!("this replica of log {} may have missed deletions, and is copied again once", log.id());
         match (verdict, leader) {
-            (Verdict::Discard, _) => replication.discard(log).await,
+            (Verdict::Discard, _) => replication.discard(&self.partition).await,
+            (Verdict::Replace, Some(leader)) => {
+                tracing::warn!(log = %log.id(), "the replica has lost records in a repair, and is copied again");
+                let acknowledged = log.high_watermark().unwrap_or_default().max(Offset(leader.watermark));
+                self.partition.restart_catch_up();
+                // The mark of the damage stays until the records are gone.
+                log.reset(Offset(0)).await?;
+                self.change(ProvenanceChange::RecopyEnd(Some(acknowledged))).await
+            }
             (Verdict::Recopy, Some(leader)) => {
                 assert!(!leader.is_in_sync, "a replica that can be elected keeps its records");
                 tracing::warn!(log = %log.id(), "the replica may have missed a tombstone, and is copied again");
+                self.partition.restart_catch_up();
                 // Durable before the records go, so that no restart lets the incomplete copy lead.
                 self.change(ProvenanceChange::RecopyEnd(Some(Offset(leader.watermark)))).await?;
                 log.reset(Offset(0)).await?;
@@ -297,6 +323,7 @@ impl Member {
             }
         }
         log.apply_update(records).await.map_err(engine_error)?;
+        let catch_up_end = self.catch_up_end(leader);
         let has_all = records.matched().is_some() && log.latest() >= records.end();
         match &changes {
             _ if !has_all => return Ok(false),
@@ -304,10 +331,22 @@ impl Member {
             Some(changes) => boxed_send(offsets::store_commits(replication, log, changes)).await?,
             None => {}
         }
-        if own.recopy_end.is_some_and(|end| end <= log.latest()) {
-            self.change(ProvenanceChange::RecopyEnd(None)).await?;
+        if catch_up_end.is_some_and(|end| end <= log.latest()) {
+            self.change(ProvenanceChange::CaughtUp).await?;
+        }
+        // A repair may have ended while this was stored.
+        if log.provenance().is_damaged() {
+            return Err(Reason::NotLeader.because(format!("this replica of log {} has lost records", log.id())));
         }
         Ok(changes.is_some())
+    }
+
+    /// Where a copy that is not whole becomes so: all that was acknowledged lies below the end of the leader's first
+    /// update, and an in-sync set has waited for the copy since.
+    fn catch_up_end(&self, leader: Option<&LeaderState>) -> Option<Offset> {
+        let known = self.partition.log.provenance().recopy_end?;
+        let leader_end = Offset(leader.map_or(0, |leader| leader.end));
+        Some(known.max(*self.partition.state().following.as_mut()?.catch_up_end.get_or_insert(leader_end)))
     }
 
     async fn change(&self, change: ProvenanceChange) -> Result<()> {
@@ -315,8 +354,12 @@ impl Member {
     }
 
     fn conflict(&self) -> NodeError {
+        self.conflict_over("records")
+    }
+
+    fn conflict_over(&self, what: &str) -> NodeError {
         Reason::Conflict.because(format!(
-            "the leader's log {} lacks acknowledged records of this replica: one of them was recreated or restored, or the leader was not in sync. Elect another, or give up this copy with reset_replica or `strandline replication reset`",
+            "the leader's log {} lacks acknowledged {what} of this replica: one of them was recreated or restored, or the leader was not in sync. Elect another, or give up this copy with reset_replica or `strandline replication reset`",
             self.partition.log.id()
         ))
     }

@@ -3,6 +3,7 @@
 use super::term::Wanted;
 use super::{Replication, Term};
 use crate::node::error::{Reason, Result};
+use crate::node::topic::check_undeleted;
 use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +20,7 @@ pub struct Confirmation {
     replication: Arc<Replication>,
     pub(super) waits: Vec<(Arc<Term>, Wanted)>,
     pub(super) is_released: Option<Arc<AtomicBool>>,
+    copies_min: usize,
 }
 
 #[doc(hidden)]
@@ -27,6 +29,12 @@ impl Confirmation {
     pub fn add(&mut self, log: &Log) -> Result<()> {
         self.waits.extend(self.replication.term_of(log)?.map(|term| (term, Wanted::default())));
         Ok(())
+    }
+
+    /// Call it before a write of records. Fails unless its leaders have the minimum of copies, as does the wait later.
+    pub fn require_copies(&mut self) -> Result<()> {
+        self.copies_min = self.replication.copies_min();
+        self.waits.iter().try_for_each(|(term, _)| term.check_copies(self.copies_min))
     }
 
     /// Asks for the records that the leaders have now.
@@ -56,7 +64,7 @@ impl Confirmation {
         let timeout = self.replication.timeout();
         let confirmed = async {
             for (term, wanted) in &self.waits {
-                term.confirm(wanted.clone()).await?;
+                term.confirm(Wanted { copies: self.copies_min, ..wanted.clone() }).await?;
             }
             Ok(())
         };
@@ -72,23 +80,27 @@ impl Confirmation {
 }
 
 /// An ordinary commit in flight.
-pub(in crate::node) struct CommitTurn<'a>(&'a Replication, (usize, String));
+pub(in crate::node) struct CommitTurn<'a> {
+    replication: &'a Replication,
+    key: (usize, String),
+    pub term: Arc<Term>,
+}
 
 impl Drop for CommitTurn<'_> {
     fn drop(&mut self) {
-        let mut committing = lock(&self.0.committing);
-        if let Some((key, count @ 2..)) = committing.remove_entry(&self.1) {
+        let mut committing = lock(&self.replication.committing);
+        if let Some((key, count @ 2..)) = committing.remove_entry(&self.key) {
             committing.insert(key, count - 1);
         }
     }
 }
 
-pub(super) fn check_commit(term: &Term, group: &str, offset: i64) -> Result<()> {
+pub(super) fn check_commit(term: &Term, group: &str, offset: Option<i64>) -> Result<()> {
     if term.with_ledger(|ledger| ledger.admit_commit(group, offset)) {
         return Ok(());
     }
     Err(Reason::Conflict.because(format!(
-        "an earlier commit of group {group:?} in log {} was dropped in a failover: continue from its committed offset",
+        "an earlier commit of group {group:?} in log {} was dropped in a failover: continue from its committed offset, and first commit that offset again or pass it to expect_committed",
         term.log.id()
     )))
 }
@@ -96,7 +108,7 @@ pub(super) fn check_commit(term: &Term, group: &str, offset: i64) -> Result<()> 
 #[doc(hidden)]
 impl Replication {
     pub fn confirmation(self: &Arc<Self>) -> Confirmation {
-        Confirmation { replication: self.clone(), waits: Vec::new(), is_released: None }
+        Confirmation { replication: self.clone(), waits: Vec::new(), is_released: None, copies_min: 0 }
     }
 
     /// Asks for proof that this node still leads all its partitions.
@@ -111,6 +123,7 @@ impl Replication {
 
     /// Appends with `acks=all`. Without a batch, it waits for everything so far.
     pub async fn append(&self, log: &Log, batch: Option<Batch>, timeout: Duration) -> Result<Range<u64>> {
+        check_undeleted(log)?;
         let term = self.term_of(log)?;
         let append = pin!(async {
             let Some(batch) = batch else {
@@ -120,9 +133,13 @@ impl Replication {
                 }
                 return Ok(end..end);
             };
+            let copies = self.copies_min();
+            if let Some(term) = &term {
+                term.check_copies(copies)?;
+            }
             let receipt = log.append_when_room(batch).await?;
             if let Some(term) = &term {
-                term.confirm(Wanted::records(receipt.end)).await?;
+                term.confirm(Wanted { copies, ..Wanted::records(receipt.end) }).await?;
             }
             Ok(receipt.first.0..receipt.end.0)
         });
@@ -159,11 +176,12 @@ impl Replication {
         offset: i64,
     ) -> Result<Option<CommitTurn<'_>>> {
         let Some(term) = self.term_of(log)? else { return Ok(None) };
-        let turn = CommitTurn(self, (log.handle_id(), group.to_owned()));
-        *lock(&self.committing).entry(turn.1.clone()).or_default() += 1;
+        let turn = CommitTurn { replication: self, key: (log.handle_id(), group.to_owned()), term: term.clone() };
+        *lock(&self.committing).entry(turn.key.clone()).or_default() += 1;
         self.after_commits(group, vec![term.clone()]).wait().await?;
         // Unlike an atomic write, it cannot be a repetition of the one that was dropped.
-        check_commit(&term, group, offset.saturating_add(1))?;
+        let stored = self.drive_of(log.id())?.committed(group, log.id()).map_or(0, |row| row.offset);
+        check_commit(&term, group, (offset > stored).then(|| offset.saturating_add(1)))?;
         Ok(Some(turn))
     }
 

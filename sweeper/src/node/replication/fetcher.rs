@@ -172,7 +172,7 @@ impl Fetcher {
 
     /// Returns the response's fetch, and its entries for the partitions that are still in the session.
     fn accept(&mut self, response: Response) -> Option<(Fetch, Vec<Entry>)> {
-        let Response { header, has_session, updates, watermarks, refusals, nonce, policies } = response;
+        let Response { header, has_session, updates, watermarks, refusals, nonce, policies, confirmed } = response;
         let fetch = self.lanes.iter_mut().flatten().find(|fetch| fetch.header == header && !fetch.has_response)?;
         fetch.has_response = true;
         let fetch = *fetch;
@@ -186,6 +186,11 @@ impl Fetcher {
         for sent in &policies {
             if let Some(member) = self.session.slots.get(&sent.slot) {
                 member.note_policy(sent);
+            }
+        }
+        for (slot, version) in confirmed {
+            if let Some(member) = self.session.slots.get(&slot) {
+                member.note_confirmed(version);
             }
         }
         let updates = updates.into_iter().map(|update| (update.slot, Step::Update(update)));

@@ -22,7 +22,7 @@ pub(super) struct Ledger {
     /// In the order of their sequence numbers.
     entries: VecDeque<Entry>,
     last_sequence: u64,
-    /// The first commit that each group has lost to a release, until the group has read its offset again.
+    /// The first commit that each group has lost to a release, until the group commits without skipping its input.
     pub lost_commits: HashMap<String, i64>,
 }
 
@@ -122,16 +122,13 @@ impl Ledger {
         open.map(|share| &*share.link).rfind(|link| link.commit_of(group).is_some())
     }
 
-    /// Whether a commit does not skip the input of a write that was released.
-    pub fn admit_commit(&mut self, group: &str, offset: i64) -> bool {
-        let skips = self.lost_commits.get(group).is_some_and(|lost| offset > *lost);
+    /// Whether a commit does not skip the input of a write that was released. `None` stands for one that is known to
+    /// continue from the stored offset.
+    pub fn admit_commit(&mut self, group: &str, offset: Option<i64>) -> bool {
+        let skips = self.lost_commits.get(group).is_some_and(|lost| offset > Some(*lost));
         if !skips {
-            self.note_read(group);
+            self.lost_commits.remove(group);
         }
         !skips
-    }
-
-    pub fn note_read(&mut self, group: &str) {
-        self.lost_commits.remove(group);
     }
 }

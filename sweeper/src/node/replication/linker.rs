@@ -100,8 +100,8 @@ impl Linker {
     }
 
     /// For a write that is stored: waits until every in-sync replica has its decision.
-    pub fn confirmation(&self) -> Confirmation {
-        let mut confirmation = self.replication.confirmation();
+    pub fn complete(&self, mut confirmation: Confirmation) -> Confirmation {
+        confirmation.waits.clear();
         for (Member { term, .. }, link) in self.members.iter().zip(lock(&self.links).iter()) {
             let wanted = Wanted { links: link.sequence..link.sequence + 1, ..Wanted::records(Offset(link.end)) };
             confirmation.waits.push((term.clone(), wanted));
@@ -130,7 +130,8 @@ impl Member {
             next: (show(&next.log.id().topic), next.log.id().range.get(), sequence(next)),
         };
         for (group, offset) in link.commits() {
-            check_commit(&self.term, group, offset)?;
+            let has_condition = link.groups.iter().any(|(other, offset)| other == group && offset.is_none());
+            check_commit(&self.term, group, (!has_condition).then_some(offset))?;
         }
         Ok(link)
     }

@@ -1,7 +1,6 @@
 //! Stores [links](Link) among a partition's consumer offsets, under reserved group names. So they are replicated, moved
 //! and deleted with those.
 
-use super::Replication;
 use super::rules::writes::{Gap, Link, Share, Stage, WriteId};
 use crate::node::drive::{Committed, Drive, GroupChange};
 use crate::topic_text;
@@ -17,7 +16,7 @@ pub(in crate::node) fn is_reserved_group(group: &str) -> bool {
     group.starts_with(RESERVED)
 }
 
-fn row(metadata: String) -> Option<Committed> {
+pub(super) fn row(metadata: String) -> Option<Committed> {
     let mut row = Committed::new(-1);
     row.metadata = metadata;
     Some(row)
@@ -84,42 +83,4 @@ pub(super) fn gap(drive: &Drive, log: &Log, previous: &Link) -> Gap {
     // A copy from before format 6 has no links at all.
     let has_all_links = log.provenance().id.is_some() || log.latest() == Offset(0);
     if has_all_links && previous.next.2 > last_released(drive, log.id()) { Gap::Missing } else { Gap::Unknown }
-}
-
-impl Replication {
-    /// On a leader: a group's latest commit that waits for its write's replicas, unless that write may be released.
-    pub(in crate::node) fn pending_commit(&self, drive: &Drive, log: &LogId, group: &str) -> Option<i64> {
-        if let Some(term) = self.term(log) {
-            term.with_ledger(|ledger| ledger.note_read(group));
-        }
-        let mut latest = None;
-        for link in all(drive, log) {
-            let Some(offset) = link.commit_of(group) else { continue };
-            if !link.decided && self.is_intact(log, link.write).is_some() {
-                latest = Some(offset);
-            } else if find(drive, log, link.write).is_some_and(|link| !link.decided) {
-                break;
-            } else {
-                // It has left its offset in the group's own row.
-                latest = None;
-            }
-        }
-        latest
-    }
-
-    /// Succeeds if this node has all of a write, and is the latest leader of its partitions as far as it knows.
-    fn is_intact(&self, from: &LogId, write: WriteId) -> Option<()> {
-        let mut seen = std::collections::HashSet::new();
-        let mut id = from.clone();
-        while seen.insert(id.clone()) {
-            let drive = self.drive_of(&id).ok()?;
-            let link = find(&drive, &id, write)?;
-            let log = drive.log_with_offsets(&id)?;
-            if log.stored_role().is_some_and(|role| role.is_replica) || !is_present(&link, &log) {
-                return None;
-            }
-            id = next_log(&link)?;
-        }
-        Some(())
-    }
 }

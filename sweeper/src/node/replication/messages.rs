@@ -7,6 +7,7 @@
 //! with extensions.
 
 use super::rules::copy::LeaderState;
+use super::rules::history::Version;
 use crate::node::error::{NodeError, Reason, Result};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -109,6 +110,9 @@ pub(super) struct Response {
     /// They follow the other fields, where release 0.1.5 ignores them.
     #[serde(skip)]
     pub policies: Vec<SentPolicy>,
+    /// The versions of the slots' consumer offsets that are now acknowledged. They follow the policies.
+    #[serde(skip)]
+    pub confirmed: Vec<(Slot, Version)>,
 }
 
 /// The leader's policy for a slot that is new, or whose policy has changed.
@@ -221,6 +225,9 @@ impl Response {
             if !fields.is_empty() {
                 response.policies = rmp_serde::from_read(&mut fields).ok()?;
             }
+            if !fields.is_empty() {
+                response.confirmed = rmp_serde::from_read(&mut fields).ok()?;
+            }
             Some(response)
         };
         fields_of(bytes, RESPONSE).and_then(decode).ok_or_else(|| malformed("response"))
@@ -231,8 +238,11 @@ impl Response {
 pub(super) fn finish(mut bytes: Vec<u8>, fields: &Response) -> Vec<u8> {
     let start = bytes.len();
     rmp_serde::encode::write(&mut bytes, fields).expect("plain data");
-    if !fields.policies.is_empty() {
+    if !fields.policies.is_empty() || !fields.confirmed.is_empty() {
         rmp_serde::encode::write(&mut bytes, &fields.policies).expect("plain data");
+    }
+    if !fields.confirmed.is_empty() {
+        rmp_serde::encode::write(&mut bytes, &fields.confirmed).expect("plain data");
     }
     with_trailer(bytes, start, RESPONSE)
 }

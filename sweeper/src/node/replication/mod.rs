@@ -7,6 +7,7 @@
 mod apply;
 mod confirm;
 mod consumed;
+mod copies;
 mod fetcher;
 mod ledger;
 mod linker;
@@ -24,18 +25,22 @@ mod session;
 mod status;
 mod term;
 mod timers;
+mod turns;
+mod versions;
 
 pub use confirm::Confirmation;
+pub(super) use copies::Afterwards;
 pub(super) use linker::{Linker, Member};
 pub(super) use links::is_reserved_group;
 pub use messages::reencode_fetch_message;
 pub use roles::Promotion;
 pub use status::{PartitionRole, ReplicaStatus, ReplicationStatus};
 pub(super) use term::Term;
+pub(super) use versions::next_version_rows;
 
 use super::drive::Drive;
 use super::error::{NodeError, Reason, Result};
-use super::topic::check_leader;
+use super::topic::{check_leader, no_such_topic};
 use crate::sync::lock;
 use partition::Partition;
 use std::collections::HashMap;
@@ -71,6 +76,8 @@ pub struct Replication {
     host: OnceLock<Box<dyn Host>>,
     /// How long tables, commits and atomic writes wait for replicas.
     timeout: OnceLock<Duration>,
+    /// How many copies have to be in sync for a write of records that waits for replicas.
+    copies_min: OnceLock<usize>,
     partitions: Mutex<HashMap<LogId, Arc<Partition>>>,
     /// On a leader: the latest session of each replica, by node ID.
     sessions: Mutex<HashMap<u64, serve::Latest>>,
@@ -101,6 +108,19 @@ impl Replication {
 
     fn timeout(&self) -> Duration {
         self.timeout.get().copied().unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// Only the first call counts.
+    pub fn set_copies_min(&self, copies: usize) {
+        self.copies_min.get_or_init(|| copies);
+    }
+
+    fn copies_min(&self) -> usize {
+        self.copies_min.get().copied().unwrap_or(1)
+    }
+
+    fn open_partitions(&self) -> Vec<Arc<Partition>> {
+        Vec::from_iter(lock(&self.partitions).values().filter(|partition| partition.log.is_open()).cloned())
     }
 
     pub(super) async fn sleep(&self, time: Duration) {
@@ -154,6 +174,7 @@ impl Replication {
 
     /// Ends all terms and sessions, so that nothing waits for a replica or keeps a drive open.
     pub(super) fn close(&self) {
+        self.save_confirmed();
         let partitions = std::mem::take(&mut *lock(&self.partitions));
         for partition in partitions.values() {
             let term = partition.state().term.take();
@@ -166,6 +187,9 @@ impl Replication {
 }
 
 fn changing_role(log: &Log) -> NodeError {
+    if log.is_deleted() {
+        return no_such_topic(&log.id().topic);
+    }
     Reason::NotLeader.because(format!("log {} is changing its role: try again", log.id()))
 }
 

@@ -1,7 +1,7 @@
 //! Stores a leader's consumer offsets and links on a replica, in an order of which a crash may keep any prefix.
 
 use super::messages::{GroupOffset, OffsetChanges};
-use super::{Replication, is_reserved_group, links};
+use super::{Replication, is_reserved_group, links, versions};
 use crate::node::drive::{Committed, Drive, GroupChange};
 use crate::node::error::Result;
 use std::collections::HashSet;
@@ -18,6 +18,8 @@ enum Order {
     Commit,
     /// A decided link has applied its commits.
     DecidedLink(u64),
+    /// It must not claim a commit that the copy lacks.
+    History,
 }
 
 /// The part that precedes the update's records.
@@ -45,6 +47,7 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
         row.metadata.clone_from(metadata);
         all.push((group.clone(), Some(row)));
     }
+    all.retain(|(group, _)| group != versions::CONFIRMED);
     let mut due = Vec::new();
     for change in all {
         let order = order_of(&drive, log, &change);
@@ -53,12 +56,15 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
         }
     }
     outlined::sort_by_key(&mut due, |(order, _)| *order);
-    drive.change_groups(log, due.into_iter().map(|(_, change)| change).collect(), &|| Ok(())).await
+    drive.change_groups(log, due.into_iter().map(|(_, change)| change).collect()).await
 }
 
 fn order_of(drive: &Drive, log: &Log, (group, row): &GroupChange) -> Order {
     if !is_reserved_group(group) {
         return Order::Commit;
+    }
+    if group == versions::HISTORY {
+        return Order::History;
     }
     let Some(row) = row else {
         let old = drive.committed(group, log.id()).as_ref().and_then(links::decode);

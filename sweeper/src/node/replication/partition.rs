@@ -1,5 +1,6 @@
 //! The role of one partition, and the lock under which it changes.
 
+use super::rules::history::Version;
 use super::{Replication, Term, engine_error};
 use crate::node::error::{Reason, Result};
 use crate::sync::lock;
@@ -27,10 +28,14 @@ pub(super) struct PartitionState {
     /// What its last term passes on to the next, unless it follows in between.
     pub lost_commits: HashMap<String, i64>,
     pub following: Option<Following>,
+    /// The latest version of its consumer offsets that is known to be acknowledged, and the one that is stored as such.
+    pub confirmed: Option<Version>,
+    pub saved: Option<Version>,
     /// Rises whenever the updates that were requested so far must no longer be applied.
     pub generation: u64,
 }
 
+#[derive(Default)]
 pub(super) struct Following {
     pub leader: u64,
     pub epoch: u64,
@@ -39,6 +44,10 @@ pub(super) struct Following {
     /// The leader's policy, after the generation and the version in which it was sent.
     pub policy: Option<((u64, u64), crate::passes::decide::DeletionPolicy)>,
     pub failure: Option<Failure>,
+    /// While the copy is not whole: the leader's end in its first update since.
+    pub catch_up_end: Option<Offset>,
+    /// Whether it has rejoined the session because a repair has dropped records.
+    pub has_reported_damage: bool,
 }
 
 /// Why a replica's updates fail.
@@ -90,10 +99,18 @@ impl Partition {
                 Reason::NotLeader.because(format!("log {log} {why} {}: use a later epoch than that", current.epoch))
             );
         }
-        if !role.is_replica && self.log.provenance().recopy_end.is_some() {
-            return Err(Reason::NotLeader.because(format!("log {log} is being copied again, and cannot lead until that is done: elect a replica of the in-sync set")));
+        if !role.is_replica {
+            check_whole(&self.log)?;
         }
         Ok(())
+    }
+
+    /// Call it before the copy's records are deleted.
+    pub fn restart_catch_up(&self) {
+        if let Some(following) = &mut self.state().following {
+            following.catch_up_end = None;
+            following.has_reported_damage = false;
+        }
     }
 
     /// An atomic write from an earlier term must not complete in a later epoch.
@@ -123,6 +140,20 @@ impl Partition {
         }
         Ok(())
     }
+}
+
+/// Refuses a copy that is known to lack acknowledged records.
+pub(super) fn check_whole(log: &Log) -> Result<()> {
+    let provenance = log.provenance();
+    let why = match provenance.recopy_end {
+        None => return Ok(()),
+        Some(_) if provenance.is_damaged() => "has lost records in a repair, and cannot lead until it is copied again",
+        Some(_) => "was emptied, and cannot lead until it is copied again",
+    };
+    Err(Reason::NotLeader.because(format!(
+        "log {} {why}: elect a replica of the in-sync set or, if none is left, call accept_loss or run `strandline replication accept-loss`",
+        log.id()
+    )))
 }
 
 /// Gives a leader's partition an ID, unless it has one. Concurrent calls choose the same.

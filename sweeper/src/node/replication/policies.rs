@@ -33,9 +33,8 @@ impl Replication {
 
     /// Does not block.
     pub(in crate::node) fn policy_problems(&self) -> Vec<Problem> {
-        let partitions = Vec::from_iter(lock(&self.partitions).values().cloned());
         let mut fields = BTreeMap::new();
-        for partition in partitions.iter().filter(|partition| partition.log.is_open()) {
+        for partition in &self.open_partitions() {
             if let Some(field) = self.differing_field(partition) {
                 fields.insert(show(&partition.log.id().topic), field);
             }

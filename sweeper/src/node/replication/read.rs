@@ -1,10 +1,10 @@
 //! Reads the update of one partition for one replica.
 
 use super::messages::{GroupOffset, OffsetChanges};
-use super::partition::assign_id;
+use super::partition::{assign_id, check_whole};
 use super::rules::copy::LeaderState;
 use super::term::Offer;
-use super::{Term, is_reserved_group, unless_offline};
+use super::{Term, is_reserved_group, unless_offline, versions};
 use crate::node::drive::{Drive, GroupCursor};
 use crate::node::error::{Reason, Result};
 use std::pin::pin;
@@ -53,6 +53,7 @@ impl Read {
             let floor = log.provenance().tombstone_floor;
             let records = log.fetch_update(self.position, self.bytes, limit, self.is_verified).await?;
             let provenance = log.provenance();
+            check_whole(log)?;
             if provenance.tombstone_floor == floor {
                 break (records, provenance);
             }
@@ -83,6 +84,7 @@ impl Read {
             OffsetChanges { is_complete: changed.is_complete, has_only_links, ..OffsetChanges::default() };
         for (group, row) in changed.changes {
             match row {
+                _ if group == versions::CONFIRMED => {}
                 _ if has_only_links && !is_reserved_group(&group) => {}
                 Some(row) => offsets.changed.push(GroupOffset {
                     group,

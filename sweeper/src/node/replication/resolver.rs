@@ -1,7 +1,7 @@
 //! Takes atomic writes through their [stages](super::rules::writes) as the replicas report.
 
 use super::rules::writes::{self, Action, Gap, Link, Share, Stage, WriteId};
-use super::{Replication, Term, changing_role, links, unless_offline};
+use super::{Replication, Term, changing_role, links, next_version_rows, unless_offline};
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
 use crate::node::drive::{Committed, GroupChange};
@@ -203,7 +203,15 @@ impl Replication {
         let log = &term.log;
         let drive = self.drive_of(log.id())?;
         let changes = changes_of(steps, links::last_released(&drive, log.id()));
-        drive.change_groups(log, changes, &|| if term.has_ended() { Err(changing_role(log)) } else { Ok(()) }).await?;
+        let has_commits =
+            steps.iter().any(|(share, action)| *action == Action::Decide && !share.link.groups.is_empty());
+        let on_submit = || {
+            if term.has_ended() {
+                return Err(changing_role(log));
+            }
+            if has_commits { next_version_rows(&drive, std::slice::from_ref(term)) } else { Ok(Vec::new()) }
+        };
+        drive.change_groups_with(log, changes, &on_submit).await?;
         term.change_links(|ledger| {
             for (share, action) in steps {
                 let stage = match (share.stage, action) {
@@ -214,8 +222,6 @@ impl Replication {
                 ledger.advance(&share.link, stage, log.commit_count());
             }
         });
-        let has_commits =
-            steps.iter().any(|(share, action)| *action == Action::Decide && !share.link.groups.is_empty());
         if has_commits && drive.store.policies().stored().is_queue(&log.id().topic) {
             drive.note_consumption(log);
         }

@@ -3,7 +3,7 @@
 use super::ledger::Ledger;
 use super::partition::{Following, Partition, assign_id};
 use super::rules::writes::{self, Share, Stage, WriteId};
-use super::{Replication, Term, engine_error, links, unless_offline};
+use super::{Replication, Term, engine_error, links, unless_offline, versions};
 use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{Reason, Result};
@@ -12,7 +12,6 @@ use futures_util::future::{BoxFuture, join_all};
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
-use strandline::format::provenance::ProvenanceChange;
 use strandline::outlined::{self, boxed_send};
 use strandline::{Log, Offset, StoredRole};
 
@@ -77,7 +76,7 @@ impl Replication {
             for_each(&new, &|candidate| boxed_send(self.unlink(&candidate.partition.log, &incomplete))).await?;
         }
         for_each(&new, &|candidate| boxed_send(self.begin_term(candidate))).await?;
-        for_each(&leading, &|candidate| boxed_send(change_in_sync(candidate))).await?;
+        for_each(&leading, &|candidate| boxed_send(self.change_in_sync(candidate))).await?;
         for mut is_unfinished in locks {
             *is_unfinished = false;
         }
@@ -178,7 +177,7 @@ impl Replication {
                 changes.push(links::removed(link));
             }
         }
-        drive.change_groups(log, changes, &|| Ok(())).await
+        drive.change_groups(log, changes).await
     }
 
     async fn begin_term(self: &Arc<Self>, Candidate { partition, role, in_sync }: &Candidate) -> Result<()> {
@@ -193,7 +192,13 @@ impl Replication {
         if has_links {
             self.start_resolver()?;
         }
-        let term = Arc::new(Term::new(log.clone(), role.epoch, ledger, self.resolver.signal.clone()));
+        let term = Arc::new(Term::new(
+            log.clone(),
+            role.epoch,
+            ledger,
+            versions::history(&drive, log),
+            self.resolver.signal.clone(),
+        ));
         term.set_in_sync(in_sync);
         let previous = partition.state().term.replace(term.clone());
         assert!(previous.is_none(), "{} has one term at a time", log.id());
@@ -223,7 +228,7 @@ impl Replication {
         // The leader's offsets must replace the commits that are still in flight.
         self.drive_of(log.id())?.await_commits().await?;
         *changing = false;
-        partition.state().following = Some(Following { leader, epoch, incarnation: None, policy: None, failure: None });
+        partition.state().following = Some(Following { leader, epoch, ..Following::default() });
         lock(&self.fetchers).entry(leader).or_default().add(partition.clone());
         Ok(())
     }
@@ -247,47 +252,6 @@ impl Replication {
         Ok(role)
     }
 
-    /// Empties a replica, so that it can copy any leader.
-    pub(in crate::node) async fn reset(&self, log: &Log) -> Result<()> {
-        let partition = self.partition(log);
-        let mut changing = partition.changing.lock().await;
-        if !log.stored_role().max(partition.state().requested).is_some_and(|role| role.is_replica) {
-            let why = format!("log {} is no replica, so it may be the only copy: call become_replica first", log.id());
-            return Err(Reason::BadReplication.because(why));
-        }
-        // It leaves the session first, so that it stops counting even if this call is cancelled.
-        self.rejoin(&partition);
-        let reset = async {
-            partition.begin_change(&mut changing, self).await?;
-            self.discard(log).await
-        };
-        unless_offline(log, pin!(reset)).await?;
-        *changing = false;
-        if let Some(following) = &mut partition.state().following {
-            following.incarnation = None;
-            following.failure = None;
-        }
-        self.rejoin(&partition);
-        Ok(())
-    }
-
-    /// Drops a copy's records, its offsets and then its ID. The records go first, which frees space for the rest.
-    pub(super) async fn discard(&self, log: &Log) -> Result<()> {
-        log.reset(Offset(0)).await?;
-        let drive = self.drive_of(log.id())?;
-        let groups = drive.changed_groups(log, None).await?.changes;
-        drive.change_groups(log, groups.into_iter().map(|(group, _)| (group, None)).collect(), &|| Ok(())).await?;
-        log.change_provenance(ProvenanceChange::Clear).await.map_err(engine_error)
-    }
-
-    fn rejoin(&self, partition: &Arc<Partition>) {
-        let mut state = partition.state();
-        state.generation += 1;
-        let Some(Following { leader, .. }) = state.following else { return };
-        drop(state);
-        lock(&self.fetchers).entry(leader).or_default().add(partition.clone());
-    }
-
     /// Stops leading or following.
     pub(super) fn resign(&self, partition: &Arc<Partition>) {
         partition.log.set_leading(false);
@@ -300,20 +264,24 @@ impl Replication {
             *lock(&self.resolver.resigned_at) = Some(clock::now());
         }
         drop(state);
-        term.inspect(|term| term.end());
+        if let Some(term) = term {
+            term.end();
+            self.note_confirmed(partition, &term);
+        }
         if let Some(Following { leader, .. }) = following {
             lock(&self.fetchers).entry(leader).or_default().remove(partition);
         }
     }
-}
 
-async fn change_in_sync(Candidate { partition, in_sync, .. }: &Candidate) -> Result<()> {
-    let term = partition.state().term.clone().ok_or_else(|| super::changing_role(&partition.log))?;
-    // In this order, no write is acknowledged that a high watermark hides.
-    if !in_sync.is_empty() {
+    async fn change_in_sync(&self, Candidate { partition, in_sync, .. }: &Candidate) -> Result<()> {
+        let term = partition.state().term.clone().ok_or_else(|| super::changing_role(&partition.log))?;
+        self.note_confirmed(partition, &term);
+        // In this order, no write is acknowledged that a high watermark hides.
+        if !in_sync.is_empty() {
+            term.set_in_sync(in_sync);
+        }
+        partition.use_high_watermark(!in_sync.is_empty()).await?;
         term.set_in_sync(in_sync);
+        Ok(())
     }
-    partition.use_high_watermark(!in_sync.is_empty()).await?;
-    term.set_in_sync(in_sync);
-    Ok(())
 }

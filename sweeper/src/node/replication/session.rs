@@ -4,8 +4,10 @@
 
 use super::messages::{Added, Applied, LANES, Refusal, Request, Response, SentPolicy, Slot, Update, UpdateExtension};
 use super::read::{Contents, Read};
+use super::rules::history::Version;
 use super::term::{Offer, Progress};
-use super::{Replication, Term, is_reserved_group};
+use super::turns::{CLASSES, Class, Turns};
+use super::{Replication, Term, is_reserved_group, versions};
 use crate::node::clock;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
@@ -20,10 +22,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::{LogId, LogWatch, Offset, RangeNumber, ReplicaPosition, TombstoneHold, Topic};
 
-/// A partition's share of a response is at least this large, so that few turns drain a backlog.
-const SHARE_BYTES_MIN: usize = 64 << 10;
-/// The reads in flight may add up to this many responses, from the disks and again from the bucket.
-const READ_AHEAD_RESPONSES: usize = 8;
 /// A replica whose disk is full gets everything but records for this long.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
 /// A series of changes to topics makes a session compare its policies at most this often for each slot.
@@ -33,6 +31,12 @@ pub(super) struct Outgoing {
     pub fields: Response,
     pub bytes: Vec<u8>,
     pub max_bytes: usize,
+}
+
+impl Outgoing {
+    fn free_bytes(&self) -> usize {
+        self.max_bytes.saturating_sub(self.bytes.len())
+    }
 }
 
 /// The slots whose logs have changed, and the requests that wait for one.
@@ -88,7 +92,7 @@ enum Phase {
     /// A read of the log, which is in flight.
     Read,
     /// The replica's report that it has applied an update. `verifies` is false if the update was a truncation.
-    Report { verifies: bool, cursor: Option<GroupCursor> },
+    Report { verifies: bool, cursor: Option<GroupCursor>, version: Option<Version> },
 }
 
 struct Member {
@@ -106,6 +110,9 @@ struct Member {
     start: Offset,
     watermark: Option<Offset>,
     policy: Option<DeletionPolicy>,
+    /// The version of the consumer offsets that it has, and the one that it knows to be acknowledged.
+    version: Option<Version>,
+    confirmed: Option<Version>,
     /// What the leader had when it began the last read, and when that was.
     offered: (Progress, Instant),
     /// A replica below the tombstone floor would have to start over if that rose.
@@ -125,25 +132,27 @@ impl Member {
             || self.start != self.term.log.earliest()
     }
 
-    fn source(&self) -> Source {
+    fn class(&self, replica: u64) -> Class {
         let evicted_end = self.term.log.eviction().evicted_end();
         // Comparing reads the record before the replica's end.
         let from = Offset(self.position.end.0.saturating_sub(u64::from(!self.is_verified)));
-        if from < evicted_end && self.term.log.earliest() < evicted_end { Source::Bucket } else { Source::Disk }
+        let (is_in_sync, is_known) = self.term.standing(replica);
+        let end = if is_known { self.offered.0.end } else { self.term.log.latest() };
+        if from < evicted_end && self.term.log.earliest() < evicted_end {
+            Class::Bucket
+        } else if !is_in_sync {
+            Class::Outside
+        } else if self.position.end < end {
+            Class::Behind
+        } else {
+            Class::Current
+        }
     }
-}
-
-/// Each has its own queue and limit, so that a bucket that hangs holds up no local partition.
-#[derive(Clone, Copy)]
-enum Source {
-    Bucket,
-    Disk,
 }
 
 /// An update that was read for a slot.
 struct Fetched {
     slot: Slot,
-    source: Source,
     share: usize,
     result: Result<Contents>,
 }
@@ -159,11 +168,9 @@ pub(super) struct Session {
     sequences: [u64; LANES],
     members: HashMap<Slot, Member>,
     changes: Arc<Changes>,
-    /// By source: the slots that wait for their turn, and the bytes being read.
-    turns: [VecDeque<Slot>; 2],
-    reading_bytes: [usize; 2],
-    /// Reads in flight. They outlast a request, so that a slow drive or bucket holds up no other partition.
-    reads: FuturesUnordered<BoxFuture<'static, Fetched>>,
+    turns: Turns,
+    /// Reads in flight, by class. They outlast a request, so that a slow drive or bucket holds up no other partition.
+    reads: [FuturesUnordered<BoxFuture<'static, Fetched>>; CLASSES.len()],
     /// A decaying maximum of the responses' sizes.
     recent_bytes: usize,
     /// The node's version of the policies when all slots were last compared, and when that was.
@@ -279,17 +286,19 @@ impl Session {
 
     fn note_applied(&mut self, replication: &Replication, &Applied { slot, position, has_offsets }: &Applied) {
         let Some(member) = self.members.get_mut(&slot) else { return };
-        let Phase::Report { verifies, cursor } = member.phase else { return };
+        let Phase::Report { verifies, cursor, version } = member.phase else { return };
         let (offered, offered_at) = member.offered;
         member.position = position.into();
         member.is_verified = verifies;
         if has_offsets {
             member.commits = offered.commits;
             member.cursor = cursor;
+            member.version = version;
         }
         if verifies {
             let progress = Progress { end: member.position.end, commits: member.commits };
-            member.term.set_progress(self.replica, progress, (progress.end >= offered.end).then_some(offered_at));
+            let caught_up_at = (progress.end >= offered.end).then_some(offered_at);
+            member.term.set_progress(self.replica, progress, member.version, caught_up_at);
         } else {
             member.term.forget_progress(self.replica);
         }
@@ -302,7 +311,7 @@ impl Session {
             drive.note_consumption(log);
         }
         member.phase = Phase::Turn;
-        self.turns[member.source() as usize].push_back(slot);
+        self.turns.push(member.class(self.replica), slot);
     }
 
     fn add(&mut self, replication: &Replication, added: Added) -> std::result::Result<(), Refusal> {
@@ -333,13 +342,15 @@ impl Session {
             start: log.earliest(),
             watermark: None,
             policy: None,
+            version: None,
+            confirmed: None,
             offered: (Progress::default(), clock::now()),
             tombstones: None,
             watch: log.watch(),
             waker: Arc::new(SlotWaker(added.slot, self.changes.clone())).into(),
             term,
         };
-        self.turns[member.source() as usize].push_back(added.slot);
+        self.turns.push(member.class(self.replica), added.slot);
         self.members.insert(added.slot, member);
         Ok(())
     }
@@ -363,50 +374,58 @@ impl Session {
         for slot in self.changes.take(context.waker()) {
             if let Some(member) = self.members.get_mut(&slot).filter(|member| member.phase == Phase::Change) {
                 member.phase = Phase::Turn;
-                self.turns[member.source() as usize].push_back(slot);
+                self.turns.push(member.class(self.replica), slot);
             }
         }
         // A read wakes whichever requests are waiting when it completes.
         let waker = Waker::from(self.changes.clone());
         let context = &mut Context::from_waker(&waker);
-        self.collect_reads(response, context);
-        let now = clock::now();
-        for source in [Source::Bucket, Source::Disk] {
-            let turns = self.turns[source as usize].len().max(1);
-            let share = (response.max_bytes / turns).max(SHARE_BYTES_MIN.min(response.max_bytes / 4)).max(1);
-            // Start a turn only if a whole share fits. Otherwise the same partitions would get the short turn every time.
-            while share <= response.max_bytes.saturating_sub(response.bytes.len())
-                && self.reading_bytes[source as usize] / READ_AHEAD_RESPONSES < response.max_bytes
-                && let Some(slot) = self.turns[source as usize].pop_front()
-            {
-                let Some(read) = self.take_turn(replication, slot, share, now, response) else { continue };
-                let mut read = read.run().map(move |result| Fetched { slot, source, share, result }).boxed();
-                // Recent records are in memory.
-                if let Poll::Ready(fetched) = read.poll_unpin(context) {
-                    self.send(fetched, response);
-                } else {
-                    self.reading_bytes[source as usize] += share;
-                    self.reads.push(read);
-                }
-            }
+        for class in self.turns.order() {
+            self.serve_class(class, replication, response, context);
         }
-        self.collect_reads(response, context);
-        let Response { updates, watermarks, refusals, .. } = &response.fields;
-        if updates.is_empty() && watermarks.is_empty() && refusals.is_empty() {
+        let Response { updates, watermarks, refusals, confirmed, .. } = &response.fields;
+        if updates.is_empty() && watermarks.is_empty() && refusals.is_empty() && confirmed.is_empty() {
             return Poll::Pending;
         }
         self.recent_bytes = response.bytes.len().max(self.recent_bytes / 4 * 3);
-        if !self.turns[Source::Disk as usize].is_empty() {
+        if self.turns.has_local() {
             waker.wake();
         }
         Poll::Ready(())
     }
 
-    fn collect_reads(&mut self, response: &mut Outgoing, context: &mut Context<'_>) {
-        while response.bytes.len() < response.max_bytes
-            && let Poll::Ready(Some(fetched)) = self.reads.poll_next_unpin(context)
+    fn serve_class(
+        &mut self,
+        class: Class,
+        replication: &Replication,
+        response: &mut Outgoing,
+        context: &mut Context<'_>,
+    ) {
+        let share = self.turns.begin(class, response.free_bytes(), response.max_bytes);
+        self.collect_reads(class, response, context);
+        let now = clock::now();
+        // Start a turn only if a whole share fits. Otherwise the same partitions would get the short turn every time.
+        while share <= response.free_bytes()
+            && let Some(slot) = self.turns.next(class, response.max_bytes)
         {
-            self.reading_bytes[fetched.source as usize] -= fetched.share;
+            let Some(read) = self.take_turn(replication, slot, share, now, response) else { continue };
+            let mut read = read.run().map(move |result| Fetched { slot, share, result }).boxed();
+            // Recent records are in memory.
+            if let Poll::Ready(fetched) = read.poll_unpin(context) {
+                self.send(fetched, response);
+            } else {
+                self.turns.begin_read(class, share);
+                self.reads[class as usize].push(read);
+            }
+        }
+        self.collect_reads(class, response, context);
+    }
+
+    fn collect_reads(&mut self, class: Class, response: &mut Outgoing, context: &mut Context<'_>) {
+        while response.free_bytes() > 0
+            && let Poll::Ready(Some(fetched)) = self.reads[class as usize].poll_next_unpin(context)
+        {
+            self.turns.end_read(class, fetched.share);
             self.send(fetched, response);
         }
     }
@@ -433,6 +452,10 @@ impl Session {
             response.fields.refusals.push((slot, Refusal::NotLeader));
             return None;
         };
+        if self.is_extended && offer.confirmed > member.confirmed {
+            member.confirmed = offer.confirmed;
+            response.fields.confirmed.extend(offer.confirmed.map(|version| (slot, version)));
+        }
         let watermark = if self.is_extended { Some(offer.watermark) } else { log.high_watermark() };
         let has_moved = std::mem::replace(&mut member.watermark, watermark) != watermark;
         if !member.needs_update(&offer) {
@@ -463,10 +486,13 @@ impl Session {
         let refusal = match result {
             // What was read may be from a later leader's epoch.
             _ if member.term.has_ended() => Refusal::NotLeader,
+            Err(NodeError::Refused(Reason::NotLeader, _)) => Refusal::NotLeader,
             Err(error) => Refusal::Failed { is_retryable: is_retryable(&error), cause: error.to_string() },
             Ok(Contents { records, leader, offsets, cursor }) => {
                 let log = &member.term.log;
-                member.phase = Phase::Report { verifies: records.matched().is_some(), cursor };
+                let sent = offsets.as_ref().and_then(versions::history_in).and_then(|history| history.latest());
+                let version = sent.or(member.version);
+                member.phase = Phase::Report { verifies: records.matched().is_some(), cursor, version };
                 member.tombstones = (records.end().0 < leader.tombstone_floor).then(|| log.hold_tombstones());
                 let start = response.bytes.len();
                 records.encode(&mut response.bytes);

@@ -1,11 +1,13 @@
 //! What an operator sees of replication.
 
 use super::Replication;
+use super::partition::Partition;
 use crate::node::clock;
-use crate::node::problem::{Problem, Problems, listed};
+use crate::node::problem::{Problem, Problems, listed, name};
 use crate::sync::lock;
 use crate::topic_text::show;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::{Log, outlined};
 
@@ -73,8 +75,11 @@ pub struct ReplicationStatus {
     pub leader: Option<u64>,
     /// On a leader: its replicas.
     pub replicas: Vec<ReplicaStatus>,
-    /// Whether it is being copied again, and cannot lead until that is done.
+    /// Whether it is not whole, and cannot lead until it has been copied again.
     pub recopying: bool,
+    /// Whether a repair has dropped records of it. It cannot lead, and is copied again as a replica.
+    #[serde(default)]
+    pub damaged: bool,
     /// Whether this copy or one of its replicas refuses to follow the leader.
     pub in_conflict: bool,
     /// Whether replication has been held up for ten seconds.
@@ -96,6 +101,7 @@ impl Replication {
             leader: None,
             replicas: Vec::new(),
             recopying: log.provenance().recopy_end.is_some(),
+            damaged: log.provenance().is_damaged(),
             in_conflict: false,
             stalled: false,
             cause: None,
@@ -130,8 +136,7 @@ impl Replication {
     /// Does not block.
     pub(in crate::node) fn problems(&self) -> Vec<Problem> {
         let now = clock::now();
-        let partitions =
-            Vec::from_iter(lock(&self.partitions).values().filter(|partition| partition.log.is_open()).cloned());
+        let partitions = self.open_partitions();
         let all = partitions.iter().filter_map(|partition| self.status(&partition.log, now));
         let mut troubled = Vec::from_iter(all.filter(|status| status.in_conflict || status.stalled));
         outlined::sort_by(&mut troubled, |one, other| {
@@ -148,8 +153,23 @@ impl Replication {
         let mut problems = Problems::default();
         problems.add("replica_conflict", describe(true, "is in conflict"));
         problems.add("replication_stalled", describe(false, "is stalled"));
+        problems.add("copy_damaged", names_of(&partitions, |own| own.log.provenance().is_damaged()).map(|names| {
+            format!("A repair has dropped records of {names}, which can neither lead nor count until copied again. Elect another replica of the in-sync set. If none is left, run `strandline replication accept-loss`.")
+        }));
+        let min = self.copies_min.get().copied().unwrap_or(2);
+        let is_short = |own: &Partition| own.state().term.as_ref().is_some_and(|term| term.copies() < min);
+        let effect = if self.copies_min() > 1 { "Writes are refused" } else { "New records exist only on this node" };
+        problems.add("too_few_copies", names_of(&partitions, is_short).map(|names| {
+            format!("Fewer than {min} copies of {names} are in sync. {effect} until a replica is added to the in-sync set. See `strandline replication list`.")
+        }));
         problems.0
     }
+}
+
+fn names_of(partitions: &[Arc<Partition>], applies: impl Fn(&Partition) -> bool) -> Option<String> {
+    let mut logs = Vec::from_iter(partitions.iter().filter(|own| applies(own)).map(|own| own.log.id()));
+    outlined::sort(&mut logs);
+    listed(logs.into_iter().map(name))
 }
 
 impl ReplicationStatus {

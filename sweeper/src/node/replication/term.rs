@@ -2,6 +2,7 @@
 
 use super::ledger::Ledger;
 use super::resolver::Signal;
+use super::rules::history::{History, Version};
 use super::rules::writes::{Link, Stage};
 use super::status::ReplicaStatus;
 use crate::defect::Defect;
@@ -42,11 +43,13 @@ pub(super) struct Wanted {
     pub readable: Offset,
     /// The sequence numbers of the links that have to be settled.
     pub links: Range<u64>,
+    /// The call fails if fewer copies than this are in sync by then.
+    pub copies: usize,
 }
 
 impl Wanted {
     pub fn records(end: Offset) -> Wanted {
-        Wanted { progress: Progress { end, commits: None }, readable: end, links: 0..0 }
+        Wanted { progress: Progress { end, commits: None }, readable: end, ..Wanted::default() }
     }
 }
 
@@ -56,6 +59,8 @@ struct Replica {
     is_in_sync: bool,
     /// `None` until its records were compared with the leader's.
     progress: Option<Progress>,
+    /// The version of the consumer offsets that it has reported with that.
+    version: Option<Version>,
     /// Its last reported end, which outlasts its session.
     last_end: Option<Offset>,
     /// When it last had all that the leader had, if it is known to be behind.
@@ -74,6 +79,9 @@ struct State {
     has_ended: bool,
     replicas: Vec<Replica>,
     ledger: Ledger,
+    /// The history of the consumer offsets as last submitted, and their latest version that the in-sync set has had.
+    history: History,
+    confirmed: Option<Version>,
     /// From the ledger: the limit of the high watermark, and the sequence numbers of the unsettled links.
     readable_end: Offset,
     unsettled: Vec<u64>,
@@ -89,6 +97,11 @@ impl State {
             self.replicas.insert(index, Replica { node, ..Replica::default() });
         }
         &mut self.replicas[index]
+    }
+
+    /// The leader's copy and those of its in-sync set.
+    fn copies(&self) -> usize {
+        1 + self.replicas.iter().filter(|replica| replica.is_in_sync).count()
     }
 
     fn has(&self, wanted: &Wanted) -> bool {
@@ -108,6 +121,8 @@ pub(super) struct Offer {
     pub is_in_sync: bool,
     /// Whether the replica's progress is known.
     pub is_known: bool,
+    /// The latest acknowledged version of the consumer offsets that the replica has.
+    pub confirmed: Option<Version>,
 }
 
 pub(in crate::node) struct Term {
@@ -115,6 +130,8 @@ pub(in crate::node) struct Term {
     pub(super) epoch: u64,
     /// The log's end when the term began.
     inherited: Offset,
+    /// Names the term in the history of the consumer offsets.
+    id: u32,
     resolver: Arc<Signal>,
     state: Mutex<State>,
     pub(super) consumption: Mutex<Consumption>,
@@ -129,10 +146,11 @@ pub(super) struct Consumption {
 }
 
 impl Term {
-    pub(super) fn new(log: Log, epoch: u64, ledger: Ledger, resolver: Arc<Signal>) -> Term {
+    pub(super) fn new(log: Log, epoch: u64, ledger: Ledger, history: History, resolver: Arc<Signal>) -> Term {
         assert_eq!(log.leader_epoch(), epoch, "the epoch of {} is durable before its term", log.id());
-        let state = Mutex::new(State { ledger, ..State::default() });
-        Term { inherited: log.latest(), log, epoch, resolver, state, consumption: Mutex::default() }
+        let state = Mutex::new(State { ledger, history, ..State::default() });
+        let id = crate::passes::tiering::random() as u32;
+        Term { inherited: log.latest(), id, log, epoch, resolver, state, consumption: Mutex::default() }
     }
 
     /// What the leader itself has.
@@ -152,7 +170,7 @@ impl Term {
             self.log.note_commit();
         }
         let progress = self.current();
-        Wanted { progress, readable: progress.end, links: 0..lock(&self.state).ledger.next_sequence() }
+        Wanted { progress, readable: progress.end, links: 0..lock(&self.state).ledger.next_sequence(), copies: 0 }
     }
 
     /// What it takes for all records of earlier leaders to be readable. `None` if they are.
@@ -168,9 +186,42 @@ impl Term {
         let mut state = lock(&self.state);
         let progress = Progress { end: end.min(state.ledger.linked_end()), commits: Some(self.log.commit_count()) };
         let watermark = self.log.high_watermark().unwrap_or(end.min(state.readable_end));
-        let replica = state.replica(node);
-        let offer = Offer { progress, watermark, is_in_sync: replica.is_in_sync, is_known: replica.progress.is_some() };
+        let Replica { is_in_sync, progress: reported, version, .. } = *state.replica(node);
+        let version = reported.and(version);
+        let confirmed = if state.copies() == 1 { version } else { version.min(state.confirmed) };
+        let offer = Offer { progress, watermark, is_in_sync, is_known: reported.is_some(), confirmed };
         (!state.has_ended).then_some(offer)
+    }
+
+    pub(super) fn advance_history(&self) -> History {
+        let mut state = lock(&self.state);
+        state.history.advance(self.id);
+        state.history.clone()
+    }
+
+    pub(super) fn confirmed(&self) -> Option<Version> {
+        lock(&self.state).confirmed
+    }
+
+    pub(super) fn copies(&self) -> usize {
+        lock(&self.state).copies()
+    }
+
+    pub(super) fn check_copies(&self, min: usize) -> Result<()> {
+        if min <= 1 || self.copies() >= min {
+            return Ok(());
+        }
+        Err(Reason::TooFewCopies.because(format!(
+            "log {} has fewer than {min} copies in sync, which copies_min requires: add a replica to its in-sync set",
+            self.log.id()
+        )))
+    }
+
+    /// Whether a replica is in the in-sync set, and whether it has reported since it joined that or its session.
+    pub(super) fn standing(&self, node: u64) -> (bool, bool) {
+        let mut state = lock(&self.state);
+        let replica = state.replica(node);
+        (replica.is_in_sync, replica.progress.is_some())
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -201,10 +252,17 @@ impl Term {
     }
 
     /// Takes a replica's report. `caught_up_at` is when the leader had no more than that, if it is known.
-    pub(super) fn set_progress(&self, node: u64, progress: Progress, caught_up_at: Option<Instant>) {
+    pub(super) fn set_progress(
+        &self,
+        node: u64,
+        progress: Progress,
+        version: Option<Version>,
+        caught_up_at: Option<Instant>,
+    ) {
         let mut state = lock(&self.state);
         let replica = state.replica(node);
         replica.progress = Some(progress);
+        replica.version = version;
         replica.last_end = Some(progress.end);
         replica.conflict_at = None;
         replica.behind_since =
@@ -249,7 +307,7 @@ impl Term {
 
     /// Raises the high watermark, and then wakes the calls that are confirmed, or all if the term has ended.
     fn advance(&self, mut state: MutexGuard<'_, State>) {
-        let State { replicas, ledger, readable_end, unsettled, has_ended, .. } = &mut *state;
+        let State { replicas, ledger, readable_end, unsettled, has_ended, confirmed, .. } = &mut *state;
         let has_news = ledger.note_replicated(|entry| {
             let is_pending = entry.share.stage == Stage::Pending;
             let wanted = Progress {
@@ -263,6 +321,11 @@ impl Term {
         unsettled.clear();
         unsettled.extend(ledger.unsettled().map(|link| link.sequence));
         let in_sync = replicas.iter().filter(|replica| replica.is_in_sync);
+        let version = in_sync.clone().map(|replica| replica.progress.and(replica.version)).min().flatten();
+        let has_confirmed = version > *confirmed && !*has_ended;
+        if has_confirmed {
+            *confirmed = version;
+        }
         let end = in_sync.map(|replica| replica.progress.map(|progress| progress.end)).min().flatten();
         // Under the lock, since an ended term must not move it, and a woken waiter expects its records to be readable.
         let has_moved = end.is_some_and(|end| !*has_ended && self.log.raise_high_watermark(end.min(*readable_end)));
@@ -273,7 +336,7 @@ impl Term {
         for (.., waker) in served {
             waker.wake();
         }
-        if has_moved {
+        if has_moved || has_confirmed {
             self.log.wake_watchers();
         }
         if has_news {
@@ -369,6 +432,10 @@ impl Future for Confirming<'_> {
             ));
         }
         if state.has(&self.wanted) {
+            if state.copies() < self.wanted.copies {
+                let why = format!("the in-sync set of log {} has fallen below copies_min", term.log.id());
+                return Poll::Ready(Err(Reason::Unconfirmed.because(why)));
+            }
             return Poll::Ready(Ok(()));
         }
         state.last_waiter_id += 1;

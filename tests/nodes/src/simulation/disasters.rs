@@ -117,16 +117,21 @@ impl Cluster {
         let (partition, _) = self.choose(&[Topic::Events, Topic::Jobs], random)?;
         let hits_offsets = !random.one_in(3);
         let is_recopied = self.is_replicated() && !hits_offsets;
-        if is_recopied {
+        // From format 6 on, a damaged replica is copied again by itself, even within the in-sync set.
+        let needs_reset = is_recopied && self.snapshot().format < 6;
+        if is_recopied && !needs_reset {
+            self.move_leaders(self.snapshot().partitions.into_keys(), (node + 1) % self.configuration.nodes);
+            self.settle();
+        } else if self.is_replicated() {
             self.withdraw(node);
         }
         let mut details = Random::new(random.bits());
         let damaged = self.run(node, move |own| own.corrupt_and_repair(partition, hits_offsets, &mut details))?;
-        if is_recopied {
+        if needs_reset {
             self.reset_replica(node, partition);
         } else if hits_offsets {
             self.oracle().lose_commits();
-        } else {
+        } else if !is_recopied {
             self.oracle().of(partition).known.retain(|offset, _| !damaged.contains(offset));
             self.oracle().was_damaged = true;
         }

@@ -63,7 +63,7 @@ impl Drive {
         self.exclusive().settle(&offsets)?;
         self.exclusive().load_offsets()?;
         let queues = self.queues()?;
-        let add_hold = async |log: &Log| self.change_groups(log, vec![hold()], &|| Ok(())).await;
+        let add_hold = async |log: &Log| self.change_groups(log, vec![hold()]).await;
         for some in queues.chunks(self.requests_at_once()) {
             block_on(try_join_all(some.iter().map(add_hold)))?;
         }

@@ -44,6 +44,9 @@ pub(in crate::node) enum Author {
     Copy,
 }
 
+/// Runs as a change is submitted, in the order of the log. It can refuse the change, or add rows to its batch.
+pub(in crate::node) type OnSubmit<'a> = &'a (dyn Fn() -> Result<Vec<Row>> + Sync);
+
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     state: Mutex<State>,
@@ -261,12 +264,14 @@ impl Drive {
         group: &'a str,
         changes: &'a [(Log, Option<Committed>)],
         author: Author,
+        on_submit: OnSubmit<'a>,
     ) -> BoxFuture<'a, Result<()>> {
         boxed_send(async move {
             let mut result = None;
             if changes.iter().all(|(log, _)| log.is_available()) {
                 let mut attempt = Attempt { drive: self, group, changes, is_stored: None };
-                result = self.store.unless_offline(boxed_send(self.append_commit(group, changes, author))).await;
+                let append = boxed_send(self.append_commit(group, changes, author, on_submit));
+                result = self.store.unless_offline(append).await;
                 attempt.is_stored = result.as_ref().and_then(is_stored);
             }
             let is_unchanged = || changes.iter().all(|(log, new)| self.is_committed(group, log, new.as_ref()));
@@ -325,32 +330,40 @@ impl Drive {
         self.offsets_table().map_or(Ok(()), |table| check_final(&table.log))
     }
 
-    async fn append_commit(&self, group: &str, changes: &[(Log, Option<Committed>)], author: Author) -> Result<()> {
+    async fn append_commit(
+        &self,
+        group: &str,
+        changes: &[(Log, Option<Committed>)],
+        author: Author,
+        on_submit: OnSubmit<'_>,
+    ) -> Result<()> {
         let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change, author)));
-        let check = || match author {
-            Author::Consumer => Ok(changes.iter().try_for_each(|(log, _)| log.check_leader())?),
-            Author::Copy => Ok(()),
+        let checked = || {
+            if author == Author::Consumer {
+                changes.iter().try_for_each(|(log, _)| log.check_leader())?;
+            }
+            on_submit()
         };
-        self.append_offset_rows(&rows, changes, &check).await
+        self.append_offset_rows(&rows, changes, &checked).await
     }
 
-    /// Appends the rows of these partitions as one batch, if `check` passes.
+    /// Appends the rows of these partitions as one batch.
     async fn append_offset_rows(
         &self,
         rows: &[Row],
         changes: &[(Log, Option<Committed>)],
-        check: &(dyn Fn() -> Result<()> + Sync),
+        on_submit: OnSubmit<'_>,
     ) -> Result<()> {
         loop {
             // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {
                 let mut state = lock(&self.state.offsets.state);
-                check()?;
+                let added = on_submit()?;
                 match self.admit(&mut state, changes)? {
                     Some(table) => {
                         // A commit is one batch, whatever the limits for producers are.
                         let log = table.log.for_stored_records();
-                        Some((log.capacity_released(), log.append(batch_of(&log, rows)?), table))
+                        Some((log.capacity_released(), log.append(batch_of(&log, rows.iter().chain(&added))?), table))
                     }
                     None => None,
                 }

@@ -1,7 +1,7 @@
 //! Lists the changes to one partition's consumer offsets for its replicas, and stores them there.
 
 use super::feed::GroupCursor;
-use super::{Author, Committed};
+use super::{Author, Committed, OnSubmit};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::node::rows::batch_ranges;
@@ -77,19 +77,23 @@ impl Drive {
         }
     }
 
-    /// Durably makes changes to one partition, whatever its role, as long as `check` passes. A failure or a crash keeps
-    /// a prefix of them.
-    pub(in crate::node) async fn change_groups(
+    /// Durably makes changes to one partition, whatever its role. A failure or a crash keeps a prefix of them.
+    pub(in crate::node) async fn change_groups(&self, log: &Log, changes: Vec<GroupChange>) -> Result<()> {
+        self.change_groups_with(log, changes, &|| Ok(Vec::new())).await
+    }
+
+    /// Like [`Drive::change_groups`], and calls `on_submit` for each batch.
+    pub(in crate::node) async fn change_groups_with(
         &self,
         log: &Log,
         changes: Vec<GroupChange>,
-        check: &(dyn Fn() -> Result<()> + Sync),
+        on_submit: OnSubmit<'_>,
     ) -> Result<()> {
         let row = |(group, row): GroupChange| self.offset_row(&group, &(log.clone(), row), Author::Copy);
         let rows = Vec::from_iter(changes.into_iter().map(row));
         let partition = [(log.clone(), None)];
         for range in batch_ranges(&rows) {
-            let append = boxed_send(self.append_offset_rows(&rows[range], &partition, check));
+            let append = boxed_send(self.append_offset_rows(&rows[range], &partition, on_submit));
             log.unless_offline(append).await.ok_or_else(|| self.offline())??;
         }
         Ok(())

@@ -42,6 +42,8 @@ pub enum Verdict {
     RecopyOutsideSet,
     /// As `Recopy`, once the in-sync set has confirmed what this copy knows to be acknowledged.
     RecopyLater,
+    /// A repair has dropped some of its records, and it is copied again.
+    Replace,
 }
 
 /// Copies that were replicated before they had an ID can get different ones, from leaders of different epochs.
@@ -57,6 +59,7 @@ pub fn verdict(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderStat
         Verdict::Apply => own.cut.is_none_or(|cut| cut >= acknowledged.end),
         Verdict::Discard => false,
         Verdict::Recopy => leader.is_some_and(|leader| leader.watermark >= acknowledged.end),
+        Verdict::Replace => leader.is_some_and(|leader| leader.end >= acknowledged.end),
         Verdict::Conflict | Verdict::RecopyOutsideSet | Verdict::RecopyLater => true,
     };
     assert!(keeps_them || acknowledged.is_empty(), "{verdict:?} would lose acknowledged records of {own:?}");
@@ -64,12 +67,14 @@ pub fn verdict(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderStat
 }
 
 fn decide(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -> Verdict {
-    let acknowledged = own.watermark.max(own.provenance.recopy_end.unwrap_or_default().0);
+    let is_damaged = own.provenance.is_damaged();
+    let acknowledged =
+        if is_damaged { own.watermark } else { own.watermark.max(own.provenance.recopy_end.unwrap_or_default().0) };
     // What either side has trimmed is no loss, and their epochs say nothing about it.
     if own.cut.is_some_and(|cut| cut.max(own.start).max(leader_start) < acknowledged) {
         return Verdict::Conflict;
     }
-    let Some(leader) = leader else { return Verdict::Apply };
+    let Some(leader) = leader else { return if is_damaged { Verdict::Conflict } else { Verdict::Apply } };
     if leader.end < acknowledged {
         return Verdict::Conflict;
     }
@@ -79,6 +84,9 @@ fn decide(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -
             return Verdict::Conflict;
         }
         return Verdict::Discard;
+    }
+    if is_damaged && own.cut.is_none() {
+        return Verdict::Replace;
     }
     if own.cut.is_some() || own.end <= leader_start {
         return Verdict::Apply;

@@ -1,6 +1,7 @@
 //! The decisions of replication, as pure functions.
 
 pub mod copy;
+pub mod history;
 #[cfg(test)]
 mod tests;
 pub mod writes;

@@ -1,11 +1,12 @@
 //! Examples of each decision.
 
 use super::copy::{LeaderState, ReplicaState, Verdict, verdict};
+use super::history::History;
 use super::writes::{Action, Gap, Link, Share, Stage, plan, rolled_back};
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
 use strandline::Offset;
-use strandline::format::provenance::{PartitionId, Provenance};
+use strandline::format::provenance::{PartitionId, Provenance, ProvenanceChange};
 
 fn id(number: u64, epoch: u64, is_original: bool) -> Option<PartitionId> {
     Some(PartitionId { number: NonZeroU64::new(number)?, epoch, is_original })
@@ -18,7 +19,11 @@ fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
     let leader = LeaderState { end: 30, watermark: 30, prior_epoch: 1, id: provenance.id, ..LeaderState::default() };
     let compacted = LeaderState { tombstone_floor: 20, ..leader };
     let recopying = Provenance { tombstone_floor: Offset(20), recopy_end: Some(Offset(25)), ..provenance };
+    let damaged = ReplicaState { provenance: provenance.changed(ProvenanceChange::Damaged, Offset(15)), ..own };
     for (own, start, leader, wanted) in [
+        (damaged, 0, leader, Verdict::Replace),
+        (damaged, 0, LeaderState { end: 9, ..leader }, Verdict::Conflict),
+        (damaged, 0, LeaderState { id: id(8, 2, true), ..leader }, Verdict::Conflict),
         (ReplicaState { cut: Some(10), ..own }, 0, leader, Verdict::Apply),
         (ReplicaState { cut: Some(9), ..own }, 0, leader, Verdict::Conflict),
         (ReplicaState { cut: Some(0), ..own }, 12, leader, Verdict::Apply),
@@ -36,6 +41,27 @@ fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
     ] {
         assert_eq!(verdict(&own, start, Some(&leader)), wanted, "{own:?} under {leader:?} from {start}");
     }
+}
+
+#[test]
+fn a_history_includes_the_versions_that_it_continues_and_no_others() {
+    let mut history = History::default();
+    let mut versions = Vec::new();
+    for term in 0..20 {
+        let mut fork = history.clone();
+        for _ in 0..2 {
+            history.advance(term);
+            versions.extend(history.latest());
+        }
+        for _ in 0..3 {
+            fork.advance(100 + term);
+        }
+        assert!(versions.iter().all(|version| history.includes(*version)));
+        assert!(versions.iter().rev().take(2).all(|version| !fork.includes(*version)));
+        assert!(!history.includes(fork.latest().expect("it has advanced")));
+    }
+    let stored = "[[30,14],[32,15],[34,16],[36,17],[38,18],[40,19]]";
+    assert_eq!(serde_json::to_string(&history).expect("plain data"), stored);
 }
 
 fn share(link: Link) -> Share {
