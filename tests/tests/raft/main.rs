@@ -1,4 +1,4 @@
-//! Integration tests of the log storage. Multi-node tests are in `examples/replicated_log/tests`.
+//! Integration tests of the log storage. Multi-node tests are in `engine/openraft/examples/replicated_log/tests`.
 
 mod crashes;
 mod drives;

@@ -1,0 +1,164 @@
+//! The command line of members and clients.
+
+use crate::client::Client;
+use crate::metadata::{Limits, TopicSpec};
+use crate::network::Address;
+use crate::protocol::{Commit, Partition};
+use crate::tls::{Tls, generate_certificates, parse_name};
+use crate::{demo, member};
+use anyhow::Result;
+use clap::{Args, Parser, Subcommand};
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// An example broker on several nodes. Without a command, it demonstrates a cluster of three processes.
+#[derive(Parser)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Create a directory with a new certificate authority, and a certificate for each member and client.
+    Certificates {
+        directory: PathBuf,
+        #[arg(required = true, value_parser = parse_name)]
+        names: Vec<String>,
+    },
+    /// Run a member.
+    Serve {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        options: member::Options,
+    },
+    /// Send a request to the cluster.
+    Client {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(subcommand)]
+        request: Request,
+    },
+}
+
+#[derive(Args)]
+struct Cluster {
+    /// The name in this member's or client's certificate.
+    #[arg(long, value_parser = parse_name)]
+    name: String,
+    /// The directory with ca.pem, NAME.pem and NAME.key.
+    #[arg(long, value_name = "DIRECTORY")]
+    certificates: PathBuf,
+    /// All members, separated by commas.
+    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME=HOST:PORT")]
+    members: Vec<Address>,
+}
+
+#[derive(Subcommand)]
+enum Request {
+    /// Create a topic or a queue.
+    Create {
+        topic: String,
+        #[command(flatten)]
+        spec: TopicSpec,
+    },
+    /// Replace all limits of a topic.
+    SetLimits {
+        topic: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// Delete a topic.
+    Delete { topic: String },
+    /// Append records, and print the offset of the first.
+    Produce {
+        #[command(flatten)]
+        target: Target,
+        #[arg(required = true)]
+        values: Vec<String>,
+    },
+    /// Print the offsets and values of a partition, up to its current end.
+    Read {
+        #[command(flatten)]
+        target: Target,
+        /// Start at this consumer group's offset, and commit what was printed.
+        #[arg(long)]
+        group: Option<String>,
+    },
+    /// Print the members, topics and placement groups as JSON.
+    Status,
+}
+
+#[derive(Args)]
+struct Target {
+    topic: String,
+    /// The partition number.
+    #[arg(long, default_value_t = 0)]
+    partition: u32,
+}
+
+/// Runs the command of this process's arguments.
+pub async fn run() -> Result<()> {
+    match Cli::parse().command {
+        None => demo::run().await,
+        Some(Command::Certificates { directory, names }) => generate_certificates(&directory, &names),
+        Some(Command::Serve { cluster, options }) => {
+            // openraft logs each failed heartbeat as an error. The pings report the same outage once.
+            let targets =
+                Targets::new().with_target("replicated_broker", Level::INFO).with_target("strandline", Level::WARN);
+            tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(targets).init();
+            let tls = Tls::load(&cluster.certificates, &cluster.name)?;
+            member::serve(cluster.name, cluster.members, tls, options).await
+        }
+        Some(Command::Client { cluster, request }) => {
+            let tls = Tls::load(&cluster.certificates, &cluster.name)?;
+            send(&mut Client::new(&cluster.members, &tls, PATIENCE), request).await
+        }
+    }
+}
+
+async fn send(client: &mut Client, request: Request) -> Result<()> {
+    let mut output = std::io::stdout();
+    match request {
+        Request::Create { topic, spec } => client.create_topic(&topic, spec).await?,
+        Request::SetLimits { topic, limits } => client.set_limits(&topic, limits).await?,
+        Request::Delete { topic } => client.delete_topic(&topic).await?,
+        Request::Produce { target, values } => {
+            let append =
+                (Partition(target.topic, target.partition), values.into_iter().map(String::into_bytes).collect());
+            writeln!(output, "{}", client.write(vec![append], None).await?[0])?;
+        }
+        Request::Read { target, group } => {
+            print_records(client, Partition(target.topic, target.partition), group).await?
+        }
+        Request::Status => writeln!(output, "{}", serde_json::to_string_pretty(&client.status().await?)?)?,
+    }
+    Ok(())
+}
+
+async fn print_records(client: &mut Client, partition: Partition, group: Option<String>) -> Result<()> {
+    let mut from = None;
+    let mut end = u64::MAX;
+    while from.is_none_or(|from| from < end) {
+        let records = client.read(&partition, group.as_deref(), from, usize::MAX).await?;
+        let Some((last, _)) = records.values.last() else { break };
+        for (offset, value) in &records.values {
+            writeln!(std::io::stdout(), "{offset} {}", String::from_utf8_lossy(value).escape_debug())?;
+        }
+        if let Some(group) = group.clone() {
+            let commit = Commit { group, partition: partition.clone(), expected: records.committed, next: last + 1 };
+            client.write(Vec::new(), Some(commit)).await?;
+        }
+        from = Some(last + 1);
+        end = end.min(records.end);
+    }
+    Ok(())
+}

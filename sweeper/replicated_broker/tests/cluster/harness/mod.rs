@@ -1,0 +1,6 @@
+//! Runs clusters of real processes under load and faults. The tests and the benchmark share it.
+
+pub mod cluster;
+pub mod faults;
+pub mod hosts;
+pub mod workload;

@@ -1,0 +1,189 @@
+//! Clusters of real processes. A seed chooses the faults, but not the timing.
+
+mod harness;
+
+use harness::cluster::{Cluster, NAMES, PROGRAM, WAIT_MAX};
+use harness::faults::{FAULTS, Fault, clear, inject};
+use harness::hosts;
+use harness::workload::{PLACEMENTS, Pace, Workload};
+use replicated_broker::{Client, Failure, Limits, Partition, Tls, TopicSpec, generate_certificates};
+use std::num::NonZeroU64;
+use std::process::Command;
+use std::time::Duration;
+use strandline_testkit::{Random, skipped};
+
+const PACE: Pace = Pace { batch: 10, pause: Duration::from_millis(20) };
+
+fn spec(placement: &str) -> TopicSpec {
+    TopicSpec { partitions: 1, placement: placement.to_owned(), groups: Vec::new(), limits: Limits::default() }
+}
+
+fn partition(topic: &str) -> Partition {
+    Partition(topic.to_owned(), 0)
+}
+
+async fn append(client: &mut Client, topic: &str, value: &str) -> Result<Vec<u64>, Failure> {
+    client.write(vec![(partition(topic), vec![value.into()])], None).await
+}
+
+async fn survive(mut cluster: Cluster, faults: &[(Fault, bool)]) {
+    let workload = Workload::start(&mut cluster, PACE).await;
+    let mut random = Random::new(faults.len() as u64);
+    for &(fault, hits_leader) in faults {
+        let mut leaders = Vec::new();
+        for placement in PLACEMENTS {
+            leaders.push(cluster.leader(placement).await);
+        }
+        let follower = (0..NAMES.len()).find(|index| !leaders.contains(index)).expect("there are fewer groups");
+        let index = if hits_leader { random.pick(&leaders) } else { follower };
+        let gap = inject(&mut cluster, &workload, fault, index, Duration::from_millis(random.below_u64(2_000))).await;
+        eprintln!("{fault:?} of member {}: writes paused for {gap:.1?}", NAMES[index]);
+    }
+    // The whole cluster loses power.
+    for index in 0..NAMES.len() {
+        cluster.kill(index);
+    }
+    for index in 0..NAMES.len() {
+        cluster.start(index);
+    }
+    workload.await_progress(&mut cluster).await;
+    assert!(workload.finish(&mut cluster).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queue_survives_kills_pauses_and_lost_or_restored_disks() {
+    let mut faults =
+        Vec::from_iter(FAULTS.into_iter().filter(|fault| *fault < Fault::Isolate).map(|fault| (fault, true)));
+    faults.extend([(Fault::Pause, false), (Fault::Restore, false)]);
+    survive(Cluster::on_loopback(3), &faults).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queue_survives_partitions_and_full_disks() {
+    if let Some(why) = hosts::obstacle() {
+        return skipped(why);
+    }
+    let arguments = ["--exact", "--nocapture", "a_queue_survives_partitions_and_full_disks"].map(str::to_owned);
+    let Some(place) = hosts::enter(&arguments) else { return };
+    let faults = [(Fault::FullDisk, false), (Fault::Isolate, true), (Fault::CutLink, true), (Fault::FullDisk, true)];
+    survive(Cluster::on_hosts(place), &faults).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_an_empty_disk_serves_nothing_and_one_copy_acknowledges_nothing() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("t", spec("p")).await.expect("created");
+    let jobs = (0..51).map(|number| format!("record {number}").into_bytes()).collect();
+    cluster.settle().await;
+    client.write(vec![(partition("t"), jobs)], None).await.expect("acknowledged");
+    let end = client.read(&partition("t"), None, None, 1).await.expect("read").end;
+    // Only the first member can form a cluster.
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    clear(&cluster.directory(0));
+    cluster.start(0);
+    cluster.start(1);
+    let mut impatient = cluster.client(None, Duration::from_secs(4));
+    assert!(matches!(impatient.read(&partition("t"), None, None, 1).await, Err(Failure::Unavailable(_))));
+    cluster.start(2);
+    let leader = cluster.leader("p").await;
+    let copy = cluster.client(Some(0), WAIT_MAX).read_copy(&partition("t"), None, None, 1_000).await.expect("read");
+    assert!(end >= 51 && copy.values.len() as u64 == end, "{} of {end} records", copy.values.len());
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.kill(index);
+    }
+    assert!(matches!(append(&mut impatient, "t", "alone").await, Err(Failure::Unavailable(_))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_away_gets_the_deletions_policies_and_new_topics() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    for topic in ["deleted", "recreated", "limited"] {
+        client.create_topic(topic, spec("p")).await.expect("created");
+        append(&mut client, topic, "old").await.expect("acknowledged");
+    }
+    let away = cluster.leader("p").await;
+    cluster.kill(away);
+    for topic in ["deleted", "recreated"] {
+        client.delete_topic(topic).await.expect("deleted");
+    }
+    client.create_topic("recreated", spec("p")).await.expect("created");
+    // There are so many changes that it needs a snapshot.
+    for bytes in (1..=150).rev() {
+        let limits = Limits { backlog_bytes: NonZeroU64::new(bytes), ..Limits::default() };
+        client.set_limits("limited", limits).await.expect("changed");
+    }
+    append(&mut client, "recreated", "new").await.expect("acknowledged");
+    cluster.start(away);
+    cluster.settle().await;
+    let mut own = cluster.client(Some(away), WAIT_MAX);
+    let copy = own.read_copy(&partition("recreated"), None, None, 10).await.expect("read");
+    assert!(!copy.values.is_empty() && copy.values.iter().all(|(_, value)| value[..] == *b"new"));
+    assert!(matches!(append(&mut client, "deleted", "v").await, Err(Failure::Refused(_))));
+    let is_removed = async |cluster: &Cluster| {
+        let mut entries = std::fs::read_dir(cluster.directory(away).join("data")).expect("listed").flatten();
+        !entries.any(|entry| entry.file_name().to_string_lossy().starts_with("deleted"))
+    };
+    cluster.until("the deleted topic is removed", is_removed).await;
+    let refused = append(&mut cluster.client(None, Duration::from_secs(2)), "limited", "v").await;
+    assert!(refused.is_err_and(|failure| failure.to_string().contains("backlog")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_requests_and_foreign_certificates_change_nothing() {
+    let mut cluster = Cluster::on_loopback(1);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("t", spec("p")).await.expect("created");
+    client.create_topic("other", spec("q")).await.expect("created");
+    let before = cluster.settle().await;
+    let both = ["t", "other"].map(|topic| (partition(topic), vec![b"v".to_vec()])).to_vec();
+    let results = [
+        client.create_topic("t", spec("q")).await,
+        client.create_topic("a.b", spec("p")).await,
+        client.create_topic("none", TopicSpec { partitions: 0, ..spec("p") }).await,
+        client.delete_topic(&"x".repeat(2 << 20)).await,
+        client.set_limits("missing", Limits::default()).await,
+        client.write(both, None).await.map(drop),
+        append(&mut client, "t", &"x".repeat(2 << 20)).await.map(drop),
+    ];
+    assert!(results.iter().all(|result| matches!(result, Err(Failure::Refused(_)))), "{results:?}");
+
+    // This client trusts the cluster, but the cluster does not trust it.
+    let foreign = cluster.place.path().join("foreign");
+    generate_certificates(&foreign, &["client".to_owned()]).expect("generated");
+    std::fs::copy(cluster.place.path().join("tls/ca.pem"), foreign.join("ca.pem")).expect("copied");
+    let address = cluster.members[0].parse().expect("valid");
+    let mut stranger = Client::new(&[address], &Tls::load(&foreign, "client").expect("loaded"), Duration::ZERO);
+    assert!(stranger.delete_topic("t").await.is_err());
+    // A server has to have the certificate of its name.
+    let misnamed = cluster.members[0].replace("a=", "b=");
+    let mut status = Command::new(PROGRAM);
+    status.args(["client", "--name", "client", "--certificates", "tls", "--members", &misnamed, "status"]);
+    let output = status.current_dir(cluster.place.path()).output().expect("it starts");
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("certificate"));
+    assert_eq!(cluster.settle().await.topics, before.topics);
+    assert_eq!(client.read(&partition("t"), None, None, 1).await.expect("read").end, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_certificate_does_not_make_a_member() {
+    let mut cluster = Cluster::on_loopback(3);
+    let before = cluster.settle().await;
+    cluster.kill(2);
+    clear(&cluster.directory(2));
+    let tls = cluster.place.path().join("tls");
+    for kind in ["pem", "key"] {
+        std::fs::copy(tls.join(format!("client.{kind}")), tls.join(format!("c.{kind}"))).expect("copied");
+    }
+    cluster.start(2);
+    let is_refused = async |cluster: &Cluster| {
+        std::fs::read_to_string(cluster.directory(2).with_extension("log"))
+            .expect("read")
+            .contains("is not that of the member")
+    };
+    cluster.until("it is refused", is_refused).await;
+    assert_eq!(cluster.client(Some(0), WAIT_MAX).status().await.expect("it responds").members, before.members);
+}
