@@ -24,7 +24,10 @@ EXEMPT = [
     ("embedding", "target_os", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
     ("queues", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
-    ("replication", "--example replicated_broker", "builds an example, which .ci/run runs"),
+    ("replicated-broker", "cargo run", "builds an example, which .ci/run runs"),
+    ("replicated-broker", "cargo install", "builds an example; its demo in .ci/run starts members with these flags"),
+    ("replicated-broker", "$client create", "needs that example's cluster; its tests send these requests from Rust"),
+    ("replication", "--example work_queue", "builds an example, which .ci/run runs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
 ]
 # Blocks of from-kafka.md that only `.ci/manual --full` runs, because Kafka and MirrorMaker are slow to start.
