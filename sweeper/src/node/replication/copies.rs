@@ -34,6 +34,10 @@ impl Replication {
         }
         let reset = async {
             partition.begin_change(&mut changing, self).await?;
+            // Durable before the records go, so that no restart lets the empty copy lead.
+            if log.provenance().recopy_end.is_none() {
+                log.change_provenance(ProvenanceChange::RecopyEnd(Some(Offset(0)))).await.map_err(engine_error)?;
+            }
             self.discard(&partition).await
         };
         unless_offline(log, pin!(reset)).await?;
@@ -51,10 +55,6 @@ impl Replication {
         let log = &partition.log;
         assert!(partition.state().term.is_none(), "the leader of {} keeps its records", log.id());
         partition.restart_catch_up();
-        // Durable before the records go, so that no restart lets the empty copy lead.
-        if log.provenance().recopy_end.is_none() {
-            log.change_provenance(ProvenanceChange::RecopyEnd(Some(Offset(0)))).await.map_err(engine_error)?;
-        }
         log.reset(Offset(0)).await?;
         let drive = self.drive_of(log.id())?;
         partition.state().confirmed = None;
@@ -63,7 +63,10 @@ impl Replication {
         drive.await_commits().await?;
         let groups = drive.changed_groups(log, None).await?.changes;
         drive.change_groups(log, groups.into_iter().map(|(group, _)| (group, None)).collect()).await?;
-        log.change_provenance(ProvenanceChange::Emptied).await.map_err(engine_error)
+        // A copy that is discarded without a mark had nothing acknowledged, and so lacks no more than before.
+        let is_marked = log.provenance().recopy_end.is_some();
+        let change = if is_marked { ProvenanceChange::Emptied } else { ProvenanceChange::Clear };
+        log.change_provenance(change).await.map_err(engine_error)
     }
 
     /// Lets a copy lead although it is not whole. Its new ID keeps the other copies from counting as equal to it.
