@@ -26,7 +26,8 @@ impl Client {
     }
 
     async fn call<T: DeserializeOwned>(&mut self, request: ClientRequest) -> Result<T, Failure> {
-        let request = Request::Client(request);
+        let names = self.connections.iter().map(|connection| connection.address.name.clone()).collect();
+        let request = Request::Client(names, request);
         let started = Instant::now();
         loop {
             let mut causes = Vec::new();

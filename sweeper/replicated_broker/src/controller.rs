@@ -4,7 +4,7 @@ use crate::member::Member;
 use crate::metadata::Metadata;
 use crate::placement::{LocalCopy, Placement, View};
 use crate::topics::Topics;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Controller {
             }
             last_cause = cause;
             if let Ok(changed) = tokio::time::timeout(INTERVAL, changes.changed()).await {
-                changed?;
+                changed.context("Raft has stopped")?;
             }
         }
     }

@@ -30,7 +30,7 @@ const STALL_TIME: Duration = Duration::from_secs(4);
 /// The flags of `serve`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The directory for its records and its Raft state. Restore or replace it only as a whole.
+    /// The directory for its records and its Raft state. A member that was restored, even in part, joins as a new node.
     #[arg(long)]
     directory: PathBuf,
     /// Listen here instead of on its address in --members.
@@ -70,14 +70,14 @@ pub async fn serve(name: String, mut members: Vec<Address>, tls: Tls, options: O
     let endpoint = options.listen.as_ref().unwrap_or(&own.endpoint);
     let listener = TcpListener::bind(endpoint).await.with_context(|| format!("cannot listen on {endpoint}"))?;
 
-    let mut builder = Strandline::builder(options.directory.join("data")).copies_min(copies_min).admin_socket();
+    let data = options.directory.join("data");
+    let mut builder = Strandline::builder(&data).copies_min(copies_min).admin_socket();
     if let Some(file) = &options.config {
         builder = builder.config_file(file);
     }
     let store = builder.open_async().await?;
-    let store_id = store.with(|store, _| store.id().0 as u64)?;
-    let others = Vec::from_iter(members.iter().map(|address| address.name.as_str()));
-    let identity = block_in_place(|| Identity::open(options.directory.join("raft"), store_id, &others))?;
+    let others = BTreeSet::from_iter(members.iter().map(|address| address.name.as_str()));
+    let identity = block_in_place(|| Identity::open(options.directory.join("raft"), data, &name, &others))?;
     let peers = Peers::start(name, identity, members, tls);
 
     let mut terminate = signal(SignalKind::terminate())?;
@@ -133,7 +133,7 @@ async fn run(
         result = work => return result,
         () = tick(&peers, ticked) => {}
         stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
-            stopped?.running_state.clone().context("Raft has stopped")?;
+            stopped.context("Raft has stopped")?.running_state.clone().context("Raft has stopped")?;
         }
         _ = rejected.wait_for(|rejected| *rejected == Some(node)) => {}
     }

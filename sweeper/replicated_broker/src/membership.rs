@@ -3,14 +3,12 @@
 use crate::member::Member;
 use crate::metadata::Command;
 use crate::network::CALL_TIMEOUT;
-use crate::peers::PING_INTERVAL;
+use crate::peers::{PING_INTERVAL, WARNING_INTERVAL};
 use crate::protocol::{Failure, PeerRequest, Request};
 use anyhow::Result;
 use openraft::{BasicNode, ChangeMembers};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
-
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+use std::time::Instant;
 
 /// Returns once this node is a voter, and has applied everything that was decided before its process started.
 pub async fn join(member: &Member) -> Result<()> {
@@ -28,6 +26,7 @@ pub async fn join(member: &Member) -> Result<()> {
         tokio::time::sleep(PING_INTERVAL).await;
     };
     member.consensus.metadata.clone().wait_for(|metadata| metadata.index >= index).await?;
+    member.peers.identity.join(member.metadata().cluster);
     Ok(())
 }
 

@@ -92,6 +92,8 @@ pub enum Change {
 pub struct Metadata {
     /// The index of the last entry that was applied.
     pub index: u64,
+    /// The ID of one of its first nodes.
+    pub cluster: u64,
     pub voters: BTreeMap<u64, String>,
     /// The nodes that were replaced. An old image of one must not come back.
     pub retired: BTreeSet<u64>,
@@ -138,6 +140,9 @@ impl Command {
 
 impl Metadata {
     pub fn set_voters(&mut self, voters: BTreeMap<u64, String>) {
+        if self.voters.is_empty() {
+            self.cluster = voters.keys().next().copied().unwrap_or_default();
+        }
         self.retired.extend(self.voters.keys().filter(|node| !voters.contains_key(node)));
         self.voters = voters;
     }

@@ -9,13 +9,15 @@ use crate::protocol::Pong;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline_embed::{Log, PartitionRole, ReplicaStatus, ReplicationStatus};
 
 /// A replica is taken back once it is at most this far behind in every partition.
 const JOIN_LAG_MS: u64 = 500;
 const JOIN_LAG_OFFSETS: u64 = 10_000;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader may be unhealthy. One that has just joined is, until its first step.
+const UNHEALTHY_MAX: Duration = Duration::from_secs(1);
 
 /// This member's copy of a partition. It has no status before its first role.
 pub struct LocalCopy {
@@ -38,6 +40,7 @@ pub struct Placement {
     version: u64,
     /// The nodes whose addition was proposed for that version of the assignment, and may yet be committed.
     proposed: BTreeSet<u64>,
+    unhealthy_since: Option<Instant>,
 }
 
 impl Placement {
@@ -45,9 +48,11 @@ impl Placement {
         let Assignment { version, leader, .. } = *view.assignment;
         if self.version != version {
             tracing::info!("placement group {} has {:?}", view.name, view.assignment);
-            *self = Placement { version, proposed: BTreeSet::new() };
+            *self = Placement { version, ..Placement::default() };
         }
-        let change = if leader == view.member.node { self.lead(&view).await? } else { view.follow().await? };
+        self.unhealthy_since = (!view.is_healthy(leader)).then(|| self.unhealthy_since.unwrap_or_else(Instant::now));
+        let is_ailing = self.unhealthy_since.is_some_and(|since| since.elapsed() >= UNHEALTHY_MAX);
+        let change = if leader == view.member.node { self.lead(&view).await? } else { view.follow(is_ailing).await? };
         if let Some(change) = change {
             // The next step proposes it again, if it is still needed.
             _ = view.member.propose(Command::Assign { placement: view.name.to_owned(), version, change }).await;
@@ -142,7 +147,7 @@ impl View<'_> {
         Ok(())
     }
 
-    async fn follow(&self) -> Result<Option<Change>> {
+    async fn follow(&self, is_leader_ailing: bool) -> Result<Option<Change>> {
         let Assignment { epoch, leader, ref in_sync, is_confirmed, .. } = *self.assignment;
         let node = self.member.node;
         let outdated = Vec::from_iter(self.copies.iter().filter(|copy| !copy.has_role(PartitionRole::Replica, epoch)));
@@ -161,12 +166,12 @@ impl View<'_> {
         if !self.is_whole() {
             return Ok(None);
         }
-        // The leader lacks acknowledged writes, as after its records alone were restored.
+        // The leader lacks acknowledged writes, as after its drive has lost them.
         if self.copies.iter().any(LocalCopy::is_in_conflict) {
             return Ok(Some(Change::Elect { leader: node, keeps_predecessor: false }));
         }
         // A member whose own disk is full still serves reads and commits, which is better than no leader.
-        if !self.alive.contains_key(&leader) || (!self.is_healthy(leader) && self.member.is_healthy()) {
+        if !self.alive.contains_key(&leader) || (is_leader_ailing && self.member.is_healthy()) {
             return Ok(Some(Change::Elect {
                 leader: node,
                 keeps_predecessor: in_sync.len() <= self.member.copies_min,

@@ -10,7 +10,8 @@ use strandline_embed::ErrorKind;
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    Client(ClientRequest),
+    /// With the names of the members that the client knows.
+    Client(Vec<String>, ClientRequest),
     Ping(Ping),
     /// Only the node with this ID responds. A member that has lost its disk must not act as the node that it was.
     Peer(u64, PeerRequest),
@@ -40,6 +41,7 @@ pub enum PeerRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ping {
     pub name: String,
+    pub cluster: Option<u64>,
     pub node: u64,
     pub process: u64,
     /// The counter on its disk when this process started, and now.
@@ -54,8 +56,17 @@ pub struct Pong {
     pub is_new: bool,
     /// It follows the metadata, and its disk takes appends.
     pub is_healthy: bool,
-    /// The sender's disk has gone back in time, or its node was replaced.
-    pub rejects_sender: bool,
+    pub verdict: Verdict,
+}
+
+/// What a member says about the disk of a ping's sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    Accepted,
+    /// The disk has gone back in time, or its node was replaced.
+    Rejected,
+    /// This member was away when the sender stopped.
+    Unknown,
 }
 
 /// A topic and a partition number.

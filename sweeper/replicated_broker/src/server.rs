@@ -3,7 +3,7 @@
 use crate::member::Member;
 use crate::network::{CALL_TIMEOUT, read_frame, write_frame};
 use crate::peers::Peers;
-use crate::protocol::{Failure, PeerRequest, Ping, Pong, Request, encode, reply};
+use crate::protocol::{Failure, PeerRequest, Ping, Pong, Request, Verdict, encode, reply};
 use crate::{api, fetch, membership, tls};
 use anyhow::Result;
 use std::sync::{Arc, OnceLock};
@@ -61,7 +61,13 @@ impl Server {
     async fn respond(&self, sender: Option<&str>, request: Request) -> Result<Vec<u8>, Failure> {
         let member = self.member.get().ok_or_else(|| Failure::unavailable("it is starting"));
         match (request, sender) {
-            (Request::Client(request), _) => api::respond(member?, request).await,
+            (Request::Client(names, request), _) => match names.iter().find(|name| !self.peers.is_member(name)) {
+                Some(name) => Err(Failure::Unavailable(format!("its cluster has no member {name:?}"))),
+                None => api::respond(member?, request).await,
+            },
+            (Request::Ping(ping), Some(_)) if self.peers.identity.is_of_other_cluster(&ping) => {
+                Err(Failure::Refused("its directory is of another cluster: empty the one that is wrong".to_owned()))
+            }
             (Request::Ping(ping), Some(sender)) if ping.name == sender => reply(self.pong(&ping).await),
             (Request::Peer(node, request), Some(sender)) => {
                 let member = member?;
@@ -76,15 +82,16 @@ impl Server {
 
     async fn pong(&self, ping: &Ping) -> Pong {
         let identity = &self.peers.identity;
-        let mut pong = Pong { node: identity.node(), is_new: false, is_healthy: false, rejects_sender: false };
+        let mut pong = Pong { node: identity.node(), is_new: false, is_healthy: false, verdict: Verdict::Accepted };
         if let Some(member) = self.member.get() {
             let metadata = member.metadata();
             pong.is_new = metadata.voters.is_empty() && membership::is_new(member).await;
             pong.is_healthy = member.is_healthy();
-            pong.rejects_sender = metadata.retired.contains(&ping.node);
+            if metadata.retired.contains(&ping.node) {
+                return Pong { verdict: Verdict::Rejected, ..pong };
+            }
         }
-        pong.rejects_sender = pong.rejects_sender || !identity.observe(ping);
-        pong
+        Pong { verdict: identity.observe(ping), ..pong }
     }
 }
 

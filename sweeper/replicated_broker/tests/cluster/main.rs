@@ -3,7 +3,7 @@
 mod harness;
 
 use harness::cluster::{Cluster, NAMES, PROGRAM, WAIT_MAX};
-use harness::faults::{FAULTS, Fault, clear, inject};
+use harness::faults::{FAULTS, Fault, clear, copy, inject};
 use harness::hosts;
 use harness::workload::{PLACEMENTS, Pace, Workload};
 use replicated_broker::{Client, Failure, Limits, Partition, Tls, TopicSpec, generate_certificates};
@@ -186,4 +186,71 @@ async fn a_client_certificate_does_not_make_a_member() {
     };
     cluster.until("it is refused", is_refused).await;
     assert_eq!(cluster.client(Some(0), WAIT_MAX).status().await.expect("it responds").members, before.members);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_member_does_not_lead_on_the_word_of_one_that_was_away() {
+    for part in ["", "data"] {
+        let mut cluster = Cluster::on_loopback(3);
+        let mut client = cluster.client(None, WAIT_MAX);
+        client.create_topic("t", spec("p")).await.expect("created");
+        append(&mut client, "t", "old").await.expect("acknowledged");
+        let leader = cluster.leader("p").await;
+        let [restored, away] = [1, 2].map(|step| (leader + step) % 3);
+        cluster.kill(away);
+        let counter = cluster.directory(restored).join("raft/identity");
+        for _ in 0..20 {
+            let before = std::fs::read(&counter).expect("read");
+            cluster.until("it counts", async |_| std::fs::read(&counter).expect("read") != before).await;
+        }
+        cluster.kill(restored);
+        let image = tempfile::tempdir().expect("a directory");
+        let directory = cluster.directory(restored).join(part);
+        copy(&directory, image.path());
+        cluster.start(restored);
+        let offset = append(&mut client, "t", "acknowledged").await.expect("acknowledged")[0];
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.kill(leader);
+        cluster.kill(restored);
+        clear(&directory);
+        copy(image.path(), &directory);
+        cluster.start(restored);
+        cluster.start(away);
+        let refused = append(&mut cluster.client(None, Duration::from_secs(6)), "t", "new").await;
+        assert!(matches!(refused, Err(Failure::Unavailable(_))), "{part:?}: {refused:?}");
+        cluster.start(leader);
+        cluster.settle().await;
+        let read = client.read(&partition("t"), None, Some(offset), 1).await.expect("read");
+        assert_eq!(read.values[0].1[..], *b"acknowledged");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_serves_only_its_own_member_and_cluster() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut other = Cluster::on_loopback(3);
+    for cluster in [&mut cluster, &mut other] {
+        cluster.settle().await;
+        let counter = cluster.directory(2).join("raft/identity");
+        for _ in 0..5 {
+            let before = std::fs::read(&counter).expect("read");
+            cluster.until("it counts", async |_| std::fs::read(&counter).expect("read") != before).await;
+        }
+        cluster.kill(2);
+    }
+    let before = cluster.client(Some(0), WAIT_MAX).status().await.expect("it responds").members;
+    for (name, members) in [("c", cluster.members[2].clone()), ("b", cluster.members.join(","))] {
+        let mut serve = Command::new(PROGRAM);
+        serve.args(["serve", "--name", name, "--directory", "c", "--members", &members, "--certificates", "tls"]);
+        serve.args(["--config", "settings.toml", "--listen", "127.0.0.1:0"]);
+        let output = serve.current_dir(cluster.place.path()).output().expect("it starts");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("that of member c"), "{output:?}");
+    }
+    clear(&cluster.directory(2));
+    copy(&other.directory(2), &cluster.directory(2));
+    cluster.start(2);
+    let log = cluster.directory(2).with_extension("log");
+    let is_refused = async |_: &Cluster| std::fs::read_to_string(&log).expect("read").contains("of another cluster");
+    cluster.until("it is refused", is_refused).await;
+    assert_eq!(cluster.client(Some(0), WAIT_MAX).status().await.expect("it responds").members, before);
 }

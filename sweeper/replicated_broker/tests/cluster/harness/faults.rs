@@ -42,7 +42,7 @@ pub fn clear(directory: &Path) {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to).status();
     assert!(copied.expect("it starts").success());
 }
@@ -125,6 +125,10 @@ async fn restore(cluster: &mut Cluster, workload: &Workload, index: usize, part:
     cluster.settle().await;
     workload.await_progress(cluster).await;
     cluster.kill(index);
+    // Records that go back without their counter leave it to replication to find the conflict.
+    if part.ends_with("data") {
+        std::fs::copy(part.join("identity"), image.path().join("identity")).expect("copied");
+    }
     clear(part);
     copy(image.path(), part);
 }
