@@ -42,8 +42,8 @@ fn assert_cannot_lead(pair: &Pair, node: usize) {
 fn a_repaired_replica_stops_counting_and_is_copied_again() {
     for (lost, is_running) in [(3, true), (3, false), (6, true), (6, false)] {
         let pair = repaired(1, lost, is_running);
-        assert_cannot_lead(&pair, 1);
         assert!(has_problem(&pair.nodes[1], "copy_damaged"));
+        assert_cannot_lead(&pair, 1);
         assign(1, 0, &pair.logs[0], &pair.logs[1]);
         // No append prompts it.
         until(|| exchange(&pair.nodes, 0, 1).is_empty() && values(&pair.logs[1][0]).len() == 7);
@@ -352,4 +352,22 @@ fn a_dropped_copy_stays_empty_until_it_is_a_replica_again() {
     assign(1, 0, &pair.logs[0], &pair.logs[1]);
     pair.converge(0);
     assert_eq!((pair.logs[1][0].offsets(), pair.committed(1)), (0..3, Some(2)));
+}
+
+#[test]
+fn a_copy_on_a_new_disk_leads_only_once_it_has_caught_up() {
+    let mut pair = Pair::new(1);
+    pair.fill(0, 5);
+    pair.nodes[1].clone().close().expect("closed");
+    std::fs::remove_dir_all(pair.hosts[1].path("a")).expect("removed");
+    pair.nodes[1] = pair.hosts[1].open(&["a"]);
+    pair.logs[1] = topic(&pair.nodes[1], 1);
+    assign(1, 0, &pair.logs[0], &pair.logs[1]);
+    while pair.logs[1][0].engine().latest().0 == 0 {
+        pair.copy_one();
+    }
+    assert_cannot_lead(&pair, 1);
+    pair.converge(0);
+    pair.logs[1][0].become_leader(2, &[]).expect("it is whole");
+    assert_eq!(pair.logs[1][0].append("next").expect("stored"), 5);
 }

@@ -315,6 +315,11 @@ impl Member {
         let own = log.provenance();
         if let Some(leader) = leader.filter(|_| records.matched().is_some()) {
             if let Some(id) = leader.id.filter(|id| own.id != Some(*id)) {
+                // A new copy, as on a replaced disk, is no more whole than one that was reset.
+                let is_new = own.id.is_none() && own.recopy_end.is_none() && log.earliest() == log.latest();
+                if is_new && records.end() < Offset(leader.watermark) {
+                    self.change(ProvenanceChange::RecopyEnd(Some(Offset(leader.watermark)))).await?;
+                }
                 self.change(ProvenanceChange::Id(id)).await?;
             }
             let floor = Offset(leader.tombstone_floor);
