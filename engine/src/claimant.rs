@@ -1,8 +1,8 @@
 //! Who may use the space below the hard threshold. Every admission and allocation of an append follows this table.
 //!
-//! Trims, deletions and changes of roles only edit the manifest, which is allocated in advance. Everything else that
-//! frees space writes consumer offsets or the records of atomic writes. Compaction, rewrites and a
-//! promotion's truncations have no limit either.
+//! Trims, deletions and changes of roles only edit the manifest, which is allocated in advance, and in which new logs
+//! leave room. Everything else that frees space writes consumer offsets or the records of atomic writes. Compaction,
+//! rewrites and a promotion's truncations have no limit either.
 
 use crate::id::Topic;
 

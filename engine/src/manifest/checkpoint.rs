@@ -24,6 +24,8 @@ pub(super) struct CheckpointWriter<D> {
     pub scheduler: Arc<Scheduler>,
     /// Set while edits wait for the checkpoint.
     pub is_urgent: Rc<Cell<bool>>,
+    /// The free space that a growth must leave.
+    pub free_min: u64,
 }
 
 impl<D: Disk> CheckpointWriter<D> {
@@ -31,6 +33,10 @@ impl<D: Disk> CheckpointWriter<D> {
     /// cannot be extended.
     pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
         let bytes = 2 * copies.region_bytes();
+        if self.disk.space().is_ok_and(|space| space.free < self.free_min.saturating_add(2 * bytes)) {
+            tracing::warn!("cannot grow the manifest: the disk is almost full");
+            return Ok(None);
+        }
         match repeat_after_failed_flush(watch, async || self.extend(copies, bytes).await).await {
             Ok(()) => Ok(Some(Copies::new(copies.files().clone(), bytes))),
             Err(error) if error.is_failed_flush() => Err(error),

@@ -14,8 +14,10 @@ use super::flush_watch::FlushWatch;
 use super::page::{self, Page};
 use super::published::{PublishedPolicies, Publisher};
 use super::state::State;
+use crate::claimant::Claimant;
 use crate::error::ManifestError;
 use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::manifest::{self as format};
 use crate::id::StoreId;
 use crate::policy::JOURNAL_LEVEL;
@@ -28,6 +30,8 @@ use std::sync::Arc;
 use strandline_disk::{Disk, DiskError, Position};
 
 const GROW_RETRY_NS: u64 = 1_000_000_000;
+/// New logs leave this part of a region free, for the roles and segments that the existing ones need to drain.
+const HEADROOM_DIVISOR: u64 = 16;
 
 /// The open manifest.
 pub struct Manifest<D> {
@@ -50,6 +54,8 @@ pub struct Manifest<D> {
     is_writing: bool,
     /// The boot time before which a failed growth is not retried.
     grow_from_ns: u64,
+    /// The free space that a growth must leave.
+    free_min: u64,
     in_commit: Vec<oneshot::Sender<EditResult>>,
 }
 
@@ -118,7 +124,13 @@ impl<D: Disk> Manifest<D> {
             checkpoint_waiters: Vec::new(),
             is_writing: false,
             grow_from_ns: 0,
+            free_min: 0,
         }
+    }
+
+    /// Keeps the manifest from growing into the last `bytes` of the disk.
+    pub fn leave_free(&mut self, bytes: u64) {
+        self.free_min = bytes;
     }
 
     /// Sets the scheduler that paces background checkpoints.
@@ -292,10 +304,14 @@ impl<D: Disk> Manifest<D> {
     fn reserve(&mut self, edits: &[Entry], grown: usize) -> Result<usize, ManifestError> {
         let more: usize = edits.iter().map(|edit| self.state.entry_growth(edit)).sum();
         let room = self.copies.region_bytes();
-        if more > 0 && page::bytes_at_most(self.reserved + more) > room {
+        let creates = edits.iter().any(
+            |edit| matches!(edit, Entry::Edit(Edit::LogCreated { log }) if Claimant::of(&log.topic) == Claimant::Producer),
+        );
+        let headroom = if creates { room / HEADROOM_DIVISOR } else { 0 };
+        if more > 0 && page::bytes_at_most(self.reserved + more) + headroom > room {
             // Recount, since deletions may have freed space.
             self.reserved = self.state.reserved_bytes() + grown;
-            let needed = page::bytes_at_most(self.reserved + more);
+            let needed = page::bytes_at_most(self.reserved + more) + headroom;
             if needed > room {
                 return Err(ManifestError::Full { needed, room });
             }
@@ -374,6 +390,7 @@ impl<D: Disk> Manifest<D> {
             disk: self.disk.clone(),
             scheduler: self.scheduler.clone(),
             is_urgent: blocks_edits.clone(),
+            free_min: self.free_min,
         };
         self.checkpoint = Some(Checkpoint {
             later: Vec::new(),

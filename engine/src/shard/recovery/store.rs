@@ -2,6 +2,7 @@
 
 use super::log::{Recovered, Recovery};
 use super::report::OpenReport;
+use crate::claimant::Claimant;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
@@ -126,6 +127,7 @@ async fn try_open_manifest<D: Disk>(
     common.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let common = Arc::new(common.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &common);
+    manifest.leave_free(Claimant::Producer.least_left(common.services.gauge.read().marks.hard));
 
     // Durable before any write, so that no two incarnations share a number.
     let gone = trash.gone.into_iter().chain(replaced_files(manifest.state())).map(|uid| Edit::Gone { uid });

@@ -331,3 +331,26 @@ fn a_queue_is_created_with_its_groups_and_bad_input_creates_nothing() {
         assert_eq!(node.unregister_consumer_group("slow", "v").expect_err("refused").kind(), ErrorKind::NotFound);
     }
 }
+
+#[test]
+fn new_topics_leave_room_for_promotions_and_workers() {
+    let Some(drive) = Mounted::in_memory(200) else { return };
+    let node = Strandline::builder(drive.root()).open().expect("opened");
+    let jobs = node.create_queue("jobs", 1, &Policy::default(), &["group"]).expect("created").remove(0);
+    let replicas = node.create_topic("copied", 50, &Policy::default()).expect("created");
+    replicas.iter().for_each(|log| log.become_replica(1, 1).expect("a replica"));
+    let record = vec![7; 256 << 10];
+    while jobs.append(&record).is_ok() {}
+    let mut number = 0;
+    for (name_bytes, partitions) in [(200, 500), (200, 20), (200, 1), (1, 1)] {
+        let create = |_| {
+            number += 1;
+            node.create_queue(&format!("{number:0name_bytes$}"), partitions, &Policy::default(), &["group"]).err()
+        };
+        assert_eq!((0..100).find_map(create).expect("refused").kind(), ErrorKind::Full);
+    }
+    node.become_leader_of(&Vec::from_iter(replicas.iter().map(|log| (log, 2, &[][..])))).expect("promoted");
+    let mut write = AtomicWrite::default();
+    write.append(&jobs, batch(&jobs, "again")).commit("group", &jobs, 2);
+    node.write(write).expect("it consumes more than it adds");
+}
