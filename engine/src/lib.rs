@@ -94,7 +94,9 @@ pub use store::{
 pub use store::{Tiers, check_master_keys, create_from_state};
 #[doc(hidden)]
 pub use strandline_disk::cooperate;
-pub use strandline_disk::host::Backend;
+#[doc(hidden)]
+pub use strandline_disk::host::since_thread_shortage;
+pub use strandline_disk::host::{Backend, set_io_threads_max};
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 #[doc(hidden)]
 pub use {claimant::Claimant, log::access::Reservation, role::StoredRole, shard::protocol::Room};

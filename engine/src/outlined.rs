@@ -5,7 +5,13 @@
 
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::cmp::Ordering;
+use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+use strandline_disk::host::note_thread_shortage;
+
+/// The pause between attempts to start a thread.
+pub(crate) const SPAWN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Boxes a future. The compiler copies an `async` body, with all that it awaits, into every codegen unit that polls or
 /// drops it. The futures that pass through this function share one unit.
@@ -22,7 +28,26 @@ pub fn boxed_send<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFutu
 
 /// Starts a named thread.
 pub fn spawn(name: &str, run: Box<dyn FnOnce() + Send>) -> std::io::Result<JoinHandle<()>> {
-    Builder::new().name(name.to_owned()).spawn(run)
+    Builder::new().name(name.to_owned()).spawn(run).inspect_err(|_| note_thread_shortage())
+}
+
+/// Starts a detached thread that passes `input` to `run`. Returns the input if no thread can be started.
+pub fn try_spawn<T: Send + 'static>(name: &str, input: T, run: impl FnOnce(T) + Send + 'static) -> Result<(), T> {
+    let slot = Arc::new(Mutex::new(Some(input)));
+    let take = |slot: &Mutex<Option<T>>| slot.lock().ok().and_then(|mut input| input.take()).expect("taken once");
+    let shared = slot.clone();
+    match spawn(name, Box::new(move || run(take(&shared)))) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(take(&slot)),
+    }
+}
+
+/// Starts a detached thread. At the limit on threads, it blocks until one can be started.
+pub fn spawn_when_possible(name: &str, mut run: Box<dyn FnOnce() + Send>) {
+    while let Err(returned) = try_spawn(name, run, |run| run()) {
+        run = returned;
+        std::thread::sleep(SPAWN_PAUSE);
+    }
 }
 
 /// Collects into a B-tree by insertion. Its `FromIterator` would compile a sort and a bulk load.

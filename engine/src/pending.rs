@@ -118,16 +118,26 @@ fn poll_until(poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>, deadline: Opti
 }
 
 /// Starts a blocking call on a thread of its own, and resolves to its result on any async runtime. The call runs to its
-/// end even if the future is dropped.
+/// end even if the future is dropped. At the process's limit on threads, this function blocks until one can be started.
 ///
 /// # Panics
-/// If the call panics or no thread can be started.
+/// If the call panics.
 pub fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
     let (sender, receiver) = futures_channel::oneshot::channel();
-    outlined::spawn("strandline-call", Box::new(move || drop(sender.send(call())))).expect("a thread starts");
+    outlined::spawn_when_possible("strandline-call", Box::new(move || drop(sender.send(call()))));
     async { receiver.await.expect("the call panicked") }
+}
+
+/// Like [`unblock`], but returns the call if no thread can be started.
+#[doc(hidden)]
+pub fn try_unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+    call: F,
+) -> Result<impl Future<Output = T> + Send + 'static, F> {
+    let (sender, receiver) = futures_channel::oneshot::channel();
+    outlined::try_spawn("strandline-call", call, move |call| drop(sender.send(call())))?;
+    Ok(async { receiver.await.expect("the call panicked") })
 }
 
 /// Creates a one-shot channel.

@@ -1,5 +1,6 @@
 //! Runs blocking calls on a bounded number of threads, which end when nothing is queued.
 
+use crate::outlined::{self, SPAWN_PAUSE};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -36,28 +37,48 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
         call: F,
     ) -> impl Future<Output = T> + Send + 'static + use<THREADS, IDLE_MS, T, F> {
         let (sender, receiver) = futures_channel::oneshot::channel();
-        submit(&self.0, Box::new(move || drop(sender.send(call()))), THREADS, Duration::from_millis(IDLE_MS));
+        let mut call: Call = Box::new(move || drop(sender.send(call())));
+        while let Err(returned) = submit(&self.0, call, THREADS, Duration::from_millis(IDLE_MS)) {
+            call = returned;
+            std::thread::sleep(SPAWN_PAUSE);
+        }
         async { receiver.await.expect("the call panicked") }
+    }
+
+    /// Like [`Pool::run`], but returns `None` if the pool has no thread and none can be started.
+    pub fn try_run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        call: F,
+    ) -> Option<impl Future<Output = T> + Send + 'static + use<THREADS, IDLE_MS, T, F>> {
+        let (sender, receiver) = futures_channel::oneshot::channel();
+        submit(&self.0, Box::new(move || drop(sender.send(call()))), THREADS, Duration::from_millis(IDLE_MS)).ok()?;
+        Some(async { receiver.await.expect("the call panicked") })
     }
 }
 
-fn submit(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Duration) {
+/// Returns the call if no thread would run it.
+fn submit(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Duration) -> Result<(), Call> {
     let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
-    state.queue.push_back(call);
     if state.threads < threads_max {
         let shared = shared.clone();
-        std::thread::spawn(move || {
+        let serve = move || {
             while let Some(call) = next(&shared, idle) {
                 // The caller learns of a panic from the dropped sender.
                 drop(catch_unwind(AssertUnwindSafe(call)));
             }
-        });
-        state.threads += 1;
+        };
+        match outlined::spawn("strandline-call", Box::new(serve)) {
+            Ok(_) => state.threads += 1,
+            Err(_) if state.threads == 0 => return Err(call),
+            Err(_) => {}
+        }
     }
+    state.queue.push_back(call);
     drop(state);
     if !idle.is_zero() {
         shared.queued.notify_one();
     }
+    Ok(())
 }
 
 /// Takes the next call. If none arrives within `idle`, it removes the thread from the count.

@@ -519,9 +519,8 @@ impl Store {
         if !is_on_shard_thread {
             return stop();
         }
-        std::thread::spawn(move || {
-            stop().inspect_err(|error| tracing::warn!(%error, "the store did not close cleanly"))
-        });
+        let close = move || _ = stop().inspect_err(|error| tracing::warn!(%error, "the store did not close cleanly"));
+        crate::outlined::spawn_when_possible("strandline-close", Box::new(close));
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The open store and its shutdown.
 
 use crate::calls::Calls;
-use strandline::outlined::boxed_send;
+use strandline::outlined::{boxed_send, spawn_when_possible};
 use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
@@ -70,7 +70,7 @@ impl Drop for State {
         let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Stopping the services waits for the shards, so it must not run on one.
         if let Some((_, services)) = open.take_if(|(_, services)| services.is_on_shard_thread()) {
-            std::thread::spawn(|| drop(services));
+            spawn_when_possible("strandline-close", Box::new(|| drop(services)));
         }
     }
 }
@@ -123,7 +123,7 @@ impl Strandline {
     pub fn close(self) -> Result<()> {
         let services = self.take()?;
         if services.is_on_shard_thread() {
-            std::thread::spawn(move || services.close(&self.0.calls));
+            spawn_when_possible("strandline-close", Box::new(move || _ = services.close(&self.0.calls)));
             return Ok(());
         }
         services.close(&self.0.calls)

@@ -35,6 +35,7 @@ mod reopen;
 mod space;
 mod sweeps;
 mod table;
+mod threads;
 mod time;
 mod triggers;
 mod unsupported;

@@ -5,7 +5,7 @@ use crate::disk::{OpenFile, Operation};
 /// Concurrent syncs of a shard: twice its write-back jobs, so that those leave workers for the syncs of commits.
 pub(crate) const SYNCS_MAX: u32 = 64;
 
-/// Workers for a shard's reads and writes. They start only on demand; this protects the process's limit on threads.
+/// Workers for a shard's reads and writes, as far as the process's budget allows.
 pub(crate) const TRANSFERS_MAX: u32 = 128;
 
 /// How a disk assigns operations to workers.

@@ -23,6 +23,7 @@ mod options;
 pub(crate) mod probe;
 mod root;
 mod setup_error;
+pub(crate) mod threads;
 
 pub use backend::{BACKEND_VARIABLE, Backend};
 pub use control_group::memory_limit;
@@ -37,6 +38,7 @@ pub use limits::open_files;
 pub use options::{DirectMode, DiskOptions};
 pub use root::{LOCK_NAME, RootLock};
 pub use setup_error::SetupError;
+pub use threads::{note_thread_shortage, set_io_threads_max, since_thread_shortage};
 
 pub(crate) use base::{Base, DRAIN_MAX_NS, Opened};
 pub(crate) use direct::PROBE_BYTES;

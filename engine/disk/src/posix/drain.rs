@@ -40,11 +40,7 @@ impl PosixState {
 
     /// Leaks the workers and a reference to everything that they use.
     fn leak(&mut self) {
-        self.transfers.leak();
-        if let Some(syncs) = &mut self.syncs {
-            syncs.leak();
-        }
-        self.others.leak();
+        std::mem::forget(self.pools.clone());
         std::mem::forget(self.completions.clone());
         std::mem::forget(self.descriptors.clone());
         self.base.leak();

@@ -14,6 +14,7 @@ mod call;
 mod completion_queue;
 mod drain;
 mod loan;
+mod pools;
 mod posix_disk;
 mod prepare;
 mod shared;

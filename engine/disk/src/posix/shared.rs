@@ -4,14 +4,14 @@
 
 use super::call::{Call, Reply, SharedFd};
 use super::completion_queue::{Completion, CompletionQueue};
+use super::pools::Pools;
 use super::prepare::{Prepared, prepare};
 use super::sleeps::Sleeps;
-use super::thread_pool::ThreadPool;
 use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, Operation, Success, Wait};
 use crate::error::{DiskError, OperationKind};
-use crate::host::lane::{SYNCS_MAX, TRANSFERS_MAX, Workers};
+use crate::host::lane::Workers;
 use crate::host::numbers::HandleTable;
 use crate::host::{Base, DiskCounters, DiskOptions, Opened, RootLock};
 use crate::host_clock::boot_ns;
@@ -23,12 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct PosixState {
-    /// The workers for reads and writes.
-    pub(super) transfers: ThreadPool,
-    /// The workers for syncs, on a shard's disk.
-    pub(super) syncs: Option<ThreadPool>,
-    /// The workers for all other calls.
-    pub(super) others: ThreadPool,
+    pub(super) pools: Arc<Pools>,
     pub(super) completions: Arc<CompletionQueue>,
     pub(super) sleeps: RefCell<Sleeps>,
     /// Reference-counted, so that a failed drain can leak it.
@@ -52,21 +47,13 @@ impl PosixState {
         let failed = |errno| DiskError::new(OperationKind::Setup, lock.path().to_string_lossy(), errno);
         let completions = Arc::new(CompletionQueue::new().map_err(failed)?);
         let sleeps = RefCell::new(Sleeps::new().map_err(failed)?);
-        let mut transfers = ThreadPool::start("strandline-io", options.transfer_threads, &completions)?;
-        let others = ThreadPool::start("strandline-fs", options.workers, &completions)?;
-        let mut syncs = None;
-        if workers == Workers::PerLane {
-            transfers = transfers.growing_to(TRANSFERS_MAX);
-            syncs = Some(ThreadPool::start("strandline-sync", 1, &completions)?.growing_to(SYNCS_MAX));
-        }
+        let pools = Pools::of(&lock, options, workers)?;
         let mut descriptors = HandleTable::new(0, u32::MAX);
         let insert = |root: OwnedFd| descriptors.insert(Arc::new(root));
         let counters = Arc::new(DiskCounters::default());
         let base = Base::new(pool, capabilities, counters, lock, options.clock.clone(), insert)?;
         Ok(PosixState {
-            transfers,
-            syncs,
-            others,
+            pools,
             completions,
             sleeps,
             descriptors: Rc::new(RefCell::new(descriptors)),
@@ -119,7 +106,9 @@ impl PosixState {
             });
             match prepared {
                 Some(Ok(Prepared::Call(call))) if call.is_transfer() => transfers.push((token, call)),
-                Some(Ok(Prepared::Call(call))) if call.is_sync() && self.syncs.is_some() => syncs.push((token, call)),
+                Some(Ok(Prepared::Call(call))) if call.is_sync() && self.pools.syncs.is_some() => {
+                    syncs.push((token, call))
+                }
                 Some(Ok(Prepared::Call(call))) => others.push((token, call)),
                 Some(Ok(Prepared::Sleep(ends_ns))) => self.sleeps.borrow_mut().add(token, ends_ns),
                 Some(Err(errno)) => self.completed.borrow_mut().push((token, Err(errno))),
@@ -127,9 +116,10 @@ impl PosixState {
             }
         }
         self.base.counters.add_submitted((transfers.len() + syncs.len() + others.len()) as u64);
-        let mut woken = self.transfers.submit(transfers) + self.others.submit(others);
-        if let Some(pool) = &self.syncs {
-            woken += pool.submit(syncs);
+        let mut woken = self.pools.transfers.submit(transfers, &self.completions);
+        woken += self.pools.others.submit(others, &self.completions);
+        if let Some(pool) = &self.pools.syncs {
+            woken += pool.submit(syncs, &self.completions);
         }
         self.base.counters.add_enters(woken);
     }

@@ -2,52 +2,78 @@
 //! of direct writes through it. So the excess waits here, where a write can overtake it.
 
 use crate::host::lane::{Lane, SYNCS_MAX, TRANSFERS_MAX};
+use crate::host::threads::{Budget, RingShare};
 use crate::slot::Token;
 use std::collections::VecDeque;
 
 /// Enough for each write-back job to reopen its file in the same turn.
 const LOOKUPS_MAX: u32 = 32;
 
-/// One queue per [`Lane`], in the order of its variants.
-pub(super) struct Admission([Queue; 3]);
+/// With fewer workers than this, the lanes shrink in proportion, so that they leave some for writes.
+const WORKERS_FOR_FULL_LANES: u32 = 128;
+
+pub(super) struct Admission {
+    /// One queue per [`Lane`], in the order of its variants.
+    queues: [Queue; 3],
+    share: RingShare,
+    workers: u32,
+}
 
 struct Queue {
-    limit: u32,
+    max: u32,
+    limit: usize,
     admitted: Vec<Token>,
     waiting: VecDeque<Token>,
 }
 
 impl Admission {
     pub(super) fn new(metadata_max: u32) -> Admission {
-        let queue = |limit| Queue { limit, admitted: Vec::with_capacity(limit as usize), waiting: VecDeque::new() };
-        Admission([SYNCS_MAX, metadata_max.max(1), LOOKUPS_MAX].map(queue))
+        let queue = |max| Queue { max, limit: 0, admitted: Vec::with_capacity(max as usize), waiting: VecDeque::new() };
+        let queues = [SYNCS_MAX, metadata_max.max(1), LOOKUPS_MAX].map(queue);
+        let mut admission = Admission { queues, share: Budget::of_process().ring(), workers: 0 };
+        admission.follow_budget();
+        admission
     }
 
-    /// The kernel workers that serve all lanes when they are full, and reads and writes besides.
     pub(super) fn kernel_workers(&self) -> u32 {
-        self.0.iter().map(|queue| queue.limit).sum::<u32>() + TRANSFERS_MAX
+        self.workers
+    }
+
+    /// Adapts to the ring's share of the process's workers. Returns whether [`Admission::kernel_workers`] has changed.
+    pub(super) fn follow_budget(&mut self) -> bool {
+        let wanted = self.queues.iter().map(|queue| queue.max).sum::<u32>() + TRANSFERS_MAX;
+        let workers = wanted.min(self.share.workers());
+        if std::mem::replace(&mut self.workers, workers) == workers {
+            return false;
+        }
+        for queue in &mut self.queues {
+            queue.limit = (queue.max * workers / WORKERS_FOR_FULL_LANES).clamp(1, queue.max) as usize;
+        }
+        true
     }
 
     /// Whether the operation may be submitted now. If not, a later [`Admission::finish`] returns it.
     pub(super) fn admit(&mut self, token: Token, lane: Lane) -> bool {
-        let queue = &mut self.0[lane as usize];
+        let queue = &mut self.queues[lane as usize];
         if queue.admitted.contains(&token) {
             return true;
         }
-        if queue.admitted.len() == queue.limit as usize {
+        if queue.admitted.len() >= queue.limit {
             queue.waiting.push_back(token);
             return false;
         }
-        debug_assert!(queue.waiting.is_empty(), "operations wait only in a full lane");
         queue.admitted.push(token);
         true
     }
 
     /// Records a completion, and returns the operation that is admitted in its place.
     pub(super) fn finish(&mut self, token: Token) -> Option<Token> {
-        for queue in &mut self.0 {
+        for queue in &mut self.queues {
             if let Some(index) = queue.admitted.iter().position(|admitted| *admitted == token) {
                 queue.admitted.swap_remove(index);
+                if queue.admitted.len() >= queue.limit {
+                    return None;
+                }
                 let next = queue.waiting.pop_front()?;
                 queue.admitted.push(next);
                 return Some(next);
@@ -57,6 +83,6 @@ impl Admission {
     }
 
     pub(super) fn take_waiting(&mut self) -> impl Iterator<Item = Token> {
-        self.0.iter_mut().flat_map(|queue| queue.waiting.drain(..))
+        self.queues.iter_mut().flat_map(|queue| queue.waiting.drain(..))
     }
 }

@@ -16,6 +16,7 @@ impl Drop for UringState {
         if self.base.is_forked() {
             return self.leak();
         }
+        self.is_draining = true;
         if let Some(admission) = &mut self.admission {
             self.base.queue.get_mut().extend(admission.get_mut().take_waiting());
         }

@@ -196,6 +196,11 @@ impl Ring {
         }
     }
 
+    /// A kernel without this call has no limit, which the capability report has said since the ring was opened.
+    pub(super) fn limit_workers(&self, workers: u32) {
+        setup::limit_workers(&self.io, workers, &mut capabilities::Ring::default());
+    }
+
     /// Unregisters the files and the arena, to release them now rather than in the kernel's asynchronous teardown.
     pub(super) fn unregister(&self) {
         let submitter = self.io.submitter();

@@ -32,6 +32,7 @@ const UNREGISTER_BUFFERS: u8 = 1;
 const UNREGISTER_FILES: u8 = 3;
 const REGISTER_EVENTFD: u8 = 4;
 const REGISTER_FILES_UPDATE: u8 = 6;
+const REGISTER_IOWQ_MAX_WORKERS: u8 = 19;
 
 /// The sets of setup flags, best first: for Linux 6.1, for 5.19, and for any kernel.
 const FLAG_SETS: [&[&str]; 3] = [
@@ -125,7 +126,8 @@ pub(super) fn limit_workers(io: &IoUring, workers: u32, report: &mut capabilitie
 pub(super) fn restrict(io: &IoUring, supported: &[u8], report: &mut capabilities::Ring) {
     let mut allowed: Vec<Restriction> = supported.iter().map(|&code| Restriction::sqe_op(code)).collect();
     allowed.extend(
-        [UNREGISTER_BUFFERS, UNREGISTER_FILES, REGISTER_EVENTFD, REGISTER_FILES_UPDATE].map(Restriction::register_op),
+        [UNREGISTER_BUFFERS, UNREGISTER_FILES, REGISTER_EVENTFD, REGISTER_FILES_UPDATE, REGISTER_IOWQ_MAX_WORKERS]
+            .map(Restriction::register_op),
     );
     allowed.push(Restriction::sqe_flags_allowed((squeue::Flags::FIXED_FILE | squeue::Flags::ASYNC).bits()));
     match io.submitter().register_restrictions(&mut allowed) {

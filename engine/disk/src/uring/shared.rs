@@ -14,7 +14,7 @@ use crate::error::DiskError;
 use crate::host::beneath::open_beneath;
 use crate::host::file_rules::{check_file, check_ownership, file_to_read};
 use crate::host::lane::Lane;
-use crate::host::{Base, Opened, RootLock};
+use crate::host::{Base, Opened, RootLock, note_thread_shortage};
 use crate::host_clock::HostClock;
 use crate::slot::Token;
 use io_uring::{opcode, types};
@@ -24,6 +24,10 @@ use rustix::io::Errno;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause before operations are submitted again, after the kernel could start no worker for them.
+const WORKER_PAUSE: Duration = Duration::from_millis(1);
 
 pub(super) struct UringState {
     /// Reference-counted, like the sleeps and the descriptors, so that a failed drain can leak it.
@@ -35,6 +39,9 @@ pub(super) struct UringState {
     /// `None` if the kernel's limit on workers is the only one.
     pub(super) admission: Option<RefCell<Admission>>,
     pub(super) doorbell_watched: Cell<bool>,
+    /// Whether the queue has operations for which the kernel could start no worker.
+    lacks_worker: Cell<bool>,
+    pub(super) is_draining: bool,
     /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
 }
@@ -59,6 +66,8 @@ impl UringState {
             completed: RefCell::default(),
             admission: admission.map(RefCell::new),
             doorbell_watched: Cell::new(false),
+            lacks_worker: Cell::new(false),
+            is_draining: false,
             base,
         })
     }
@@ -85,6 +94,15 @@ impl UringState {
 
     fn cycle(&self, wait: Wait) -> Result<(), Errno> {
         let mut ring = self.ring.borrow_mut();
+        if let Some(admission) = &self.admission
+            && admission.borrow_mut().follow_budget()
+        {
+            ring.limit_workers(admission.borrow().kernel_workers());
+        }
+        if self.lacks_worker.take() {
+            note_thread_shortage();
+            std::thread::sleep(WORKER_PAUSE);
+        }
         self.watch_doorbell(&mut ring)?;
         self.push_queued(&mut ring)?;
         let wait = if self.completed.borrow().is_empty() { wait } else { Wait::No };
@@ -208,6 +226,12 @@ impl UringState {
             reply
         });
         let Some(reply) = read else { return };
+        // Only a drain cancels. Otherwise the kernel has dropped the operation unstarted, at the limit on threads.
+        if matches!(reply, Err(Errno::CANCELED)) && !self.is_draining {
+            self.base.queue.borrow_mut().push_back(token);
+            self.lacks_worker.set(true);
+            return self.ring.borrow().set_readiness();
+        }
         let read_only = matches!(reply, Err(Errno::ROFS));
         let reply = if read_only { self.open_to_read(token) } else { reply };
         let create_handle = |opened| self.base.create_handle(token, opened);

@@ -121,7 +121,11 @@ fn verify_all(
         Ok(())
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs.min(segments.len())).map(|_| scope.spawn(work)).collect();
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, work).ok();
+        let threads: Vec<_> = (0..jobs.min(segments.len())).map_while(spawn).collect();
+        if threads.is_empty() {
+            return work();
+        }
         let broke =
             |_| OpsError::new(Exit::Failed, "broke_down", "a verification thread panicked: please report this bug");
         threads.into_iter().try_for_each(|thread| thread.join().map_err(broke)?)

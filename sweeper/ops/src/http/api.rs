@@ -151,11 +151,16 @@ impl HttpApi {
         let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.0.permits.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
         let service = self.1.serving();
-        let task = tokio::task::spawn_blocking(move || {
+        let no_thread = |_| {
+            let message = "the process is at its limit on threads: retry later";
+            HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).retry_after(PERMIT_TIMEOUT)
+        };
+        let running = strandline::pending::try_unblock(move || {
             let _permit = permit;
             work(&service)
         });
-        task.await.map_err(|error| {
+        // As a task, so that a panic becomes an error.
+        tokio::spawn(running.map_err(no_thread)?).await.map_err(|error| {
             tracing::error!(%error, "admin request handler failed");
             HttpError::new(
                 StatusCode::INTERNAL_SERVER_ERROR,

@@ -19,12 +19,15 @@ const LISTING_TICKS: u64 = 300;
 /// Within these intervals, checking queues and replicas' policies takes 1% of the time.
 const HOLD_CHECK_MIN: Duration = Duration::from_secs(5);
 const HOLD_CHECK_MAX: Duration = Duration::from_secs(120);
+/// A shortage of threads stays a problem for this long, so that monitoring sees a short one.
+const THREAD_SHORTAGE_SHOWN: Duration = Duration::from_secs(60);
 
 impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
-        [self.controller.problems(Drive::failures), self.replication().problems(), self.certificate_problems()].concat()
+        let drives = self.controller.problems(Drive::failures);
+        [drives, self.replication().problems(), self.certificate_problems(), thread_problems()].concat()
     }
 
     /// Sets when the broker's TLS certificate expires, in Unix milliseconds. That is a problem from two weeks before.
@@ -86,6 +89,17 @@ impl Node {
         all.0.extend(self.controller.warnings());
         all.0
     }
+}
+
+fn thread_problems() -> Vec<Problem> {
+    let mut all = Problems::default();
+    if let Some(ago) = strandline::since_thread_shortage().filter(|ago| *ago < THREAD_SHORTAGE_SHOWN) {
+        all.add("threads", [format!(
+            "A thread could not be started {} s ago. At that limit, the checks of drives and changes to topics pause, and I/O is slower. Raise the limit on threads (TasksMax=, pids.max or ulimit -u).",
+            ago.as_secs()
+        )]);
+    }
+    all.0
 }
 
 /// Logs problems, registers assigned groups, uploads the drive layout and erases retired drives in the bucket.

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::pending::{block_until, unblock};
+use strandline::pending::{block_until, try_unblock};
 use strandline::remote::Bucket;
 use strandline::{Store, Topic};
 
@@ -59,12 +59,15 @@ pub(super) fn resolve(path: &Path) -> PathBuf {
 
 pub(super) fn read_all(paths: &[PathBuf]) -> Vec<Directory> {
     let deadline = clock::now() + READ_WAIT;
-    let reads = Vec::from_iter(paths.iter().cloned().map(|path| unblock(move || Directory::read(&path))));
+    let reads = Vec::from_iter(paths.iter().cloned().map(|path| try_unblock(move || Directory::read(&path))));
     let mut all: Vec<Directory> = Vec::new();
     for (read, path) in reads.into_iter().zip(paths) {
         let hung =
             || Directory { path: path.clone(), error: Some(io::ErrorKind::TimedOut.into()), ..Directory::default() };
-        let found = block_until(read, Some(deadline)).unwrap_or_else(hung);
+        let found = match read {
+            Ok(reading) => block_until(reading, Some(deadline)).unwrap_or_else(hung),
+            Err(read) => read(),
+        };
         if all.iter().all(|other| other.path != found.path) {
             all.push(found);
         }

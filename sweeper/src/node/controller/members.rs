@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use strandline::config::ConfigError;
 use strandline::id::StoreId;
 use strandline::outlined;
-use strandline::pending::{block_until, unblock};
+use strandline::pending::{block_until, try_unblock};
 use strandline::policy::DefaultRetention;
 use strandline::{Audited, LogError, LogId, LogOptions, OpenError, Options, Snapshot, SnapshotError, Store};
 
@@ -165,9 +165,13 @@ fn close_each(drives: Vec<Drive>, close: fn(Drive)) {
     for drive in drives {
         let wait = if drive.store.is_available() { CLOSE_WAIT } else { OFFLINE_CLOSE_WAIT };
         let sweeper = drive.sweeper().as_ref().map(Arc::downgrade);
-        match drive.can_go_offline() {
-            true => closing.push((started + wait, sweeper, unblock(move || close(drive)))),
-            false => close(drive),
+        if !drive.can_go_offline() {
+            close(drive);
+            continue;
+        }
+        match try_unblock(move || close(drive)) {
+            Ok(closed) => closing.push((started + wait, sweeper, closed)),
+            Err(close) => close(),
         }
     }
     for (deadline, sweeper, closed) in closing {

@@ -167,7 +167,11 @@ impl Drive {
         }
         let drive = self.clone();
         let _in_flight = self.state.watched.calls.clone();
-        let result = self.store.unless_offline(pool.run(move || call(&drive))).await;
+        let Some(running) = pool.try_run(move || call(&drive)) else {
+            let why = format!("{} waits for a thread: the process is at its limit, so try again", self.name());
+            return Err(Reason::DriveOffline.because(why));
+        };
+        let result = self.store.unless_offline(running).await;
         result.unwrap_or_else(|| Err(self.offline()))
     }
 }

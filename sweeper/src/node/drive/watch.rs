@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
-use strandline::pending::unblock;
+use strandline::pending::try_unblock;
 use strandline::{OpenError, Store};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -199,7 +199,7 @@ impl Watch {
         if now < self.directory_check_at || !self.drive.store.is_available() {
             return None;
         }
-        let failure = self.call(|drive| drive.store.directory_failure());
+        let failure = self.call(|drive| drive.store.directory_failure()).ok()?;
         if failure.is_none() {
             self.directory_check_at = now + DIRECTORY_INTERVAL;
         }
@@ -250,16 +250,16 @@ impl Watch {
         self.call(move |drive| {
             drive.check_presence(writes && !drive.store.is_available())?;
             if writes { check_writes(&drive.store.config().root) } else { Ok(()) }
-        })
+        })?
     }
 
-    /// Waits for the outcome however long that takes, and meanwhile reports a hang.
-    fn call<T: Send + 'static>(&mut self, call: impl FnOnce(Drive) -> T + Send + 'static) -> T {
+    /// Waits for the outcome however long that takes, and meanwhile reports a hang. Fails if no thread can start.
+    fn call<T: Send + 'static>(&mut self, call: impl FnOnce(Drive) -> T + Send + 'static) -> io::Result<T> {
         let drive = self.drive.clone();
-        let mut outcome = pin!(unblock(move || call(drive)));
+        let mut outcome = pin!(try_unblock(move || call(drive)).map_err(|_| rustix::io::Errno::AGAIN)?);
         loop {
             match clock::block_for(&mut outcome, HANG) {
-                Some(result) => return result,
+                Some(result) => return Ok(result),
                 None if self.has_progressed() => {}
                 None => {
                     self.fail("it does not respond".to_owned());
@@ -280,9 +280,13 @@ impl Watch {
         if clock::now() < self.attempt_at {
             return;
         }
-        if let Err(error) = self.probe(true) {
-            self.reopenings = 0;
-            return self.fail(error.to_string());
+        match self.probe(true) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+            Err(error) => {
+                self.reopenings = 0;
+                return self.fail(error.to_string());
+            }
         }
         let has_failed = lock(&state.watched.cause).is_some() || store.counters().shards_gone > 0;
         let result = self.drive.reopen();
@@ -319,7 +323,7 @@ impl Watch {
 /// Whether the process is at fault rather than the drive.
 fn is_shortage(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN))
 }
 
 /// Probes the drive with a synced write. A full drive counts as working, since its store can open and free space.

@@ -58,7 +58,7 @@ fn writes_continue_while_all_other_workers_are_blocked() {
     let stuck: Vec<InFlight> = (0..2)
         .map(|_| {
             let (token, in_flight) = shared.base.slots.begin(Operation::Sync { file: file.clone() });
-            shared.others.submit(&mut vec![(token, Call::Try(blocks))]);
+            shared.pools.others.submit(&mut vec![(token, Call::Try(blocks))], &shared.completions);
             in_flight
         })
         .collect();
@@ -95,10 +95,10 @@ fn a_shard_commits_while_background_work_blocks_in_every_pool() {
 
     let _closed = GATE.write();
     let blocks = || GATE.read().map(|_| Reply::Done).map_err(|_| Errno::IO);
-    for pool in [&shared.transfers, &shared.others].into_iter().chain(&shared.syncs) {
+    for pool in [&shared.pools.transfers, &shared.pools.others].into_iter().chain(&shared.pools.syncs) {
         for _ in 0..32 {
             let (token, _) = shared.base.slots.begin(Operation::Sync { file: file.clone() });
-            pool.submit(&mut vec![(token, Call::Try(blocks))]);
+            pool.submit(&mut vec![(token, Call::Try(blocks))], &shared.completions);
         }
     }
     let buffer = shared.base.pool.take(crate::BLOCK).expect("free space");

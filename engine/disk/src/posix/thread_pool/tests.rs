@@ -30,14 +30,14 @@ fn take(completions: &CompletionQueue, count: usize) -> Vec<(Token, Result<Reply
 #[test]
 fn a_panicking_call_fails_and_its_worker_continues() {
     let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
-    let workers = ThreadPool::start("panics", 1, &completions).expect("threads");
+    let workers = ThreadPool::start("panics").expect("threads");
     let tokens = tokens(3);
     let mut calls = vec![
         (tokens[0], Call::Try(|| panic!("a deliberate panic"))),
         (tokens[1], Call::Try(|| Ok(Reply::Done))),
         (tokens[2], Call::Try(|| Err(Errno::NOSPC))),
     ];
-    workers.submit(&mut calls);
+    workers.submit(&mut calls, &completions);
     let taken = take(&completions, 3);
     assert!(matches!(taken[0], (token, Err(Errno::IO)) if token == tokens[0]), "{taken:?}");
     assert!(matches!(taken[1], (token, Ok(Reply::Done)) if token == tokens[1]), "{taken:?}");
@@ -48,13 +48,14 @@ fn a_panicking_call_fails_and_its_worker_continues() {
 fn dropping_a_pool_completes_its_queued_calls() {
     static DONE: AtomicUsize = AtomicUsize::new(0);
     let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
-    let workers = ThreadPool::start("dropped", 2, &completions).expect("threads");
+    let workers = ThreadPool::start("dropped").expect("threads");
+    workers.allow(2);
     let slow = || {
         std::thread::sleep(Duration::from_millis(2));
         DONE.fetch_add(1, Ordering::Relaxed);
         Ok(Reply::Done)
     };
-    workers.submit(&mut tokens(40).into_iter().map(|token| (token, Call::Try(slow))).collect());
+    workers.submit(&mut tokens(40).into_iter().map(|token| (token, Call::Try(slow))).collect(), &completions);
     drop(workers);
     assert_eq!((DONE.load(Ordering::Relaxed), take(&completions, 40).len()), (40, 40));
 }
@@ -63,7 +64,7 @@ fn dropping_a_pool_completes_its_queued_calls() {
 fn a_blocked_pool_does_not_delay_another() {
     static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
     let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
-    let (quick, slow) = (ThreadPool::start("quick", 1, &completions), ThreadPool::start("slow", 1, &completions));
+    let (quick, slow) = (ThreadPool::start("quick"), ThreadPool::start("slow"));
     let (quick, slow) = (quick.expect("threads"), slow.expect("threads"));
     let tokens = tokens(9);
     let blocks = || {
@@ -72,8 +73,8 @@ fn a_blocked_pool_does_not_delay_another() {
         }
         Ok(Reply::Done)
     };
-    slow.submit(&mut vec![(tokens[0], Call::Try(blocks))]);
-    quick.submit(&mut tokens[1..].iter().map(|token| (*token, Call::Try(|| Ok(Reply::Done)))).collect());
+    slow.submit(&mut vec![(tokens[0], Call::Try(blocks))], &completions);
+    quick.submit(&mut tokens[1..].iter().map(|token| (*token, Call::Try(|| Ok(Reply::Done)))).collect(), &completions);
     assert_eq!(take(&completions, 8).len(), 8);
     IS_UNBLOCKED.store(true, Ordering::Relaxed);
     assert_eq!(take(&completions, 1).len(), 1);
@@ -83,7 +84,7 @@ fn a_blocked_pool_does_not_delay_another() {
 fn workers_block_signals() {
     static SIGUSR1_BLOCKED: AtomicBool = AtomicBool::new(false);
     let completions = Arc::new(CompletionQueue::new().expect("an eventfd"));
-    let workers = ThreadPool::start("signals", 1, &completions).expect("threads");
+    let workers = ThreadPool::start("signals").expect("threads");
     let check_mask = || {
         // SAFETY: the set is written by the call before it is read; nothing is changed.
         let blocked = unsafe {
@@ -94,7 +95,7 @@ fn workers_block_signals() {
         SIGUSR1_BLOCKED.store(blocked, Ordering::Relaxed);
         Ok(Reply::Done)
     };
-    workers.submit(&mut vec![(tokens(1)[0], Call::Try(check_mask))]);
+    workers.submit(&mut vec![(tokens(1)[0], Call::Try(check_mask))], &completions);
     assert_eq!(take(&completions, 1).len(), 1);
     assert!(SIGUSR1_BLOCKED.load(Ordering::Relaxed));
 }

@@ -1,0 +1,121 @@
+//! The budget for threads, and the process's limit on them. Each test runs in a child, which drops root privileges.
+
+use futures_util::future::try_join_all;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use strandline::pending::block_on;
+use strandline::{Backend, Config, Store};
+use strandline_embed::{Policy, Strandline};
+use strandline_testkit::child::child_with;
+use strandline_tests::real::{append, eventually, log_of, small};
+
+fn child_root(test: &str) -> Option<PathBuf> {
+    child_with(&format!("threads::{test}"), true, |child| child)
+}
+
+/// Includes the kernel's workers for io_uring.
+fn threads() -> usize {
+    std::fs::read_dir("/proc/self/task").expect("listed").count()
+}
+
+fn allow_threads(is_allowed: bool) {
+    let maximum = getrlimit(Resource::Nproc).maximum;
+    setrlimit(Resource::Nproc, Rlimit { current: if is_allowed { maximum } else { Some(1) }, maximum }).expect("set");
+    assert_eq!(std::thread::Builder::new().spawn(|| ()).map(std::thread::JoinHandle::join).is_ok(), is_allowed);
+}
+
+fn three_drives(root: &Path, shards: usize, backend: Backend) -> Strandline {
+    let builder = Strandline::builder(root.join("a")).drive(root.join("b")).drive(root.join("c"));
+    let tune = move |config: &mut Config| {
+        *config = Config { shards, backend, reserve_bytes: 0, manifest_bytes: 2 << 20, ..small(&config.root) };
+    };
+    builder.configure(tune).options(|options| options.journal_bytes(1 << 20)).open().expect("opened")
+}
+
+#[test]
+fn a_burst_stays_within_the_budget_and_its_threads_end() {
+    let Some(root) = child_root("a_burst_stays_within_the_budget_and_its_threads_end") else { return };
+    strandline::set_io_threads_max(48);
+    let node = three_drives(&root, 8, Backend::Posix);
+    let idle = threads();
+    assert!(idle < 24 + 48 + 48, "{idle} threads");
+    let logs = node.create_topic("t", 600, &Policy::default()).expect("created");
+    let mut peak = 0;
+    std::thread::scope(|scope| {
+        let burst = scope.spawn(|| block_on(try_join_all(logs.iter().map(|log| log.append_async("v")))).map(drop));
+        while !burst.is_finished() {
+            peak = peak.max(threads());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        burst.join().expect("no panic").expect("stored");
+    });
+    assert!(peak <= 24 + 48 + 48, "{peak} threads");
+    let workers = || {
+        let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).ok();
+        let names = std::fs::read_dir("/proc/self/task").expect("listed").flatten().filter_map(name);
+        names.filter(|name| ["strandline-io", "strandline-fs", "strandline-sync"].contains(&name.trim())).count()
+    };
+    // Each drive keeps three for its shards and two for removal, and background work may use one more.
+    eventually("idle workers end", || workers() <= 3 * 6);
+    node.close().expect("closed");
+}
+
+#[test]
+fn a_node_outlasts_the_limit_on_threads_and_closes_at_it() {
+    let Some(root) = child_root("a_node_outlasts_the_limit_on_threads_and_closes_at_it") else { return };
+    let node = three_drives(&root, 1, Backend::Auto);
+    let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
+    let has_problem = |code| node.problems().expect("open").iter().any(|problem| problem.code == code);
+    allow_threads(false);
+    eventually("the shortage is reported", || has_problem("threads"));
+    for _ in 0..20 {
+        logs.iter().for_each(|log| _ = log.append("v").expect("stored"));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(!has_problem("drive_failed"));
+    allow_threads(true);
+    std::fs::rename(root.join("c"), root.join("away")).expect("renamed");
+    eventually("a later failure is noticed", || has_problem("drive_failed"));
+    std::fs::rename(root.join("away"), root.join("c")).expect("renamed");
+    eventually("the drive returns", || !has_problem("drive_failed"));
+    node.create_topic("later", 3, &Policy::default()).expect("created");
+    allow_threads(false);
+    node.close().expect("closed");
+    allow_threads(true);
+    let node = three_drives(&root, 1, Backend::Auto);
+    (0..3).for_each(|partition| assert_eq!(node.log("t", partition).expect("opened").offsets(), 0..20));
+}
+
+#[test]
+fn an_open_at_the_limit_on_threads_fails_and_changes_nothing() {
+    let Some(root) = child_root("an_open_at_the_limit_on_threads_fails_and_changes_nothing") else { return };
+    append(&log_of(&Store::open(small(&root)).expect("opened"), "t"), b"v");
+    allow_threads(false);
+    assert!(Store::open(small(&root)).is_err() && Strandline::builder(&root).open().is_err());
+    allow_threads(true);
+    assert_eq!(log_of(&Store::open(small(&root)).expect("opened"), "t").latest().0, 1);
+}
+
+#[test]
+fn a_sync_waits_until_the_kernel_can_start_a_worker() {
+    use strandline_disk::{Disk, transfer};
+    let Some(root) = child_root("a_sync_waits_until_the_kernel_can_start_a_worker") else { return };
+    let disk = strandline_disk::real::RealDisk::open(&root, &Default::default()).expect("opened");
+    let directory = disk.root();
+    let mut sync = std::pin::pin!(transfer::sync_directory(&disk, &directory));
+    let mut turn = || {
+        let polled = sync.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        disk.turn(strandline_disk::Wait::Until(disk.now().boot_ns + 10_000_000)).expect("a turn");
+        polled
+    };
+    allow_threads(false);
+    for number in 0.. {
+        if let std::task::Poll::Ready(result) = turn() {
+            return result.expect("synced");
+        }
+        if number == 100 {
+            allow_threads(true);
+        }
+    }
+}
