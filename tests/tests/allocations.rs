@@ -339,6 +339,24 @@ fn a_store_stays_within_its_reported_memory_bounds() {
     store.close().expect("a clean close");
 }
 
+#[test]
+fn logs_do_not_keep_the_queues_of_a_burst() {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
+    // The linger lets each burst queue up whole.
+    let store = open(Config { linger: Duration::from_millis(5), manifest_bytes: 2 << 20, ..small(memory.path()) });
+    let logs = Vec::from_iter((0..400).map(|number| log_of(&store, format!("log {number}"))));
+    logs.iter().for_each(|log| _ = append(log, b"v"));
+    let burst = |log: &Log| _ = appends(&store, log, 300, 300, &mut VecDeque::new());
+    // The first half fills the shard's own pools.
+    logs[..200].iter().for_each(burst);
+    let before = stable_bytes();
+    logs[200..].iter().for_each(burst);
+    let per_log = stable_bytes().saturating_sub(before) / 200;
+    assert!(per_log < 8 << 10, "{per_log} bytes for each log");
+    store.close().expect("a clean close");
+}
+
 /// The number of logs, how often each goes idle, and the total bytes that this may leak.
 const IDLING_LOGS: usize = 100;
 const IDLE_CYCLES: usize = 30;

@@ -33,7 +33,7 @@ pub mod waiters;
 pub use flight::{AppendPosition, Flight, Level, Queued, Receipt, Staged, Waiting};
 pub use meta::Meta;
 pub use pipeline::STAMP_AHEAD_MAX_MS;
-pub use pipeline::SpareQueues;
+pub use pipeline::{SpareLists, SpareQueues};
 pub use segments::{Growth, IdleSegment, SegmentList};
 pub use shared::SharedLog;
 pub use state::Log;

@@ -16,8 +16,12 @@ pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 /// After this many batches in a row that overlapped no other, their producer is taken to wait for each.
 const SEQUENTIAL_BATCHES: u8 = 16;
 
-/// Longer queues stay with their logs, or all spare ones would grow to that size.
+/// Longer queues are not shared, or all spare ones would grow to that size.
 const SPARE_SLOTS_MAX: usize = 16;
+/// The slots of longer queues that a shard's logs keep between bursts, in equal shares.
+const KEPT_SLOTS: usize = 8_192;
+/// How many of a shard's spare lists may be long.
+const LONG_LISTS_MAX: usize = 64;
 
 /// The points at which accepted batches were dropped. Earlier receipts are void from there on.
 #[derive(Clone, Default)]
@@ -65,6 +69,29 @@ struct FlushState {
 /// take no memory for them.
 #[derive(Default)]
 pub struct SpareQueues(Vec<(VecDeque<Queued>, VecDeque<Flight>)>);
+
+/// A shard's empty lists for the batches of a write.
+#[derive(Default)]
+pub struct SpareLists(Vec<Vec<Staged>>);
+
+impl SpareLists {
+    pub fn take(&mut self) -> Vec<Staged> {
+        self.0.pop().unwrap_or_default()
+    }
+
+    pub fn put(&mut self, list: Vec<Staged>) {
+        if self.0.len() < LONG_LISTS_MAX || list.capacity() <= SPARE_SLOTS_MAX {
+            self.0.push(list);
+        }
+    }
+}
+
+/// Frees an empty queue that a burst has made longer than the share of one of `logs`.
+fn free_if_long<T>(queue: &mut VecDeque<T>, logs: usize) {
+    if queue.is_empty() && queue.capacity() > SPARE_SLOTS_MAX && queue.capacity() * logs > KEPT_SLOTS {
+        *queue = VecDeque::new();
+    }
+}
 
 /// `A` is the admission permit that a waiter holds.
 pub struct Pipeline<A> {
@@ -269,8 +296,11 @@ impl<A> Pipeline<A> {
         }
     }
 
+    /// Shares or frees the queues that are empty. The shard has this many `logs`.
     #[inline]
-    pub fn return_queues(&mut self, spare: &mut SpareQueues) {
+    pub fn return_queues(&mut self, spare: &mut SpareQueues, logs: usize) {
+        free_if_long(&mut self.queued, logs);
+        free_if_long(&mut self.flights, logs);
         if self.queued.is_empty() && self.flights.is_empty() && self.queued.capacity() <= SPARE_SLOTS_MAX {
             let flights = std::mem::take(&mut self.flights);
             // A durable marker borrows none.
@@ -343,8 +373,10 @@ impl<A> Pipeline<A> {
         self.unflushed.push_back(staged);
     }
 
-    pub fn pop_flushed(&mut self) -> Option<Staged> {
-        self.unflushed.pop_front_if(|staged| staged.receipt.end <= self.ends.durable)
+    pub fn pop_flushed(&mut self, logs: usize) -> Option<Staged> {
+        let flushed = self.unflushed.pop_front_if(|staged| staged.receipt.end <= self.ends.durable);
+        free_if_long(&mut self.unflushed, logs);
+        flushed
     }
 
     /// Returns false if a flush was already requested.
@@ -399,6 +431,9 @@ impl<A> Pipeline<A> {
         {
             drop(admitted);
             answer.give(outcome(&receipt).expect("only waiters with an outcome are extracted"));
+        }
+        if self.waiters.is_empty() && self.waiters.capacity() > SPARE_SLOTS_MAX {
+            self.waiters = Vec::new();
         }
     }
 

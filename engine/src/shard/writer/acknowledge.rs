@@ -159,10 +159,11 @@ impl Writer {
                     );
                 }
             }
-            self.spare_lists.push(flight.staged);
+            self.spare_lists.put(flight.staged);
         }
+        let logs = core.logs.len();
         let log = &mut core.logs[number];
-        log.appends.return_queues(&mut self.spare_queues);
+        log.appends.return_queues(&mut self.spare_queues, logs);
         needs_flush |= log.has_unflushed() && log.appends.is_flush_urgent();
         if needs_flush {
             self.request_flush(&mut core.logs, number);
@@ -172,6 +173,7 @@ impl Writer {
     }
 
     pub(super) fn complete_flush<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: FlushDone) {
+        let logs = core.logs.len();
         let FlushDone { number, covered: (end, position), result, started_ns } = done;
         self.note_commit(core, started_ns, false);
         core.logs[number].appends.end_flush();
@@ -185,7 +187,7 @@ impl Writer {
         }
         log.advance_durable(end, position);
         log.appends.touch(core.cx.now().boot_ns);
-        while let Some(staged) = log.appends.pop_flushed() {
+        while let Some(staged) = log.appends.pop_flushed(logs) {
             self.acknowledged.respond(&core.cx, &mut self.observer, &staged, Level::Durable);
         }
         self.resume_waiters(core, segments, number);

@@ -46,10 +46,9 @@ impl Writer {
         let (count, length) = select_batches(log, space.len());
         let fills_another = self.router.outstanding() >= 2 * PIPELINE_BYTES && length >= count * WAKE_FROM_BYTES;
         self.demand.pipelining |= are_large(count, length) || fills_another;
-        let mut flight =
-            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, batch| {
-                self.spent.push(payloads::trimmed(batch.buffer))
-            });
+        let mut flight = encode_batches(cx, log, count, space, self.spare_lists.take(), |_, _, batch| {
+            self.spent.push(payloads::trimmed(batch.buffer))
+        });
         if count == 0 {
             encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight);
         }
@@ -113,7 +112,7 @@ impl Writer {
         };
         let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
         let mut pages = SmallVec::<[Page; 4]>::new();
-        let staged = self.spare_lists.pop().unwrap_or_default();
+        let staged = self.spare_lists.take();
         let mut flight = encode_batches(cx, log, count, &mut buffer[kept..], staged, |position, header, batch| {
             let buffer = payloads::trimmed(batch.buffer);
             match adopts {
@@ -174,7 +173,7 @@ impl Writer {
         log: &mut Log<Admitted>,
         InPlace { header_index, length, mark_bytes }: InPlace,
     ) -> (Page, Buffer, Flight) {
-        let mut staged = self.spare_lists.pop().unwrap_or_default();
+        let mut staged = self.spare_lists.take();
         let (header, Batch { mut buffer, payload_start, .. }) = stage_batch(cx, log, &mut staged);
         let span = header_index..header_index + length + mark_bytes;
         buffer.resize(span.end, 0);

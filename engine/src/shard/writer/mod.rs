@@ -24,9 +24,9 @@ pub use admit::room;
 pub use throttle::{almost_full, lacks_space};
 
 use crate::config::CheckedConfig;
-use crate::log::SpareQueues;
+use crate::log::Log;
 use crate::log::rate::Rate;
-use crate::log::{Log, Staged};
+use crate::log::{SpareLists, SpareQueues};
 use crate::route::{Load, Plan};
 use crate::scheduler::observer::{Arrival, Observer};
 use crate::shard::context::{Context, Mailbox};
@@ -95,7 +95,7 @@ pub struct Writer {
     arrival: Arrival,
     observer: Observer,
     // Reused, so that a commit does not allocate.
-    spare_lists: Vec<Vec<Staged>>,
+    spare_lists: SpareLists,
     spare_queues: SpareQueues,
     /// Payload buffers that were copied and go back to the pool.
     spent: Vec<Vec<u8>>,
