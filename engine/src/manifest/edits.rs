@@ -28,6 +28,8 @@ struct EditQueue {
     /// The write error after which all edits are rejected.
     latched: OnceLock<DiskError>,
     doorbell: Doorbell,
+    /// Each [`PendingEdit`] holds a clone.
+    pending: Arc<()>,
 }
 
 impl EditQueue {
@@ -61,10 +63,11 @@ impl Edits {
         edits: Vec<Entry>,
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
         let (answer, receiver) = oneshot::channel();
+        let pending = PendingEdit { receiver, _count: self.0.pending.clone() };
         if edits.is_empty() {
             // No commit would carry an empty group, and it is trivially durable.
             let _ = answer.send(Ok(()));
-            return PendingEdit(receiver);
+            return pending;
         }
         self.0.queue.push(Submitted { edits, answer });
         // Pairs with the fence in `Inbox::drop`, which sets `gone` and then drains the queue. Either that drain sees
@@ -74,7 +77,13 @@ impl Edits {
             self.0.abandon();
         }
         self.0.doorbell.ring();
-        PendingEdit(receiver)
+        pending
+    }
+
+    /// Whether a task of any shard waits for an edit.
+    #[must_use]
+    pub fn has_pending(&self) -> bool {
+        Arc::strong_count(&self.0.pending) > 1
     }
 
     /// The error with which edits are now rejected, if any. Earlier edits may still have become durable, so nothing
@@ -87,13 +96,16 @@ impl Edits {
 }
 
 /// The pending result of a group. A dropped sender means that the manifest's shard has exited.
-struct PendingEdit(oneshot::Receiver<EditResult>);
+struct PendingEdit {
+    receiver: oneshot::Receiver<EditResult>,
+    _count: Arc<()>,
+}
 
 impl Future for PendingEdit {
     type Output = EditResult;
 
     fn poll(mut self: std::pin::Pin<&mut Self>, context: &mut std::task::Context<'_>) -> std::task::Poll<EditResult> {
-        let polled = std::pin::Pin::new(&mut self.0).poll(context);
+        let polled = std::pin::Pin::new(&mut self.receiver).poll(context);
         polled.map(|result| result.unwrap_or(Err(ManifestError::Gone)))
     }
 }
@@ -108,8 +120,13 @@ pub(super) struct Inbox {
 impl Inbox {
     /// An empty inbox. `doorbell` wakes the thread that empties it.
     pub(super) fn new(doorbell: Doorbell) -> Inbox {
-        let shared =
-            EditQueue { queue: SegQueue::new(), gone: AtomicBool::new(false), latched: OnceLock::new(), doorbell };
+        let shared = EditQueue {
+            queue: SegQueue::new(),
+            gone: AtomicBool::new(false),
+            latched: OnceLock::new(),
+            doorbell,
+            pending: Arc::default(),
+        };
         Inbox { shared: Arc::new(shared), taken: VecDeque::new() }
     }
 

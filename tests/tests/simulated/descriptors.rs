@@ -427,3 +427,16 @@ fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_s
     ])?;
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }
+
+#[test]
+fn first_appends_to_more_logs_than_descriptors_wait_for_a_slow_disk() {
+    let mut machine = Machine::new(7, few_descriptors());
+    machine.open().expect("opened");
+    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer])).expect("logs");
+    machine.tolerant = true;
+    machine.world.set_speed(1 << 30, 10_000, Duration::from_secs(3));
+    let appends = Vec::from_iter((0..LOGS).map(|log| submit_append(&mut machine, log, 700_000 + log as u64, 300)));
+    for pending in appends {
+        await_append(&mut machine, pending).expect("it waits for a descriptor");
+    }
+}

@@ -24,6 +24,8 @@ use strandline_disk::{Disk, DiskError, File, OpenFile};
 
 /// How long requests wait for descriptors without progress before they fail, in ns.
 const STALL_NS: u64 = 2_000_000_000;
+/// While work is in flight that may free descriptors, they wait this many times as long.
+const BUSY_FACTOR: u64 = 64;
 /// The most that one check adds to the waiting time, in case the process was suspended.
 const CHECK_NS: u64 = STALL_NS / 8;
 /// The most rolled segments whose files stay open. With few logs the limit is about two per log: the segment being
@@ -102,7 +104,9 @@ impl FileCache {
             self.stall = Some(Stall { waited_ns: 0, checked_at_ns: now_ns, open });
             return granted;
         };
-        stall.waited_ns += now_ns.saturating_sub(std::mem::replace(&mut stall.checked_at_ns, now_ns)).min(CHECK_NS);
+        let passed_ns = now_ns.saturating_sub(std::mem::replace(&mut stall.checked_at_ns, now_ns)).min(CHECK_NS);
+        let is_busy = cx.disk.in_flight() > 0 || cx.edits.has_pending();
+        stall.waited_ns += if is_busy { passed_ns.div_ceil(BUSY_FACTOR) } else { passed_ns };
         if stall.waited_ns < STALL_NS {
             return false;
         }
