@@ -2,7 +2,7 @@
 
 use super::Sweeping;
 use crate::node::catalog::Catalog;
-use crate::node::drive::{Drive, Exclusive, is_unused, may_be_queue, record_lost_offsets};
+use crate::node::drive::{Drive, Exclusive, Purge, is_unused, may_be_queue, record_lost_offsets};
 use crate::node::error::Result;
 use crate::node::layout::policies::{self, Key};
 use crate::node::layout::{Layout, Name, Partition, Role};
@@ -102,7 +102,7 @@ impl Task {
             stale.iter().try_for_each(Log::delete_copy)?;
             drive.store.discard_import()?;
             drive.load_offsets()?;
-            drive.purge_offsets()?;
+            drive.purge_offsets(Purge::All)?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 
 use super::Drive;
 use super::intent::{self, Creation, Intent};
+use super::offsets::Purge;
 use crate::internal::has_internal_name;
 use crate::node::error::{NodeError, Result};
 use crate::node::topic::{ACTOR, NewPolicy, NewTopic, OldTopic, audit_event, own_policy};
@@ -170,7 +171,7 @@ impl Exclusive<'_> {
     pub fn create(&self, topics: &[NewTopic<'_>]) -> Vec<Result<()>> {
         // A topic of this name may have been deleted directly in the store. Background work retries a failure.
         if topics.iter().any(|new| self.had_offsets(new.topic)) {
-            let _ = self.purge_offsets();
+            let _ = self.purge_offsets(Purge::All);
         }
         let results = self.run_all(topics.iter().map(|new| boxed(self.build(new))).collect());
         let mut conclusions = Vec::new();
@@ -274,7 +275,7 @@ impl Exclusive<'_> {
     }
 
     fn try_purge(&self) {
-        if let Err(error) = self.load_offsets().and_then(|()| self.purge()) {
+        if let Err(error) = self.load_offsets().and_then(|()| self.purge_within(Purge::Marked)) {
             tracing::info!(%error, "a deleted topic's offsets are void, and are removed later");
         }
     }

@@ -19,7 +19,7 @@ pub use intent::is_unfinished;
 pub(super) use lifecycle::{Exclusive, is_unused};
 pub(super) use listing::Topics;
 pub use offsets::Committed;
-pub(super) use offsets::{Author, GroupChange, GroupCursor, may_be_queue, record_lost_offsets};
+pub(super) use offsets::{Author, GroupChange, GroupCursor, Purge, may_be_queue, record_lost_offsets};
 pub use rolling::Rolling;
 pub(super) use watch::Supervisor;
 

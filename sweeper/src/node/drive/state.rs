@@ -3,6 +3,7 @@
 use super::Drive;
 use super::intent::{self, Intent};
 use super::lifecycle::Exclusive;
+use super::offsets::Purge;
 use crate::internal::{self, ATOMIC_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use crate::node::error::{NodeError, Result};
 use crate::node::rows::{RawRows, Row, append_rows, compacted};
@@ -128,8 +129,12 @@ impl Exclusive<'_> {
 
     /// Removes the rows of deleted topics, and then their intents. The offsets must be loaded.
     pub fn purge(&self) -> Result<()> {
+        self.purge_within(Purge::All)
+    }
+
+    pub(super) fn purge_within(&self, scope: Purge) -> Result<()> {
         let policies = self.store.policies().stored();
-        self.purge_offsets()?;
+        self.purge_offsets(scope)?;
         let mut topics = Vec::new();
         for (topic, intent) in intent::all(&policies) {
             if intent == Intent::Delete && !intent::is_deleting(&policies, &topic) && !self.awaits_tombstones(&topic)? {

@@ -44,6 +44,15 @@ pub(in crate::node) enum Author {
     Copy,
 }
 
+/// Which deleted logs lose their rows.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::node) enum Purge {
+    /// Also those that were deleted directly in the store. Finding them takes time for each log with rows.
+    All,
+    /// Those of the topics that the node has marked as deleted.
+    Marked,
+}
+
 /// Runs as a change is submitted, in the order of the log. It can refuse the change, or add rows to its batch.
 pub(in crate::node) type OnSubmit<'a> = &'a (dyn Fn() -> Result<Vec<Row>> + Sync);
 

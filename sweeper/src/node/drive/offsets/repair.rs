@@ -1,7 +1,7 @@
 //! Loads the offsets, and keeps them correct after truncations, restores, deletions and changes of the leader.
 
-use super::State;
 use super::rows::{Committed, Groups, encode, holds_offsets};
+use super::{Purge, State};
 use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC};
 use crate::node::drive::lifecycle::Exclusive;
 use crate::node::drive::{Drive, intent};
@@ -12,7 +12,6 @@ use crate::sync::lock;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use strandline::outlined;
 use strandline::pending::block_on;
 use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
@@ -96,7 +95,7 @@ impl Drive {
         state.unwritten.extend(rows);
         state.cuts = cuts;
         drop(state);
-        drive.purge_offsets()
+        drive.purge_offsets(Purge::All)
     }
 }
 
@@ -184,7 +183,7 @@ impl Exclusive<'_> {
     }
 
     /// Writes the corrections, and tombstones for the rows of deleted logs.
-    pub fn purge_offsets(&self) -> Result<()> {
+    pub fn purge_offsets(&self, scope: Purge) -> Result<()> {
         let policies = self.store.policies().stored();
         let (gone, mut rows) = {
             let mut state = lock(&self.state.offsets.state);
@@ -194,9 +193,14 @@ impl Exclusive<'_> {
                 state.resolved = None;
                 return Ok(());
             }
-            let mut gone: BTreeSet<_> = outlined::collect(state.gone().cloned());
+            let mut gone = BTreeSet::new();
+            if scope == Purge::All {
+                gone.extend(state.gone().cloned());
+            }
             for (topic, _) in intent::all(&policies).filter(|(_, intent)| *intent == intent::Intent::Delete) {
                 let first = LogId { topic, range: RangeNumber::default() };
+                let known = state.logs.range(&first..).map(|(id, _)| id).take_while(|id| id.topic == first.topic);
+                gone.extend(known.filter(|id| state.log(id).is_none()).cloned());
                 state.with_groups(|groups| {
                     let own = groups.logs.range(&first..).map(|(id, _)| id).take_while(|id| id.topic == first.topic);
                     gone.extend(own.filter(|id| state.log(id).is_none()).cloned());
