@@ -83,6 +83,8 @@ pub use shard::protocol::{
     Rot, Scrubbed, Sealed, SegmentInfo, SegmentState, Truncated, Verified,
 };
 #[doc(hidden)]
+pub use store::SnapshotDraft;
+#[doc(hidden)]
 pub use store::{ATOMIC_TOPIC, EncodedUpdates, LogWatch, Stamp, TombstoneHold};
 pub use store::{
     Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Follower, Inventory,

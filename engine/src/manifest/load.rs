@@ -35,13 +35,17 @@ pub async fn create<D: Disk>(
     disk: &D,
     directory: &Directory,
     store: StoreId,
-    (state, bytes): (&State, u64),
+    (state, mut bytes): (&State, u64),
 ) -> Result<(), DiskError> {
+    let frames = page::Page::snapshot(store, FIRST_SEQUENCE, state).take();
+    // The state of a snapshot can be larger than that of its store.
+    while bytes / 2 < frames.0.0 + frames.1.len() as u64 {
+        bytes *= 2;
+    }
     let [a, b] = COPIES;
     let files = [create_copy(disk, directory, a, bytes).await?, create_copy(disk, directory, b, bytes).await?];
     let copies = Copies::new(files, bytes / 2);
-    let mut page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
-    copies.switch_region(disk, &(), store, FIRST_SEQUENCE, &page.take()).await?;
+    copies.switch_region(disk, &(), store, FIRST_SEQUENCE, &frames).await?;
     transfer::sync_directory(disk, directory).await
 }
 

@@ -60,7 +60,7 @@ pub use policies::PolicyAdmin;
 pub use reclaim::ReclaimStatus;
 pub use replica_update::{EncodedUpdates, ReplicaPosition, ReplicaUpdate};
 pub use role::{LogWatch, TombstoneHold};
-pub use snapshot::Snapshot;
+pub use snapshot::{Snapshot, SnapshotDraft};
 #[doc(hidden)]
 pub use stamp::Stamp;
 pub use store::{Counters, Store};

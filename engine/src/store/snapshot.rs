@@ -2,25 +2,42 @@
 
 use super::audited::{AuditEvent, Audited};
 use super::store::Store;
+use crate::Log;
 use crate::error::{OperationError, SnapshotError};
-use crate::id::{LogId, Offset};
+use crate::id::{Generation, LogId, Offset, SegmentId};
 use crate::layout;
+use crate::manifest::segment_map::SegmentMap;
 use crate::manifest::state::{LogRecord, Stage};
-use crate::pending::{Answer, Pending, pair};
-use crate::shard::protocol::{
-    Class, Command, Linked, Operation, OperationResult, Sealed, SnapshotAnswer, SnapshotRequest,
-};
-use std::collections::BTreeMap;
+use crate::pending::{Answer, Pending, block_on, pair};
+use crate::remote::Location;
+use crate::shard::protocol::{Class, Command, Operation, OperationResult, SnapshotAnswer, SnapshotRequest};
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, HashSet};
 use strandline_disk::Name;
 
 /// The longest name of a snapshot, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// How many logs are sealed and linked at once.
-const LOGS_AT_ONCE: usize = 16;
+/// How many logs are sealed and linked at once, and so share flushes.
+const LOGS_AT_ONCE: usize = 128;
 
-/// A log, with the results of sealing its active segment and of linking its rolled segments.
-type LinkedLog = (LogId, OperationResult<Sealed>, OperationResult<Linked>);
+/// A snapshot whose logs are linked, and can still be linked again. It has no manifest yet.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct SnapshotDraft {
+    name: Name,
+    logs: BTreeMap<LogId, Captured>,
+    /// Every file that was linked, including those that a later capture no longer has.
+    files: HashSet<(SegmentId, Generation)>,
+}
+
+#[derive(Debug)]
+struct Captured {
+    /// It closes if the log is deleted, which tells the log from a later one of its name.
+    handle: Option<Log>,
+    record: OperationResult<LogRecord>,
+    cut_short: Option<(Offset, OperationError)>,
+}
 
 /// The result of [`Store::snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,50 +69,94 @@ impl Store {
     /// [`SnapshotError`]. A partial snapshot may remain, without its marker file.
     pub fn snapshot(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
         let by_node = self.node.snapshot.get().and_then(|take| take(self, name, actor));
-        by_node.unwrap_or_else(|| self.snapshot_now(name, actor))
+        by_node.unwrap_or_else(|| self.finish_snapshot(name, self.begin_snapshot(name), actor))
     }
 
-    /// Like [`Store::snapshot`], for a node that has paused its atomic writes.
+    /// The first step of [`Store::snapshot`], which links all logs.
     #[doc(hidden)]
-    pub fn snapshot_now(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
-        self.audited(actor, || self.take_snapshot(name), |_| AuditEvent::SnapshotTaken { name: name.to_owned() })
+    pub fn begin_snapshot(&self, name: &str) -> Result<SnapshotDraft, SnapshotError> {
+        let name = parse_name(name)?;
+        self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
+        self.update_snapshot(SnapshotDraft { name, logs: BTreeMap::new(), files: HashSet::new() }, &|_| false)
     }
 
-    fn take_snapshot(&self, text: &str) -> Result<Snapshot, SnapshotError> {
-        let name = parse_name(text)?;
-        self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
-        let path = format!("{}/{text}", layout::SNAPSHOTS_DIRECTORY);
-        let (mut snapshot, mut logs) = (Snapshot { path, ..Snapshot::default() }, BTreeMap::new());
-        let all: Vec<LogId> = self.inventory()?.into_values().flatten().map(|log| log.id).collect();
-        for chunk in all.chunks(LOGS_AT_ONCE) {
-            for (log, sealed, linked) in self.link(chunk, &name)? {
-                match linked {
-                    Ok(linked) => {
-                        snapshot.count(&linked.record);
-                        snapshot
-                            .cut_short
-                            .extend(linked.incomplete_reason(sealed).map(|why| (log.clone(), linked.end, why)));
-                        logs.insert(log, linked.record);
-                    }
-                    Err(OperationError::NoSuchLog { .. }) => {} // It was deleted meanwhile.
-                    Err(error @ (OperationError::Closed | OperationError::ShardGone)) => return Err(error.into()),
-                    Err(error) => snapshot.left_out.push((log, error)),
+    /// Drops the logs that were deleted since, and links the new ones and those for which `has_changed` holds.
+    #[doc(hidden)]
+    pub fn update_snapshot(
+        &self,
+        mut draft: SnapshotDraft,
+        has_changed: &dyn Fn(&LogId) -> bool,
+    ) -> Result<SnapshotDraft, SnapshotError> {
+        draft.logs.retain(|_, captured| captured.handle.as_ref().is_some_and(Log::is_open));
+        let mut due = Vec::from_iter(block_on(self.list_logs())?.into_iter().map(|log| log.id));
+        due.retain(|log| !draft.logs.contains_key(log) || has_changed(log));
+        for chunk in due.chunks((self.config().outstanding_max / 4).clamp(1, LOGS_AT_ONCE)) {
+            self.capture(chunk, &mut draft)?;
+        }
+        Ok(draft)
+    }
+
+    /// The last step of [`Store::snapshot`]. It also audits the failure of an earlier one.
+    #[doc(hidden)]
+    pub fn finish_snapshot(
+        &self,
+        name: &str,
+        draft: Result<SnapshotDraft, SnapshotError>,
+        actor: &str,
+    ) -> Result<Audited<Snapshot>, SnapshotError> {
+        self.audited(actor, || self.write_snapshot(draft?), |_| AuditEvent::SnapshotTaken { name: name.to_owned() })
+    }
+
+    fn write_snapshot(&self, draft: SnapshotDraft) -> Result<Snapshot, SnapshotError> {
+        let SnapshotDraft { name, logs: captured, mut files } = draft;
+        let path = format!("{}/{}", layout::SNAPSHOTS_DIRECTORY, name.as_str());
+        let mut snapshot = Snapshot { path, ..Snapshot::default() };
+        let mut logs = BTreeMap::new();
+        for (log, Captured { record, cut_short, .. }) in captured {
+            snapshot.cut_short.extend(cut_short.map(|(end, why)| (log.clone(), end, why)));
+            match record {
+                Ok(record) => {
+                    snapshot.count(&record);
+                    linked_files(&log, &record).for_each(|file| _ = files.remove(&file));
+                    logs.insert(log, record);
                 }
+                Err(error) => snapshot.left_out.push((log, error)),
             }
         }
-        self.snapshot_request(|answer| SnapshotRequest::End { name, logs, answer })?;
+        let mut stale = Vec::from_iter(files);
+        crate::outlined::sort(&mut stale);
+        self.snapshot_request(|answer| SnapshotRequest::End { name, logs, stale, answer })?;
         Ok(snapshot)
     }
 
     /// Seals each log's active segment and then links its rolled segments.
-    fn link(&self, logs: &[LogId], name: &Name) -> OperationResult<Vec<LinkedLog>> {
+    fn capture(&self, logs: &[LogId], draft: &mut SnapshotDraft) -> OperationResult<()> {
+        let handles = block_on(join_all(logs.iter().map(|log| self.find_for_reading(&log.topic, log.range))));
         let seal = |log: &LogId| self.log_request(log, |answer| Operation::Seal { at: None, answer });
         let sealing = logs.iter().map(seal).collect::<OperationResult<Vec<_>>>()?;
-        let sealed: Vec<OperationResult<Sealed>> = sealing.into_iter().map(Pending::wait).collect();
-        let link = |log: &LogId| self.log_request(log, |answer| Operation::Link { snapshot: name.clone(), answer });
-        let linking = logs.iter().map(link).collect::<OperationResult<Vec<_>>>()?;
-        let each = logs.iter().cloned().zip(sealed).zip(linking);
-        Ok(each.map(|((log, sealed), linked)| (log, sealed, linked.wait())).collect())
+        let mut linking = Vec::new();
+        for (log, sealed) in logs.iter().zip(sealing) {
+            let sealed = sealed.wait();
+            let earlier = draft.logs.remove(log).and_then(|captured| captured.record.ok());
+            let earlier = earlier.map_or_else(SegmentMap::default, |record| record.segments);
+            let link = |answer| Operation::Link { snapshot: draft.name.clone(), earlier, answer };
+            linking.push((sealed, self.log_request(log, link)?));
+        }
+        for ((log, handle), (sealed, linked)) in logs.iter().zip(handles).zip(linking) {
+            let handle = handle.ok().flatten();
+            let captured = match linked.wait() {
+                Ok(linked) => {
+                    draft.files.extend(linked_files(log, &linked.record));
+                    let cut_short = linked.incomplete_reason(sealed).map(|why| (linked.end, why));
+                    Captured { handle, record: Ok(linked.record), cut_short }
+                }
+                Err(OperationError::NoSuchLog { .. }) => continue, // It was deleted meanwhile.
+                Err(error @ (OperationError::Closed | OperationError::ShardGone)) => return Err(error),
+                Err(error) => Captured { handle, record: Err(error), cut_short: None },
+            };
+            draft.logs.insert(log.clone(), captured);
+        }
+        Ok(())
     }
 
     /// Submits an operation to a log without creating the log.
@@ -128,6 +189,11 @@ impl Snapshot {
         });
         self.logical_bytes += bytes.sum::<u64>();
     }
+}
+
+fn linked_files(log: &LogId, record: &LogRecord) -> impl Iterator<Item = (SegmentId, Generation)> {
+    let local = record.segments.iter().filter(|(_, segment)| segment.tier.location != Location::Remote);
+    local.map(|(seq, segment)| (SegmentId { log: log.clone(), seq: *seq }, segment.generation))
 }
 
 fn parse_name(text: &str) -> Result<Name, SnapshotError> {

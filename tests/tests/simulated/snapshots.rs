@@ -277,7 +277,10 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     machine.run(&[seal(0), Step::Answer]).expect("sealed");
     let (answer, mut pending) = pair::<OperationResult<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
-    assert!(machine.running().try_submit(0, Operation::Link { snapshot, answer }), "the queue is full");
+    assert!(
+        machine.running().try_submit(0, Operation::Link { snapshot, earlier: Default::default(), answer }),
+        "the queue is full"
+    );
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");

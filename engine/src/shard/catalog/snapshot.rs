@@ -4,6 +4,7 @@
 use super::{Catalog, CatalogCompletion};
 use crate::error::SnapshotError;
 use crate::format::remote_entry::Claim;
+use crate::id::{Generation, SegmentId};
 use crate::layout;
 use crate::manifest::identity;
 use crate::manifest::remote::RemoteState;
@@ -22,7 +23,7 @@ impl<D: Disk> Catalog<D> {
                     async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, answer) },
                 )
             }
-            SnapshotRequest::End { name, logs, answer } => {
+            SnapshotRequest::End { name, logs, stale, answer } => {
                 let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
 
                 // A restored snapshot must not pass for the bucket's owner.
@@ -33,6 +34,9 @@ impl<D: Disk> Catalog<D> {
                 let state = State { life, logs, policies, clock_sure_ms, remote, ..State::default() };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;
+                    for (segment, generation) in stale {
+                        unlink(&env.disk, &directory, &segment, generation).await?;
+                    }
                     super::keys::copy(&env, &directory, |topic| state.has_topic(topic)).await?;
                     Ok(identity::make(&env.disk, &directory, layout::SNAPSHOT_FILE, env.store, (&state, bytes)).await?)
                 };
@@ -47,6 +51,22 @@ async fn begin<D: Disk>(disk: &D, name: &Name) -> SnapshotAnswer {
     match transfer::create_directory(disk, &all, name).await {
         Err(error) if error.errno == Errno::EXIST => Err(SnapshotError::Taken { name: name.as_str().to_owned() }),
         made => Ok(made.and(transfer::sync_directory(disk, &all).await)?),
+    }
+}
+
+/// Removes a segment's link, and its directory unless that has another.
+async fn unlink<D: Disk>(
+    disk: &D,
+    snapshot: &Directory,
+    segment: &SegmentId,
+    generation: Generation,
+) -> Result<(), DiskError> {
+    let name = layout::directory_name(segment);
+    let directory = transfer::open_directory(disk, snapshot, &name).await?;
+    transfer::unlink(disk, &directory, &layout::data_file_name(generation)).await?;
+    match transfer::remove_directory(disk, snapshot, &name).await {
+        Err(error) if error.errno == Errno::NOTEMPTY => transfer::sync_directory(disk, &directory).await,
+        removed => removed,
     }
 }
 

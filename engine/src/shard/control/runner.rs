@@ -153,7 +153,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Verify { seq, answer } => self.verify(seq, answer),
             Operation::RebuildIndex { seq, answer } => self.rebuild_index(seq, answer),
             Operation::Repair { seq, loss, predecessors, answer } => self.repair(seq, loss, *predecessors, answer),
-            Operation::Link { snapshot, answer } => self.link(snapshot, answer),
+            Operation::Link { snapshot, earlier, answer } => self.link(snapshot, earlier, answer),
             Operation::Evict { segments, answer } => self.evict(segments, answer),
         }
     }

@@ -15,10 +15,10 @@ use crate::shard::catalog::snapshot::open_snapshot;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::protocol::{Linked, OperationResult};
 use std::ops::Range;
-use strandline_disk::{Directory, Disk, DiskError, Name, transfer};
+use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn link(&mut self, snapshot: Name, answer: Reply<Linked>) {
+    pub fn link(&mut self, snapshot: Name, earlier: SegmentMap, answer: Reply<Linked>) {
         self.segments.cancel_shrinks(self.number, |_| true);
         let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
         let Log { meta, shared, appends, next, gate, .. } = self.log_mut();
@@ -31,7 +31,7 @@ impl<D: Disk> Runner<'_, D> {
         let mut record = LogRecord { start, epoch, fence, last_seq, replica, incarnation, ..LogRecord::default() };
         record.begin_restored_epoch();
         self.spawn(Blocks::Operations, async move {
-            let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|run| {
+            let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed, &earlier).await.map(|run| {
                 let Range { start: base, end } = run.offsets.unwrap_or(start..start);
                 record.segments = run.segments;
                 record.start = start.max(base);
@@ -93,18 +93,38 @@ struct Run {
     unreadable: Option<DiskError>,
 }
 
+impl Run {
+    fn push(&mut self, closed: &Closed, record: SegmentRecord) {
+        self.segments.insert(closed.id.seq, record);
+        self.offsets = Some(self.offsets.as_ref().map_or(closed.base, |offsets| offsets.start)..closed.end);
+    }
+}
+
+/// Whether a segment is unchanged since it was linked as `record`.
+fn is_current(record: &SegmentRecord, closed: &Closed) -> bool {
+    let Stage::Sealed { opening, closing } = record.stage else { return false };
+    closed.sealed
+        && (record.uid, record.generation, record.size) == (closed.uid, closed.generation, closed.size)
+        && (opening.base, closing.end) == (closed.base, closed.end)
+}
+
 /// Links the oldest run of readable segments. A log cannot have a hole.
 async fn link_all<D: Disk>(
     disk: &D,
     descriptors: &Descriptors,
     snapshot: &Name,
     closed: &[Closed],
+    earlier: &SegmentMap,
 ) -> OperationResult<Run> {
     // The snapshot directory and its parent, both segment directories, and the file.
     let _permit = descriptors.reserve(5).await?;
     let snapshot_dir = open_snapshot(disk, snapshot).await?;
     let mut run = Run::default();
     for closed in closed {
+        if let Some(record) = earlier.get(&closed.id.seq).filter(|record| is_current(record, closed)) {
+            run.push(closed, *record);
+            continue;
+        }
         let mut staged = stage(disk, closed).await;
         let copy = match &staged {
             Err(error) if !error.is_out_of_descriptors() => readable_copy(disk, closed).await,
@@ -115,10 +135,7 @@ async fn link_all<D: Disk>(
         }
         let closed = copy.as_ref().unwrap_or(closed);
         match staged {
-            Ok(stage) => {
-                run.segments.insert(closed.id.seq, link_one(disk, &snapshot_dir, closed, stage).await?);
-                run.offsets = Some(run.offsets.map_or(closed.base, |offsets| offsets.start)..closed.end);
-            }
+            Ok(stage) => run.push(closed, link_one(disk, &snapshot_dir, closed, stage).await?),
             Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
             Err(error) => {
                 run.unreadable.get_or_insert(error);
@@ -160,8 +177,18 @@ async fn link_one<D: Disk>(
     }
     let (name, file) = (layout::directory_name(&closed.id), layout::data_file_name(closed.generation));
     let from = transfer::open_directory(disk, &disk.root(), &name).await?;
-    transfer::create_directory(disk, snapshot_dir, &name).await?;
+    // It exists if an earlier version of the segment, or of its log, was linked.
+    let exists = match transfer::create_directory(disk, snapshot_dir, &name).await {
+        Err(error) if error.errno == Errno::EXIST => true,
+        created => created.map(|()| false)?,
+    };
     let to = transfer::open_directory(disk, snapshot_dir, &name).await?;
+    if exists
+        && let Err(error) = transfer::unlink(disk, &to, &file).await
+        && !error.is_absent()
+    {
+        return Err(error);
+    }
     transfer::link(disk, (&from, &file), (&to, &file)).await?;
     // The link must be durable before the snapshot marker. The parent is synced when the snapshot ends.
     transfer::sync_directory(disk, &to).await?;

@@ -3,7 +3,7 @@
 use super::queue::Admitted;
 use crate::audit::AuditRecord;
 use crate::error::{OrphanError, PolicyError, SnapshotError};
-use crate::id::{LogId, SegmentId, StoreId, Topic, Uid};
+use crate::id::{Generation, LogId, SegmentId, StoreId, Topic, Uid};
 use crate::manifest::ManifestError;
 use crate::manifest::state::LogRecord;
 use crate::pending::Answer;
@@ -166,6 +166,11 @@ pub type SnapshotAnswer = Result<(), SnapshotError>;
 pub enum SnapshotRequest {
     /// Creates the snapshot directory, which must not exist.
     Begin { name: Name, answer: Answer<SnapshotAnswer> },
-    /// Writes the snapshot's manifest and then its marker.
-    End { name: Name, logs: BTreeMap<LogId, LogRecord>, answer: Answer<SnapshotAnswer> },
+    /// Removes the `stale` links, and writes the snapshot's manifest and then its marker.
+    End {
+        name: Name,
+        logs: BTreeMap<LogId, LogRecord>,
+        stale: Vec<(SegmentId, Generation)>,
+        answer: Answer<SnapshotAnswer>,
+    },
 }

@@ -5,6 +5,7 @@ use crate::error::ReplicationError;
 use crate::error::{Latch, OperationError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
 use crate::log::shared::Bounds;
+use crate::manifest::segment_map::SegmentMap;
 use crate::manifest::state::LogRecord;
 use crate::pending::Answer;
 use crate::removal::workers::compactor::Written;
@@ -334,6 +335,8 @@ pub enum Operation {
     /// Hard-links the closed segments into a snapshot.
     Link {
         snapshot: Name,
+        /// What this snapshot has of the log already.
+        earlier: SegmentMap,
         answer: Answer<OperationResult<Linked>>,
     },
     /// Releases local files, and responds with their number.

@@ -67,9 +67,8 @@ pub struct Segments {
     seal_waiters: HashMap<(LogNumber, Seq), Vec<SealWaiter>>,
     failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
     shrink_queue: VecDeque<Shrink>,
-    shrinking: Option<Shrink>,
-    /// Logs whose snapshots wait for their place in that queue.
-    shrink_waiters: Vec<LogNumber>,
+    /// At most one for each log.
+    shrinking: Vec<Shrink>,
     pub upkeep: upkeep::Upkeep,
     failed_edits: Vec<DiskError>,
     /// How many next segments are being prepared.
@@ -140,7 +139,9 @@ impl Segments {
             SegmentCompletion::Reopened(Err(error)) => return Some(idle::fail_reopen(core, number, error)),
             SegmentCompletion::Sealed(seq, result) => self.complete_seal(core, number, seq, result),
             SegmentCompletion::Shrunk(shrink, result) => self.complete_shrink(core, shrink, result),
-            SegmentCompletion::Truncated(result) => self.finish_shrink(core, result.map_err(OperationError::Disk)),
+            SegmentCompletion::Truncated(result) => {
+                self.finish_shrink(core, number, result.map_err(OperationError::Disk))
+            }
             SegmentCompletion::Released(files, result) => self.complete_release(core, number, files, result),
             SegmentCompletion::Discarded(file) => release::remove_files(core, number, [file]),
         }

@@ -1,4 +1,4 @@
-//! Frees the unused space of segments that were sealed far from full, one at a time.
+//! Frees the unused space of segments that were sealed far from full: one at a time, unless a snapshot waits for them.
 
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
 use crate::error::OperationError;
@@ -23,38 +23,45 @@ pub struct Shrink {
 impl Segments {
     /// The segment of this log that is being shrunk. Its file must not be released, replaced or linked meanwhile.
     pub fn shrinking(&self, number: LogNumber) -> Option<Seq> {
-        self.shrinking.filter(|shrink| shrink.number == number).map(|shrink| shrink.seq)
+        self.shrinking.iter().find(|shrink| shrink.number == number).map(|shrink| shrink.seq)
     }
 
     pub fn cancel_shrinks(&mut self, number: LogNumber, is_cancelled: impl Fn(Seq) -> bool) {
         self.shrink_queue.retain(|shrink| shrink.number != number || !is_cancelled(shrink.seq));
     }
 
-    /// Starts shrinking if possible, and returns whether this log has a shrink to wait for.
+    /// Starts a log's next shrink beside those of other logs, with which it shares flushes. Returns whether one runs.
     pub fn drain_shrinks<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
-        self.shrink_next(core);
-        let waits = self.shrinking.is_some()
-            && self.shrinking.iter().chain(&self.shrink_queue).any(|shrink| shrink.number == number);
-        if waits {
-            self.shrink_waiters.push(number);
+        while self.shrinking(number).is_none() {
+            if !self.start_shrink(core, |_, shrink| shrink.number == number) {
+                return false;
+            }
         }
-        waits
+        true
     }
 
     pub(super) fn shrink_next<D: Disk>(&mut self, core: &mut Core<D>) {
-        while self.shrinking.is_none() && !core.cx.is_closing() {
-            let index = self.shrink_queue.iter().position(|shrink| !core.logs[shrink.number].gate.is_exclusive());
-            let Some(shrink) = index.and_then(|index| self.shrink_queue.remove(index)) else { return };
-            let log = &core.logs[shrink.number];
-            if let Some(closed) = log.segments.get(shrink.seq).filter(|closed| closed.sealed && !log.health.is_failed())
-            {
-                let (env, closed) = (core.cx.env(), closed.unopened());
-                self.shrinking = Some(shrink);
-                self.spawn(core, shrink.number, async move {
-                    SegmentCompletion::Shrunk(shrink, move_footer(&env, &closed, shrink.size).await)
-                });
+        while self.shrinking.is_empty() {
+            if !self.start_shrink(core, |core, shrink| !core.logs[shrink.number].gate.is_exclusive()) {
+                return;
             }
         }
+    }
+
+    /// Takes the first queued shrink that `is_due`, and starts it unless it is obsolete. Returns whether there was one.
+    fn start_shrink<D: Disk>(&mut self, core: &mut Core<D>, is_due: impl Fn(&Core<D>, &Shrink) -> bool) -> bool {
+        let index = self.shrink_queue.iter().position(|shrink| is_due(core, shrink)).filter(|_| !core.cx.is_closing());
+        let Some(shrink) = index.and_then(|index| self.shrink_queue.remove(index)) else { return false };
+        let log = &core.logs[shrink.number];
+        if let Some(closed) = log.segments.get(shrink.seq).filter(|closed| closed.sealed && !log.health.is_failed()) {
+            let env = core.cx.env();
+            let closed = closed.unopened();
+            self.shrinking.push(shrink);
+            self.spawn(core, shrink.number, async move {
+                SegmentCompletion::Shrunk(shrink, move_footer(&env, &closed, shrink.size).await)
+            });
+        }
+        true
     }
 
     pub(super) fn complete_shrink<D: Disk>(
@@ -78,26 +85,28 @@ impl Segments {
             Err(error @ OperationError::TooManyOpen { .. }) if !core.logs[number].gate.has_waiting() => {
                 tracing::warn!(%error, "cannot shrink segment; will retry");
                 self.shrink_queue.push_back(shrink);
-                self.stop_shrinking(core);
+                self.stop_shrinking(core, number);
                 core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY);
             }
-            Err(error) => self.finish_shrink(core, Err(error)),
+            Err(error) => self.finish_shrink(core, number, Err(error)),
         }
     }
 
-    pub(super) fn finish_shrink<D: Disk>(&mut self, core: &mut Core<D>, result: OperationResult<()>) {
+    pub(super) fn finish_shrink<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        result: OperationResult<()>,
+    ) {
         core.fail_on_flush_error(&result.inspect_err(|error| tracing::warn!(%error, "cannot shrink segment")));
-        self.stop_shrinking(core);
+        self.stop_shrinking(core, number);
         self.shrink_next(core);
     }
 
-    fn stop_shrinking<D: Disk>(&mut self, core: &mut Core<D>) {
-        let Some(done) = self.shrinking.take() else { return };
-        core.logs.wake_operations(done.number);
-        for number in self.shrink_waiters.drain(..) {
-            core.logs.wake_operations(number);
-        }
-        self.release_trimmed(core, done.number);
+    fn stop_shrinking<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        self.shrinking.retain(|shrink| shrink.number != number);
+        core.logs.wake_operations(number);
+        self.release_trimmed(core, number);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Takes, lists, inspects and restores snapshots.
 
 use crate::common::{StoreDir, fill, log, run};
+use crate::host::{ALL, Host};
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Store};
 use strandline_disk::Name;
@@ -101,4 +102,76 @@ fn a_restored_root_directory_is_pregrown_on_ext4_without_a_journal() {
     pregrow_directory(&large, &Name::new("padding.").expect("a name"), 40_000).expect("grown");
     assert_eq!(large.read_dir().expect("a directory").count(), 0);
     assert_has_room(&large, 40_000);
+}
+
+#[test]
+fn a_snapshot_that_is_brought_up_to_date_has_only_the_files_of_its_last_state() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let create = |topic| crate::host::fill(&node, topic, 1, &Default::default()).remove(0);
+    let [plain, trimmed, _, _] = ["plain", "trimmed", "deleted", "recreated"].map(create);
+    let take = |store: &Store, _: &_| {
+        let draft = store.begin_snapshot("late").expect("begun");
+        plain.append("not included").expect("stored");
+        trimmed.trim(1).and_then(|_| trimmed.append("third")).expect("changed");
+        node.delete_topic("deleted").and_then(|()| node.delete_topic("recreated")).expect("deleted");
+        for topic in ["recreated", "new"] {
+            node.log(topic, 0).and_then(|log| log.append("only")).expect("stored");
+        }
+        let draft = store.update_snapshot(draft, &|log| log == trimmed.engine().id());
+        store.finish_snapshot("late", draft, "test")
+    };
+    node.with(take).expect("open").expect("taken");
+    let entries = std::fs::read_dir(host.path("a/snapshots/late")).expect("listed").flatten();
+    let names = Vec::from_iter(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
+    let count = |topic| names.iter().filter(|name| name.starts_with(topic)).count();
+    assert_eq!(["plain", "trimmed", "deleted", "recreated"].map(count), [2, 2, 0, 1], "{names:?}");
+    host.succeed("x", &["restore", &host.text("a/snapshots/late"), "--to", &host.text("x")]);
+    let restored = host.open(&["x"]);
+    let read = |topic| {
+        let log = restored.existing_log(topic, 0).expect("restored");
+        log.read(log.offsets().start, 9, 1 << 20)
+            .expect("read")
+            .iter()
+            .map(|entry| entry.value().map(<[u8]>::len))
+            .collect()
+    };
+    let lengths: [Vec<_>; 4] = ["plain", "trimmed", "recreated", "new"].map(read);
+    assert_eq!(lengths, [vec![Some(10), Some(6)], vec![Some(6), Some(5)], vec![Some(4)], vec![Some(4)]]);
+    assert_eq!(restored.committed("group", &restored.log("recreated", 0).expect("opened")).expect("known"), None);
+}
+
+#[test]
+fn atomic_writes_and_new_topics_go_on_during_a_snapshot_and_are_whole_in_it() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    for log in node.create_topic("many", 600, &Default::default()).expect("created") {
+        log.append("v").expect("stored");
+    }
+    let logs = node.create_topic("t", 3, &Default::default()).expect("created");
+    let half_made = |drive: &&str| {
+        let path = host.path(drive).join("snapshots/busy");
+        path.exists() && !path.join("strandline.snapshot").exists()
+    };
+    let mut meanwhile = 0;
+    std::thread::scope(|scope| {
+        let taking = scope.spawn(|| host.succeed("a", &["snapshot", "take", "busy", "--all-drives"]));
+        for number in (0..).take_while(|_| !taking.is_finished()) {
+            let had_begun = ALL.iter().all(half_made);
+            let mut write = strandline_embed::AtomicWrite::default();
+            logs.iter().for_each(|log| _ = write.append(log, crate::atomic::batch(log, "v")));
+            node.write(write).expect("written");
+            node.create_topic(&format!("new{number}"), 3, &Default::default()).expect("created");
+            meanwhile += usize::from(had_begun && ALL.iter().any(half_made));
+        }
+    });
+    assert!(meanwhile > 0, "everything has waited for the snapshot");
+    let mut ends = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for drive in ALL {
+        for (id, log) in host.state(&format!("{drive}/snapshots/busy")).logs.iter() {
+            ends.entry(id.topic.to_string()).or_default().push(log.sealed_end().0);
+        }
+    }
+    ends.retain(|topic, _| topic == "t" || topic.starts_with("new"));
+    assert!(ends["t"][0] > 0 && ends.values().all(|ends| *ends == [ends[0]; 3]), "{ends:?}");
 }

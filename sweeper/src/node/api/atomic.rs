@@ -231,6 +231,7 @@ impl Node {
         let caller = Arc::downgrade(&waiting);
         let write = Write {
             logs: logs.all,
+            consumed: changes.commits.iter().map(|(_, log, _)| log.clone()).collect(),
             parts,
             expected_ends,
             read_keys,

@@ -193,7 +193,7 @@ impl Node {
         name: &str,
         actor: &str,
     ) -> Vec<std::result::Result<Audited<Snapshot>, SnapshotError>> {
-        self.controller.session().snapshot(drives, name, actor)
+        self.controller.snapshot(drives, name, actor)
     }
 
     /// Copies partitions from another store into this one. Neither may be started.

@@ -17,11 +17,11 @@ pub use intents::IntentLog;
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
 use crate::sync::lock;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
-use strandline::{AppendError, Batch, Log, Offset, Store};
+use strandline::{AppendError, Batch, Log, LogId, Offset, Store};
 
 /// Writes are added to a round until it has this much payload.
 const ROUND_BYTES: usize = 4 << 20;
@@ -62,6 +62,8 @@ pub enum WriteError {
 /// One atomic write. Its other fields name logs by their index in `logs`.
 pub struct Write {
     pub logs: Vec<Log>,
+    /// The partitions for which it commits offsets.
+    pub consumed: Vec<Log>,
     /// From [`Log::prepare_reserved`].
     pub parts: Vec<(usize, Batch)>,
     pub expected_ends: Vec<(usize, Offset)>,
@@ -110,6 +112,18 @@ struct Shared {
 
     /// Held during a round or a recovery.
     running: Mutex<()>,
+    trackers: Mutex<Vec<Weak<Tracker>>>,
+}
+
+/// Collects the logs that atomic writes use.
+#[derive(Default)]
+pub struct Tracker(Mutex<HashSet<LogId>>);
+
+impl Tracker {
+    /// Returns the logs so far, and starts over. Call it while the writes are paused.
+    pub fn take(&self) -> HashSet<LogId> {
+        std::mem::take(&mut lock(&self.0))
+    }
 }
 
 /// Runs a node's atomic writes on one thread, which starts on first use.
@@ -152,6 +166,13 @@ impl Coordinator {
         running
     }
 
+    /// Tracks the rounds that start from now on, while the result lives.
+    pub fn track(&self) -> Arc<Tracker> {
+        let tracker = Arc::default();
+        lock(&self.shared.trackers).push(Arc::downgrade(&tracker));
+        tracker
+    }
+
     /// Fails the queued writes, and waits for the thread.
     pub fn close(&self) {
         self.background.stop();
@@ -192,6 +213,15 @@ impl Shared {
         writes
     }
 
+    fn track(&self, writes: &[Write]) {
+        let mut trackers = lock(&self.trackers);
+        trackers.retain(|tracker| tracker.strong_count() > 0);
+        for tracker in trackers.iter().filter_map(Weak::upgrade) {
+            let logs = writes.iter().flat_map(|write| write.logs.iter().chain(&write.consumed));
+            lock(&tracker.0).extend(logs.map(|log| log.id().clone()));
+        }
+    }
+
     fn refuse_queued(&self) {
         let queued = std::mem::take(&mut lock(&self.inbox).writes);
         for write in queued {
@@ -214,7 +244,7 @@ impl<D: Drives> Worker for Rounds<D> {
     const SURVIVES_PANICS: bool = false;
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
-        let Shared { inbox, running } = &*self.shared;
+        let Shared { inbox, running, .. } = &*self.shared;
         let _running = lock(running);
         let is_crowding =
             |drive: &Participant| drive.intents.state().is_some_and(|state| state.is_crowding(&drive.store));
@@ -229,6 +259,7 @@ impl<D: Drives> Worker for Rounds<D> {
             return lock(inbox).is_unsettled.then(|| self.settle_at - now);
         }
         self.id = self.id.wrapping_add(1);
+        self.shared.track(&writes);
         let postponed = round::run(self.id, writes, &self.drives);
         let mut inbox = lock(inbox);
         inbox.is_unsettled = true;

@@ -82,8 +82,7 @@ fn snapshot_between_rounds(
 ) -> Option<std::result::Result<Audited<Snapshot>, SnapshotError>> {
     let owner = lock(&store.node_state::<Attachment>().owner).upgrade()?;
     let drive = owner.drives().iter().find(|drive| std::ptr::eq(&*drive.store, store))?.clone();
-    let _paused = owner.atomic.pause(&owner.own);
-    Some(drive.snapshot(name, actor))
+    Some(owner.snapshot_directly(&drive, name, actor))
 }
 
 impl Owner {

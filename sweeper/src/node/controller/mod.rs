@@ -21,6 +21,7 @@ mod open;
 mod problems;
 mod replication;
 mod saved;
+mod snapshot;
 mod sync;
 mod topics;
 mod view;

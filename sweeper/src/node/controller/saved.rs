@@ -1,23 +1,19 @@
 //! The copy of the drive layout in each snapshot, backup and bucket, by which restored drives become a node again.
 
 use super::discovery::read_all;
-use super::{Session, admin, files};
+use super::{admin, files};
 use crate::count::count;
-use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::node::layout::{Change, Layout, policies};
 use crate::node::problem::{listed, name};
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
 use strandline::remote::{Bucket, RemoteErrorKind};
-use strandline::{Audited, OperationError, Snapshot, SnapshotError};
 
 #[doc(hidden)]
 #[derive(Clone, Debug)]
@@ -106,44 +102,10 @@ pub(super) fn enrol(layout: &Layout, root: &Path) -> Result<()> {
     }
 }
 
-fn write_text(directory: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write_text(directory: &Path, text: &str) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(directory.join(SavedLayout::FILE))?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     File::open(directory)?.sync_all()
-}
-
-impl Session<'_> {
-    /// Takes a snapshot of each of `drives` concurrently, while no topic changes.
-    pub fn snapshot(
-        &mut self,
-        drives: &[Drive],
-        name: &str,
-        actor: &str,
-    ) -> Vec<std::result::Result<Audited<Snapshot>, SnapshotError>> {
-        self.sync();
-        // The logs are copied one by one, and each atomic write must be in all of them or none.
-        let _paused = self.atomic.pause(&self.own);
-        let _links = self.replication.keep_links();
-        let layout = self.only().is_none().then(|| files::encode(&self.layout()).map(|all| Arc::<str>::from(all.text)));
-        let Ok(layout) = layout.transpose() else { return vec![Err(OperationError::ShardGone.into())] };
-        let (name, actor) = (name.to_owned(), actor.to_owned());
-        let take = move |drive: &Drive| {
-            let taken = drive.snapshot(&name, &actor);
-            if let Some((taken, text)) = taken.as_ref().ok().zip(layout) {
-                write_text(&drive.store.config().root.join(&taken.done.path), &text)?;
-            }
-            Ok(taken)
-        };
-        let results = match self.only() {
-            Some(drive) => vec![take(drive)],
-            None => block_on(join_all(drives.iter().map(|drive| drive.call_in_order(take.clone())))),
-        };
-        let failed = |error| {
-            tracing::warn!(%error, "cannot take a drive's snapshot");
-            Err(OperationError::ShardGone.into())
-        };
-        results.into_iter().map(|result| result.unwrap_or_else(failed)).collect()
-    }
 }

@@ -35,8 +35,7 @@ use std::sync::{Arc, Mutex, Weak};
 use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
 use strandline::policy::FORMAT_3_LEVEL;
-use strandline::{Audited, DiskError, Snapshot, SnapshotError, Store, Topic};
-use strandline_disk::OperationKind;
+use strandline::{Store, Topic};
 
 /// A single thread that runs calls in order, which exits after 20 ms without one.
 pub(super) type SerialThread = Pool<1, 20>;
@@ -105,23 +104,6 @@ impl Drive {
         self.intents().problem().map_or(Ok(()), |why| Err(unfinished(why)))
     }
 
-    /// Takes a snapshot, while atomic writes are paused.
-    pub(super) fn snapshot(&self, name: &str, actor: &str) -> std::result::Result<Audited<Snapshot>, SnapshotError> {
-        if self.intents().has_missing_parts() {
-            let subject = "a snapshot before an atomic write is complete (see `strandline doctor`)";
-            return Err(DiskError::new(OperationKind::Open, subject, rustix::io::Errno::BUSY).into());
-        }
-        let _exclusive = self.exclusive();
-        let taken = self.store.snapshot_now(name, actor)?;
-        let config = self.store.config();
-        if let Err(error) =
-            crate::passes::inputs::audit::save(&config.root, &config.root.join(&taken.done.path), config.audit_bytes)
-        {
-            tracing::warn!(%error, "the snapshot lacks the audit trail");
-        }
-        Ok(taken)
-    }
-
     pub(super) fn name(&self) -> String {
         format!("drive {} ({})", self.number, self.store.config().root.display())
     }
@@ -145,7 +127,10 @@ impl Drive {
     }
 
     /// Like [`Drive::call`], but async. Once polled, the call runs even if the future is dropped.
-    pub(super) async fn call_async(&self, call: impl FnOnce(&Drive) -> Result<()> + Send + 'static) -> Result<()> {
+    pub(super) async fn call_async<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Drive) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         boxed_send(self.run_on(&self.state.calls, erase(call))).await.map(restore)
     }
 

@@ -5,6 +5,7 @@ use super::running::TURNS_MAX;
 use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+use strandline::manifest::segment_map::SegmentMap;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::shard::protocol::{
     Class, Command, Linked, Operation, OperationResult, SnapshotAnswer, SnapshotRequest,
@@ -31,8 +32,11 @@ impl Machine {
         for log in logs {
             let sealed: OperationResult<Sealed> =
                 self.log_request(*log, |answer| Operation::Seal { at: None, answer })?;
-            let linked: OperationResult<Linked> =
-                self.log_request(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
+            let linked: OperationResult<Linked> = self.log_request(*log, |answer| Operation::Link {
+                snapshot: name.clone(),
+                earlier: SegmentMap::default(),
+                answer,
+            })?;
             match linked {
                 Ok(linked) => {
                     partial_logs.extend(linked.incomplete_reason(sealed).map(|why| (*log, linked.end, why)));
@@ -41,8 +45,12 @@ impl Machine {
                 Err(error) => return Ok(Err(SnapshotError::Verb(error))),
             }
         }
-        let ended =
-            self.snapshot_request(|answer| SnapshotRequest::End { name: name.clone(), logs: records, answer })?;
+        let ended = self.snapshot_request(|answer| SnapshotRequest::End {
+            name: name.clone(),
+            logs: records,
+            stale: Vec::new(),
+            answer,
+        })?;
         Ok(ended.map(|()| partial_logs))
     }
 
