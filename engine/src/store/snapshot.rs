@@ -87,7 +87,7 @@ impl Store {
         mut draft: SnapshotDraft,
         has_changed: &dyn Fn(&LogId) -> bool,
     ) -> Result<SnapshotDraft, SnapshotError> {
-        draft.logs.retain(|_, captured| captured.handle.as_ref().is_some_and(Log::is_open));
+        draft.logs.retain(|_, captured| captured.record.is_ok() && captured.handle.as_ref().is_some_and(Log::is_open));
         let mut due = Vec::from_iter(block_on(self.list_logs())?.into_iter().map(|log| log.id));
         due.retain(|log| !draft.logs.contains_key(log) || has_changed(log));
         for chunk in due.chunks((self.config().outstanding_max / 4).clamp(1, LOGS_AT_ONCE)) {
@@ -137,6 +137,11 @@ impl Store {
         let mut linking = Vec::new();
         for (log, sealed) in logs.iter().zip(sealing) {
             let sealed = sealed.wait();
+            if let Err(error) = &sealed
+                && is_shortage(error)
+            {
+                return Err(error.clone());
+            }
             let earlier = draft.logs.remove(log).and_then(|captured| captured.record.ok());
             let earlier = earlier.map_or_else(SegmentMap::default, |record| record.segments);
             let link = |answer| Operation::Link { snapshot: draft.name.clone(), earlier, answer };
@@ -148,10 +153,14 @@ impl Store {
                 Ok(linked) => {
                     draft.files.extend(linked_files(log, &linked.record));
                     let cut_short = linked.incomplete_reason(sealed).map(|why| (linked.end, why));
+                    if let Some((_, error)) = cut_short.as_ref().filter(|(_, why)| is_shortage(why)) {
+                        return Err(error.clone());
+                    }
                     Captured { handle, record: Ok(linked.record), cut_short }
                 }
                 Err(OperationError::NoSuchLog { .. }) => continue, // It was deleted meanwhile.
                 Err(error @ (OperationError::Closed | OperationError::ShardGone)) => return Err(error),
+                Err(error) if is_shortage(&error) => return Err(error),
                 Err(error) => Captured { handle, record: Err(error), cut_short: None },
             };
             draft.logs.insert(log.clone(), captured);
@@ -188,6 +197,15 @@ impl Snapshot {
             _ => 0,
         });
         self.logical_bytes += bytes.sum::<u64>();
+    }
+}
+
+/// A lack of descriptors says nothing about the log, so it fails the snapshot instead of leaving the log out.
+fn is_shortage(error: &OperationError) -> bool {
+    match error {
+        OperationError::TooManyOpen { .. } => true,
+        OperationError::Latched { latch, .. } => latch.source.is_out_of_descriptors(),
+        _ => false,
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Config, Log, Offset, OpenError, ReadError, Store, SyncMode};
+use strandline_embed::DriveStatus;
 use strandline_testkit::child::child_with;
 use strandline_tests::real::{append, eventually, log_of, one, small, values};
 
@@ -314,4 +315,36 @@ fn sc_04_idle_logs_have_no_file_open() {
     check_all(&logs, 1);
     append_to_all(&logs, 1);
     check_all(&logs, 2);
+}
+
+#[test]
+fn a_shortage_fails_a_snapshot_as_a_whole_and_leaves_the_drives_online() {
+    let Some(root) = child_root("a_shortage_fails_a_snapshot_as_a_whole_and_leaves_the_drives_online") else { return };
+    limit(512);
+    let builder = strandline_embed::Strandline::builder(root.join("a")).drive(root.join("b"));
+    let builder = builder.configure(|own| *own = Config { shards: 1, reserve_bytes: 0, ..config(&own.root) });
+    let node = builder.options(|options| options.journal_bytes(1 << 20)).open().expect("opened");
+    let logs = node.create_topic("t", 400, &Default::default()).expect("created");
+    let append_to_each = || logs.iter().for_each(|log| eventually("it is stored", || log.append("v").is_ok()));
+    append_to_each();
+    let take = |store: &Store, _: &_| {
+        let draft = store.begin_snapshot("short").expect("begun");
+        (0..2).for_each(|_| append_to_each());
+        limit(0);
+        let updated = store.update_snapshot(draft, &|_| true);
+        // The drives are checked four times a second.
+        std::thread::sleep(Duration::from_secs(1));
+        let offline = node.drives().expect("open").into_iter().filter(|drive| drive.status == DriveStatus::Offline);
+        limit(512);
+        assert_eq!(offline.count(), 0);
+        updated
+    };
+    let error = node.with(take).expect("open").expect_err("it leaves no log out");
+    assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
+    append_to_each();
+    let is_whole = |name: &str| {
+        node.node().expect("open").snapshot(name, "test").is_ok_and(|taken| taken.done.left_out.is_empty())
+    };
+    let mut attempts = 0..;
+    eventually("a later snapshot is whole", || is_whole(&format!("later{}", attempts.next().unwrap_or_default())));
 }

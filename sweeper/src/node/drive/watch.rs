@@ -185,8 +185,8 @@ impl Watch {
     /// Why single logs have failed, once the next attempt to recover them is due. Until then the others stay in service.
     fn log_failure(&mut self, now: Instant) -> Option<String> {
         let mut failed = self.drive.store.failed_logs();
-        // Logs resume by themselves once there is space, and reopening brings no file back.
-        failed.retain(|(_, error)| error.is_device_failure());
+        // Logs resume by themselves once there are space and descriptors, and reopening brings no file back.
+        failed.retain(|(_, error)| error.is_device_failure() && !error.is_out_of_descriptors());
         if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && now - self.attempt_at > STABLE {
             self.reopenings = 0;
         }
