@@ -17,7 +17,8 @@ impl Thread {
     /// # Errors
     /// The OS could not create it.
     pub fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
-        let handle = Some(outlined::spawn(name, Box::new(run))?);
+        let explain = |error: io::Error| io::Error::new(error.kind(), format!("cannot start a thread: {error}"));
+        let handle = Some(outlined::spawn(name, Box::new(run)).map_err(explain)?);
         Ok(Thread { handle, process: std::process::id() })
     }
 

@@ -56,8 +56,8 @@ fn a_burst_stays_within_the_budget_and_its_threads_end() {
         let names = std::fs::read_dir("/proc/self/task").expect("listed").flatten().filter_map(name);
         names.filter(|name| ["strandline-io", "strandline-fs", "strandline-sync"].contains(&name.trim())).count()
     };
-    // Each drive keeps three for its shards and two for removal, and background work may use one more.
-    eventually("idle workers end", || workers() <= 3 * 6);
+    // Each drive keeps three for its shards, and two for each background thread.
+    eventually("idle workers end", || workers() <= 3 * 7);
     node.close().expect("closed");
 }
 
@@ -73,12 +73,12 @@ fn a_node_outlasts_the_limit_on_threads_and_closes_at_it() {
         logs.iter().for_each(|log| _ = log.append("v").expect("stored"));
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert!(!has_problem("drive_failed"));
+    assert!(!has_problem("drive_offline"));
     allow_threads(true);
     std::fs::rename(root.join("c"), root.join("away")).expect("renamed");
-    eventually("a later failure is noticed", || has_problem("drive_failed"));
+    eventually("a later failure is noticed", || has_problem("drive_offline"));
     std::fs::rename(root.join("away"), root.join("c")).expect("renamed");
-    eventually("the drive returns", || !has_problem("drive_failed"));
+    eventually("the drive returns", || !has_problem("drive_offline"));
     node.create_topic("later", 3, &Policy::default()).expect("created");
     allow_threads(false);
     node.close().expect("closed");

@@ -15,7 +15,7 @@ use crate::host::beneath::open_beneath;
 use crate::host::file_rules::{check_file, check_ownership, file_to_read};
 use crate::host::lane::Lane;
 use crate::host::{Base, Opened, RootLock, note_thread_shortage};
-use crate::host_clock::HostClock;
+use crate::host_clock::{HostClock, boot_ns};
 use crate::slot::Token;
 use io_uring::{opcode, types};
 use rustix::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -28,6 +28,8 @@ use std::time::Duration;
 
 /// The pause before operations are submitted again, after the kernel could start no worker for them.
 const WORKER_PAUSE: Duration = Duration::from_millis(1);
+/// After this long without a worker, they fail with `EAGAIN`. A ring keeps its first worker, so only a new one has none.
+const WORKER_WAIT_NS: u64 = 10_000_000_000;
 
 pub(super) struct UringState {
     /// Reference-counted, like the sleeps and the descriptors, so that a failed drain can leak it.
@@ -41,6 +43,8 @@ pub(super) struct UringState {
     pub(super) doorbell_watched: Cell<bool>,
     /// Whether the queue has operations for which the kernel could start no worker.
     lacks_worker: Cell<bool>,
+    /// When the kernel first lacked one, in ns since boot.
+    no_worker_since_ns: Cell<Option<u64>>,
     pub(super) is_draining: bool,
     /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
@@ -67,6 +71,7 @@ impl UringState {
             admission: admission.map(RefCell::new),
             doorbell_watched: Cell::new(false),
             lacks_worker: Cell::new(false),
+            no_worker_since_ns: Cell::new(None),
             is_draining: false,
             base,
         })
@@ -228,9 +233,7 @@ impl UringState {
         let Some(reply) = read else { return };
         // Only a drain cancels. Otherwise the kernel has dropped the operation unstarted, at the limit on threads.
         if matches!(reply, Err(Errno::CANCELED)) && !self.is_draining {
-            self.base.queue.borrow_mut().push_back(token);
-            self.lacks_worker.set(true);
-            return self.ring.borrow().set_readiness();
+            return self.await_worker(token);
         }
         let read_only = matches!(reply, Err(Errno::ROFS));
         let reply = if read_only { self.open_to_read(token) } else { reply };
@@ -248,6 +251,19 @@ impl UringState {
             }
         });
         self.finish(token, result);
+    }
+
+    /// Queues an operation again for which the kernel could start no worker.
+    fn await_worker(&self, token: Token) {
+        let now_ns = boot_ns();
+        let since_ns = self.no_worker_since_ns.get().unwrap_or(now_ns);
+        self.no_worker_since_ns.set(Some(since_ns));
+        self.lacks_worker.set(true);
+        if now_ns - since_ns >= WORKER_WAIT_NS {
+            return self.finish(token, Err(Errno::AGAIN));
+        }
+        self.base.queue.borrow_mut().push_back(token);
+        self.ring.borrow().set_readiness();
     }
 
     /// Retries an open as read-only after `EROFS`; any other operation keeps the error. This blocks, but a read-only

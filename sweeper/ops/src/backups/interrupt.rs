@@ -29,11 +29,14 @@ pub(crate) fn catch_signals() -> std::io::Result<()> {
             std::thread::sleep(Duration::from_millis(50));
         }
         let signal = caught.load(SeqCst) as i32;
-        std::thread::spawn(move || {
+        let clean_up = move || {
             let all = snapshots();
             all.iter().for_each(|snapshot| _ = super::remove_snapshot(snapshot));
             emulate_default_handler(signal)
-        });
+        };
+        if std::thread::Builder::new().spawn(clean_up).is_err() {
+            return clean_up();
+        }
         std::thread::sleep(CLEANUP_MAX);
         emulate_default_handler(signal)
     };

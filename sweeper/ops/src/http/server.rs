@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use strandline::pending::unblock;
+use strandline::pending::try_unblock;
 use strandline_sweeper::node::{Drive, Node};
 use tokio::sync::watch;
 
@@ -93,7 +93,7 @@ async fn serve_socket(
     let root = drive.store().config().root.clone();
     let path = root.join(SOCKET);
     let serving = async {
-        match unblock(move || bound.unwrap_or_else(|| bind_socket(&root)))
+        match unblock_if_possible(move || bound.unwrap_or_else(|| bind_socket(&root)))
             .await
             .and_then(tokio::net::UnixListener::from_std)
         {
@@ -104,7 +104,7 @@ async fn serve_socket(
                 return drop(tokio::time::timeout(BIND_RETRY, stopped.wait_for(|stop| *stop)).await);
             }
         }
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, unblock(|| std::fs::remove_file(path))).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, unblock_if_possible(|| std::fs::remove_file(path))).await;
     };
     drive.store().unless_offline(serving).await;
 }
@@ -113,5 +113,13 @@ impl Drop for AdminServer {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Runs a blocking call on a thread of its own or, at the limit on threads, on this one.
+async fn unblock_if_possible<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    match try_unblock(call) {
+        Ok(running) => running.await,
+        Err(call) => call(),
     }
 }
