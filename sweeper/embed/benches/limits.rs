@@ -14,6 +14,9 @@ use strandline_embed::{AtomicWrite, Builder, Log, Policy, Record, Strandline};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+/// A name, the pause between rounds in ms, and one round.
+type Work<'a> = (&'a str, u64, &'a (dyn Fn(u64) -> Outcome + Sync));
+
 const AT_ONCE: usize = 1_000;
 const VALUE: [u8; 100] = [7; 100];
 
@@ -210,7 +213,7 @@ fn mixed(root: &Path, seconds: usize) -> Outcome {
     let node = three_drives(root, 32).open()?;
     let logs = node.create_queue("jobs", 3_000, &Policy::default(), &["group"])?;
     let at = |round: u64| round as usize * 7 % (logs.len() - 3);
-    let works: [(&str, u64, &(dyn Fn(u64) -> Outcome + Sync)); 5] = [
+    let works: [Work<'_>; 5] = [
         ("bursts on all partitions", 2_000, &|_| append_to_all(&logs)),
         ("atomic writes", 20, &|round| write_atomically(&node, &logs[at(round)..][..3])),
         ("reads with commits", 5, &|round| consume(&node, &logs[at(round)])),
@@ -219,7 +222,7 @@ fn mixed(root: &Path, seconds: usize) -> Outcome {
     ];
     let end = Instant::now() + Duration::from_secs(seconds as u64);
     let has_failed = AtomicBool::new(false);
-    let repeat = |(name, pause_ms, work): (&str, u64, &(dyn Fn(u64) -> Outcome + Sync))| -> Outcome {
+    let repeat = |(name, pause_ms, work): Work<'_>| -> Outcome {
         let mut rounds = 0;
         while Instant::now() < end && !has_failed.load(Relaxed) {
             work(rounds).inspect_err(|_| has_failed.store(true, Relaxed))?;
