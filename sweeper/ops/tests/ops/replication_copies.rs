@@ -42,8 +42,8 @@ fn assert_cannot_lead(pair: &Pair, node: usize) {
 fn a_repaired_replica_stops_counting_and_is_copied_again() {
     for (lost, is_running) in [(3, true), (3, false), (6, true), (6, false)] {
         let pair = repaired(1, lost, is_running);
-        assert!(has_problem(&pair.nodes[1], "copy_damaged"));
         assert_cannot_lead(&pair, 1);
+        assert!(has_problem(&pair.nodes[1], "copy_damaged"));
         assign(1, 0, &pair.logs[0], &pair.logs[1]);
         // No append prompts it.
         until(|| exchange(&pair.nodes, 0, 1).is_empty() && values(&pair.logs[1][0]).len() == 7);

@@ -77,9 +77,6 @@ impl Node {
     fn merge_problems(&self, known: impl Fn(&Drive) -> Option<Vec<Problem>>) -> Vec<Problem> {
         let list = |drive: &Drive| drive.call(|drive| Ok(drive.problems())).unwrap_or_else(|_| drive.failures());
         let mut all = Problems(self.controller.problems(|drive| known(drive).unwrap_or_else(|| list(drive))));
-        if let Ok(catalog) = self.catalog() {
-            self.replication().note_damaged(catalog.topics().flat_map(|(_, entry)| entry.partitions.values()));
-        }
         all.0.extend(self.replication().problems());
         all.0.extend(self.certificate_problems());
         all.0.extend(thread_problems());

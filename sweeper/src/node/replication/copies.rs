@@ -86,11 +86,6 @@ impl Replication {
         Ok(())
     }
 
-    /// Makes the damaged ones among `logs` known, which have had no role since an offline repair.
-    pub(in crate::node) fn note_damaged<'a>(&self, logs: impl Iterator<Item = &'a Log>) {
-        logs.filter(|log| log.provenance().is_damaged()).for_each(|log| drop(self.partition(log)));
-    }
-
     /// Ends the terms of the copies that a repair has damaged, and takes such replicas out of their sessions. Call it about
     /// once a second. Meanwhile, they acknowledge nothing.
     pub(in crate::node) fn withdraw_damaged(&self) {
