@@ -33,7 +33,8 @@ impl<D: Disk> CheckpointWriter<D> {
     /// cannot be extended.
     pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
         let bytes = 2 * copies.region_bytes();
-        if self.disk.space().is_ok_and(|space| space.free < self.free_min.saturating_add(2 * bytes)) {
+        let needed = self.free_min.saturating_add(2 * bytes);
+        if self.free_min > 0 && self.disk.space().is_ok_and(|space| space.free < needed) {
             tracing::warn!("cannot grow the manifest: the disk is almost full");
             return Ok(None);
         }

@@ -39,8 +39,8 @@ pub async fn create<D: Disk>(
 ) -> Result<(), DiskError> {
     let frames = page::Page::snapshot(store, FIRST_SEQUENCE, state).take();
     // The state of a snapshot can be larger than that of its store.
-    while bytes / 2 < frames.0.0 + frames.1.len() as u64 {
-        bytes *= 2;
+    while bytes / 2 < frames.0.plus(frames.1.len()).0 {
+        bytes = bytes.saturating_mul(2);
     }
     let [a, b] = COPIES;
     let files = [create_copy(disk, directory, a, bytes).await?, create_copy(disk, directory, b, bytes).await?];

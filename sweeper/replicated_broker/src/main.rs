@@ -1,5 +1,7 @@
 //! The example broker and its client. Without arguments, it demonstrates a cluster of three processes.
 
+#![forbid(unsafe_code)]
+
 #[tokio::main]
 async fn main() {
     if let Err(error) = replicated_broker::run().await {

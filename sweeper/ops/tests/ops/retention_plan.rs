@@ -147,13 +147,14 @@ fn a_forgotten_group_is_named_and_what_it_releases_is_counted() {
         node.commit("workers", &log, 9).expect("committed");
         let problems = node.problems().expect("open");
         assert!(problems.iter().any(|own| own.code == "queue_held" && own.message.contains("\"forgotten\"")));
-        assert_eq!(metric(&node, "strandline_consumer_lag", "group=\"forgotten\""), 10);
+        assert_eq!(metric(&node, "strandline_consumer_lag", "group=\"forgotten\""), log.offsets().end);
         assert!(metric(&node, "strandline_queue_held_bytes", "group=\"forgotten\"") >= 100_000);
         assert!(host.succeed("a", &["group", "list"]).contains("forgotten"));
 
         node.delete_consumer_group("forgotten").expect("deleted");
         until(|| metric(&node, "strandline_retention_deleted_offsets_total", "reason=\"consumed\"") == 9);
-        until(|| (90_000..100_000).contains(&metric(&node, "strandline_expired_bytes_total", "topic=\"t\"")));
+        // The markers that pauses between the appends leave count too.
+        until(|| (90_000..130_000).contains(&metric(&node, "strandline_expired_bytes_total", "topic=\"t\"")));
         assert!(!has_problem(&node, "queue_held"));
     }
 }

@@ -145,33 +145,43 @@ fn a_snapshot_that_is_brought_up_to_date_has_only_the_files_of_its_last_state() 
 fn atomic_writes_and_new_topics_go_on_during_a_snapshot_and_are_whole_in_it() {
     let host = Host::new();
     let node = host.open(ALL);
-    for log in node.create_topic("many", 600, &Default::default()).expect("created") {
-        log.append("v").expect("stored");
-    }
+    let many = node.create_topic("many", 900, &Default::default()).expect("created");
     let logs = node.create_topic("t", 3, &Default::default()).expect("created");
-    let half_made = |drive: &&str| {
-        let path = host.path(drive).join("snapshots/busy");
-        path.exists() && !path.join("strandline.snapshot").exists()
+    let mut numbers = 0..;
+    let mut change = || {
+        let mut write = strandline_embed::AtomicWrite::default();
+        logs.iter().for_each(|log| _ = write.append(log, crate::atomic::batch(log, "v")));
+        node.write(write).expect("written");
+        let topic = format!("new{}", numbers.next().expect("endless"));
+        node.create_topic(&topic, 3, &Default::default()).expect("created");
     };
-    let mut meanwhile = 0;
-    std::thread::scope(|scope| {
-        let taking = scope.spawn(|| host.succeed("a", &["snapshot", "take", "busy", "--all-drives"]));
-        for number in (0..).take_while(|_| !taking.is_finished()) {
-            let had_begun = ALL.iter().all(half_made);
-            let mut write = strandline_embed::AtomicWrite::default();
-            logs.iter().for_each(|log| _ = write.append(log, crate::atomic::batch(log, "v")));
-            node.write(write).expect("written");
-            node.create_topic(&format!("new{number}"), 3, &Default::default()).expect("created");
-            meanwhile += usize::from(had_begun && ALL.iter().any(half_made));
+    change();
+    // On a slow machine, a snapshot can end before one change has.
+    let has_overlapped = (0..20).any(|attempt| {
+        node.append_many(many.iter().map(|log| (log, crate::atomic::batch(log, "v"))));
+        let name = format!("busy{attempt}");
+        let is_half_made = |drive: &&str| {
+            let path = host.path(drive).join("snapshots").join(&name);
+            path.exists() && !path.join("strandline.snapshot").exists()
+        };
+        let mut has_overlapped = false;
+        std::thread::scope(|scope| {
+            let taking = scope.spawn(|| node.node().expect("open").snapshot(&name, "test").expect("taken"));
+            while !taking.is_finished() {
+                let had_begun = ALL.iter().any(is_half_made);
+                change();
+                has_overlapped |= had_begun && ALL.iter().any(is_half_made);
+            }
+        });
+        let mut ends = std::collections::BTreeMap::<_, Vec<_>>::new();
+        for drive in ALL {
+            for (id, log) in host.state(&format!("{drive}/snapshots/{name}")).logs.iter() {
+                ends.entry(id.topic.to_string()).or_default().push(log.sealed_end().0);
+            }
         }
+        ends.retain(|topic, _| topic == "t" || topic.starts_with("new"));
+        assert!(ends["t"][0] > 0 && ends.values().all(|ends| *ends == [ends[0]; 3]), "{ends:?}");
+        has_overlapped
     });
-    assert!(meanwhile > 0, "everything has waited for the snapshot");
-    let mut ends = std::collections::BTreeMap::<_, Vec<_>>::new();
-    for drive in ALL {
-        for (id, log) in host.state(&format!("{drive}/snapshots/busy")).logs.iter() {
-            ends.entry(id.topic.to_string()).or_default().push(log.sealed_end().0);
-        }
-    }
-    ends.retain(|topic, _| topic == "t" || topic.starts_with("new"));
-    assert!(ends["t"][0] > 0 && ends.values().all(|ends| *ends == [ends[0]; 3]), "{ends:?}");
+    assert!(has_overlapped, "everything has waited for the snapshots");
 }

@@ -176,13 +176,7 @@ impl Member {
             Err(ReplicationError::Diverged { .. }) => return Err(self.conflict()),
             Err(error) => return Err(engine_error(error)),
         }
-        if let Some(offsets) = offsets.as_ref().filter(|offsets| offsets.is_complete)
-            && leader.is_some_and(|leader| leader.id.is_some() && leader.id == log.provenance().id)
-            && !Defect::IgnoreConflicts.is_injected()
-            && !boxed_send(replication.has_confirmed(&self.partition, offsets)).await?
-        {
-            return Err(self.conflict_over("commits"));
-        }
+        self.check_commits(replication, offsets.as_ref(), leader).await?;
         let verdict = self.verdict(&records, leader);
         if verdict != Verdict::Apply {
             boxed_send(self.start_over(replication, verdict, leader)).await?;
@@ -222,6 +216,23 @@ impl Member {
                 Ok(Next::Report { position, has_offsets })
             }
         }
+    }
+
+    /// Fails if the leader's offsets lack commits that this copy knows to be confirmed.
+    async fn check_commits(
+        &self,
+        replication: &Replication,
+        offsets: Option<&OffsetChanges>,
+        leader: Option<&LeaderState>,
+    ) -> Result<()> {
+        if let Some(offsets) = offsets.filter(|offsets| offsets.is_complete)
+            && leader.is_some_and(|leader| leader.id.is_some() && leader.id == self.partition.log.provenance().id)
+            && !Defect::IgnoreConflicts.is_injected()
+            && !boxed_send(replication.has_confirmed(&self.partition, offsets)).await?
+        {
+            return Err(self.conflict_over("commits"));
+        }
+        Ok(())
     }
 
     fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>) -> Verdict {

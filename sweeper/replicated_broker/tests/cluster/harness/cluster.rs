@@ -106,10 +106,10 @@ impl Cluster {
         let started = Instant::now();
         while !is_done(self).await {
             assert!(started.elapsed() < WAIT_MAX, "timed out waiting until {what}");
-            for index in 0..self.processes.len() {
+            for (index, name) in NAMES.iter().enumerate().take(self.processes.len()) {
                 if self.processes[index].take_if(|process| process.try_wait().expect("it is ours").is_some()).is_some()
                 {
-                    eprintln!("member {} has exited, and is started again", NAMES[index]);
+                    eprintln!("member {name} has exited, and is started again");
                     self.start(index);
                 }
             }
@@ -148,12 +148,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for index in 0..self.processes.len() {
+        for (index, name) in NAMES.iter().enumerate().take(self.processes.len()) {
             self.kill(index);
             if std::thread::panicking() {
                 let log = std::fs::read_to_string(self.directory(index).with_extension("log")).unwrap_or_default();
                 let lines = Vec::from_iter(log.lines());
-                eprintln!("member {}:\n{}", NAMES[index], lines[lines.len().saturating_sub(40)..].join("\n"));
+                eprintln!("member {name}:\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
             }
         }
     }
