@@ -95,9 +95,22 @@ fn a_registration_holds_while_it_waits_for_the_replicas() {
             assert_eq!(starts(&nodes[0], &leader), [0]);
             catch_up(&nodes, 0, &leader);
         }
-        let commits = leader[0].engine().commit_count();
+        // The registration is an atomic write. The log's count of commits would also rise with a background pass.
+        let rounds = || -> u64 {
+            let topic = strandline::Topic::new("strandline:atomic").expect("a name");
+            let find = |store: &strandline::Store, _: &_| store.find(&topic, Default::default()).expect("open");
+            nodes[0]
+                .with_each_drive(find)
+                .expect("open")
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|log| log.latest().0)
+                .sum()
+        };
+        let before = rounds();
         let mut registration = pin!(nodes[0].register_consumer_group_async("late", "t"));
-        until(|| poll(registration.as_mut()).is_none() && leader[0].engine().commit_count() > commits);
+        until(|| poll(registration.as_mut()).is_none() && rounds() > before);
         drop(pin);
         assert_eq!(starts(&nodes[0], &leader), [0]);
         replicating(&nodes, 0, registration);
