@@ -23,14 +23,14 @@ impl Wake for Notifier {
     }
 }
 
-/// Calls `start` at each of the times from now in `arrivals`, and counts latency from that time. `start` returns a
-/// function that polls an operation of `bytes` for completion, or `None` if the operation is rejected.
+/// Calls `start` at each of the times from now in `arrivals`, and counts latency from that time. `start` gets the time, and
+/// returns a function that polls an operation of `bytes` for completion, or `None` if the operation is rejected.
 pub fn follow<P: FnMut(&Waker) -> Result<bool>>(
     arrivals: impl Iterator<Item = Duration>,
     bytes: u64,
     window: &mut Window,
     interrupt: &Interrupt,
-    mut start: impl FnMut() -> Result<Option<P>>,
+    mut start: impl FnMut(Instant) -> Result<Option<P>>,
 ) -> Result<()> {
     let started = Instant::now();
     let mut arrivals = arrivals.map(|offset| started + offset).enumerate().peekable();
@@ -45,7 +45,7 @@ pub fn follow<P: FnMut(&Waker) -> Result<bool>>(
             Some(id) => id,
             None => {
                 let Some((id, due)) = arrivals.next_if(|(_, due)| *due <= Instant::now()) else { continue };
-                let Some(poll) = start()? else {
+                let Some(poll) = start(due)? else {
                     window.rejected += 1;
                     continue;
                 };
@@ -75,7 +75,7 @@ mod tests {
         let completed = &RefCell::new(Vec::new());
         let waiting = &RefCell::new(None::<Waker>);
         let mut numbers = 0..;
-        let start = || {
+        let start = |_| {
             let number = numbers.next().expect("a number");
             let poll = move |waker: &Waker| {
                 if number == 0 && completed.borrow().is_empty() {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod arrivals;
+mod bottleneck;
 mod events;
 mod html;
 mod limits;
@@ -14,6 +15,7 @@ mod overview;
 mod paced;
 mod probe;
 mod progress;
+mod quick_text;
 mod raw_baseline;
 mod reference;
 mod removal_chart;
@@ -34,7 +36,9 @@ use anyhow::{Result, ensure};
 use options::Options;
 use output::print_line;
 use report::Report;
-use scenario::Scenario;
+use rounds::Outcome;
+use scenario::{Scenario, quick};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use strandline_measure::{Interrupt, Load, host, process, workdir};
 use supervisor::Supervisor;
@@ -72,16 +76,17 @@ fn list() -> String {
         let cases: Vec<String> = cases.collect();
         text += &format!("{:<24}{}\n{:24}cases: {}\n", scenario.name(), scenario.about(), "", cases.join("; "));
     }
-    text + "\n* part of the default run\n"
+    text + "\n* part of --suite\n"
 }
 
 fn run(options: &Options) -> Result<ExitCode> {
     process::raise_descriptor_limit();
     ensure!(options.json.as_ref() != Some(&options.html), "--json and --html name the same file");
     options.json.iter().chain(&options.svg).chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
-    workdir::leftovers(options.dir.as_deref(), DIRECTORY_PREFIX).iter().for_each(|path| {
-        print_line(format_args!("warning: {} belongs to another run; if that was killed, remove it", path.display()));
-    });
+    for path in workdir::leftovers(options.dir.as_deref(), DIRECTORY_PREFIX) {
+        let warning = format!("warning: {} belongs to another run; if that was killed, remove it", path.display());
+        print_line(if options.is_quick() { quick_text::wrapped(&warning) } else { warning });
+    }
     let interrupt = Interrupt::listen_without_exit()?;
     if let Some(test) = &options.load_test {
         let passed = load_test::run(options, test, &interrupt)?;
@@ -89,12 +94,21 @@ fn run(options: &Options) -> Result<ExitCode> {
     }
     let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
     let scratch = workdir::create(options.dir.as_deref(), DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
-    let (mut host, resources) = probe::probe(scratch.path())?;
+    let is_quick = options.is_quick();
+    let probe = if is_quick { probe::probe_briefly } else { probe::probe };
+    let (mut host, resources) = probe(scratch.path())?;
     let announced_limits = limits::met().len();
     let plan = options.plan();
     let jobs = Vec::from_iter(options.scenarios().into_iter().flat_map(|scenario| scenario.jobs(plan)));
-    let supervisor = Supervisor { directory: scratch.path(), plan, resources, interrupt: &interrupt };
-    for case in supervisor.shortages(&jobs) {
+    let cores = host.cores;
+    let on_round = &|outcome: &Outcome| {
+        // The conclusion comes last, after any warning.
+        if is_quick && outcome.chart.case != quick::TARGET {
+            quick_text::case(outcome, cores).iter().for_each(print_line);
+        }
+    };
+    let supervisor = Supervisor { directory: scratch.path(), plan, resources, interrupt: &interrupt, on_round };
+    for case in supervisor.shortages(&jobs).iter().filter(|_| !is_quick) {
         print_line(format_args!("{}: will not run: {}", case.name, case.reason));
     }
     let load = Load::watch();
@@ -107,16 +121,37 @@ fn run(options: &Options) -> Result<ExitCode> {
     report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
     let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &removal_chart::removal(&report)));
-    print(&report, options, announced_limits);
-    written.and(drawn).and(removed)?;
-    print_line(options.html.display());
+    if is_quick {
+        print_quick(&report, written.is_ok().then_some(&options.html), announced_limits);
+        written.and(drawn).and(removed)?;
+    } else {
+        print(&report, options, announced_limits);
+        written.and(drawn).and(removed)?;
+        print_line(options.html.display());
+    }
     Ok(verdict(&report, options.enforce))
+}
+
+/// Ends the default run, whose rows are already printed.
+fn print_quick(report: &Report, html: Option<&PathBuf>, announced_limits: usize) {
+    let mut notes = Vec::from_iter(report.limits[announced_limits..].iter().map(ToString::to_string));
+    notes.extend(report.host.warnings().iter().map(|warning| format!("warning: {warning}")));
+    // All cases are one job, and so share their reason.
+    if let Some(case) = report.skipped.iter().chain(&report.failed).chain(&report.interrupted).next() {
+        notes.push(format!("The run is incomplete: {}.", case.reason));
+    }
+    notes.extend(html.map(|file| format!("Report: {}", file.display())));
+    for note in notes {
+        print_line(quick_text::wrapped(&note));
+    }
+    if let Some(conclusion) = report.quick.iter().find(|outcome| outcome.chart.case == quick::TARGET) {
+        quick_text::case(conclusion, report.host.cores).iter().for_each(print_line);
+    }
 }
 
 fn print(report: &Report, options: &Options, announced_limits: usize) {
     let details = if options.shows_details() { table::render(report) } else { String::new() };
-    let curves = report.charts.iter().filter_map(|chart| chart.load.as_ref());
-    curves.flat_map(|curve| &curve.points).for_each(print_line);
+    report.broker_day_curve().iter().flat_map(|curve| &curve.points).for_each(print_line);
     print_line(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
     report.limits[announced_limits..].iter().for_each(print_line);
     report.gaps().iter().for_each(print_line);

@@ -1,5 +1,6 @@
 //! The top of a report: what this disk sustains, at what p99, and whether that holds during background work.
 
+use crate::bottleneck::{Bottleneck, Utilization};
 use crate::metrics::{Metric, is_inconclusive};
 use crate::report::{Report, Row};
 use crate::scenario::{bandwidth, load_curve, removal};
@@ -91,7 +92,7 @@ fn pauses(report: &Report) -> Option<String> {
     if percent > 0.0 && !is_inconclusive(percent) {
         text += &format!("; the p99 without them, {}, is judged", ms(broker_day_row(report, Metric::P99)?.value));
     }
-    let trials = report.charts.iter().filter_map(|chart| chart.load.as_ref()).flat_map(|curve| &curve.points);
+    let trials = report.broker_day_curve().into_iter().flat_map(|curve| &curve.points);
     match trials.clone().filter(|trial| trial.inconclusive).count() {
         0 => Some(text),
         count => Some(format!("{text}; {count} of {} trials were inconclusive", trials.count())),
@@ -150,23 +151,23 @@ fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<
     Some(format!("append p99 governed {}, naive {}", side(cases[0])?, side(cases[1])?))
 }
 
-/// The resource that was nearest to saturation. Group commit always keeps a flush in flight, so flushes are the limit
-/// if nothing else is.
+/// The resource that was nearest to saturation.
 fn limit(report: &Report) -> Option<String> {
     let value = |metric| Some(broker_day_row(report, metric)?.value);
-    let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
-    let cpu = value(Metric::CpuPercent)? / report.host.cores.max(1) as f64;
     let large = report.row("append-throughput", "256 KiB", Metric::MibPerSecond)?;
-    let disk = 100.0 * value(Metric::Traffic)? / large.value.max(large.raw?);
-    let candidates = [
-        (10.0 * throttled, "removal: raise spare_bytes_max, or mount without discard"),
-        (shard, "CPU: raise shards if there are idle cores"),
-        (cpu, "CPU: set spin = \"0s\", or use larger batches"),
-        (disk, "bandwidth: raise commit_depth, or use larger batches, which are written once"),
-        (70.0, "flushes: raise outstanding_max and gather"),
-    ];
-    let (_, advice) = candidates.into_iter().max_by(|one, other| one.0.total_cmp(&other.0))?;
-    Some(format!("{advice} (CPU {cpu:.0}%, shard {shard:.0}%, disk bandwidth {disk:.0}%, throttled {throttled:.0}%)"))
+    let used = Utilization::of(value, report.host.cores, large.value.max(large.raw?))?;
+    let advice = match used.bottleneck() {
+        Bottleneck::Steal => "CPU steal: use dedicated cores",
+        Bottleneck::Removal => "removal: raise spare_bytes_max, or mount without discard",
+        Bottleneck::Shard => "CPU: raise shards if there are idle cores",
+        Bottleneck::Cores => "CPU: set spin = \"0s\", or use larger batches",
+        Bottleneck::Bandwidth => "bandwidth: raise commit_depth, or use larger batches, which are written once",
+        Bottleneck::Flushes => "flushes: raise outstanding_max and gather",
+    };
+    let Utilization { throttled, shard, cores, bandwidth, .. } = used;
+    Some(format!(
+        "{advice} (CPU {cores:.0}%, shard {shard:.0}%, disk bandwidth {bandwidth:.0}%, throttled {throttled:.0}%)"
+    ))
 }
 
 fn dropped(percent: f64) -> String {
@@ -233,11 +234,16 @@ mod tests {
     #[test]
     fn the_limit_is_the_busiest_resource() {
         use Metric::*;
-        for (busy, expected) in [(Throttled, "removal"), (CpuPercent, "CPU"), (Traffic, "bandwidth"), (P50, "flushes")]
-        {
+        for (busy, expected) in [
+            (Throttled, "removal"),
+            (CpuPercent, "CPU:"),
+            (Steal, "CPU steal"),
+            (Traffic, "bandwidth"),
+            (P50, "flushes"),
+        ] {
             let mut report = crate::report::tests::example();
             let template = Row { raw: Some(100.0), ..report.results[0].clone() };
-            let value = |metric| if metric == busy { 1e4 } else { 5.0 };
+            let value = |metric| if metric == busy { 1e4 } else { 1.0 };
             let row = |scenario, case: &str, metric| Row {
                 scenario,
                 case: case.into(),
@@ -247,7 +253,7 @@ mod tests {
             };
             report
                 .results
-                .extend([Throttled, CpuPercent, ShardCpu, Traffic].map(|it| row("broker-day", "100 logs", it)));
+                .extend([Steal, Throttled, CpuPercent, ShardCpu, Traffic].map(|it| row("broker-day", "100 logs", it)));
             report.results.push(row("append-throughput", "256 KiB", MibPerSecond));
             assert!(limit(&report).is_some_and(|text| text.starts_with(expected)), "{expected}");
         }

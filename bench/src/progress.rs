@@ -21,6 +21,11 @@ impl Progress {
         self.0.tick();
     }
 
+    /// Runs `print` with the bar hidden.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        self.0.suspend(print);
+    }
+
     /// Advances by one step.
     pub fn step(&self) {
         self.0.inc(1);

@@ -4,7 +4,7 @@ use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric, PAUSED_PERCENT_MAX, is_inconclusive};
 use crate::rounds::Outcome;
 use crate::scenario::Scenario;
-use crate::search::Summary;
+use crate::search::{LoadCurve, Summary};
 use crate::targets::{Target, Targets};
 use crate::trace::Chart;
 use serde::Serialize;
@@ -109,19 +109,34 @@ pub struct Report {
     /// The charts of the HTML report. The JSON omits them.
     #[serde(skip)]
     pub charts: Vec<Chart>,
+    /// The cases of `quick`, for its text. The JSON has them in `results`.
+    #[serde(skip)]
+    pub quick: Vec<Outcome>,
 }
 
 impl Report {
     /// Evaluates the measurements against the targets.
     pub fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
         let Results { outcomes, skipped, failed, interrupted } = measured;
+        let quick = outcomes.iter().filter(|outcome| outcome.is_quick()).cloned().collect();
         let (mut results, mut charts) = (Vec::new(), Vec::new());
         for Outcome { measurements, chart } in outcomes {
             let paused = measurements.iter().find(|measurement| measurement.metric == Metric::Paused);
             results.extend(measurements.iter().map(|measurement| Row::judge(&chart, measurement, paused, targets)));
             charts.push(chart);
         }
-        Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, load_test: None, charts }
+        Report {
+            host,
+            commit,
+            results,
+            limits: Vec::new(),
+            skipped,
+            failed,
+            interrupted,
+            load_test: None,
+            charts,
+            quick,
+        }
     }
 
     /// Converts the result of `broker-day` to a load test summary.
@@ -130,6 +145,11 @@ impl Report {
         let chart = self.charts.iter().find(|chart| chart.load.is_some())?;
         let paused = self.row(&chart.scenario, &chart.case, Metric::Paused);
         Some(Summary::new(chart.load.as_ref()?, rate, paused.is_some_and(|row| is_inconclusive(row.value))))
+    }
+
+    /// The trials of `broker-day`.
+    pub fn broker_day_curve(&self) -> Option<&LoadCurve> {
+        self.charts.iter().find(|chart| chart.scenario == Scenario::BrokerDay.name())?.load.as_ref()
     }
 
     /// One metric of one case.

@@ -1,6 +1,7 @@
 //! Collects the alternating store and baseline windows of a case, and reduces them to measurements and a chart.
 
 use crate::metrics::{self, Figures, Measurement, Metric};
+use crate::scenario::Scenario;
 use crate::trace::{self, Chart, Trace};
 use hdrhistogram::Histogram;
 use strandline_measure::Window;
@@ -15,6 +16,15 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The store's value of a metric.
+    pub fn value(&self, metric: Metric) -> Option<f64> {
+        self.measurements.iter().find(|measurement| measurement.metric == metric).map(|measurement| measurement.value)
+    }
+
+    pub fn is_quick(&self) -> bool {
+        self.chart.scenario == Scenario::Quick.name()
+    }
+
     /// Adds a value that covers all rounds.
     pub fn add(&mut self, metric: Metric, value: f64) {
         self.measurements.push(Measurement { metric, value, ceiling: None, raw: None });

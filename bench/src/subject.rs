@@ -1,6 +1,7 @@
 //! Wraps the store under test in the few operations that scenarios need, which isolates them from its API.
 
 mod compaction;
+mod delivery;
 mod driven;
 mod expiry;
 mod groups;
@@ -11,6 +12,7 @@ mod verify;
 mod victim;
 
 use anyhow::{Context as _, Result, bail, ensure};
+pub use delivery::{Deliveries, with_consumers};
 pub use driven::DrivenShard;
 pub use expiry::Expiry;
 use std::path::{Path, PathBuf};

@@ -26,6 +26,8 @@ pub struct Supervisor<'a> {
     pub plan: Plan,
     pub resources: Resources,
     pub interrupt: &'a Interrupt,
+    /// Called with a case's results after each round. It may print.
+    pub on_round: &'a dyn Fn(&Outcome),
 }
 
 /// Why a job has no final results.
@@ -104,6 +106,7 @@ impl Supervisor<'_> {
                 Ok(Event::Status(status)) => progress.set_status(status),
                 Ok(Event::Limits(met)) => met.into_iter().for_each(limits::note),
                 Ok(Event::Round(outcome)) => {
+                    progress.suspend(|| (self.on_round)(&outcome));
                     progress.step();
                     upsert_outcome(outcomes, outcome);
                 }
@@ -141,5 +144,11 @@ fn unfinished(job: &Job, outcomes: &[Outcome], reason: &str) -> Vec<Skipped> {
         let kept = rounds.map(|rounds| format!(" (rounds in the report: {rounds})")).unwrap_or_default();
         Skipped { name: format!("{}, {case}", job.scenario.name()), reason: format!("{reason}{kept}") }
     };
-    job.cases.iter().map(entry).collect()
+    // A case of `quick` has one round, and is finished once it is sent.
+    let is_finished = |case: &&str| outcomes.iter().any(|outcome| outcome.is_quick() && outcome.chart.case == *case);
+    let mut cases = Vec::from_iter(job.cases.iter().filter(|case| !is_finished(case)));
+    if cases.is_empty() {
+        cases.extend(job.cases.last());
+    }
+    cases.into_iter().map(entry).collect()
 }

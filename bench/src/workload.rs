@@ -93,7 +93,7 @@ impl Workload<'_> {
         let batches = (records / u64::from(self.batch_records)).max(1);
         let times = poisson_arrivals(rate / f64::from(self.batch_records), seed).take(batches as usize);
         let mut pick = Skew::Uniform.picker(self.logs.len(), !seed);
-        let start = || {
+        let start = |_| {
             let append = self.logs[pick()].try_start_batch(&self.value, self.batch_records)?;
             Ok(append.map(|mut append| move |waker: &Waker| append.poll(waker)))
         };

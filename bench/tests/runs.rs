@@ -203,3 +203,33 @@ fn an_interrupted_search_keeps_the_peak_rate() {
     let ended = run.wait();
     assert!(ended.code == Some(2) && ended.shows("Short burst"), "{}", ended.output);
 }
+
+#[test]
+fn the_quick_run_fits_80_columns_and_ends_with_a_rate_that_held_or_with_none() {
+    seccomp::deny_io_uring(); // For the long text about it.
+    let ended = Run::start("--smoke --scenario quick").wait();
+    assert_eq!((ended.code, ended.listed("results", "case").len()), (Some(0), 11), "{}", ended.output);
+    assert!(ended.output.lines().all(|line| line.len() <= 80), "{}", ended.output);
+    let rows = Vec::from_iter(ended.output.lines().skip_while(|line| !line.ends_with("delivery p99")).skip(1));
+    let rows = Vec::from_iter(rows.iter().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with(' ')));
+    assert!(rows.len() == 8 && rows.iter().all(|row| ended.page.contains(**row)), "{}", ended.output);
+    assert_eq!(ended.page.matches("<rect class=\"store\"").count(), 3 * rows.len());
+
+    let results = ended.report["results"].as_array().expect("results");
+    let has_held = results.iter().any(|row| row["metric"] == "within_target_records_per_second");
+    let last = ended.output.lines().last().expect("a line");
+    assert!(last.starts_with(if has_held { "p99 <= 10 ms holds up to" } else { "p99 <= 10 ms failed" }), "{last}");
+}
+
+#[test]
+fn the_quick_run_prints_rows_as_they_finish_and_keeps_them_after_a_signal() {
+    let mut run = Run::start("--smoke --scenario quick --seconds 4");
+    let mut lines = BufReader::new(run.child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    lines.find(|line| line.starts_with("one at a time")).expect("the first row");
+    run.signal(Signal::TERM);
+    assert!(lines.any(|line| line == "The run is incomplete: interrupted."));
+    let ended = run.wait();
+    assert_eq!(ended.code, Some(2));
+    assert!(ended.listed("results", "case").starts_with(&["raw drive", "one at a time"]));
+    assert!(!ended.listed("interrupted", "name").contains(&"quick, one at a time"));
+}

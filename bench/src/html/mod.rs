@@ -4,6 +4,7 @@ mod growth;
 mod latency;
 pub mod load;
 mod load_curve;
+mod quick;
 mod series;
 
 use crate::overview;
@@ -29,29 +30,41 @@ pub fn page(report: &Report) -> String {
             body {
                 header {
                     h1 { "Strandline benchmark" }
-                    p { "Targets refer to baselines on the same disk in the same run. Raw I/O is shown for information." }
                     p.facts { (report.host.date) ", commit " code { (report.commit) } }
                 }
-                main { (overview(report)) (summary(report)) (cases(report)) (growth::section(report)) (host(&report.host)) }
+                main {
+                    (warnings(report))
+                    (quick::section(&report.host, &report.quick))
+                    (overview(report))
+                    @if report.target_count() > 0 { (summary(report)) }
+                    (cases(report))
+                    (growth::section(report))
+                    (host(&report.host))
+                }
             }
         }
     };
     markup.into_string()
 }
 
-fn overview(report: &Report) -> Markup {
-    let lines = overview::lines(report);
+fn warnings(report: &Report) -> Markup {
     html! {
         @if let Some(backend) = report.backend() { p.facts { (backend) } }
         @for warning in report.host.warnings() { p.warning { (warning) } }
         @for limit in &report.limits { p.warning { (limit) } }
         @for gap in report.gaps() { p.warning { (gap) } }
+    }
+}
+
+fn overview(report: &Report) -> Markup {
+    let lines = overview::lines(report);
+    html! {
         @if !lines.is_empty() {
             section id="overview" {
                 h2 { (overview::TITLE) }
                 dl { @for (label, text) in lines { dt { (label) } dd { (text) } } }
                 div.charts {
-                    @for curve in report.charts.iter().filter_map(|chart| chart.load.as_ref()) { (load::curve(curve)) }
+                    @if let Some(curve) = report.broker_day_curve() { (load::curve(curve)) }
                     @if let Some(drawn) = load_curve::chart(report) { (drawn) }
                 }
             }
@@ -63,6 +76,7 @@ fn summary(report: &Report) -> Markup {
     html! {
         section id="summary" {
             h2 { "Targets" }
+            p { "Targets refer to baselines on the same disk in the same run. Raw I/O is shown for information." }
             p.verdict { (report.tally()) }
             (listing(report, "Missed targets", report.missed().collect()))
             (listing(report, "Inconclusive targets", report.inconclusive().collect()))

@@ -15,7 +15,7 @@ pub const BATCHES_MIN: f64 = 100.0;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Load test (any of these runs your own workload instead of the scenarios)")]
-#[group(conflicts_with_all = ["scenarios", "list", "smoke", "full", "rounds", "directories", "min_payload_mib", "removal_batch", "removal_workers"])]
+#[group(conflicts_with_all = ["suite", "scenarios", "list", "smoke", "full", "rounds", "directories", "min_payload_mib", "removal_batch", "removal_workers"])]
 pub struct LoadTest {
     /// The store's TOML configuration; STRANDLINE_* variables apply too
     #[arg(long, value_name = "FILE")]

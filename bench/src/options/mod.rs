@@ -11,13 +11,18 @@ use strandline_settings::text::count_within;
 
 const P99_DEFAULT: Duration = Duration::from_millis(10);
 
-/// Benchmarks Strandline against baselines measured on the same disk in the same run.
+/// Measures Strandline on this disk.
 ///
-/// Without arguments, runs the default scenarios (see --list) in a few minutes. Data goes to a temporary
-/// directory under target/, which is removed afterwards.
+/// Without arguments, shows the rates and percentiles of a broker's workload in about 90 seconds. --suite checks the
+/// project's targets instead, against baselines from the same run. Data goes to a temporary directory under target/,
+/// which is removed afterwards.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
 pub struct Options {
+    /// Check the targets of the main scenarios (see --list), in 5 to 10 minutes. Every flag but --dir, --allow-tmpfs
+    /// and --html implies it, unless something else is selected; for the default run, add --scenario quick
+    #[arg(long, conflicts_with_all = ["scenarios", "smoke", "full"])]
+    suite: bool,
     /// Run only this scenario, with all its cases (repeatable)
     #[arg(long = "scenario", value_name = "NAME", value_enum)]
     scenarios: Vec<Scenario>,
@@ -30,7 +35,7 @@ pub struct Options {
     /// Allow a directory on tmpfs, where writes are not durable
     #[arg(long)]
     pub allow_tmpfs: bool,
-    /// Seconds per case, split over all rounds, or per load test trial [default: 3; --scenario: 20; --full: 60]
+    /// Seconds per case, split over all rounds, or per load test trial [default: 3; --scenario: 20; quick: 5; --full: 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
     /// Alternating rounds of store and baseline [default: 3; --scenario and --full: 5; --smoke: 1]
@@ -87,7 +92,20 @@ impl Options {
         if load_test::WORKLOAD_FLAGS.iter().all(|flag| matches.value_source(flag) != Some(ValueSource::CommandLine)) {
             options.p99 = options.load_test.take().map(|test| test.p99);
         }
+        // Scripts that pass any other flag were written for the suite.
+        let is_neutral = |flag: &str| {
+            ["dir", "allow_tmpfs", "html"].contains(&flag)
+                || matches.value_source(flag) != Some(ValueSource::CommandLine)
+        };
+        if Options::command().get_arguments().all(|argument| is_neutral(argument.get_id().as_str())) {
+            options.scenarios = vec![Scenario::Quick];
+        }
         options
+    }
+
+    /// Whether only `quick` runs, as by default. It then has its own output.
+    pub fn is_quick(&self) -> bool {
+        self.scenarios() == [Scenario::Quick]
     }
 
     /// The scenarios to run, deduplicated and in run order.
@@ -108,6 +126,7 @@ impl Options {
             (true, ..) => (Scale::Smoke, Duration::from_millis(200), 1),
             (_, true, _) => (Scale::Full, Duration::from_secs(60), 5),
             (.., true) => (Scale::Normal, Duration::from_secs(3), 3),
+            _ if self.is_quick() => (Scale::Normal, Duration::from_secs(5), 1),
             _ => (Scale::Normal, Duration::from_secs(20), 5),
         };
         Plan {
@@ -128,9 +147,9 @@ impl Options {
         self.details || self.full || !self.scenarios.is_empty()
     }
 
-    /// Whether this is the default run, which is short enough to repeat often.
+    /// Whether the suite runs.
     fn is_core(&self) -> bool {
-        self.scenarios.is_empty() && !self.full && !self.smoke
+        self.suite || (self.scenarios.is_empty() && !self.full && !self.smoke)
     }
 }
 
@@ -143,8 +162,20 @@ mod tests {
     }
 
     #[test]
-    fn no_argument_selects_the_default_scenarios() {
-        let options = parsed("bench").expect("no argument");
+    fn only_a_line_without_flags_of_the_suite_selects_the_quick_run() {
+        let of = |flags: &str| Options::of(["bench"].into_iter().chain(flags.split_whitespace()));
+        for flags in ["", "--dir x --allow-tmpfs --html y", "--scenario quick --json x"] {
+            assert!(of(flags).is_quick() && of(flags).load_test.is_none(), "{flags}");
+        }
+        let suite = Vec::from_iter(Scenario::ALL.into_iter().filter(|scenario| scenario.is_core()));
+        for flags in ["--suite", "--enforce", "--json x", "--svg x", "--details", "--seconds 1", "--rounds 1"] {
+            assert_eq!(of(flags).scenarios(), suite, "{flags}");
+        }
+    }
+
+    #[test]
+    fn the_suite_has_three_rounds_of_the_main_cases() {
+        let options = parsed("bench --suite").expect("a flag");
         assert!(options.scenarios().into_iter().all(Scenario::is_core) && !options.scenarios().is_empty());
         let plan = Plan {
             scale: Scale::Normal,
@@ -215,6 +246,8 @@ mod tests {
             "bench --scenario nothing",
             "bench --seconds 0",
             "bench --smoke --full",
+            "bench --suite --scenario idle",
+            "bench --suite --logs 5",
             "bench --rounds 0",
             "bench --removal-batch 0",
             "bench --removal-workers 9",

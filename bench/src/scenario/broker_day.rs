@@ -9,6 +9,7 @@
 //! inconclusive, so is the result.
 
 use super::{Context, Scale, Scenario};
+use crate::bottleneck::Usage;
 use crate::events::Event;
 use crate::metrics::{Figures, Metric};
 use crate::paced;
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
 use strandline_measure::partitions::allocated_bytes_with;
-use strandline_measure::{Pauses, Stats, Window, mib, noise, process};
+use strandline_measure::{Pauses, Stats, Window, mib, noise};
 use strandline_sweeper::schedule::Schedule;
 
 pub const CASE: &str = "100 logs";
@@ -200,15 +201,7 @@ impl Day<'_> {
     fn measure(&self, rate: f64, time: Duration, watch: &Watch) -> Result<Measured> {
         let is_over = AtomicBool::new(false);
         let before = self.appended();
-        // Reads do not count: the catch-up reader takes whatever bandwidth is left.
-        let usage = || {
-            [
-                process::disk_written_bytes(),
-                process::thread_seconds("strandline-0"),
-                self.subject.throttled().as_secs_f64(),
-            ]
-        };
-        let usage_before = usage();
+        let usage_before = Usage::of(self.subject);
         let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
             let table = scope.spawn(|| self.update_table(rate, &is_over));
             let orphans = scope.spawn(|| self.subject.remove_orphans(ORPHANS).map(drop));
@@ -222,17 +215,11 @@ impl Day<'_> {
             let read_bytes = reader.join().expect("the reader panicked")?;
             anyhow::Ok((trial?, backlog, read_bytes, sampler.join().expect("the sampler panicked")?))
         })?;
-        let usage_after = usage();
-        let [traffic, shard, throttled] =
-            [0, 1, 2].map(|index| (usage_after[index] - usage_before[index]) / trial.window.seconds());
+        let mut figures = Usage::of(self.subject).since(&usage_before, &trial.window);
         let largest = |value: fn(&Sample) -> f64| samples.iter().map(value).fold(0.0, f64::max);
-        let mut figures = Figures::from([
+        figures.extend([
             (Metric::Offered, rate),
             (Metric::LeftOut, trial.window.left_out_percent()),
-            (Metric::Traffic, mib(traffic as u64)),
-            (Metric::Throttled, 100.0 * throttled),
-            (Metric::ShardCpu, 100.0 * shard),
-            (Metric::CpuPercent, 100.0 * trial.window.cpu_seconds() / trial.window.seconds()),
             (Metric::Unserved, trial.unserved_percent),
             (Metric::Backlog, (backlog + trial.consumer_lag).as_secs_f64() * 1e3),
             (Metric::CatchUp, mib(read_bytes) / mib(trial.window.bytes)),

@@ -85,9 +85,14 @@ impl Context<'_> {
 
     /// Opens a store with 100 logs, or 4 in a smoke run, which a sweeper keeps at `log_bytes_max` each.
     pub fn open_size_limited(&self, directory: &Path, log_bytes_max: u64) -> Result<Subject> {
+        self.open_size_limited_with(self.config(config(&directory.join("store"))), log_bytes_max)
+    }
+
+    /// Like [`Context::open_size_limited`], with the caller's configuration.
+    pub fn open_size_limited_with(&self, config: Config, log_bytes_max: u64) -> Result<Subject> {
         let mut retention = DefaultRetention::default();
         retention.follows_max_bytes = true;
-        let options = Options::new(self.config(config(&directory.join("store")))).default_retention(retention);
+        let options = Options::new(config).default_retention(retention);
         let subject = Subject::open_many(options, self.plan.scale.pick(4, 100, 100))?;
         subject.keep_bytes("bench", log_bytes_max)?;
         Ok(subject)

@@ -52,7 +52,7 @@ fn each<T: Copy + 'static>(
 }
 
 impl Scenario {
-    /// The names of its cases. With `core`, only those of the default run.
+    /// The names of its cases. With `core`, only those of the suite.
     pub fn cases(self, core: bool) -> Vec<&'static str> {
         self.definition(core).into_iter().flat_map(|(cases, _)| cases).collect()
     }
@@ -108,6 +108,7 @@ impl Scenario {
                 segments::SIZES.into_iter().flat_map(of_size).collect()
             }
             Verify => one(verify::CASE, verify::run),
+            Quick => joint(quick::CASES, quick::run),
         }
     }
 }

@@ -21,6 +21,7 @@ mod orphans;
 mod part;
 mod partitions;
 mod produce;
+pub mod quick;
 mod raft_log;
 mod read_cold;
 mod read_tail;
@@ -119,6 +120,8 @@ scenarios! {
     RaftLog "raft-log" "Raft groups that share one log, with one entry in flight each"
         "plain appends at the same concurrency",
     Verify "verify" "Verification of all segments of a closed, uncached store" "io_uring reads with checksums",
+    Quick "quick" "The default run: rates and percentiles of 100 logs with consumers and retention, alone and beside other work"
+        "none",
 }
 
 /// The payload per round that is always allowed. The disk space in `needs` includes it.
@@ -149,7 +152,7 @@ pub struct Plan {
     pub time: Duration,
     /// How often the store and the baseline alternate.
     pub rounds: u32,
-    /// Whether to run only the default cases.
+    /// Whether to run only the suite's cases.
     pub core: bool,
     /// Overrides of the removal settings.
     pub removal: RemovalPlan,
@@ -191,7 +194,7 @@ impl Plan {
 }
 
 impl Scenario {
-    /// Whether it is part of the default run.
+    /// Whether it is part of the suite.
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
@@ -201,7 +204,7 @@ impl Scenario {
     /// The number of rounds. Scenarios that build a large store or warm up for each round have fewer.
     fn rounds(self, plan: Plan) -> u32 {
         match self {
-            Scenario::BrokerDay => 1,
+            Scenario::BrokerDay | Scenario::Quick => 1,
             Scenario::Bandwidth | Scenario::LoadCurve | Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
             Scenario::ExpireMany | Scenario::TenThousand => plan.rounds.min(3),
             _ => plan.rounds,

@@ -48,6 +48,7 @@ fn at_full_size(scenario: Scenario, case: &str, plan: Plan) -> Needs {
         Segments if case.starts_with("500000,") => (4_900, 710),
         Segments => (1_150, 200),
         Verify => (5_000, 100),
+        Quick => (3_200, 400),
     };
     Needs::mib(disk_mib, memory_mib)
 }

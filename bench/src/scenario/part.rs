@@ -2,7 +2,7 @@
 
 use super::replay::{self, KilledStore};
 use super::ten_thousand::{self, StoreSpec};
-use super::{Context, Plan, Scenario, recovery, segments};
+use super::{Context, Plan, Scenario, quick, recovery, segments};
 use crate::events::{self, Event};
 use crate::metrics::Figures;
 use anyhow::Result;
@@ -39,6 +39,8 @@ pub enum Part {
     ReplayOpener(KilledStore),
     /// `segments`: times opening a store with many sealed segments.
     SegmentsOpener(PathBuf),
+    /// `quick`: saturates the store in a job's directory.
+    QuickWriter(Plan, PathBuf),
 }
 
 impl Part {
@@ -76,6 +78,10 @@ impl Part {
             Part::ReplayWriter(store) => replay::write(&store),
             Part::ReplayOpener(store) => replay::reopen(&store),
             Part::SegmentsOpener(root) => segments::open(&root),
+            Part::QuickWriter(plan, directory) => {
+                let interrupt = &Interrupt::default();
+                quick::write(&Context { scenario: Scenario::Quick, directory: &directory, plan, send: drop, interrupt })
+            }
         }
     }
 }
