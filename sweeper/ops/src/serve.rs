@@ -76,6 +76,7 @@ impl Serve {
         let root = cli.root()?;
         let (access, token) = self.access()?;
         let settings = cli.settings()?;
+        crate::target::refuse_unlisted_root(cli, settings.drives())?;
         crate::startup::report_lock(&settings.config);
         // Bind before opening the store, so that a bad address fails immediately.
         let http = TcpListener::bind(self.listen).map_err(|error| {

@@ -218,6 +218,23 @@ pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {
     Cli { root: Some(root.to_owned()), ..cli.clone() }
 }
 
+/// Fails if the settings list the drives, and opening the node would make a further one of a mistyped `--root`.
+pub(crate) fn refuse_unlisted_root(cli: &Cli, drives: &[PathBuf]) -> Result<(), OpsError> {
+    let root = cli.root()?;
+    let is_listed = drives.iter().any(|drive| Discovery::resolve(drive) == Discovery::resolve(root));
+    // At a node's first start, a directory that exists was prepared for it.
+    let is_prepared = root.is_dir() && drives.iter().all(|drive| check_store(drive).is_err());
+    if drives.is_empty() || is_listed || is_prepared || check_store(root).is_ok() || configured_node(cli).is_some() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} is not a store, and the setting `drives` does not list it: pass one of those drives with --root. To add a \
+         drive, list it there too",
+        root.display()
+    );
+    Err(OpsError::new(Exit::Usage, "no_store", message))
+}
+
 /// The drives of the node in the settings, unless `--root` is a path that none of them has or had.
 fn configured_node(cli: &Cli) -> Option<FoundNode> {
     let settings = cli.settings().ok()?;

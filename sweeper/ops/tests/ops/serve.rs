@@ -1,5 +1,6 @@
 //! Runs `strandline serve` as a process, which prints its address, serves there, and closes the store on SIGTERM.
 
+use crate::host::Host;
 use crate::server::{TestServer, append, get, request_over, small};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -195,4 +196,33 @@ fn sighup_cannot_bypass_the_orphan_guards() {
     let pid = rustix::process::Pid::from_child(&served.0);
     let reload = || rustix::process::kill_process(pid, rustix::process::Signal::HUP).expect("SIGHUP");
     assert_eq!(orphans_after_extra_passes(&root, reload), 2);
+}
+
+/// The exit status of `serve`, or `None` if it starts serving.
+fn status_of_serve(host: &Host, root: &str) -> Option<i32> {
+    let mut command = strandline();
+    command.args(["--root", &host.text(root), "--config", &host.text("config.toml")]);
+    let mut served = Served(command.args(["serve", "--listen", "127.0.0.1:0"]).spawn().expect("a process"));
+    let has_address = BufReader::new(served.0.stdout.take().expect("a pipe")).lines().next().is_some();
+    if has_address { None } else { served.0.wait().expect("an end").code() }
+}
+
+#[test]
+fn serve_makes_no_drive_of_a_root_that_the_settings_do_not_list() {
+    let host = Host::new();
+    host.configure(&format!("drives = {:?}", [host.text("a"), host.text("b")]));
+    assert_eq!(status_of_serve(&host, "typo"), Some(2), "before the first start");
+    assert!(!host.path("a").exists());
+    host.open(&["a", "b", "c"]).close().expect("closed");
+    std::fs::create_dir(host.path("empty")).expect("created");
+    for root in ["typo", "empty", "a/store"] {
+        assert_eq!(status_of_serve(&host, root), Some(2), "{root}");
+    }
+    assert!(!host.path("typo").exists() && host.path("empty").read_dir().expect("listed").next().is_none());
+    // Drive c is not listed, but the node knows it, even while it is away.
+    assert_eq!(status_of_serve(&host, "c"), None);
+    host.unmount("c");
+    assert_eq!(status_of_serve(&host, "c"), None);
+    host.mount("c");
+    assert_eq!(host.open(&["a"]).drives().expect("listed").len(), 3);
 }
