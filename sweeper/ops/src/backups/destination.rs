@@ -31,6 +31,13 @@ pub(crate) struct Destination {
     pub lock: File,
 }
 
+#[derive(Default, serde::Serialize)]
+pub(crate) struct Pruned {
+    pub pruned: Vec<PathBuf>,
+    /// The backups that stay, but did not count because they are corrupt.
+    pub corrupt: Vec<PathBuf>,
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ListedBackup {
     /// In Unix seconds.
@@ -114,28 +121,38 @@ impl Destination {
         fs::rename(self.partial(), &path).and_then(|()| sync(&self.path)).map(|()| path)
     }
 
-    /// Deletes and returns the backups older than the last `keep` complete ones with this [`origin`]. The
+    /// Deletes the backups older than the last `keep` complete ones with this [`origin`]. The
     /// backups of other stores stay, and so do those of a node if `of` is one drive.
     pub fn prune(
         &self,
         of: Option<(u128, bool)>,
         keep: usize,
         is_intact: impl Fn(&Path) -> bool,
-    ) -> io::Result<Vec<PathBuf>> {
+    ) -> io::Result<Pruned> {
         let pruned = self.path.join(PRUNED);
         remove(&pruned)?;
-        let Some((id, is_node)) = of else { return Ok(Vec::new()) };
+        let Some((id, is_node)) = of else { return Ok(Pruned::default()) };
         let mut own = self.list()?;
         own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
-        let is_sound = |backup: &&ListedBackup| {
-            backup.is_complete && !backup.path.join(CORRUPT_FILE).exists() && is_intact(&backup.path)
-        };
-        let oldest_kept = own.iter().rev().filter(is_sound).nth(keep - 1).map(|backup| backup.time);
+        let mut corrupt = Vec::new();
+        let mut sound = 0;
+        let mut oldest_kept = None;
+        for backup in own.iter().rev().filter(|backup| backup.is_complete) {
+            if backup.path.join(CORRUPT_FILE).exists() || !is_intact(&backup.path) {
+                corrupt.insert(0, backup.path.clone());
+                continue;
+            }
+            sound += 1;
+            if sound == keep {
+                oldest_kept = Some(backup.time);
+                break;
+            }
+        }
         let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
         let delete = |backup: ListedBackup| {
             fs::rename(&backup.path, &pruned).and_then(|()| sync(&self.path))?;
             remove(&pruned).map(|()| backup.path)
         };
-        old.map(delete).collect()
+        Ok(Pruned { pruned: old.map(delete).collect::<io::Result<_>>()?, corrupt })
     }
 }

@@ -7,7 +7,7 @@ mod node;
 mod segment_file;
 
 pub(crate) use copier::{Copier, Source};
-pub(crate) use destination::{Destination, origin, part_name};
+pub(crate) use destination::{Destination, Pruned, origin, part_name};
 pub(crate) use interrupt::{catch_signals, snapshots};
 pub(crate) use node::{NodeBackup, latest_layout};
 pub(crate) use segment_file::SegmentFile;

@@ -4,7 +4,7 @@ use super::key_usage;
 use super::scope;
 use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
-use crate::backups::{Copier, Destination, Source, part_name, remove, snapshots};
+use crate::backups::{Copier, Destination, Pruned, Source, part_name, remove, snapshots};
 use crate::cli::Cli;
 use crate::desk::{OnDrive, Operation};
 use crate::error::{Exit, OpsError};
@@ -14,7 +14,7 @@ use crate::store_handle::{StoreHandle, check_store};
 use crate::target::{self, DriveRoot, Target};
 use crate::text::read_duration;
 use crate::text::{bytes, count, read_bytes};
-use crate::wire::{DamageKind, RequiredSegments, SnapshotTaken, WithRemote};
+use crate::wire::{DamageKind, Done, RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Args;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -85,6 +85,28 @@ impl fmt::Display for BackupReport {
     }
 }
 
+#[derive(Serialize)]
+struct PruneReport {
+    #[serde(flatten)]
+    done: Done,
+    #[serde(flatten)]
+    pruned: Pruned,
+}
+
+impl fmt::Display for PruneReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for path in &self.pruned.corrupt {
+            writeln!(
+                f,
+                "warning: the backup {} is corrupt or unreadable, and does not count for --keep: run `strandline verify` \
+                 on it, check its drive and take a new backup",
+                path.display()
+            )?;
+        }
+        self.done.fmt(f)
+    }
+}
+
 /// One run, from before its snapshots until they are removed.
 struct Run<'a> {
     options: &'a Backup,
@@ -146,8 +168,9 @@ impl Backup {
         let id = node.or(strandline::Store::id_at(root).map_err(|error| self.failed(error))?.map(|id| id.0));
         let pruned = remove(&destination.partial())
             .and_then(|()| destination.prune(id.map(|id| (id, node.is_some())), keep, is_intact));
-        let done = format!("deleted {}", count(pruned.map_err(|error| self.failed(error))?.len() as u64, "backup"));
-        print(cli, &crate::wire::Done { done, unaudited: None }).map(|()| Exit::Well)
+        let pruned = pruned.map_err(|error| self.failed(error))?;
+        let done = format!("deleted {}", count(pruned.pruned.len() as u64, "backup"));
+        print(cli, &PruneReport { done: Done { done, unaudited: None }, pruned }).map(|()| Exit::Well)
     }
 
     /// Retries while a process that is starting or stopping has the store.
@@ -288,7 +311,7 @@ impl Run<'_> {
                 .options
                 .keep
                 .map(|keep| self.destination.prune(crate::backups::origin(&report.path), keep.get(), |_| true));
-            report.pruned = pruned.transpose().map_err(failed)?.unwrap_or_default();
+            report.pruned = pruned.transpose().map_err(failed)?.unwrap_or_default().pruned;
         }
         removed.map(|()| report)
     }

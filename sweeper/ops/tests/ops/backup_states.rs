@@ -84,12 +84,15 @@ fn any_intact_copy_of_the_layout_restores_a_node() {
 #[test]
 fn the_backup_age_is_that_of_the_drive_that_is_left_out() {
     let host = filled(ALL);
-    let times = || ["a", "b"].map(|drive| strandline_sweeper::backups::last_ms(&host.path(drive)));
+    let flags = rustix::fs::XattrFlags::empty();
+    if rustix::fs::setxattr(host.path("config.toml"), "user.test", b"", flags) == Err(rustix::io::Errno::NOTSUP) {
+        return strandline_testkit::skipped("this file system has no extended attributes");
+    }
+    let times = || ["a", "b"].map(|drive| strandline_sweeper::backups::last_ms(&host.path(drive)).expect(drive));
     host.back_up("a", &[]);
-    // The file system may have no extended attributes.
-    let [Some(first), other] = times() else { return };
+    let [first, other] = times();
     host.back_up("a", &[]);
-    assert!(times()[0] > Some(first) && other.is_some() && times()[1] == other);
+    assert!(times()[0] > first && times()[1] == other);
 }
 
 #[test]
@@ -135,10 +138,16 @@ fn the_advice_for_a_full_destination_works() {
 }
 
 #[test]
-fn pruning_keeps_an_intact_backup() {
+fn pruning_keeps_an_intact_backup_and_names_the_corrupt_ones() {
     let host = filled(ALL);
     let backups = [(); 3].map(|()| host.back_up("a", &["--all-drives"]));
     host.lose(&format!("{}/drive-1/t-r1-s0", backups[2]));
-    host.succeed("a", &["backup", "--all-drives", &host.text("backups"), "--prune-only", "--keep=1"]);
-    assert_eq!(backups.map(|backup| host.path(&backup).exists()), [false, true, true]);
+    let prune =
+        |flag| host.cli("a", &["backup", "--all-drives", &host.text("backups"), "--prune-only", "--keep=1", flag]);
+    assert_output(prune("--rate=0"), 0, &format!("{} is corrupt", backups[2]));
+    assert_eq!(backups.each_ref().map(|backup| host.path(backup).exists()), [false, true, true]);
+
+    host.lose(&format!("{}/drive-0/t-r0-s0", backups[1]));
+    let report = prune("--json").json();
+    assert_eq!((&report["done"], &report["corrupt"]), (&"deleted 0 backups".into(), &backups[1..].into()));
 }
