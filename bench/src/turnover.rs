@@ -148,8 +148,7 @@ mod tests {
         };
         let first = born("first");
         if first.is_none() {
-            eprintln!("skipped: this file system does not say when a file was made");
-            return;
+            return strandline_testkit::skipped("this file system has no creation times");
         }
         // The clock of a file system ticks every few milliseconds.
         std::thread::sleep(std::time::Duration::from_millis(20));

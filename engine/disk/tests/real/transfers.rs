@@ -168,7 +168,7 @@ fn the_block_size_is_what_a_small_file_occupies() {
     let dir = temp_dir();
     let disk = open_at(dir.path(), &options());
     if !matches!(disk.capabilities().filesystem.kind.as_str(), "ext4" | "xfs") {
-        return;
+        return skipped("the size of a small file is known only on ext4 and XFS");
     }
     let file = create_file(&disk, &disk.root(), "small").expect("created");
     run(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("allocated");

@@ -92,12 +92,20 @@ fn append(log: &Log, value: &str, records: usize) {
 
 #[test]
 fn a_write_is_whole_or_absent_after_a_joint_promotion_and_its_commit_never_outlives_its_output() {
+    const ALL_OF_IT: u32 = u32::MAX;
     for is_together in [true, false] {
-        for copied in [0, 1, 2, 3, 5, 12] {
+        for copied in [0, 1, 2, 3, 5, 12, ALL_OF_IT] {
             let pair = Pair::new(3);
             pair.fill(0, 1);
             pair.transform(1);
-            (0..copied).for_each(|_| pair.copy_one());
+            if copied == ALL_OF_IT {
+                until(|| {
+                    pair.copy_one();
+                    pair.committed(1) == Some(1)
+                });
+            } else {
+                (0..copied).for_each(|_| pair.copy_one());
+            }
             let all = Vec::from_iter(pair.logs[1].iter().map(|log| (log, 2, &[][..])));
             for some in all.chunks(if is_together { 3 } else { 1 }) {
                 pair.nodes[1].become_leader_of(some).expect("promoted");
@@ -106,6 +114,7 @@ fn a_write_is_whole_or_absent_after_a_joint_promotion_and_its_commit_never_outli
             pair.logs[1][0].append_replicated(pair.logs[1][0].batch(), LONG).expect("confirmed");
             let committed = pair.committed(1).unwrap_or(0);
             assert!(copied > 2 || committed == 0);
+            assert!(copied != ALL_OF_IT || committed == 1, "a write that the replica had whole is lost");
             for log in &pair.logs[1][1..] {
                 let outputs = log.offsets().end - 1;
                 assert!(
