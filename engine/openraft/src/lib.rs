@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod fuzzing;
 mod group;
 mod group_index;
 mod note;
@@ -16,6 +17,8 @@ mod sizes;
 mod snapshots;
 mod state;
 
+#[doc(hidden)]
+pub use fuzzing::replay_records;
 pub use group::{Group, Groups};
 #[doc(hidden)]
 pub use group_index::{TrimThresholds, TrimThresholds as Tidiness};

@@ -15,7 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::batch::BatchError;
-use strandline::{Batch, Level, Log, Offset, OperationError, ReadAnswer, ReadError, Record, StoredRecord};
+use strandline::{Batch, Level, Log, Offset, OperationError, ReadAnswer, ReadError, Record};
 
 /// The pause before retrying a request to an overloaded store.
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(1);
@@ -77,13 +77,17 @@ pub(crate) fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// Decodes a record's group number and contents.
-fn decode_record<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, RecordContents<N>)> {
-    let parts = record.key.and_then(|key| key.split_first_chunk());
-    let (group, id) = parts.ok_or_else(|| other("the key has no group number"))?;
+pub(crate) fn decode_record<N: NodeId>(key: &[u8], value: &[u8]) -> io::Result<(u64, RecordContents<N>)> {
+    let (group, id) = key.split_first_chunk().ok_or_else(|| other("the key has no group number"))?;
     let contents = match id {
-        [] => RecordContents::Note(decoded(record.value.unwrap_or_default())?),
+        [] => RecordContents::Note(decoded(value)?),
         id => RecordContents::Entry(decoded(id)?),
     };
+    if let RecordContents::Entry(id) | RecordContents::Note(Note::Summary { purged: Some(id), .. }) = &contents
+        && id.index == u64::MAX
+    {
+        return Err(other("its index has no successor"));
+    }
     Ok((u64::from_be_bytes(*group), contents))
 }
 
@@ -99,13 +103,14 @@ async fn replay<C: RaftTypeConfig>(
         for record in read.batches.iter().flat_map(|batch| batch.records()) {
             let record = record.map_err(other)?;
             if record.offset >= group_index.next {
-                let (group, contents) = decode_record(&record).map_err(|error| {
+                let value = record.value.unwrap_or_default();
+                let (group, contents) = decode_record(record.key.unwrap_or_default(), value).map_err(|error| {
                     other(format!("{} has an invalid Raft record at offset {}: {error}", log.id(), record.offset))
                 })?;
                 if contents == RecordContents::Note(Note::Witness) {
                     marker = Some(TrimMarker(group));
                 }
-                group_index.sizes.add(group_index.next, record.value.map_or(0, <[u8]>::len));
+                group_index.sizes.add(group_index.next, value.len());
                 group_index.apply(group, contents);
             }
         }

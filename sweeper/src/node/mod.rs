@@ -34,7 +34,7 @@ pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 pub use controller::{Discovery, SavedLayout, create_empty, decode_layout, encode_layout};
 pub use drive::{Committed, Rolling};
 #[doc(hidden)]
-pub use drive::{Drive, is_unfinished};
+pub use drive::{Drive, is_unfinished, reencode_intent};
 pub use error::{NodeError, Reason, Result};
 pub use problem::Problem;
 #[doc(hidden)]

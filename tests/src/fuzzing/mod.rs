@@ -1,6 +1,7 @@
-//! The list of fuzz targets: those of the harness, and one that needs the facade.
+//! The list of fuzz targets: those of the harness, and those that need the facade or openraft.
 
 pub mod fetch;
+pub mod raft;
 
 pub use strandline_harness::fuzzing::*;
 
@@ -19,7 +20,7 @@ pub struct Target {
 pub const BYTES_PER_BYTE: usize = 64;
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 20] = [
     // The largest uncompressed payload.
     Target { name: "batch", check: batch::check, bytes_max: 64 << 20 },
     Target { name: "scan", check: scan::check, bytes_max: 64 << 10 },
@@ -39,6 +40,8 @@ pub const TARGETS: [Target; 18] = [
     Target { name: "checkpoint", check: checkpoint::check, bytes_max: 2 << 20 },
     Target { name: "layout", check: layout::check, bytes_max: 64 << 10 },
     Target { name: "atomic", check: atomic::check, bytes_max: 64 << 10 },
+    Target { name: "intent", check: intent::check, bytes_max: 64 << 10 },
+    Target { name: "raft", check: raft::check, bytes_max: 64 << 10 },
     // Serde reserves up to this much for a list whose length is only claimed.
     Target { name: "fetch", check: fetch::check, bytes_max: 1 << 20 },
 ];

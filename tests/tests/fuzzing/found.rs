@@ -47,6 +47,12 @@ fn the_audit_log_continues_after_the_largest_sequence_number() {
     replay("audit", "found-a-number-without-a-next-one");
 }
 
+/// The end of a run of Raft entries overflowed, as did the index after a purged one.
+#[test]
+fn a_raft_record_with_the_largest_index_is_invalid() {
+    replay("raft", "found-an-index-without-a-next-one");
+}
+
 /// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce
 /// such bytes, and the remains of an older manifest page are scanned after a newer one, so this is not corruption.
 #[test]

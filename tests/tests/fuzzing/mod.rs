@@ -12,7 +12,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use strandline_testkit::memory;
 use strandline_testkit::mutation::mutated;
-use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target, atomic, checkpoint, fetch, journal, layout};
+use strandline_tests::fuzzing::{
+    BYTES_PER_BYTE, TARGETS, Target, atomic, checkpoint, fetch, intent, journal, layout, raft,
+};
 use strandline_tests::harness::Random;
 use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::seeds::seeds;
@@ -102,6 +104,10 @@ fn the_seeds_of_the_nodes_formats_are_valid() {
     assert_eq!(atomic::read(&corpus("atomic")["two-parts"]).expect("a record").parts.len(), 2);
     assert_eq!(checkpoint::read(&corpus("checkpoint")["two-records"]).expect("an index").index.entries().len(), 3);
     assert_eq!(layout::read(&layout::signed(&corpus("layout")["two-drives"])).expect("a layout").drives.len(), 2);
+    for (name, prefix) in [("creation", "strandline:creating:"), ("deletion", "strandline:deleted:")] {
+        assert!(intent::read(&corpus("intent")[name]).expect(name).as_str().starts_with(prefix));
+    }
+    assert_eq!(raft::read(&corpus("raft")["two-groups"]), [&[2, 3, 4][..], &[3, 4]]);
     for name in ["request-0", "response-0", "request-1", "response-1", "request-6-1", "response-6-1"] {
         assert!(fetch::read(&corpus("fetch")[name]), "{name}");
     }

@@ -30,7 +30,53 @@ fn seeds_are_written_into_the_corpus() {
     keys_and_objects();
     checkpoint();
     node();
+    intents();
+    raft();
     found();
+}
+
+fn intents() {
+    save("intent", "creation", b"topic.0=\\x74\ntopic.1=\\xff\npartitions=7\nexisting=2\npolicy=week\nat_ms=5");
+    save("intent", "deletion", b"topic.0=\\x74\nat_ms=5");
+}
+
+/// Takes the records of a real Raft log.
+fn raft() {
+    use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+    use openraft::{CommittedLeaderId, Entry, EntryPayload, Vote};
+    use std::io::Cursor;
+    openraft::declare_raft_types!(Types);
+    let id = |term, index| openraft::LogId::new(CommittedLeaderId::new(term, 1), index);
+    let entry = |term, index| Entry::<Types> { log_id: id(term, index), payload: EntryPayload::Blank };
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = strandline::Store::open(strandline::Config::new(directory.path().join("store"))).expect("opened");
+    let log = store.log(&Topic::new("raft").expect("a name"), RangeNumber::default()).expect("created");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    runtime.block_on(async {
+        let groups = strandline_openraft::Groups::<Types>::of(log.clone(), Default::default()).await.expect("opened");
+        for number in [1, 2] {
+            let mut group = groups.group(number);
+            group.save_vote(&Vote::new(1, 1)).await.expect("stored");
+            group.blocking_append((1..5).map(|index| entry(1, index))).await.expect("stored");
+            group.truncate(id(1, 4)).await.expect("stored");
+            group.blocking_append([entry(2, 4)]).await.expect("stored");
+            group.save_committed(Some(id(1, 3))).await.expect("stored");
+            group.purge(id(1, number)).await.expect("stored");
+        }
+    });
+    let mut bytes = Vec::new();
+    let mut next = Offset(0);
+    while next < log.latest() {
+        let read = log.read(next, 1 << 20).wait().expect("read");
+        next = read.next;
+        for record in read.batches.iter().flat_map(|batch| batch.records()).map(|record| record.expect("valid")) {
+            for field in [record.key, record.value].map(Option::unwrap_or_default) {
+                bytes.push(u8::try_from(field.len()).expect("a short field"));
+                bytes.extend(field);
+            }
+        }
+    }
+    save("raft", "two-groups", &bytes);
 }
 
 fn checkpoint() {

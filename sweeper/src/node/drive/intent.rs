@@ -65,6 +65,10 @@ impl Intent {
     }
 
     fn decode(name: &PolicyName, policy: &Policy) -> Option<(Topic, Intent)> {
+        Intent::decode_fields(policy).filter(|(topic, intent)| intent.name(topic) == *name)
+    }
+
+    fn decode_fields(policy: &Policy) -> Option<(Topic, Intent)> {
         let field = |name: &str| policy.host.get(name)?.clone();
         let topic =
             topic_text::read(&String::from_iter((0..).map_while(|index| field(&format!("topic.{index}"))))).ok()?;
@@ -76,7 +80,7 @@ impl Intent {
             }),
             None => Intent::Delete,
         };
-        (intent.name(&topic) == *name).then_some((topic, intent))
+        Some((topic, intent))
     }
 
     pub async fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
@@ -103,6 +107,13 @@ impl Intent {
         logs.note(Some(topic));
         Ok(())
     }
+}
+
+/// For fuzzing: decodes a marker's fields, and returns the marker that records the same intent.
+#[must_use]
+pub fn reencode_intent(policy: &Policy) -> Option<(PolicyName, Policy)> {
+    let (topic, intent) = Intent::decode_fields(policy)?;
+    Some((intent.name(&topic), intent.encode(&topic)))
 }
 
 /// The recorded intents.

@@ -15,7 +15,7 @@ mod state;
 mod stuck;
 mod watch;
 
-pub use intent::is_unfinished;
+pub use intent::{is_unfinished, reencode_intent};
 pub(super) use lifecycle::{Exclusive, is_unused};
 pub(super) use listing::Topics;
 pub use offsets::Committed;

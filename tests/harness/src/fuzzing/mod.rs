@@ -10,6 +10,7 @@ pub mod batch;
 pub mod checkpoint;
 pub mod frame;
 pub mod index;
+pub mod intent;
 pub mod journal;
 pub mod keys;
 pub mod layout;
