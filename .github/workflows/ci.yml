@@ -4,22 +4,31 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   run:
+    strategy:
+      fail-fast: false
+      # Changes get the step `run`, which is .ci/run. The weekly run has the checks that take too long for that.
+      matrix:
+        step: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["run"]' || '["whole", "semver", "rollback", "advisories"]') }}
+    name: ${{ matrix.step }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    # The scripts install Debian packages, and the tests need root, io_uring, namespaces and new loop devices.
+    timeout-minutes: ${{ matrix.step == 'run' && 90 || 240 }}
+    # The scripts install Debian packages, and the tests need root, io_uring, namespaces, control groups and new loop devices.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init
+      options: --privileged --init --cgroupns=host
       volumes:
         - /dev:/dev
         - /tmp # Keeps the tests' stores off overlayfs.
@@ -27,9 +36,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # `semver` and `rollback` build earlier releases.
+      # The checkout belongs to the runner's user.
+      - run: git config --global --add safe.directory '*'
       # .ci/tools installs MinIO with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - run: .ci/full tools ${{ matrix.step }}
