@@ -29,6 +29,8 @@ mod key_scan;
 mod lifetime;
 mod log_input;
 mod log_plan;
+#[cfg(test)]
+mod log_plan_tests;
 mod mapping;
 mod mode;
 mod plan;

@@ -20,6 +20,7 @@ fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
     let compacted = LeaderState { tombstone_floor: 20, ..leader };
     let recopying = Provenance { tombstone_floor: Offset(20), recopy_end: Some(Offset(25)), ..provenance };
     let damaged = ReplicaState { provenance: provenance.changed(ProvenanceChange::Damaged, Offset(15)), ..own };
+    let adopted = ReplicaState { provenance: Provenance { id: id(7, 1, false), ..provenance }, ..own };
     for (own, start, leader, wanted) in [
         (damaged, 0, leader, Verdict::Replace),
         (damaged, 0, LeaderState { end: 9, ..leader }, Verdict::Conflict),
@@ -32,6 +33,13 @@ fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
         (own, 0, LeaderState { id: id(8, 2, false), ..leader }, Verdict::Apply),
         (ReplicaState { watermark: 0, ..own }, 0, LeaderState { id: id(8, 2, true), ..leader }, Verdict::Discard),
         (ReplicaState { start: 15, ..own }, 0, LeaderState { prior_epoch: 2, ..leader }, Verdict::Discard),
+        (own, 0, LeaderState { id: id(8, 0, true), ..leader }, Verdict::Conflict),
+        (adopted, 0, LeaderState { id: id(8, 2, true), ..leader }, Verdict::Conflict),
+        (adopted, 0, LeaderState { id: id(8, 0, true), ..leader }, Verdict::Apply),
+        (own, 0, LeaderState { end: 10, ..leader }, Verdict::Apply),
+        (ReplicaState { start: 15, ..own }, 0, leader, Verdict::Apply),
+        (ReplicaState { start: 15, last_epoch: 0, ..own }, 0, leader, Verdict::Apply),
+        (own, 0, LeaderState { watermark: 10, ..compacted }, Verdict::Recopy),
         (own, 0, compacted, Verdict::Recopy),
         (own, 15, compacted, Verdict::Apply),
         (own, 0, LeaderState { is_in_sync: true, ..compacted }, Verdict::RecopyOutsideSet),
@@ -60,6 +68,7 @@ fn a_history_includes_the_versions_that_it_continues_and_no_others() {
         assert!(versions.iter().rev().take(2).all(|version| !fork.includes(*version)));
         assert!(!history.includes(fork.latest().expect("it has advanced")));
     }
+    assert!(history.includes((29, 99).into()) && !history.includes((30, 99).into()));
     let stored = "[[30,14],[32,15],[34,16],[36,17],[38,18],[40,19]]";
     assert_eq!(serde_json::to_string(&history).expect("plain data"), stored);
 }
@@ -112,4 +121,32 @@ fn a_promotion_rolls_back_only_a_write_that_is_known_to_be_incomplete_with_its_f
     assert_eq!(rolled_back(&partitions, &[(1, Gap::Missing)].into()), HashSet::new());
     partitions[0][1].is_present = false;
     assert_eq!(rolled_back(&partitions, &HashMap::new()), [2].into());
+}
+
+#[test]
+fn a_write_is_not_decided_while_a_part_is_unstored_absent_or_released() {
+    for (stage, is_present, wanted) in [
+        (Stage::Writing, true, Action::Wait),
+        (Stage::InDoubt, true, Action::Wait),
+        (Stage::Pending, false, Action::Release),
+        (Stage::Released, true, Action::Release),
+    ] {
+        let partitions = [vec![Share { stage, is_present, ..append(1) }], vec![commit(1, "a")]];
+        assert_eq!(plan(&partitions, &HashMap::new())[&1], wanted, "{stage:?}");
+    }
+}
+
+#[test]
+fn a_rollback_spreads_through_a_log_only_from_an_append_and_not_to_a_commit() {
+    let condition = share(Link { write: 1, first: 1, end: 1, ..Link::default() });
+    for partition in [vec![condition, append(2)], vec![commit(1, "a"), append(2)], vec![append(1), commit(2, "a")]] {
+        assert_eq!(rolled_back(&[partition], &[(1, Gap::Missing)].into()), [1].into());
+    }
+}
+
+#[test]
+fn a_link_commits_the_last_offset_that_it_has_for_a_group() {
+    let groups = [("a", Some(5)), ("a", Some(7)), ("b", Some(9)), ("c", None)];
+    let link = Link { groups: groups.map(|(group, offset)| (group.to_owned(), offset)).into(), ..Link::default() };
+    assert_eq!(["a", "b", "c"].map(|group| link.commit_of(group)), [Some(7), Some(9), None]);
 }
