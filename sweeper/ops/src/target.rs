@@ -222,13 +222,19 @@ pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {
 pub(crate) fn refuse_unlisted_root(cli: &Cli, drives: &[PathBuf]) -> Result<(), OpsError> {
     let root = cli.root()?;
     let is_listed = drives.iter().any(|drive| Discovery::resolve(drive) == Discovery::resolve(root));
-    // At a node's first start, a directory that exists was prepared for it.
-    let is_prepared = root.is_dir() && drives.iter().all(|drive| check_store(drive).is_err());
-    if drives.is_empty() || is_listed || is_prepared || check_store(root).is_ok() || configured_node(cli).is_some() {
+    let is_meant = if drives.iter().any(|drive| check_store(drive).is_ok()) {
+        Discovery::is_drive(root) || configured_node(cli).is_some()
+    } else {
+        // The listed drives are new. They join this store, or a directory that was prepared for one.
+        let is_empty =
+            |mut entries: std::fs::ReadDir| entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"));
+        check_store(root).is_ok() || root.read_dir().is_ok_and(is_empty)
+    };
+    if drives.is_empty() || is_listed || is_meant {
         return Ok(());
     }
     let message = format!(
-        "{} is not a store, and the setting `drives` does not list it: pass one of those drives with --root. To add a \
+        "{} is no drive of this node, and the setting `drives` does not list it: pass one of those drives with --root. To add a \
          drive, list it there too",
         root.display()
     );

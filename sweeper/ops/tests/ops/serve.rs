@@ -212,10 +212,12 @@ fn serve_makes_no_drive_of_a_root_that_the_settings_do_not_list() {
     let host = Host::new();
     host.configure(&format!("drives = {:?}", [host.text("a"), host.text("b")]));
     assert_eq!(status_of_serve(&host, "typo"), Some(2), "before the first start");
-    assert!(!host.path("a").exists());
+    assert_eq!(status_of_serve(&host, "."), Some(2), "a directory with other files");
+    assert!(!host.path("a").exists() && !host.path("strandline.id").exists());
+    Store::open(small(&host.path("other"))).expect("a store").close().expect("closed");
     host.open(&["a", "b", "c"]).close().expect("closed");
     std::fs::create_dir(host.path("empty")).expect("created");
-    for root in ["typo", "empty", "a/store"] {
+    for root in ["typo", "empty", "a/store", "other"] {
         assert_eq!(status_of_serve(&host, root), Some(2), "{root}");
     }
     assert!(!host.path("typo").exists() && host.path("empty").read_dir().expect("listed").next().is_none());
@@ -225,4 +227,13 @@ fn serve_makes_no_drive_of_a_root_that_the_settings_do_not_list() {
     assert_eq!(status_of_serve(&host, "c"), None);
     host.mount("c");
     assert_eq!(host.open(&["a"]).drives().expect("listed").len(), 3);
+}
+
+#[test]
+fn serve_adds_the_listed_drives_to_a_store_that_is_not_listed() {
+    let host = Host::new();
+    host.open(&["a"]).close().expect("closed");
+    host.configure(&format!("drives = {:?}", [host.text("b")]));
+    assert_eq!(status_of_serve(&host, "a"), None);
+    assert!(host.path("b/strandline.id").exists());
 }
