@@ -132,14 +132,21 @@ impl Destination {
         let pruned = self.path.join(PRUNED);
         remove(&pruned)?;
         let Some((id, is_node)) = of else { return Ok(Pruned::default()) };
-        let mut own = self.list()?;
-        own.retain(|backup| origin(&backup.path).is_some_and(|other| other.0 == id && (is_node || !other.1)));
+        let mut own = Vec::new();
         let mut corrupt = Vec::new();
+        for backup in self.list()? {
+            match origin(&backup.path) {
+                Some(other) if other.0 == id && (is_node || !other.1) => own.push(backup),
+                // Its store is unknown, so it stays.
+                None if backup.is_complete => corrupt.push(backup.path),
+                _ => {}
+            }
+        }
         let mut sound = 0;
         let mut oldest_kept = None;
         for backup in own.iter().rev().filter(|backup| backup.is_complete) {
             if backup.path.join(CORRUPT_FILE).exists() || !is_intact(&backup.path) {
-                corrupt.insert(0, backup.path.clone());
+                corrupt.push(backup.path.clone());
                 continue;
             }
             sound += 1;
@@ -148,6 +155,7 @@ impl Destination {
                 break;
             }
         }
+        corrupt.sort();
         let old = own.into_iter().filter(|backup| Some(backup.time) < oldest_kept);
         let delete = |backup: ListedBackup| {
             fs::rename(&backup.path, &pruned).and_then(|()| sync(&self.path))?;

@@ -162,7 +162,10 @@ impl Backup {
         // Unlike after a backup, none of those that stay has just been verified.
         let is_intact = |backup: &Path| {
             let verify = |part: &DriveRoot| verify_segments(cli, part.require()?, &[], None, None);
-            let parts = Target::resolve(&target::at(cli, backup)).and_then(|target| target.drives());
+            let parts = match Target::resolve(&target::at(cli, backup)) {
+                Ok(Target::NodeBackup(node)) if !node.damage.is_empty() => return false,
+                target => target.and_then(|target| target.drives()),
+            };
             parts.is_ok_and(|parts| parts.iter().all(|part| verify(part).is_ok_and(|found| found.is_intact())))
         };
         let id = node.or(strandline::Store::id_at(root).map_err(|error| self.failed(error))?.map(|id| id.0));

@@ -151,3 +151,15 @@ fn pruning_keeps_an_intact_backup_and_names_the_corrupt_ones() {
     let report = prune("--json").json();
     assert_eq!((&report["done"], &report["corrupt"]), (&"deleted 0 backups".into(), &backups[1..].into()));
 }
+
+#[test]
+fn pruning_counts_no_backup_whose_metadata_is_corrupt() {
+    for (drives, flags, file) in [(&ALL[..1], &[][..], "strandline.id"), (ALL, &["--all-drives"], "strandline.node")] {
+        let host = filled(drives);
+        let backups = [(); 2].map(|()| host.back_up("a", flags));
+        std::fs::write(format!("{}/{file}", backups[1]), "x").expect("written");
+        let pruned = host.cli("a", &[&["backup", &host.text("backups"), "--prune-only", "--keep=1"], flags].concat());
+        assert_output(pruned, 0, &format!("{} is corrupt", backups[1]));
+        assert!(backups.iter().all(|backup| host.path(backup).exists()), "{file}");
+    }
+}
