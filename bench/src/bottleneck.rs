@@ -9,7 +9,7 @@ pub struct Usage {
     written_bytes: f64,
     shard_seconds: f64,
     throttled_seconds: f64,
-    stolen_seconds: f64,
+    cores: CoreTimes,
 }
 
 impl Usage {
@@ -18,7 +18,7 @@ impl Usage {
             written_bytes: process::disk_written_bytes(),
             shard_seconds: process::thread_seconds("strandline-0"),
             throttled_seconds: subject.throttled().as_secs_f64(),
-            stolen_seconds: stolen_seconds(&std::fs::read_to_string("/proc/stat").unwrap_or_default()),
+            cores: CoreTimes::parse(&std::fs::read_to_string("/proc/stat").unwrap_or_default()),
         }
     }
 
@@ -29,17 +29,31 @@ impl Usage {
             (Metric::Traffic, mib((self.written_bytes - before.written_bytes) as u64) / seconds),
             (Metric::Throttled, 100.0 * (self.throttled_seconds - before.throttled_seconds) / seconds),
             (Metric::ShardCpu, 100.0 * (self.shard_seconds - before.shard_seconds) / seconds),
-            (Metric::Steal, 100.0 * (self.stolen_seconds - before.stolen_seconds) / seconds),
+            (Metric::Steal, 100.0 * (self.cores.stolen - before.cores.stolen) / seconds),
+            (Metric::HostCpu, 100.0 * (self.cores.busy - before.cores.busy) / seconds),
             (Metric::CpuPercent, 100.0 * window.cpu_seconds() / seconds),
         ])
     }
 }
 
-/// The time for which a hypervisor has withheld an average core. See proc_stat(5).
-fn stolen_seconds(stat: &str) -> f64 {
-    let ticks = stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
-    let cores = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
-    ticks / 100.0 / cores.max(1) as f64
+/// The seconds of an average core of the machine.
+#[derive(Debug, PartialEq)]
+struct CoreTimes {
+    busy: f64,
+    /// Withheld by a hypervisor.
+    stolen: f64,
+}
+
+impl CoreTimes {
+    /// `cpu user nice system idle iowait irq softirq steal`, in hundredths of a second (proc_stat(5)).
+    fn parse(stat: &str) -> CoreTimes {
+        let cores = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count().max(1) as f64;
+        let seconds = |field| {
+            let ticks = stat.split_whitespace().nth(field).and_then(|ticks| ticks.parse().ok());
+            ticks.unwrap_or(0.0) / 100.0 / cores
+        };
+        CoreTimes { busy: [1, 2, 3, 6, 7].into_iter().map(seconds).sum(), stolen: seconds(8) }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +82,8 @@ impl Utilization {
             steal: value(Metric::Steal)?,
             throttled: value(Metric::Throttled)?,
             shard: value(Metric::ShardCpu)?,
-            cores: value(Metric::CpuPercent)? / cores.max(1) as f64,
+            // The process may have only some of the cores, or share them with others.
+            cores: value(Metric::HostCpu)?.max(value(Metric::CpuPercent)? / cores.max(1) as f64),
             bandwidth: 100.0 * value(Metric::Traffic)? / drive_mib_per_second,
         })
     }
@@ -90,9 +105,12 @@ impl Utilization {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
-    fn stolen_time_is_per_core() {
-        let stat = "cpu  1 2 3 4 5 6 7 800 9 10\ncpu0 1 2 3 4 5 6 7 500 0 0\ncpu1 0 0 0 0 0 0 0 300 0 0\nintr 5\n";
-        assert_eq!([stat, ""].map(super::stolen_seconds), [4.0, 0.0]);
+    fn times_are_per_core() {
+        let stat = "cpu  200 400 600 9 9 800 1000 800 9 9\ncpu0 1 2\ncpu1 3 4\nintr 5\n";
+        assert_eq!(CoreTimes::parse(stat), CoreTimes { busy: 15.0, stolen: 4.0 });
+        assert_eq!(CoreTimes::parse(""), CoreTimes { busy: 0.0, stolen: 0.0 });
     }
 }

@@ -40,7 +40,7 @@ use rounds::Outcome;
 use scenario::{Scenario, quick};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use strandline_measure::{Interrupt, Load, host, process, workdir};
+use strandline_measure::{Interrupt, Load, describe, host, process, workdir};
 use supervisor::Supervisor;
 use targets::Targets;
 
@@ -61,7 +61,8 @@ fn main() -> ExitCode {
         None => run(&options),
     };
     done.unwrap_or_else(|error| {
-        output::error(&error);
+        let message = format!("strandline-bench: {}", describe(&error));
+        output::print_error(if options.is_quick() { quick_text::wrapped(&message) } else { message });
         ExitCode::from(EXIT_FAILED)
     })
 }
@@ -122,6 +123,9 @@ fn run(options: &Options) -> Result<ExitCode> {
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
     let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &removal_chart::removal(&report)));
     if is_quick {
+        if options.details {
+            print_line(table::render(&report));
+        }
         print_quick(&report, written.is_ok().then_some(&options.html), announced_limits);
         written.and(drawn).and(removed)?;
     } else {
@@ -140,9 +144,11 @@ fn print_quick(report: &Report, html: Option<&PathBuf>, announced_limits: usize)
     if let Some(case) = report.skipped.iter().chain(&report.failed).chain(&report.interrupted).next() {
         notes.push(format!("The run is incomplete: {}.", case.reason));
     }
-    notes.extend(html.map(|file| format!("Report: {}", file.display())));
     for note in notes {
         print_line(quick_text::wrapped(&note));
+    }
+    if let Some(file) = html {
+        print_line(format_args!("Report: {}", file.display()));
     }
     if let Some(conclusion) = report.quick.iter().find(|outcome| outcome.chart.case == quick::TARGET) {
         quick_text::case(conclusion, report.host.cores).iter().for_each(print_line);

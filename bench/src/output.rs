@@ -3,15 +3,15 @@
 use crate::options::Options;
 use anyhow::Result;
 use std::io::Write;
-use strandline_measure::{describe, workdir};
+use strandline_measure::workdir;
 
 /// Prints a line.
 pub fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-pub fn error(error: &anyhow::Error) {
-    let _ = writeln!(std::io::stderr(), "strandline-bench: {}", describe(error));
+pub fn print_error(line: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// Writes the JSON and HTML reports. A failure of one does not skip the other.

@@ -237,6 +237,7 @@ mod tests {
         for (busy, expected) in [
             (Throttled, "removal"),
             (CpuPercent, "CPU:"),
+            (HostCpu, "CPU:"),
             (Steal, "CPU steal"),
             (Traffic, "bandwidth"),
             (P50, "flushes"),
@@ -251,9 +252,9 @@ mod tests {
                 value: value(metric),
                 ..template
             };
-            report
-                .results
-                .extend([Steal, Throttled, CpuPercent, ShardCpu, Traffic].map(|it| row("broker-day", "100 logs", it)));
+            report.results.extend(
+                [Steal, HostCpu, Throttled, CpuPercent, ShardCpu, Traffic].map(|it| row("broker-day", "100 logs", it)),
+            );
             report.results.push(row("append-throughput", "256 KiB", MibPerSecond));
             assert!(limit(&report).is_some_and(|text| text.starts_with(expected)), "{expected}");
         }

@@ -37,10 +37,11 @@ pub fn case(outcome: &Outcome, cores: usize) -> Option<String> {
 fn heading(raw: &Outcome) -> Option<String> {
     let sync_ms = figure(raw.value(Metric::P50)? / 1e3);
     let bandwidth = figure(raw.value(Metric::MibPerSecond)?);
+    let logs = raw.value(Metric::Logs)?;
     let columns = aligned(["", "records/s", "MiB/s", "p50", "p99", "p99.9", "delivery p99"]);
     Some(format!(
         "The raw drive syncs a block in {sync_ms} ms, and writes {bandwidth} MiB/s.\n\n\
-         100 partitions, durable, with consumers and retention\n\
+         {logs} partitions, durable, with consumers and retention\n\
          Records have 1 KiB, in batches of 16 unless noted. Latencies are in ms.\n\n{columns}"
     ))
 }
@@ -62,6 +63,9 @@ fn row(outcome: &Outcome) -> Option<String> {
     ]);
     if let Some(percent) = outcome.value(Metric::BandwidthShare) {
         text += &format!("\n  {percent:.0} % of the drive's bandwidth");
+    }
+    if let Some(mib) = outcome.value(Metric::Deleted) {
+        text += &format!("\n  of a topic with {} MiB", thousands(mib));
     }
     for (metric, what) in [(Metric::Unserved, "were rejected"), (Metric::Unread, "expired unread")] {
         if let Some(percent) = outcome.value(metric).filter(|percent| *percent > 0.0) {
@@ -132,7 +136,9 @@ mod tests {
 
     #[test]
     fn the_conclusion_names_a_rate_only_if_one_held() {
-        let usage = |shard| [(Steal, 0.0), (Throttled, 0.0), (ShardCpu, shard), (CpuPercent, 120.0), (Traffic, 100.0)];
+        let usage = |shard| {
+            [(Steal, 0.0), (HostCpu, 60.0), (Throttled, 0.0), (ShardCpu, shard), (CpuPercent, 120.0), (Traffic, 100.0)]
+        };
         let held = [&usage(95.0)[..], &[(WithinTarget, 123_456.0)]].concat();
         let text = |figures: &[(Metric, f64)]| case(&outcome(TARGET, figures), 2).expect("a line");
         assert_eq!(text(&held), "p99 <= 10 ms holds up to 123,456 records/s. Limit: CPU. Try: shards.");

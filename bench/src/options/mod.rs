@@ -59,9 +59,9 @@ pub struct Options {
     /// Run every scenario, for longer and with more data
     #[arg(long)]
     full: bool,
-    /// Print every metric of every case, as --scenario and --full do
+    /// Print every metric of every case, as --full and any --scenario but quick do
     #[arg(long)]
-    details: bool,
+    pub details: bool,
     /// Exit with status 1 if a target is missed or inconclusive, or a case cannot be measured
     #[arg(long)]
     pub enforce: bool,

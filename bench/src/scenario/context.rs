@@ -83,7 +83,12 @@ impl Context<'_> {
         Subject::open(self.config(config(&directory.join("store"))))
     }
 
-    /// Opens a store with 100 logs, or 4 in a smoke run, which a sweeper keeps at `log_bytes_max` each.
+    /// The number of logs in a size-limited store.
+    pub fn logs(&self) -> usize {
+        self.plan.scale.pick(4, 100, 100)
+    }
+
+    /// Opens a store whose logs a sweeper keeps at `log_bytes_max` each.
     pub fn open_size_limited(&self, directory: &Path, log_bytes_max: u64) -> Result<Subject> {
         self.open_size_limited_with(self.config(config(&directory.join("store"))), log_bytes_max)
     }
@@ -93,7 +98,7 @@ impl Context<'_> {
         let mut retention = DefaultRetention::default();
         retention.follows_max_bytes = true;
         let options = Options::new(config).default_retention(retention);
-        let subject = Subject::open_many(options, self.plan.scale.pick(4, 100, 100))?;
+        let subject = Subject::open_many(options, self.logs())?;
         subject.keep_bytes("bench", log_bytes_max)?;
         Ok(subject)
     }

@@ -59,7 +59,7 @@ struct Run<'a> {
     drive_mib_per_second: f64,
     outcomes: Vec<Outcome>,
     trials: Trials,
-    /// The figures of the lowest rate that failed, or else of saturation. They show the limit.
+    /// The use of resources at the lowest rate that failed, or else at saturation.
     at_limit: Figures,
 }
 
@@ -109,7 +109,8 @@ impl Run<'_> {
         raw.reshape(Payload { bytes: f64::from(1 << 20), records: 1.0 }, 4)?;
         let large = raw.window(plan.time / 3, interrupt)?;
         self.drive_mib_per_second = mib(large.bytes) / large.seconds();
-        self.send(outcome(RAW, &syncs, Figures::from([(Metric::MibPerSecond, self.drive_mib_per_second)])));
+        let figures = [(Metric::MibPerSecond, self.drive_mib_per_second), (Metric::Logs, self.context.logs() as f64)];
+        self.send(outcome(RAW, &syncs, figures.into()));
         Ok(())
     }
 
@@ -132,7 +133,7 @@ impl Run<'_> {
         }
         let saturated = self.saturate(&traffic, SATURATED, SATURATING)?;
         let rate = saturated.rate();
-        self.at_limit = saturated.figures.clone();
+        self.at_limit = saturated.usage.clone();
         for (case, share) in LOADS {
             let measured = self.try_rate(&traffic, share * rate)?;
             self.send_row(case, measured);
@@ -167,7 +168,7 @@ impl Run<'_> {
         measured.figures.insert(Metric::Offered, rate);
         self.trials.add(measured.point(rate, self.context));
         if self.trials.failing_rate() == Some(rate) {
-            self.at_limit = measured.figures.clone();
+            self.at_limit = measured.usage.clone();
         }
         Ok(measured)
     }
@@ -234,10 +235,8 @@ impl Run<'_> {
 
     fn conclude(&mut self) {
         let target_ms = self.context.plan.p99.as_secs_f64() * 1e3;
-        let mut figures = Figures::from([(Metric::TargetP99, target_ms * 1e3)]);
-        for metric in [Metric::Traffic, Metric::Throttled, Metric::ShardCpu, Metric::Steal, Metric::CpuPercent] {
-            figures.insert(metric, self.at_limit[&metric]);
-        }
+        let mut figures = self.at_limit.clone();
+        figures.insert(Metric::TargetP99, target_ms * 1e3);
         if let Some(rate) = self.trials.holding_rate() {
             figures.insert(Metric::WithinTarget, rate);
         }

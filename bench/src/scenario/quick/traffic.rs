@@ -38,6 +38,8 @@ pub struct Traffic<'a> {
 pub struct Measured {
     pub trial: Trial,
     pub figures: Figures,
+    /// Those figures that show the use of resources.
+    pub usage: Figures,
     missed: u64,
 }
 
@@ -99,7 +101,8 @@ impl<'a> Traffic<'a> {
         let unserved_percent = 100.0 * window.rejected as f64 / (window.rejected + window.records).max(1) as f64;
         window.records = records + missed;
         let seconds = window.seconds() + consumer_lag.as_secs_f64();
-        let mut figures = Usage::of(&self.subject).since(&usage_before, &window);
+        let usage = Usage::of(&self.subject).since(&usage_before, &window);
+        let mut figures = usage.clone();
         figures.extend([
             (Metric::RecordsPerSecond, records as f64 / seconds),
             (Metric::MibPerSecond, mib(records * RECORD_BYTES as u64) / seconds),
@@ -108,7 +111,7 @@ impl<'a> Traffic<'a> {
             (Metric::Unserved, unserved_percent),
             (Metric::Unread, 100.0 * missed as f64 / window.records.max(1) as f64),
         ]);
-        Ok(Measured { trial: Trial { window, unserved_percent, consumer_lag }, figures, missed })
+        Ok(Measured { trial: Trial { window, unserved_percent, consumer_lag }, figures, usage, missed })
     }
 
     /// Like [`Traffic::run`], beside `work`, which gets a flag that is set when the load has ended.
@@ -132,13 +135,14 @@ impl<'a> Traffic<'a> {
         let mut pick = Skew::Uniform.picker(logs.len(), seed);
         match load {
             Load::Closed { batches, batch_records } => {
-                let start = || {
-                    let append = logs[pick()].try_start_timed(&value, batch_records, Instant::now())?;
-                    append.context("the store is overloaded")
-                };
-                let closed = Until::new(time, bytes_max, interrupt).at_least(1);
-                let closed = closed.appending(RECORD_BYTES * batch_records as usize);
-                closed.pipelined(batches, window, start, |append| append.wait().map(drop))
+                let batch_bytes = RECORD_BYTES as u64 * u64::from(batch_records);
+                let until = Until::new(time, bytes_max, interrupt).at_least(1);
+                arrivals::keep_in_flight(batches, batch_bytes, window, until, |now| {
+                    let append = logs[pick()].try_start_timed(&value, batch_records, now)?;
+                    let mut append = append.context("the store is overloaded")?;
+                    Ok(move |waker: &Waker| append.poll(waker))
+                })?;
+                interrupt.check()
             }
             Load::Open(rate) => {
                 let batch_bytes = RECORD_BYTES as u64 * u64::from(BATCH_RECORDS);
