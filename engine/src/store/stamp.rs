@@ -23,7 +23,7 @@ pub struct Stamp {
     /// Truncations since the store was opened.
     cuts: u64,
     leader_epoch: u64,
-    /// The leader epoch before that one, and the offset at which it ended.
+    /// An earlier leader epoch, and the offset at which it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     previous: Option<(u64, u64)>,
 }
@@ -65,6 +65,18 @@ impl Log {
             leader_epoch,
             previous: previous.map(|(epoch, end)| (epoch, end.0)),
         }
+    }
+
+    /// The stamp for a consumer that has reached `offset`. It names the leader epoch of the last record that was read,
+    /// since a truncation can remove any number of later ones.
+    pub fn stamp_at(&self, offset: Offset) -> Stamp {
+        let mut stamp = self.stamp();
+        let read_epoch = self.epoch_before(offset);
+        if read_epoch < stamp.leader_epoch {
+            let (epoch, end) = self.epoch_end(read_epoch);
+            stamp.previous = Some((epoch, end.0));
+        }
+        stamp
     }
 
     /// The end of the records that this log is known to share with the leader of `stamp`. Two logs agree up to

@@ -460,3 +460,24 @@ fn a_commit_among_many_groups_is_sent_alone_and_two_fetches_can_be_in_flight() {
     replicating(&pair.nodes, 0, committing);
     assert!(matches!(fetch(8), Err(Error::Invalid(_))));
 }
+
+#[test]
+fn a_commit_stays_when_a_truncation_removes_several_later_epochs() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let log = node.log("t", 0).expect("created");
+    for epoch in 1..=4 {
+        log.become_leader(epoch, &[]).expect("promoted");
+        append(&log, "value", 3);
+    }
+    for (group, offset) in [("early", 2), ("middle", 5), ("late", 11)] {
+        node.commit(group, &log, offset).expect("committed");
+    }
+    log.become_replica(5, 1).expect("demoted");
+    log.engine().truncate_to(Offset(4)).wait().expect("truncated");
+    log.become_leader(6, &[]).expect("promoted");
+    append(&log, "other", 9);
+    let committed = |group| node.committed(group, &log).expect("known");
+    assert_eq!(["early", "middle"].map(committed), [Some(2), Some(4)]);
+    assert!(committed("late") <= Some(4));
+}

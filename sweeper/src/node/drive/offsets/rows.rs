@@ -57,7 +57,7 @@ impl Committed {
 
     /// This position as it is stored for `log` now.
     pub(super) fn stamped(self, log: &Log, at_ms: u64) -> Committed {
-        let stamp = Some(log.stamp());
+        let stamp = Some(log.stamp_at(Offset(self.offset.max(0) as u64)));
         let bounds = log.bounds();
         let offset = self.offset;
         let reached = offset <= bounds.written_end.0 as i64;
