@@ -57,6 +57,8 @@ struct Workload {
     spans: Mutex<Vec<Span>>,
     /// Held by a writer that keeps the others waiting.
     solo: Mutex<()>,
+    /// Held by a compaction pass, and while a table is corrupted and repaired. The pass could merge that segment away.
+    table_files: Mutex<()>,
     over: AtomicBool,
     bytes_max: u64,
     until: Instant,
@@ -80,6 +82,7 @@ pub fn work(job: &Job) -> Result<WorkResult, String> {
         steps,
         spans,
         solo: Mutex::default(),
+        table_files: Mutex::default(),
         over,
         bytes_max,
         until,
@@ -125,7 +128,9 @@ pub fn work(job: &Job) -> Result<WorkResult, String> {
 fn compact(shared: &Workload, random: Random) -> Result<(), String> {
     let mut compactor = Compactor::new(random);
     while !shared.is_over()? {
+        let table_files = lock(&shared.table_files);
         shared.span_if(Operation::Compact, || compactor.pass(&shared.store))?;
+        drop(table_files);
         std::thread::sleep(PASS_INTERVAL);
     }
     Ok(())
@@ -334,6 +339,7 @@ impl Writer {
                 11..=12 => self.define()?,
                 15 if self.random.one_in(4) => self.append_alone()?,
                 16..=17 if self.shared.shape.has(Feature::Bucket) && self.shared.shape.has(Feature::Repair) => {
+                    let _table_files = is_table(self.which).then(|| lock(&self.shared.table_files));
                     let repair = || self.shared.archive.corrupt_and_repair(&self.shared.store, &self.log);
                     self.shared.span_if(Operation::Repair, || repair().map_err(context("a repair")))?;
                 }
