@@ -3,7 +3,7 @@
 use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric, PAUSED_PERCENT_MAX, is_inconclusive};
 use crate::rounds::Outcome;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, quick};
 use crate::search::{LoadCurve, Summary};
 use crate::targets::{Target, Targets};
 use crate::trace::Chart;
@@ -118,7 +118,7 @@ impl Report {
     /// Evaluates the measurements against the targets.
     pub fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
         let Results { outcomes, skipped, failed, interrupted } = measured;
-        let quick = outcomes.iter().filter(|outcome| outcome.is_quick()).cloned().collect();
+        let quick = outcomes.iter().filter(|outcome| quick::is_own(outcome)).cloned().collect();
         let (mut results, mut charts) = (Vec::new(), Vec::new());
         for Outcome { measurements, chart } in outcomes {
             let paused = measurements.iter().find(|measurement| measurement.metric == Metric::Paused);

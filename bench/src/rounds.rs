@@ -1,7 +1,6 @@
 //! Collects the alternating store and baseline windows of a case, and reduces them to measurements and a chart.
 
 use crate::metrics::{self, Figures, Measurement, Metric};
-use crate::scenario::Scenario;
 use crate::trace::{self, Chart, Trace};
 use hdrhistogram::Histogram;
 use strandline_measure::Window;
@@ -19,10 +18,6 @@ impl Outcome {
     /// The store's value of a metric.
     pub fn value(&self, metric: Metric) -> Option<f64> {
         self.measurements.iter().find(|measurement| measurement.metric == metric).map(|measurement| measurement.value)
-    }
-
-    pub fn is_quick(&self) -> bool {
-        self.chart.scenario == Scenario::Quick.name()
     }
 
     /// Adds a value that covers all rounds.

@@ -7,7 +7,7 @@ use crate::progress::Progress;
 use crate::report::Results;
 use crate::resources::Resources;
 use crate::rounds::Outcome;
-use crate::scenario::{Job, Part, Plan};
+use crate::scenario::{Job, Part, Plan, quick};
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 use std::io::BufReader;
@@ -145,7 +145,8 @@ fn unfinished(job: &Job, outcomes: &[Outcome], reason: &str) -> Vec<Skipped> {
         Skipped { name: format!("{}, {case}", job.scenario.name()), reason: format!("{reason}{kept}") }
     };
     // A case of `quick` has one round, and is finished once it is sent.
-    let is_finished = |case: &&str| outcomes.iter().any(|outcome| outcome.is_quick() && outcome.chart.case == *case);
+    let is_finished =
+        |case: &&str| outcomes.iter().any(|outcome| quick::is_own(outcome) && outcome.chart.case == *case);
     let mut cases = Vec::from_iter(job.cases.iter().filter(|case| !is_finished(case)));
     if cases.is_empty() {
         cases.extend(job.cases.last());

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Instant;
-use strandline::{Batch, Log, Offset, ReadError, Record};
+use strandline::{Batch, Log, Offset, Record};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, LocalSet};
 
@@ -99,7 +99,8 @@ async fn tail(log: Log, mut next: Offset, deliveries: Rc<RefCell<Deliveries>>) -
                 deliveries.records += read.next.since(next);
                 next = read.next;
             }
-            Err(ReadError::OutOfRange { earliest, .. }) if earliest > next => {
+            Err(_) if log.earliest() > next => {
+                let earliest = log.earliest();
                 deliveries.borrow_mut().missed += earliest.since(next);
                 next = earliest;
                 follower.seek(next);

@@ -86,6 +86,10 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     Ok(run.outcomes)
 }
 
+pub fn is_own(outcome: &Outcome) -> bool {
+    outcome.chart.scenario == Scenario::Quick.name()
+}
+
 fn default_config(context: &Context<'_>) -> Config {
     context.config(config(&context.directory.join("store")))
 }
