@@ -53,6 +53,17 @@ fn a_raft_record_with_the_largest_index_is_invalid() {
     replay("raft", "found-an-index-without-a-next-one");
 }
 
+/// The number of offsets was truncated to 32 bits.
+#[test]
+fn an_atomic_part_with_more_offsets_than_a_batch_can_have_is_invalid() {
+    let mut bytes = std::fs::read(folder("atomic").join("two-parts")).expect("it is kept");
+    let start = bytes.windows(4).position(|bytes| bytes == b"SLB1").expect("a batch");
+    let header = BatchHeader::decode(&bytes[start..], Uid(0), Position(0), u32::MAX).expect("a header");
+    let forged = BatchHeader { end: header.first.plus(1 << 32), ..header }.encode(Uid(0), Position(0));
+    bytes[start..][..forged.len()].copy_from_slice(&forged);
+    assert!(strandline_sweeper::atomic::record::decode(&bytes).is_none());
+}
+
 /// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce
 /// such bytes, and the remains of an older manifest page are scanned after a newer one, so this is not corruption.
 #[test]
