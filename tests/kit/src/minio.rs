@@ -1,7 +1,7 @@
 //! A private MinIO server for one test, on loopback with dummy keys.
 
 use crate::process::ChildGuard;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -56,5 +56,10 @@ impl Minio {
     /// Freezes the server, so that requests hang, or resumes it.
     pub fn freeze(&self, is_frozen: bool) {
         self.process.signal(if is_frozen { Signal::STOP } else { Signal::CONT }).expect("a signal");
+        if is_frozen {
+            // Its threads keep serving until each has taken the signal.
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(Pid::from_child(&self.process)), options).expect("it stops");
+        }
     }
 }
