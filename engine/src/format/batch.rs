@@ -130,6 +130,11 @@ impl BatchHeader {
         self.uncompressed_bytes & ENCRYPTED != 0
     }
 
+    /// Whether it covers more offsets than a [`Batch`](crate::Batch) can.
+    pub(crate) fn has_too_many_offsets(&self) -> bool {
+        self.end.since(self.first) > u32::MAX.into()
+    }
+
     /// What encryption has added to the payload. It counts towards no limit.
     fn overhead_bytes(&self) -> u32 {
         if self.is_encrypted() { super::key::OVERHEAD_BYTES as u32 } else { 0 }

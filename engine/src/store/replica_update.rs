@@ -186,11 +186,7 @@ fn decode(buffer: &Arc<ReadBytes>, range: Range<usize>) -> Option<ReplicaUpdate>
     }
     for _ in 0..count {
         let header = BatchHeader::decode(bytes.get(at..)?, Uid(0), Position(at as u64), PAYLOAD_BYTES_MAX).ok()?;
-        if header.is_mark()
-            || header.first < next
-            || header.end.0 > end
-            || header.end.since(header.first) > u32::MAX.into()
-        {
+        if header.is_mark() || header.first < next || header.end.0 > end || header.has_too_many_offsets() {
             return None;
         }
         let payload = at + HEADER_BYTES..at + HEADER_BYTES + header.payload_bytes as usize;

@@ -145,7 +145,7 @@ impl Batch {
     /// Takes a batch and its first offset from the front of `bytes`.
     pub fn decode_from(bytes: &mut &[u8]) -> Option<(Offset, Batch)> {
         let header = BatchHeader::decode(bytes, Uid(0), Position(0), PAYLOAD_BYTES_MAX).ok()?;
-        if header.end.since(header.first) > u32::MAX.into() {
+        if header.has_too_many_offsets() {
             return None;
         }
         let stored = bytes.split_off(..HEADER_BYTES + header.payload_bytes as usize)?;
