@@ -72,27 +72,49 @@ impl Strandline {
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
-    /// restore. The commit of an atomic write counts once that write is decided. Blocks only on a replica,
-    /// or if the offsets were unreadable when the store opened.
+    /// restore.
+    ///
+    /// The commit of an atomic write counts once that write is decided, and a leader waits for that. Otherwise this
+    /// blocks only on a replica, or if the offsets were unreadable when the store opened.
     ///
     /// # Errors
     ///
-    /// Fails if the offsets on the partition's drive cannot be loaded. A deleted topic gives `None`.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the replicas take too long to decide a write, or a restarted
+    /// leader needs its role for that. It also fails if the offsets on the partition's drive cannot be loaded. A deleted
+    /// topic gives `None`.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        self.load_offsets(log)?;
+        block_on(self.decided_offset(group, log))
+    }
+
+    /// The non-blocking form of [`Strandline::committed`].
+    pub async fn committed_async(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        let own = log.clone();
+        self.unblock(move |handle| handle.load_offsets(&own)).await?;
+        self.decided_offset(group, log).await
+    }
+
+    fn load_offsets(&self, log: &Log) -> Result<()> {
+        let node = self.node()?;
+        if !log.inner.is_deleted() {
+            node.require_offsets_of(log.inner.id())?;
+        }
+        Ok(())
+    }
+
+    /// The offsets must be loaded.
+    async fn decided_offset(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        let decision = self.replication()?.until_decided(&log.inner, group);
+        let decided = async { decision?.wait().await }.await;
         let node = self.node()?;
         // The offsets under its name are now those of its successor.
         if log.inner.is_deleted() {
             return Ok(None);
         }
-        node.require_offsets_of(log.inner.id())?;
+        if let Err(why) = decided {
+            return Err(Error::NotReadable(format!("the last commit of group {group:?} is undecided: {why}")));
+        }
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
-    }
-
-    /// The non-blocking form of [`Strandline::committed`].
-    pub async fn committed_async(&self, group: &str, log: &Log) -> Result<Option<u64>> {
-        let group = group.to_owned();
-        let log = log.clone();
-        self.unblock(move |handle| handle.committed(&group, &log)).await
     }
 
     /// Durably makes a group one of a topic's groups before its first commit. With [retention by

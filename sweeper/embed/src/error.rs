@@ -78,7 +78,7 @@ pub enum Error {
     /// A directory, thread or socket could not be created.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// A new leader does not know yet which of its records are acknowledged. The scan can be repeated.
+    /// A leader does not know yet which of its records or commits are acknowledged. The call can be repeated.
     #[error("{0}")]
     NotReadable(String),
     /// The partition has reached its [backlog limit](crate::Policy::with_backlog_max_bytes). Nothing was written, and the

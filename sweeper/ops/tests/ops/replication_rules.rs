@@ -149,9 +149,9 @@ fn a_restarted_leader_keeps_an_unconfirmed_write_whole() {
     let mut pair = Pair::new(3);
     pair.fill(0, 1);
     pair.transform(1);
-    assert_eq!(pair.committed(0), None, "it is undecided");
     pair.restart(0);
-    assert_eq!(pair.committed(0), None, "it is undecided");
+    let undecided = pair.nodes[0].committed("g", &pair.logs[0][0]).expect_err("only its role can decide it");
+    assert!(undecided.is_retryable(), "{undecided}");
     for log in &pair.logs[0] {
         log.become_leader(1, &[1]).expect("confirmed");
         (0..4).for_each(|_| pair.copy_one());
@@ -159,6 +159,35 @@ fn a_restarted_leader_keeps_an_unconfirmed_write_whole() {
     pair.converge(0);
     assert_eq!((pair.committed(1), pair.logs[1][2].offsets()), (Some(1), 0..2));
     assert_eq!(pair.nodes[1].consumer_lag().expect("open").len(), 1, "links are no groups");
+}
+
+#[test]
+fn a_leader_shows_a_commit_only_once_it_is_decided() {
+    for promotes in [false, true] {
+        let pair = Pair::new(2);
+        pair.fill(0, 1);
+        pair.transform(1);
+        let leader = usize::from(promotes);
+        if promotes {
+            until(|| {
+                pair.copy_one();
+                pair.logs[1][1].engine().latest() == Offset(2)
+            });
+            assign(2, 1, &[], &pair.logs[0]);
+            let all = Vec::from_iter(pair.logs[1].iter().map(|log| (log, 2, &[0][..])));
+            pair.nodes[1].become_leader_of(&all).expect("promoted");
+        }
+        let node = &pair.nodes[leader];
+        let mut reads = Vec::from_iter((0..8).map(|_| Box::pin(node.committed_async("g", &pair.logs[leader][0]))));
+        for read in &mut reads {
+            assert!(poll(read.as_mut()).is_none());
+        }
+        let other = block_on(node.committed_async("other", &pair.logs[leader][0]));
+        assert_eq!(other.expect("nothing else waits"), None);
+        let committed = replicating(&pair.nodes, leader, reads.remove(0));
+        catch_up(&pair.nodes, leader, &pair.logs[leader]);
+        assert_eq!(committed.unwrap_or(0), pair.logs[leader][1].offsets().end - 1, "it matches the output");
+    }
 }
 
 /// Both golden nodes have three records in each partition, and the last is trimmed to 2. Only the leader has the write

@@ -1,7 +1,7 @@
 //! The calls that wait for a leader's in-sync replicas.
 
 use super::term::Wanted;
-use super::{Replication, Term};
+use super::{Replication, Term, links};
 use crate::node::error::{Reason, Result};
 use crate::node::topic::check_undeleted;
 use crate::sync::lock;
@@ -155,6 +155,27 @@ impl Replication {
         let term = self.term_of(log).ok()??;
         let wanted = term.unreadable()?;
         Some(Confirmation { waits: vec![(term, wanted)], ..self.confirmation() })
+    }
+
+    /// What it takes until the atomic writes that commit for a group are decided on all in-sync replicas. Fails if one
+    /// waits for a leader to get its role back. The offsets must be loaded.
+    pub fn until_decided(self: &Arc<Self>, log: &Log, group: &str) -> Result<Confirmation> {
+        let mut confirmation = self.confirmation();
+        if log.stored_role().is_none_or(|role| role.is_replica) {
+            return Ok(confirmation);
+        }
+        if let Ok(Some(term)) = self.term_of(log) {
+            if let Some(last) = term.with_ledger(|ledger| ledger.last_unsettled_commit(group)) {
+                confirmation.waits.push((term, Wanted { links: last..last + 1, ..Wanted::default() }));
+            }
+            return Ok(confirmation);
+        }
+        for share in links::shares(&self.drive_of(log.id())?, log) {
+            if share.link.commit_of(group).is_some() {
+                return Err(Reason::Unconfirmed.because(format!("log {} waits for its role", log.id())));
+            }
+        }
+        Ok(confirmation)
     }
 
     /// By how many offsets each replica is behind, once its records were compared with the leader's.

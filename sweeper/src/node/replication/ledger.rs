@@ -122,6 +122,12 @@ impl Ledger {
         open.map(|share| &*share.link).rfind(|link| link.commit_of(group).is_some())
     }
 
+    /// The sequence number of the last unsettled link that may commit for the group. One that was stored as decided no
+    /// longer names its groups.
+    pub fn last_unsettled_commit(&self, group: &str) -> Option<u64> {
+        self.unsettled().filter(|link| link.decided || link.commit_of(group).is_some()).map(|link| link.sequence).max()
+    }
+
     /// Whether a commit does not skip the input of a write that was released. `None` stands for one that is known to
     /// continue from the stored offset.
     pub fn admit_commit(&mut self, group: &str, offset: Option<i64>) -> bool {
