@@ -12,12 +12,10 @@ use crate::wire::{RequiredSegments, SnapshotTaken, WithRemote};
 use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
-use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+use strandline::layout::SNAPSHOTS_DIRECTORY;
+use strandline_sweeper::backups::{SnapshotDirectory, list_snapshots};
 
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -85,7 +83,7 @@ impl SnapshotCommand {
             SnapshotCommand::List => {
                 let root = cli.root()?;
                 check_store(root)?;
-                let all = list(&root.join(SNAPSHOTS_DIRECTORY))?;
+                let all = list(root)?;
                 print(cli, &all)?;
                 Ok(if all.0.iter().all(|one| one.damage.is_empty()) { Exit::Well } else { Exit::Found })
             }
@@ -117,48 +115,30 @@ pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
     handle.close().map(|()| drives.iter().map(exit).max_by_key(|exit| *exit as u8).unwrap_or(Exit::Well))
 }
 
-fn list(all: &Path) -> Result<SnapshotList, OpsError> {
+fn list(root: &Path) -> Result<SnapshotList, OpsError> {
+    let all = root.join(SNAPSHOTS_DIRECTORY);
     let failed = |error: io::Error| OpsError::new(Exit::Failed, "unreadable", format!("{}: {error}", all.display()));
-    let entries = match fs::read_dir(all) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(SnapshotList(Vec::new())),
-        entries => entries.map_err(failed)?,
-    };
-    let mut listed = Vec::new();
-    for entry in entries {
-        listed.push(inspect(&entry.map_err(failed)?.path()).map_err(failed)?);
-    }
-    listed.sort_by(|one, other| (one.taken_at_ms, &one.name).cmp(&(other.taken_at_ms, &other.name)));
-    Ok(SnapshotList(listed))
+    Ok(SnapshotList(list_snapshots(root).map_err(failed)?.into_iter().map(inspect).collect()))
 }
 
-fn inspect(directory: &Path) -> io::Result<ListedSnapshot> {
-    let marker = fs::metadata(directory.join(SNAPSHOT_FILE)).and_then(|marker| marker.modified()).ok();
-    let taken_at_ms = marker.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
-    let listing = crate::metadata::read(directory);
+fn inspect(snapshot: SnapshotDirectory) -> ListedSnapshot {
+    let SnapshotDirectory { name, path, taken_at_ms, held_bytes } = snapshot;
+    let listing = crate::metadata::read(&path);
     let damage = match &listing {
         Ok(listing) => listing.damage.clone(),
-        Err(error) => marker.iter().map(|_| error.to_string()).collect(),
+        Err(error) => taken_at_ms.iter().map(|_| error.to_string()).collect(),
     };
     let segments = || listing.iter().flat_map(|listing| &listing.logs).flat_map(|log| &log.segments);
-    Ok(ListedSnapshot {
-        name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    ListedSnapshot {
+        name,
         is_whole: listing.is_ok(),
         remote: listing.as_ref().ok().and_then(RequiredSegments::of),
         damage,
         taken_at_ms,
         segments: segments().count() as u64,
         logical_bytes: segments().filter_map(|segment| segment.logical_bytes).sum(),
-        held_bytes: exclusive_bytes(directory)?,
-    })
-}
-
-/// The bytes allocated to files below `path` that have no other hard link.
-fn exclusive_bytes(path: &Path) -> io::Result<u64> {
-    let metadata = fs::symlink_metadata(path)?;
-    if !metadata.is_dir() {
-        return Ok(if metadata.nlink() > 1 { 0 } else { metadata.blocks() * 512 });
+        held_bytes,
     }
-    fs::read_dir(path)?.map(|entry| exclusive_bytes(&entry?.path())).sum()
 }
 
 impl fmt::Display for Taken {
