@@ -46,8 +46,6 @@ pub struct AdminService {
     /// The store's sweeper, if one is running.
     pub sweeper: Option<Arc<Sweeper>>,
     schedule: Schedule,
-    /// Serializes previews and compaction dry runs, each of which may use as much memory as a compaction.
-    preview_lock: Arc<Mutex<()>>,
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
     pub(crate) application: Option<Arc<dyn Application>>,
@@ -70,7 +68,6 @@ impl AdminService {
             store,
             sweeper,
             schedule,
-            preview_lock: Arc::default(),
             settings: Arc::default(),
             consumers: None,
             application: None,
@@ -102,7 +99,7 @@ impl AdminService {
 
     /// Takes the preview lock, or fails with `busy`.
     fn lock_preview(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
-        match self.preview_lock.try_lock() {
+        match self.node.preview_lock().try_lock() {
             Err(TryLockError::WouldBlock) => {
                 let message = "another policy preview or compaction dry run is in progress: retry when it finishes";
                 Err(OpsError::new(Exit::Refused, "busy", message))

@@ -8,7 +8,7 @@ use crate::passes::decide::{
 };
 use crate::passes::inputs::clock::{self, SharedClock};
 use crate::passes::inputs::cuts;
-use crate::passes::inputs::logs::Skip;
+use crate::passes::inputs::logs::{Skip, Source};
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::retention::pass::Limits;
 use crate::passes::runtime::stopping::Stopping;
@@ -59,10 +59,20 @@ impl Preview {
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
     ) -> Result<(Preview, Forecast), Skip> {
+        Preview::from_source(limits.source(store, pins)?, clock, (topic, policy), limits)
+    }
+
+    /// Like [`Preview::in_detail`], under the policies of `source`.
+    pub(crate) fn from_source(
+        mut source: Source<'_>,
+        clock: &SharedClock,
+        (topic, policy): (&Topic, &PolicyName),
+        limits: &CompactLimits,
+    ) -> Result<(Preview, Forecast), Skip> {
+        let Source { store, pins, .. } = source;
         let at = clock::read_of(store);
         let limits = CompactLimits { dry_run: true, ..*limits };
         let now = clock.look(at);
-        let mut source = limits.source(store, pins)?;
         let mut inputs = source.read_as(topic, policy)?;
         let compacts = inputs.iter().filter(|input| input.kept.effective.cleanup.value.compacts());
         let compacts = Vec::from_iter(compacts.map(|input| source.for_compaction(input.kept.clone())));
@@ -101,8 +111,19 @@ impl Preview {
         (topic, policy): (&Topic, &PolicyName),
         (limits, schedule): (&Limits, &decide::Schedule),
     ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
+        Preview::later_from_source(limits.source(store, pins)?, clock, (topic, policy), schedule)
+    }
+
+    /// Like [`Preview::later`], under the policies of `source`.
+    pub(crate) fn later_from_source(
+        mut source: Source<'_>,
+        clock: &SharedClock,
+        (topic, policy): (&Topic, &PolicyName),
+        schedule: &decide::Schedule,
+    ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
+        let store = source.store;
         let now = clock.look(clock::read_of(store));
-        let mut inputs = limits.source(store, pins)?.read_as(topic, policy)?;
+        let mut inputs = source.read_as(topic, policy)?;
         look_ahead(store, &mut inputs, &now);
         let mut later = Vec::new();
         for input in inputs.iter().filter(|input| input.kept.effective.max_age_ms.value.is_some()) {

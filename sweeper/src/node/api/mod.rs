@@ -8,6 +8,7 @@ mod held_queues;
 mod lag;
 mod names;
 mod offsets;
+mod preview;
 mod queues;
 mod replication;
 mod settings;
@@ -19,6 +20,7 @@ pub use drives::{DriveInfo, DriveStatus};
 pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use names::NameGuard;
 pub use offsets::GroupOffset;
+pub use preview::PolicyPreview;
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
 
@@ -59,6 +61,7 @@ struct Common {
     certificate_expiry_ms: Mutex<Option<u64>>,
     queues: grouped::Queues,
     reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,
+    preview_lock: Mutex<()>,
     /// For the front ends' blocking calls.
     pool: Pool<4>,
     /// For the application's own code, which may block for long.

@@ -78,10 +78,15 @@ impl Node {
     /// Replaces the own policy of an existing topic, and binds the topic to it. An open table stays compacted unless
     /// `fields` set `cleanup`.
     pub fn set_policy(&self, topic: &Topic, mut fields: Fields, actor: &str) -> Result<()> {
-        if self.has_table(topic) && fields.iter().all(|(name, _)| name != "cleanup") {
+        if self.stays_compacted(topic, &fields) {
             fields = fields.with("cleanup", strandline::policy::FieldValue::Text("compact".to_owned()));
         }
         self.bind_own(self.controller.change(topic)?, topic, fields, actor)
+    }
+
+    /// Whether the topic is an open table, and `fields` leave `cleanup` unset.
+    pub(super) fn stays_compacted(&self, topic: &Topic, fields: &Fields) -> bool {
+        self.has_table(topic) && fields.iter().all(|(name, _)| name != "cleanup")
     }
 
     /// Like [`Node::set_policy`], starting from the fields of the policy that the topic has now.

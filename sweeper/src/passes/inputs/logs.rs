@@ -126,6 +126,11 @@ impl<'a> Source<'a> {
         self.resolve(infos, log_changes)
     }
 
+    /// Reads logs from now on as if `name` were defined as `policy`.
+    pub fn assume_defined(&mut self, name: &PolicyName, policy: &strandline::Policy) {
+        Arc::make_mut(&mut self.policies).definitions.insert(name.clone(), policy.clone());
+    }
+
     /// Reads one topic as if it were bound to `policy`.
     pub fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<LogInput>, Skip> {
         self.purpose = Purpose::Preview;
