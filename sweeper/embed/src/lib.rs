@@ -36,7 +36,10 @@
 //! | store the batches of Kafka clients | [`kafka`] |
 //! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
-//! | repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
+//! | see what a policy would delete, and why data is kept | [`Strandline::preview_policy`], [`explain`](Strandline::explain) |
+//! | take snapshots, rotate keys and scrub | [`Strandline::snapshot`], [`snapshots`](Strandline::snapshots), [`rotate_keys`](Strandline::rotate_keys), [`begin_scrub`](Strandline::begin_scrub) |
+//! | size and tune | [`Strandline::memory_bounds`], [`write_status`](Strandline::write_status), [`budget_status`](Strandline::budget_status), [`set_io_threads_max`] |
+//! | repair | [`Strandline::open_reports`], and the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
 
 #![forbid(unsafe_code)]
 
@@ -57,12 +60,14 @@ mod kind;
 mod log;
 mod monitoring;
 mod multi;
+mod operations;
 mod policies;
 mod queues;
 mod read;
 mod records;
 mod roles;
 mod root;
+mod snapshots;
 mod subscription;
 mod table;
 mod topics;
@@ -78,10 +83,12 @@ pub use kind::ErrorKind;
 pub use log::Log;
 pub use records::{Follow, Records};
 pub use roles::Role;
+pub use snapshots::{PartialCopy, SnapshotInfo, SnapshotReport};
 pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;
 pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
+pub use strandline::{BudgetStatus, MemoryBounds, OpenReport, Rotated, WriteRoute, WriteStatus, set_io_threads_max};
 pub use strandline_kafka as kafka;
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;
@@ -90,6 +97,8 @@ pub use strandline_ops::settings::Reloaded;
 #[cfg(feature = "remote")]
 pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;
+pub use strandline_sweeper::decide::LogExplained;
+pub use strandline_sweeper::node::PolicyPreview;
 #[doc(hidden)]
 pub use strandline_sweeper::node::reencode_fetch_message;
 pub use strandline_sweeper::node::{DriveInfo, DriveStatus, PartitionRole, ReplicaStatus, ReplicationStatus};
