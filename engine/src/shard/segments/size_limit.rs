@@ -1,5 +1,6 @@
 //! Sizes segments by their log's retention limit, since retention deletes only whole sealed segments.
 
+use crate::claimant::Claimant;
 use crate::config::{SEGMENT_BYTES_DEFAULT, grade};
 use crate::format::batch::{HEADER_BYTES, total_length};
 use crate::format::segment::DATA_START;
@@ -35,6 +36,17 @@ fn local_max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
     Some(policies.read().tiering(&log.id.topic, defaults)).filter(|tiering| tiering.is_enabled)?.local_max_bytes
 }
 
+/// On a full disk, a queue's partly consumed segment is freed by copying its rest. That copy has to fit the space that
+/// the queue's workers must leave.
+fn queue_roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
+    let hard = cx.common.services.gauge.read().marks.hard;
+    let applies = hard > 0 && cx.common.enforcement.defaults().follows_max_bytes;
+    if !applies || !cx.common.policies.as_ref()?.read().is_queue(&log.id.topic) {
+        return None;
+    }
+    Some(1 << (Claimant::Worker.least_free(hard) / 4).max(ROLL_BYTES_MIN).ilog2())
+}
+
 /// The position at which a log's limits roll a segment, if its next batch has `length` bytes.
 ///
 /// Retention can undershoot the limit by one segment. Segments of at most half the limit keep at least half of it.
@@ -48,7 +60,7 @@ fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>, length: usize) -> u64 {
     let is_default = log.options.segment_bytes.is_none() && cx.config.segment_bytes == SEGMENT_BYTES_DEFAULT;
     let local =
         local_max_bytes(cx, log).filter(|bytes| is_default && *bytes > 0).map(|limit| half(limit, ROLL_BYTES_MIN));
-    retained.into_iter().chain(local).min().unwrap_or(u64::MAX)
+    retained.into_iter().chain(local).chain(queue_roll_bytes(cx, log)).min().unwrap_or(u64::MAX)
 }
 
 /// The segment size, if `follows_max_bytes` applies it to the active segment too.

@@ -21,6 +21,15 @@ fn is_worth_shrinking(bytes: u64, left: u64, stored: u64) -> bool {
     (bytes > SMALL_FILE_BYTES && left <= stored / 2) || (bytes > TINY_FILE_BYTES && left <= stored / 4)
 }
 
+/// How much of a queue's segment must be consumed to be worth a copy of the rest, as a divisor. A copy for so little
+/// pays only when the workers are using up their share of a full disk, which ends at a quarter of `hard`.
+fn consumed_divisor(free: u64, hard: u64) -> Option<u64> {
+    if free < hard / 3 {
+        return Some(u64::MAX);
+    }
+    (free < hard / 2).then_some(8)
+}
+
 /// Why a log's oldest segment is rewritten without its trimmed batches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rewrite {
@@ -34,6 +43,7 @@ pub(crate) enum Rewrite {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     now_ms: u64,
+    consumed_divisor: Option<u64>,
     drained: HashMap<LogId, (Offset, u64)>,
     rewritten: HashMap<LogId, (Rewrite, u64)>,
 }
@@ -48,6 +58,19 @@ impl History {
         }
     }
 
+    /// Takes the disk's free bytes and its hard threshold.
+    pub fn note_space(&mut self, free: u64, hard: u64) {
+        self.consumed_divisor = consumed_divisor(free, hard);
+    }
+
+    /// Whether workers may need the space of a queue's segment of this size, with only these of its records left.
+    fn is_needed(&self, input: &LogInput, bytes: u64, left: u64, stored: u64) -> bool {
+        let consumed = stored.saturating_sub(left);
+        input.consumed.is_some()
+            && bytes.checked_div(stored).is_some_and(|each| each.saturating_mul(consumed) > TINY_FILE_BYTES)
+            && self.consumed_divisor.is_some_and(|divisor| consumed >= stored / divisor)
+    }
+
     pub fn note(&mut self, log: &LogId, roll: Option<(Seq, RollReason)>, rewrite: Option<Rewrite>, now_ms: u64) {
         if let Some((_, RollReason::Drained(end))) = roll {
             self.drained.insert(log.clone(), (end, now_ms));
@@ -58,7 +81,8 @@ impl History {
     }
 
     /// Why the active segment is sealed once the log starts at `start`.
-    pub(super) fn roll(&self, LogInput { info, stage, .. }: &LogInput, start: Offset) -> Option<RollReason> {
+    pub(super) fn roll(&self, input: &LogInput, start: Offset) -> Option<RollReason> {
+        let LogInput { info, stage, .. } = input;
         let active = info.segments.last().filter(|last| last.state == SegmentState::Active)?;
         let start = info.pinned.map_or(start, |pinned| pinned.min(start));
         if start <= active.base || info.failed.is_some() || has_internal_name(&info.id.topic) {
@@ -72,8 +96,10 @@ impl History {
             } else {
                 active.byte_size
             };
+            let left = active.end.since(start);
+            let stored = active.end.since(active.base);
             let is_due = *stage != Stage::Calm
-                && is_worth_shrinking(bytes, active.end.since(start), active.end.since(active.base));
+                && (is_worth_shrinking(bytes, left, stored) || self.is_needed(input, active.byte_size, left, stored));
             return is_due.then_some(RollReason::Space);
         }
         // A new log of the same name starts below the old one's end.
@@ -81,8 +107,9 @@ impl History {
         (is_urgent || *stage == Stage::Hard || !has_just_rolled).then_some(RollReason::Drained(active.end))
     }
 
-    /// The rewrite for a disk that is short of space, if most of the oldest segment's stored records lie below `start`.
-    pub(super) fn rewrite(&self, LogInput { info, stage, .. }: &LogInput, start: Offset) -> Option<Rewrite> {
+    /// The rewrite for a disk that is short of space, if enough of the oldest segment's stored records lie below `start`.
+    pub(super) fn rewrite(&self, input: &LogInput, start: Offset) -> Option<Rewrite> {
+        let LogInput { info, stage, .. } = input;
         if *stage == Stage::Calm || info.failed.is_some() || has_internal_name(&info.id.topic) {
             return None;
         }
@@ -96,9 +123,10 @@ impl History {
         }
         let stored = oldest.end.0.saturating_sub(first_stored.0);
         let left = oldest.end.since(start);
+        let is_cheap =
+            is_worth_shrinking(oldest.file_bytes, left, stored) && (*stage == Stage::Hard || left <= stored / 8);
         let is_due = oldest.state == SegmentState::Sealed
-            && is_worth_shrinking(oldest.file_bytes, left, stored)
-            && (*stage == Stage::Hard || left <= stored / 8)
+            && (is_cheap || (oldest.file_bytes > 0 && self.is_needed(input, oldest.byte_size, left, stored)))
             && info.pinned.is_none_or(|pinned| pinned >= start);
         let new_bytes = oldest.byte_size.checked_div(stored)?.saturating_mul(left);
         is_due.then_some(Rewrite::Space { seq: oldest.seq, start, old_bytes: oldest.byte_size, new_bytes })
