@@ -20,11 +20,11 @@ pub use fields::{
 };
 pub(crate) use internal::has_internal_name;
 #[doc(hidden)]
-pub use internal::{DELETION_MARKER, LOST_OFFSETS};
+pub use internal::{DELETION_MARKER, GROUP_MARKER, LOST_OFFSETS};
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL,
-    FORMAT_6_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName,
-    PolicyNameError, RETENTION_HOLD, TopicPolicy,
+    FORMAT_6_LEVEL, FORMAT_7_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies,
+    PolicyName, PolicyNameError, RETENTION_HOLD, TopicPolicy,
 };
 pub use queue::{BACKLOG_FIELD, CONSUMED_FIELD};
 pub use ratio::{RATIO_MAX, Ratio};

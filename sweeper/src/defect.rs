@@ -19,8 +19,8 @@ pub enum Defect {
     IgnoreTombstones,
     /// Read the policies as of format 4, which hides queues from the expiry of idle groups.
     ExpireIdleGroups,
-    /// Let queues expire after their drive has lost consumer offsets.
-    IgnoreLostOffsets,
+    /// Let a queue wait only for the groups that have offset rows.
+    IgnoreMembers,
     /// Let a replica, or a leader that may have been replaced, delete by its own policy.
     ExpireWithoutLeading,
 }

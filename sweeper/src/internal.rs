@@ -24,8 +24,13 @@ pub(crate) const LINK_KEY_PREFIX: &[u8] = br#"["\u0000strandline:link:"#;
 
 pub(crate) const CREATION_MARKER: &str = "strandline:creating:";
 
-/// Whether a policy records a topic's creation or deletion, or a loss of offsets. Listings leave it out.
+/// Whether a policy records a topic's creation, deletion or groups, or a loss of offsets. Listings leave it out.
 #[must_use]
 pub fn is_marker(name: &PolicyName) -> bool {
+    is_drive_marker(name) || name.is_group_marker()
+}
+
+/// Whether it is a marker that applies only to the drive that stores it.
+pub(crate) fn is_drive_marker(name: &PolicyName) -> bool {
     [CREATION_MARKER, DELETION_MARKER, LOST_OFFSETS].iter().any(|prefix| name.as_str().starts_with(prefix))
 }

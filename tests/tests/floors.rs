@@ -97,7 +97,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
         "sweeper/src",
         &["node"],
         &[
-            &["clock"],
+            &["clock", "members"],
             &["background"],
             &["atomic", "catalog", "error", "layout", "problem", "root"],
             &["materialized", "rows", "topic"],

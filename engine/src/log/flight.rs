@@ -42,6 +42,8 @@ pub enum AppendPosition {
         refusals: u32,
         /// The leader's append time, or 0 for a gap.
         store_time_ms: u64,
+        /// Whether a queue's commit waits for it, so that it may use the workers' share of a full disk.
+        is_for_worker: bool,
     },
     /// Like `Next`, but only in this leader epoch.
     Epoch(u64),
@@ -93,7 +95,7 @@ pub struct Queued {
     pub previous_store_time_ms: u64,
     /// A replicated batch, which a fence may allow.
     pub repairs: bool,
-    /// It belongs to an atomic write that was admitted.
+    /// It belongs to an atomic write that was admitted, or is the admitted copy of a worker's output.
     pub is_reserved: bool,
     /// `None` once acknowledged at `Level::Accepted`.
     pub ticket: Option<Ticket>,

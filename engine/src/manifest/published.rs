@@ -5,11 +5,11 @@ use super::changes::TopicChanges;
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
-use crate::policy::{Policies, PolicyName, RETENTION_HOLD};
+use crate::policy::{POLICIES_MAX, Policies, PolicyName, RETENTION_HOLD};
 use arc_swap::ArcSwap;
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// How many old snapshots are kept for reuse. A caller may hold one across several edits.
@@ -29,6 +29,7 @@ pub struct PublishedPolicies(Arc<Published>);
 struct Published {
     policies: ArcSwap<Policies>,
     changes: AtomicU64,
+    group_markers: AtomicUsize,
     topics: TopicChanges,
     /// The topics that are bound to each policy.
     index: Mutex<Index>,
@@ -47,6 +48,11 @@ impl PublishedPolicies {
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.0.changes.load(Ordering::Acquire)
+    }
+
+    /// The most definitions that `policies`, a recent snapshot, may have.
+    pub(crate) fn limit(&self, policies: &Policies) -> usize {
+        POLICIES_MAX + policies.bindings.len() + self.0.group_markers.load(Ordering::Relaxed)
     }
 
     /// Notifies readers that a recovery may have changed anything.
@@ -149,14 +155,20 @@ impl Publisher {
         for (topic, name) in &policies.bindings {
             index.entry(name.clone()).or_default().insert(topic.clone());
         }
-        let published =
-            Published { policies: ArcSwap::new(policies), index: Mutex::new(index), ..Published::default() };
+        let group_markers = policies.definitions.keys().filter(|name| name.is_group_marker()).count().into();
+        let published = Published {
+            policies: ArcSwap::new(policies),
+            group_markers,
+            index: Mutex::new(index),
+            ..Published::default()
+        };
         Publisher { published: PublishedPolicies(Arc::new(published)), edited: Vec::new(), retired: Vec::new() }
     }
 
     pub fn move_to(&mut self, readers: PublishedPolicies) {
         *readers.index() = std::mem::take(&mut self.published.index());
         readers.history().clear();
+        readers.0.group_markers.store(self.published.0.group_markers.load(Ordering::Relaxed), Ordering::Relaxed);
         readers.0.policies.store(self.published.read());
         self.published = readers;
     }
@@ -198,8 +210,14 @@ impl Publisher {
             |key| !matches!(key, Key::Binding(topic) if old.bindings.get(topic) == policies.bindings.get(topic)),
         );
         let mut index = self.published.index();
+        let mut markers = BTreeSet::new();
+        let mut has_changed = false;
         for key in &edited {
             match key {
+                Key::Definition(name) if name.is_group_marker() => {
+                    markers.insert(name);
+                    continue;
+                }
                 Key::Binding(topic) => {
                     rebind(&mut index, topic, old.bindings.get(topic), policies.bindings.get(topic));
                     shared.topics.note(Some(topic));
@@ -209,9 +227,13 @@ impl Publisher {
                 }
                 _ => shared.topics.note(None),
             }
+            has_changed = true;
         }
+        let defined = |all: &Policies| markers.iter().filter(|name| all.definitions.contains_key(**name)).count();
+        shared.group_markers.fetch_add(defined(policies), Ordering::Relaxed);
+        shared.group_markers.fetch_sub(defined(&old), Ordering::Relaxed);
         // Incremented last, so a thread that sees the new count also sees the changes.
-        shared.changes.fetch_add(u64::from(!edited.is_empty()), Ordering::Release);
+        shared.changes.fetch_add(u64::from(has_changed), Ordering::Release);
         if self.retired.len() == RETIRED_MAX {
             self.retired.remove(0);
         }

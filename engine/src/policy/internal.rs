@@ -20,6 +20,19 @@ pub const DELETION_MARKER: &str = "strandline:deleted:";
 #[doc(hidden)]
 pub const LOST_OFFSETS: &str = "strandline:lost-offsets";
 
+/// The name prefix of the policies that store the consumer groups of topics. They configure nothing, so they count
+/// neither as changes to the policies nor towards their limit.
+#[doc(hidden)]
+pub const GROUP_MARKER: &str = "strandline.groups:";
+
+impl PolicyName {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_group_marker(&self) -> bool {
+        self.as_str().starts_with(GROUP_MARKER)
+    }
+}
+
 impl Policies {
     /// The policy to define when `topic` loses records, if a queue's groups may be among them.
     #[doc(hidden)]

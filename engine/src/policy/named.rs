@@ -33,8 +33,11 @@ pub const FORMAT_5_LEVEL: u32 = 6;
 /// atomic writes.
 #[doc(hidden)]
 pub const FORMAT_6_LEVEL: u32 = 7;
+/// The lowest field level of format 7, in which a queue's consumer groups need no offset rows.
+#[doc(hidden)]
+pub const FORMAT_7_LEVEL: u32 = 8;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 7;
+pub const FIELD_LEVEL: u32 = 8;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

@@ -33,6 +33,12 @@ impl Policy {
     pub fn with_backlog_max_bytes(self, bytes: u64) -> Policy {
         self.with_text(BACKLOG_FIELD, bytes)
     }
+
+    /// Turns the backlog limit off, even if the store has a default.
+    #[must_use]
+    pub fn without_backlog_max_bytes(self) -> Policy {
+        self.without(BACKLOG_FIELD)
+    }
 }
 
 impl Policies {
@@ -40,7 +46,8 @@ impl Policies {
     #[doc(hidden)]
     #[must_use]
     pub fn has_queues(&self) -> bool {
-        self.definitions.values().chain([&self.global]).any(|own| own.expires_consumed() == Some(true))
+        // Backwards, since the topics' own policies sort after the markers of their groups.
+        self.definitions.values().chain([&self.global]).rev().any(|own| own.expires_consumed() == Some(true))
     }
 
     /// The policy that sets a field for a topic, unless the topic cannot be a queue.

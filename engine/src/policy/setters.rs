@@ -49,4 +49,40 @@ impl Policy {
     pub fn with_delete_retention(self, time: Duration) -> Policy {
         Policy { delete_retention_ms: millis(time), ..self }
     }
+
+    /// Turns the retention time off, even if the store has a default.
+    #[must_use]
+    pub fn without_max_age(self) -> Policy {
+        Policy { max_age_ms: Bound::Off, ..self }
+    }
+
+    /// Turns the retention size off, even if the store has a default.
+    #[must_use]
+    pub fn without_max_bytes(self) -> Policy {
+        Policy { max_bytes: Bound::Off, ..self }
+    }
+
+    /// Turns rolls by age off, even if the store has a default.
+    #[must_use]
+    pub fn without_segment_max_age(self) -> Policy {
+        Policy { segment_max_age_ms: Bound::Off, ..self }
+    }
+
+    /// Lets compaction take every sealed segment, even if the store has a default lag.
+    #[must_use]
+    pub fn without_min_compaction_lag(self) -> Policy {
+        Policy { min_compaction_lag_ms: Bound::Off, ..self }
+    }
+
+    /// Turns compaction by age off, even if the store has a default.
+    #[must_use]
+    pub fn without_max_compaction_lag(self) -> Policy {
+        Policy { max_compaction_lag_ms: Bound::Off, ..self }
+    }
+
+    /// Keeps tombstones forever.
+    #[must_use]
+    pub fn without_delete_retention(self) -> Policy {
+        Policy { delete_retention_ms: Bound::Off, ..self }
+    }
 }

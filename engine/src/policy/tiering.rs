@@ -67,6 +67,23 @@ impl Policy {
         self.with_text(LOCAL_MAX_BYTES, bytes)
     }
 
+    /// Turns [`Tiering::local_max_age_ms`] off, even if the store has a default.
+    #[must_use]
+    pub fn without_local_max_age(self) -> Policy {
+        self.without(LOCAL_MAX_AGE_MS)
+    }
+
+    /// Turns [`Tiering::local_max_bytes`] off, even if the store has a default.
+    #[must_use]
+    pub fn without_local_max_bytes(self) -> Policy {
+        self.without(LOCAL_MAX_BYTES)
+    }
+
+    pub(super) fn without(mut self, field: &str) -> Policy {
+        self.host.insert(field.to_owned(), None);
+        self
+    }
+
     pub(super) fn with_text(mut self, field: &str, value: impl ToString) -> Policy {
         self.host.insert(field.to_owned(), Some(value.to_string()));
         self

@@ -19,7 +19,11 @@ impl Log {
 
     /// The bytes of `info` without its trimmed batches.
     pub async fn readable_bytes(&self, info: &LogInfo) -> Result<u64, ReadError> {
-        let start = info.bounds.start;
+        self.bytes_from(info, info.bounds.start).await
+    }
+
+    /// The bytes of `info` from the batch that has the readable offset `start`.
+    pub async fn bytes_from(&self, info: &LogInfo, start: Offset) -> Result<u64, ReadError> {
         let mut bytes = 0;
         for segment in info.segments.iter().filter(|segment| segment.end > start) {
             let mut trimmed = 0;

@@ -38,7 +38,7 @@ impl Log {
             return Err(ReplicationError::StaleUpdate { end: self.latest() });
         }
         self.check_update(update, true).await?;
-        let applied = self.apply_update(update).await;
+        let applied = self.apply_update(update, Offset(0)).await;
         let trimmed = match self.trim_for(update) {
             Some(trimming) => trimming.await.map(drop),
             None => Ok(()),
@@ -72,9 +72,10 @@ impl Log {
         (start > self.earliest()).then(|| self.trim(start))
     }
 
-    /// Applies a [checked](Log::check_update) update, except for its trim. Nothing else may be in flight.
+    /// Applies a [checked](Log::check_update) update, except for its trim. Nothing else may be in flight. The records
+    /// below `worker_end` may use the workers' share of a full disk.
     #[doc(hidden)]
-    pub async fn apply_update(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
+    pub async fn apply_update(&self, update: &ReplicaUpdate, worker_end: Offset) -> Result<(), ReplicationError> {
         let refusals = self.refusals() as u32;
         let from = update.first();
         let reset = || self.reset_in_epoch(from, update.prior_epoch.unwrap_or(0));
@@ -106,7 +107,8 @@ impl Log {
         }
         let mut appends = Vec::with_capacity(copies.len());
         for Copied { offset, store_time_ms, batch } in copies {
-            appends.push(log.submit_when_room(batch, AppendPosition::Copy { offset, refusals, store_time_ms }).await);
+            let place = AppendPosition::Copy { offset, refusals, store_time_ms, is_for_worker: offset < worker_end };
+            appends.push(log.submit_when_room(batch, place).await);
         }
         for append in appends {
             append.await?;

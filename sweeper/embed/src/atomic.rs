@@ -8,7 +8,7 @@ use strandline_sweeper::node::{self, AtomicChanges};
 /// A table's key, with a value or `None` if it is absent.
 type Row = (node::Table, (Vec<u8>, Option<Vec<u8>>));
 
-/// Changes and conditions for [`Strandline::write`].
+/// Changes and conditions for [`Strandline::write`] or [`Consumer::commit_with`](crate::Consumer::commit_with).
 ///
 /// ```
 /// # use strandline_embed::{AtomicWrite, Record, Strandline};
@@ -17,15 +17,14 @@ type Row = (node::Table, (Vec<u8>, Option<Vec<u8>>));
 /// let (orders, invoices) = (store.log("orders", 0)?, store.log("invoices", 0)?);
 /// let billed = store.table("billed")?;
 /// orders.append("order 7")?;
-/// for order in orders.records(store.committed("billing", &orders)?.unwrap_or(0)) {
-///     let order = order?;
+/// let mut consumer = orders.consumer("billing")?;
+/// while let Some(order) = consumer.try_recv()? {
 ///     let name = order.value().unwrap_or_default();
 ///     let mut invoice = invoices.batch();
-///     invoice.push(&Record { value: Some(name), ..Record::default() })?;
+///     invoice.push(&Record::new(name))?;
 ///     let mut write = AtomicWrite::default();
-///     write.expect_row(&billed, name, None).put(&billed, name, "yes");
-///     write.append(&invoices, invoice).commit("billing", &orders, order.offset() + 1);
-///     store.write(write)?;
+///     write.expect_row(&billed, name, None).put(&billed, name, "yes").append(&invoices, invoice);
+///     consumer.commit_with(write)?;
 /// }
 /// assert_eq!((invoices.offsets(), store.committed("billing", &orders)?), (0..1, Some(1)));
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -34,6 +34,9 @@ impl Strandline {
     /// back the age and size limits. The first commit creates the topic `__consumer_offsets`. On a
     /// [leader](Log::become_leader), this waits for the replicas.
     ///
+    /// This is for a broker whose clients keep their own positions. A [`Consumer`](crate::Consumer) reads and commits by
+    /// itself.
+    ///
     /// If `log` or a clone of it has read up to `offset` and those records were truncated since, the offset of the
     /// truncation is stored instead, until the handle has read again from there. So give each group its own handle.
     ///
@@ -89,9 +92,13 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::committed`].
     pub async fn committed_async(&self, group: &str, log: &Log) -> Result<Option<u64>> {
-        let own = log.clone();
-        self.unblock(move |handle| handle.load_offsets(&own)).await?;
+        self.load_offsets_async(log).await?;
         self.decided_offset(group, log).await
+    }
+
+    pub(crate) async fn load_offsets_async(&self, log: &Log) -> Result<()> {
+        let log = log.clone();
+        self.unblock(move |handle| handle.load_offsets(&log)).await
     }
 
     fn load_offsets(&self, log: &Log) -> Result<()> {
@@ -103,7 +110,7 @@ impl Strandline {
     }
 
     /// The offsets must be loaded.
-    async fn decided_offset(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+    pub(crate) async fn decided_offset(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         let decision = self.replication()?.until_decided(&log.inner, group);
         let decided = async { decision?.wait().await }.await;
         let node = self.node()?;
@@ -117,12 +124,13 @@ impl Strandline {
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
     }
 
-    /// Durably makes a group one of a topic's groups before its first commit. With [retention by
+    /// Durably makes a group a member of a topic before its first commit. With [retention by
     /// consumption](crate::Policy::with_expires_consumed), it holds every partition that it has not committed, until it
-    /// is [deleted](Strandline::delete_consumer_group). Committed offsets stay, so a program can call this at every
+    /// is [removed](Strandline::unregister_consumer_group). Committed offsets stay, so a program can call this at every
     /// start.
     ///
-    /// If other nodes lead some of the topic's partitions, call it on those too.
+    /// Like a policy, it applies to this node, whatever the partitions' roles are. The replicas of the partitions that
+    /// this node leads get the group too, and the call waits for them. [`Strandline::create_queue`] does not wait.
     ///
     /// ```
     /// # use strandline_embed::{Policy, Strandline};
@@ -140,8 +148,8 @@ impl Strandline {
     ///
     /// # Errors
     ///
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the topic does not exist, and those of [`Strandline::commit`]. The
-    /// group may then be registered in only some partitions, so repeat the call.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the topic does not exist, and those of [`Strandline::commit`].
+    /// After [`Unconfirmed`](crate::ErrorKind::Unconfirmed), the group is a member on this node.
     #[inline]
     pub fn register_consumer_group(&self, group: &str, topic: &str) -> Result<()> {
         block_on(self.register_consumer_group_async(group, topic))
@@ -149,11 +157,11 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::register_consumer_group`].
     pub async fn register_consumer_group_async(&self, group: &str, topic: &str) -> Result<()> {
-        let mut logs = self.partitions_of(topic).await?;
-        if logs.iter().any(|log| log.check_leader().is_ok()) {
-            logs.retain(|log| log.check_leader().is_ok());
-        }
-        self.register_in(&[group.to_owned()], &logs).await
+        self.partitions_of(topic).await?;
+        let topic = crate::topics::topic_of(topic)?;
+        let group = group.to_owned();
+        let confirmation = self.unblock(move |handle| Ok(handle.node()?.register_group(&group, &topic)?)).await?;
+        Ok(confirmation.wait().await?)
     }
 
     pub(crate) async fn partitions_of(&self, topic: &str) -> Result<Vec<strandline::Log>> {
@@ -163,21 +171,8 @@ impl Strandline {
         Ok(entry.partitions.values().cloned().collect())
     }
 
-    pub(crate) async fn register_in(&self, groups: &[String], logs: &[strandline::Log]) -> Result<()> {
-        for some in logs.chunks(256) {
-            let calls = Vec::from_iter(some.iter().map(|log| self.register_in_one(groups.to_vec(), log.clone())));
-            futures_util::future::try_join_all(calls).await?;
-        }
-        Ok(())
-    }
-
-    async fn register_in_one(&self, groups: Vec<String>, log: strandline::Log) -> Result<()> {
-        let confirmation = self.call(|node| async move { Ok(node.register_groups(&groups, &log).await?) }).await?;
-        Ok(confirmation.wait().await?)
-    }
-
-    /// Durably deletes the offsets that a group has committed, except in replicas, which follow their leaders. If it
-    /// has no others, this fails with [`Error::NotLeader`].
+    /// Durably removes a group from its topics and deletes its offsets, except in replicas, which follow their leaders.
+    /// If it has only such topics, this fails with [`Error::NotLeader`].
     ///
     /// # Errors
     ///
@@ -207,12 +202,13 @@ impl Strandline {
         Ok(())
     }
 
-    /// The current lag behind each committed or reported offset, ordered by group, topic and partition. Does not block.
+    /// The current lag behind each committed or reported offset, ordered by group, topic and partition. A member of a
+    /// queue is also listed at the start of each partition in which it has not committed. This waits for no disk.
     pub fn consumer_lag(&self) -> Result<Vec<Lag>> {
         let lag = |of: GroupOffset| {
             let log = Log::from(of.log.clone());
             Lag { lag: of.lag(), group: of.group, topic: log.topic(), partition: log.partition(), offset: of.offset }
         };
-        Ok(self.node()?.group_offsets().into_iter().map(lag).collect())
+        Ok(self.node()?.member_offsets().into_iter().map(lag).collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::topics::topic_of;
 use crate::{Result, Strandline};
-use strandline::{Policy, PolicyError};
+use strandline::{Fields, Policy, PolicyError};
 
 /// Names this library in the audit log.
 pub(crate) const ACTOR: &str = "application";
@@ -11,17 +11,18 @@ impl Strandline {
     /// Durably replaces the retention and compaction of an existing topic, as the policy `topic:NAME`. A new topic gets
     /// its policy from [`Strandline::create_topic`].
     ///
-    /// A policy without `cleanup` ends the topic's compaction, unless it is open as a table. To change one field, start
-    /// from [`Strandline::policy`].
+    /// Fields that `policy` leaves unset return to the store's defaults. So a policy without `cleanup` ends the topic's
+    /// compaction unless it is open as a table, and one without [`with_expires_consumed`](Policy::with_expires_consumed)
+    /// ends a queue. [`Strandline::update_policy`] changes single fields.
     ///
     /// ```
     /// # use strandline_embed::{Policy, Strandline};
     /// # let directory = tempfile::tempdir()?;
     /// # let store = Strandline::builder(directory.path().join("data")).open()?;
-    /// # store.create_topic("jobs", 1, &Policy::default())?;
-    /// let policy = store.policy("jobs")?.with_expires_consumed(true);
-    /// store.set_policy("jobs", &policy)?;
-    /// assert_eq!(store.policy("jobs")?.expires_consumed(), Some(true));
+    /// # store.create_topic("events", 1, &Policy::default())?;
+    /// let policy = Policy::default().with_max_bytes(1 << 30);
+    /// store.set_policy("events", &policy)?;
+    /// assert_eq!(store.policy("events")?, policy);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -36,6 +37,47 @@ impl Strandline {
     pub async fn set_policy_async(&self, topic: &str, policy: &Policy) -> Result<()> {
         let (topic, policy) = (topic.to_owned(), policy.clone());
         self.unblock(move |handle| handle.set_policy(&topic, &policy)).await
+    }
+
+    /// Durably changes some fields of a topic's policy, and keeps the others. A topic that shares a named policy gets a
+    /// copy of its own. If the policy changes meanwhile, `update` is called again.
+    ///
+    /// ```
+    /// # use strandline_embed::{Policy, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// store.create_queue("jobs", 1, &Policy::default().with_backlog_max_bytes(64 << 20), &["workers"])?;
+    /// store.update_policy("jobs", |policy| policy.with_backlog_max_bytes(1 << 30).without_max_age())?;
+    /// assert_eq!(store.policy("jobs")?.expires_consumed(), Some(true));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Strandline::policy`] and [`Strandline::set_policy`]. Internal topics and Raft's are refused.
+    pub fn update_policy(&self, topic: &str, mut update: impl FnMut(Policy) -> Policy) -> Result<()> {
+        let mut is_stored = false;
+        // `update` runs without the node's lock, so that it may use the store.
+        while !is_stored {
+            let old = self.policy(topic)?;
+            let new = Fields::from(update(old.clone()));
+            let replace = |current: Fields| {
+                is_stored = current == Fields::from(old);
+                if is_stored { new } else { current }
+            };
+            self.node()?.update_policy(&topic_of(topic)?, replace, ACTOR)?;
+        }
+        Ok(())
+    }
+
+    /// The non-blocking form of [`Strandline::update_policy`].
+    pub async fn update_policy_async(
+        &self,
+        topic: &str,
+        update: impl FnMut(Policy) -> Policy + Send + 'static,
+    ) -> Result<()> {
+        let topic = topic.to_owned();
+        self.unblock(move |handle| handle.update_policy(&topic, update)).await
     }
 
     /// The policy of an existing topic. Fields that it inherits from the store's defaults are unset.

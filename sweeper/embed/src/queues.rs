@@ -1,17 +1,20 @@
 //! Creates queues, and manages the groups that they keep their records for.
 
+use crate::policies::ACTOR;
 use crate::topics::topic_of;
 use crate::{Error, Log, Policy, Result, Strandline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use strandline::Fields;
 use strandline::pending::block_on;
 
 impl Strandline {
     /// Like [`Strandline::create_topic`], for a topic with [retention by consumption](Policy::with_expires_consumed)
-    /// whose `groups` are all [registered](Strandline::register_consumer_group) before it can be opened. A program can
-    /// call this at every start. Partitions that this node does not lead get their groups from their leader.
+    /// that keeps its records for `groups`. A new queue is created with them, or not at all.
     ///
-    /// After an error or a crash, a new queue has all its groups or none. Repeat the call before you use it.
+    /// A program can call this at every start, on every node. It adds the groups that an existing queue lacks and
+    /// removes none, and it needs no role, no replica and no particular drive. Like any change to a policy, adding a
+    /// group needs most of the drives.
     ///
     /// ```
     /// # use strandline_embed::{Policy, Strandline};
@@ -28,8 +31,9 @@ impl Strandline {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the policy compacts, or the topic exists and is not a queue. Otherwise
-    /// those of [`Strandline::create_topic`] and [`Strandline::commit`].
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the policy compacts, or the topic exists and is not a queue. It is
+    /// also invalid if a group's name is too long or reserved, and [`Limit`](crate::ErrorKind::Limit) if there are too
+    /// many groups. Otherwise those of [`Strandline::create_topic`].
     #[inline]
     pub fn create_queue(&self, topic: &str, partitions: u32, policy: &Policy, groups: &[&str]) -> Result<Vec<Log>> {
         block_on(self.create_queue_async(topic, partitions, policy, groups))
@@ -50,10 +54,11 @@ impl Strandline {
         let topic = topic.to_owned();
         let create = move |handle: &Strandline| {
             handle.check_queue(&topic, &policy)?;
-            let queued = handle.queue_creation(&topic, partitions, &policy)?;
-            let logs = handle.node()?.ensure_queued(&queued)?;
-            let led = Vec::from_iter(logs.iter().filter(|log| log.check_leader().is_ok()).cloned());
-            block_on(handle.register_in(&groups, &led))?;
+            let node = handle.node()?;
+            let id = topic_of(&topic)?;
+            let queued = node.queue_creation_with(&id, partitions, &Fields::from(&policy).into(), &groups, ACTOR);
+            let logs = node.ensure_queued(&queued)?;
+            node.declare_groups(&id, &groups)?;
             Ok(logs)
         };
         Ok(self.unblock_locked(name, create).await?.into_iter().map(|log| self.wrap(log)).collect())
@@ -67,7 +72,7 @@ impl Strandline {
         }
         if node.topic(&topic)?.is_some() && !node.policies()?.is_queue(&topic) {
             return Err(Error::Invalid(format!(
-                "topic {name:?} exists and is not a queue: register its groups, and then change its policy"
+                "topic {name:?} exists and is not a queue: register its groups, and then set retention.consumed in its policy"
             )));
         }
         Ok(())
@@ -82,11 +87,11 @@ impl Strandline {
         let node = self.node()?;
         node.require_all_offsets()?;
         let mut all = BTreeMap::new();
-        for group in node.groups() {
-            let mut topics =
-                Vec::from_iter(node.committed_by(&group).into_iter().map(|(log, _)| Log::from(log).topic()));
-            topics.dedup();
-            all.insert(group, topics);
+        for (group, topics) in node.topics_by_group() {
+            all.insert(
+                group,
+                topics.iter().map(|topic| String::from_utf8_lossy(topic.as_bytes()).into_owned()).collect(),
+            );
         }
         Ok(all)
     }
@@ -97,7 +102,8 @@ impl Strandline {
     }
 
     /// Durably removes a group and its offsets from one topic, if it has them. **A queue then deletes the records that
-    /// only this group had not read.** If other nodes lead some of the topic's partitions, call it on those too.
+    /// only this group had not read.** The replicas of the partitions that this node leads remove it too. If other nodes
+    /// lead some of the topic's partitions, call it on those as well.
     ///
     /// # Errors
     ///

@@ -103,7 +103,7 @@ pub enum Command {
     /// Resume age-based expiry after a clock jump.
     #[command(subcommand, after_help = "Example:\n  strandline clock confirm")]
     Clock(Clock),
-    /// Finalize an upgrade to format 6 (irreversible).
+    /// Finalize an upgrade to format 7 (irreversible).
     #[command(after_help = "Example:\n  strandline upgrade --finalize")]
     Upgrade(Upgrade),
     /// Run the store with background maintenance, the HTTP API, metrics and the dashboard.

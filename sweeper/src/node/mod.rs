@@ -15,6 +15,7 @@ mod error;
 #[doc(hidden)]
 pub mod layout;
 mod materialized;
+mod members;
 mod problem;
 mod replication;
 mod root;

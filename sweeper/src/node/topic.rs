@@ -87,6 +87,8 @@ pub(super) struct NewTopic<'a> {
     pub partitions: u32,
     pub existing: &'a [RangeNumber],
     pub policy: &'a NewPolicy,
+    /// Its members, if nothing of it exists.
+    pub groups: &'a [String],
     pub actor: &'a str,
 }
 

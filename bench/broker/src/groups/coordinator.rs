@@ -258,9 +258,9 @@ impl Groups {
         self.inspect(name, |group| group.is_some_and(|group| !group.members.is_empty()))
     }
 
-    /// Whether a group has members or offsets.
+    /// Whether a group has members or offsets, or belongs to a queue.
     pub(crate) fn is_known(&self, node: &Node, name: &str) -> bool {
-        self.inspect(name, |group| group.is_some()) || !node.committed_by(name).is_empty()
+        self.inspect(name, |group| group.is_some()) || node.has_group(name)
     }
 
     /// Durably commits offsets, or deletes those that are `None`.

@@ -12,7 +12,7 @@ use crate::manifest::PublishedPolicies;
 use crate::outlined::boxed;
 use crate::pending::pair;
 use crate::policy::{
-    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FORMAT_4_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy,
+    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FORMAT_4_LEVEL, FieldError, Fields, GROUP_MARKER, Policies, Policy,
     PolicyName, RULES_FIELD, Vocabulary,
 };
 use crate::shard::context::{Context, Env};
@@ -125,7 +125,7 @@ impl<D: Disk> PolicyWorker<D> {
     /// A group must not pass the limit on policies, which each of its definitions checks alone.
     fn group_limit(&self) -> usize {
         let now = self.policies.read();
-        (POLICIES_MAX + now.bindings.len()).saturating_sub(now.definitions.len()).min(GROUP_MAX)
+        self.policies.limit(&now).saturating_sub(now.definitions.len()).min(GROUP_MAX)
     }
 
     async fn run(&self, task: &PolicyTask) -> Result<(), PolicyError> {
@@ -175,7 +175,7 @@ impl<D: Disk> PolicyWorker<D> {
         }
         let policy = policy_of(&self.env.config, now, fields)?;
         policy.check_tiering(now.global.cleanup)?;
-        let limit = POLICIES_MAX + now.bindings.len();
+        let limit = self.policies.limit(now);
         if now.definitions.len() >= limit && !now.definitions.contains_key(&name) {
             return Err(PolicyError::TooManyPolicies { limit });
         }
@@ -318,6 +318,11 @@ fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange)
         }
         PolicyChange::Bind { name, .. } | PolicyChange::Delete { name, .. }
             if name.starts_with(crate::policy::DELETION_MARKER) =>
+        {
+            return Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name)? });
+        }
+        PolicyChange::Define { name, .. } | PolicyChange::Bind { name, .. } | PolicyChange::Delete { name, .. }
+            if name.starts_with(GROUP_MARKER) =>
         {
             return Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name)? });
         }

@@ -32,12 +32,13 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        let is_reserved = matches!(place, AppendPosition::Reserved(_));
+        let mut is_reserved = matches!(place, AppendPosition::Reserved(_));
         let mut awaits_space = false;
         if core.cx.common.services.gauge.stage() == Stage::Hard {
             if Claimant::of(&log.id.topic) == Claimant::Bookkeeping {
                 throttle::note_bookkeeping(&core.cx, HEADER_BYTES + batch.payload().len());
             } else {
+                is_reserved |= admits_worker(&core.cx, log, place, &batch);
                 awaits_space = !is_reserved;
             }
         }
@@ -108,6 +109,15 @@ impl Writer {
             logs.schedule(number); // Its batches may be waiting for their turn.
         }
     }
+}
+
+/// Whether a full disk takes the copy of a worker's output. Like the original, it is then exempt from the limits.
+#[cold]
+fn admits_worker<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, place: AppendPosition, batch: &Batch) -> bool {
+    let AppendPosition::Copy { is_for_worker: true, .. } = place else { return false };
+    let gauge = &cx.common.services.gauge;
+    let bytes = log.appends.queued_bytes() + batch.payload().len();
+    Claimant::Worker.admits(bytes as u64, gauge.free_now(&cx.env().disk), gauge.read().marks.hard)
 }
 
 /// A copy keeps its leader's time, unless that is far ahead. A gap without a time takes that of the batch before it.

@@ -10,7 +10,7 @@ use clap::Args;
 /// Arguments of `upgrade`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Upgrade {
-    /// Enable format 6 and all other features of this release. Older releases can no longer open the store.
+    /// Enable format 7 and all other features of this release. Older releases can no longer open the store.
     #[arg(long, required = true)]
     finalize: bool,
 }

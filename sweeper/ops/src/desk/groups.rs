@@ -58,6 +58,11 @@ impl AdminService {
         let members = self.application.iter().flat_map(|application| application.groups());
         let mut groups: BTreeMap<_, _> =
             members.map(|(name, members)| (name, Group { members: Some(members), ..Group::default() })).collect();
+        if self.consumers.is_none() {
+            for group in self.node().groups() {
+                groups.entry(group).or_default();
+            }
+        }
         for ConsumerLag { group, lag, is_assumed, .. } in lags {
             let sum = groups.entry(group.clone()).or_default();
             (sum.partitions, sum.lag) = (sum.partitions + usize::from(!is_assumed), sum.lag.saturating_add(*lag));
@@ -92,7 +97,7 @@ impl AdminService {
             self.check_resettable(group)?;
             match &self.application {
                 Some(application) if application.groups().contains_key(group) => application.delete_group(group),
-                None if !self.node().committed_by(group).is_empty() => Ok(block_on(self.node().delete_group(group))?),
+                None if self.node().has_group(group) => Ok(block_on(self.node().delete_group(group))?),
                 _ => Err(no_such_group(group)),
             }
         };
@@ -135,8 +140,7 @@ impl AdminService {
 
     fn check_resettable(&self, group: &str) -> Result<(), OpsError> {
         let node = self.node();
-        let is_reported =
-            || node.committed_by(group).is_empty() && node.group_offsets().iter().any(|offset| offset.group == group);
+        let is_reported = || !node.has_group(group) && node.group_offsets().iter().any(|offset| offset.group == group);
         match &self.application {
             Some(application) if application.groups().get(group) > Some(&0) => {
                 let message =

@@ -78,7 +78,7 @@ impl AdminService {
 
     pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
         let changed = self.node.change_policy(PolicyChange::Finalize { gate: Gate::Bindings }, actor)?;
-        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 6";
+        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 7";
         Ok(done(message.to_owned(), changed.unaudited))
     }
 }

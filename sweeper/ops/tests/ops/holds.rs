@@ -95,22 +95,10 @@ fn a_registration_holds_while_it_waits_for_the_replicas() {
             assert_eq!(starts(&nodes[0], &leader), [0]);
             catch_up(&nodes, 0, &leader);
         }
-        // The registration is an atomic write. The log's count of commits would also rise with a background pass.
-        let rounds = || -> u64 {
-            let topic = strandline::Topic::new("strandline:atomic").expect("a name");
-            let find = |store: &strandline::Store, _: &_| store.find(&topic, Default::default()).expect("open");
-            nodes[0]
-                .with_each_drive(find)
-                .expect("open")
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|log| log.latest().0)
-                .sum()
-        };
-        let before = rounds();
         let mut registration = pin!(nodes[0].register_consumer_group_async("late", "t"));
-        until(|| poll(registration.as_mut()).is_none() && rounds() > before);
+        until(|| {
+            poll(registration.as_mut()).is_none() && nodes[0].consumer_groups().expect("listed").contains_key("late")
+        });
         drop(pin);
         assert_eq!(starts(&nodes[0], &leader), [0]);
         replicating(&nodes, 0, registration);
@@ -260,6 +248,8 @@ fn a_group_that_was_only_on_a_discarded_or_restored_drive_still_holds() {
         assert_eq!(starts(&node, &logs), [0]);
         until(|| has_problem(&node, "offsets_lost"));
         assert_eq!(starts(&node, &logs), [0]);
-        until(|| node.delete_consumer_group(LOST).is_ok() && starts(&node, &logs) == [6]);
+        until(|| node.delete_consumer_group(LOST).is_ok() && !has_problem(&node, "offsets_lost"));
+        assert_eq!(starts(&node, &logs), [0], "the group is still a member");
+        until(|| node.delete_consumer_group("slow").is_ok() && starts(&node, &logs) == [6]);
     }
 }

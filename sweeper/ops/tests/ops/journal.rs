@@ -179,7 +179,7 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert!(is_advised());
     for args in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
         let output = dir.run(&args);
-        assert!(output.code == 0 && output.out.contains("format 6"), "{}{}", output.out, output.err);
+        assert!(output.code == 0 && output.out.contains("format 7"), "{}{}", output.out, output.err);
     }
     assert!(!is_advised());
     for dir in [&dir, &restored(&root, "after")] {

@@ -17,7 +17,8 @@ const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Series that a healthy store without backups, consumers or replication does not publish.
-const SILENT: [&str; 12] = [
+const SILENT: [&str; 13] = [
+    "strandline_queue_backlog_percent",
     "strandline_queue_held_bytes",
     "strandline_certificate_remaining_seconds",
     "strandline_partition_role",

@@ -220,7 +220,7 @@ fn a_full_backlog_refuses_appends_until_records_are_consumed() {
         "{error}"
     );
     assert_eq!(log.offsets(), 0..10);
-    assert_eq!(node.problems().expect("open"), []);
+    assert_eq!(Vec::from_iter(node.problems().expect("open").iter().map(|problem| problem.code)), ["queue_held"]);
     node.close().expect("closed");
 
     let node = host.open(&["a"]);

@@ -132,7 +132,7 @@ impl Node {
         let linker = if members.is_empty() { None } else { Some(Linker::new(self.replication().clone(), members)?) };
         match self.run_write(plan, changes, linker.clone()).await {
             Ok(mut offsets) => {
-                self.apply_queue_effects(effects).await;
+                self.apply_queue_effects(effects).await?;
                 offsets.truncate(appends);
                 let confirmation = match linker {
                     Some(linker) => linker.complete(confirmation),
@@ -256,9 +256,16 @@ impl Node {
         loop {
             let (sender, receiver) = oneshot::channel::<WriteResult>();
             let notified = notified.to_vec();
+            let mut releases = Vec::new();
+            for (_, log, _) in commits {
+                releases.extend(self.controller.drive_of(log.id())?.release_later([log].into_iter()));
+            }
             write.done = Box::new(move |result| {
                 for log in notified {
                     log.note_commit();
+                }
+                for release in releases {
+                    release();
                 }
                 _ = sender.send(result);
             });

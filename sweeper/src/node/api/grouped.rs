@@ -59,6 +59,7 @@ pub struct QueuedCreation {
     topic: Topic,
     partitions: u32,
     policy: NewPolicy,
+    groups: Vec<String>,
     actor: String,
     outcome: Outcome<()>,
 }
@@ -70,6 +71,7 @@ impl QueuedCreation {
             partitions: self.partitions,
             existing: &[],
             policy: &self.policy,
+            groups: &self.groups,
             actor: &self.actor,
         }
     }
@@ -98,10 +100,24 @@ impl Node {
         policy: &NewPolicy,
         actor: &str,
     ) -> Arc<QueuedCreation> {
+        self.queue_creation_with(topic, partitions, policy, &[], actor)
+    }
+
+    /// Like [`Node::queue_creation`], with the groups that the topic has from its start, if it is new.
+    #[doc(hidden)]
+    pub fn queue_creation_with(
+        &self,
+        topic: &Topic,
+        partitions: u32,
+        policy: &NewPolicy,
+        groups: &[String],
+        actor: &str,
+    ) -> Arc<QueuedCreation> {
         self.common.queues.creations.push(QueuedCreation {
             topic: topic.clone(),
             partitions,
             policy: policy.clone(),
+            groups: groups.to_vec(),
             actor: actor.to_owned(),
             outcome: Outcome::new(),
         })

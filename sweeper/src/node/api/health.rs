@@ -99,7 +99,7 @@ fn thread_problems() -> Vec<Problem> {
     all.0
 }
 
-/// Logs problems, registers assigned groups, uploads the drive layout and erases retired drives in the bucket.
+/// Logs problems, adopts the groups of queues, uploads the drive layout and erases retired drives in the bucket.
 pub(super) struct Monitor {
     node: Node,
     ticks: u64,
@@ -132,10 +132,10 @@ impl Worker for Monitor {
         let node = &self.node;
         self.ticks += 1;
         if now >= self.next_check {
+            node.adopt_all_groups();
             self.held = [node.queue_problems(), node.replication().policy_problems()].concat();
             self.next_check = now + (clock::since(now) * 100).clamp(HOLD_CHECK_MIN, HOLD_CHECK_MAX);
         }
-        node.register_assigned();
         node.replication().expire_holds();
         node.replication().withdraw_damaged();
         node.replication().save_confirmed();

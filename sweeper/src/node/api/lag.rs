@@ -2,13 +2,14 @@
 
 use super::{GroupOffset, Node};
 use crate::count::count;
-use crate::node::clock;
 use crate::node::problem::{listed, name};
+use crate::node::{clock, members};
 use crate::passes::series;
 use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use strandline::outlined;
+use strandline::policy::LOST_OFFSETS;
 use strandline::{Log, LogId, Topic};
 
 /// How long expired, unread offsets are still reported after their group has moved past them.
@@ -34,6 +35,10 @@ struct Loss {
     seen: Instant,
 }
 
+fn has(sorted: &[GroupOffset], group: &String, log: &Log) -> bool {
+    sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
+}
+
 impl Node {
     /// Counts the offsets from a group's `offset` on that were deleted. Each is counted only once.
     pub(super) fn count_expired(&self, group: &str, log: &Log, offset: i64) {
@@ -50,9 +55,60 @@ impl Node {
         expired.recent.insert(key, loss);
     }
 
+    /// The first offset that a group has yet to read: its commit, or else where a leader's queue started when the group
+    /// joined it. Does not block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_unread(&self, group: &str, log: &Log) -> Option<u64> {
+        if let Some(offset) = self.committed(group, log.id()).and_then(|row| row.offset.try_into().ok()) {
+            return Some(offset);
+        }
+        let joined_at = members::get(&self.stored_policies(), &log.id().topic, group)?.start(log.id().range.get())?;
+        // Otherwise the group may have a commit that this node lacks.
+        let drive = self.controller.drive_of(log.id()).ok()?;
+        let is_known =
+            drive.has_offsets() && !drive.has_lost_offsets() && drive.committed(LOST_OFFSETS, log.id()).is_none();
+        let begun =
+            lock(&self.common.expired).starts.get(&(group.to_owned(), log.id().clone())).map(|start| start.offset);
+        (is_known && log.check_leader().is_ok()).then(|| joined_at.max(begun.unwrap_or(0)))
+    }
+
+    /// [`Node::group_offsets`], and the start of each partition in which a member of its topic has not committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn member_offsets(&self) -> Vec<GroupOffset> {
+        let mut all = self.group_offsets();
+        all.extend(self.members_without_commits(&all));
+        outlined::sort_by(&mut all, |one, other| (&one.group, one.log.id()).cmp(&(&other.group, other.log.id())));
+        all
+    }
+
+    fn members_without_commits(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
+        let mut groups = self.registered_topics();
+        groups.remove(LOST_OFFSETS);
+        let catalog = if groups.is_empty() { Default::default() } else { self.catalog().unwrap_or_default() };
+        let mut all = Vec::new();
+        for (group, topics) in groups {
+            let entries = topics.iter().filter_map(|topic| catalog.get(topic));
+            for log in entries.flat_map(|entry| entry.partitions.values()) {
+                if log.is_available() && !has(offsets, &group, log) {
+                    all.push(GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 });
+                }
+            }
+        }
+        all
+    }
+
     fn count_all_expired(&self) {
         let offsets = self.group_offsets();
         offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
+        for of in self.members_without_commits(&offsets) {
+            if of.log.earliest().0 > 0
+                && let Some(unread) = self.first_unread(&of.group, &of.log)
+            {
+                self.count_expired(&of.group, &of.log, unread as i64);
+            }
+        }
         self.uncommitted(&offsets);
         let assigned = self.topics_without_commits();
         let Expired { recent, starts, .. } = &mut *lock(&self.common.expired);
@@ -73,9 +129,21 @@ impl Node {
         };
     }
 
-    /// For each group, the topics that its members read or that it has only registered in.
+    /// For each group, the topics that its consumers read or that it is registered in.
     fn topics_without_commits(&self) -> BTreeMap<String, BTreeSet<Topic>> {
-        let mut all = lock(&self.controller.assigned).clone();
+        let mut all = self.registered_topics();
+        for (group, topics) in &*lock(&self.controller.assigned) {
+            all.entry(group.clone()).or_default().extend(topics.iter().cloned());
+        }
+        all
+    }
+
+    /// For each group, the topics that have it as a member, or as a row without an offset.
+    fn registered_topics(&self) -> BTreeMap<String, BTreeSet<Topic>> {
+        let mut all = BTreeMap::<String, BTreeSet<Topic>>::new();
+        for (group, topic) in members::all(&self.stored_policies()) {
+            all.entry(group).or_default().insert(topic);
+        }
         for group in self.groups() {
             for (log, _) in self.committed_by(&group).into_iter().filter(|(_, row)| row.offset < 0) {
                 all.entry(group.clone()).or_default().insert(log.id().topic.clone());
@@ -107,9 +175,6 @@ impl Node {
     /// `offsets` are from [`Node::group_offsets`].
     #[doc(hidden)]
     pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
-        let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
-            sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
-        };
         let assigned = self.topics_without_commits();
         let mut topics: BTreeSet<_> = outlined::collect(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
         topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));

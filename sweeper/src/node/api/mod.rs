@@ -3,6 +3,7 @@
 mod atomic;
 mod drives;
 mod grouped;
+mod groups;
 mod health;
 mod held_queues;
 mod lag;

@@ -2,8 +2,9 @@
 
 use super::Node;
 use crate::node::drive::{Author, Committed, Drive};
-use crate::node::error::{NodeError, Reason, Result};
-use crate::node::replication::{Confirmation, is_reserved_group, next_version_rows};
+use crate::node::error::{Reason, Result};
+use crate::node::members;
+use crate::node::replication::{is_reserved_group, next_version_rows};
 use crate::node::rows::{RawRows, Row};
 use crate::node::topic::{check_leader, check_undeleted};
 use crate::sync::lock;
@@ -120,17 +121,23 @@ impl Node {
         }));
         let results = join_all(commits).await;
         drop(turns);
-        self.apply_queue_effects(effects).await;
-        results.into_iter().collect()
+        let mut stored = Ok(());
+        for ((_, changes), result) in by_drive.values().zip(results) {
+            if result.is_err() {
+                effects.retain(|effect| changes.iter().all(|(log, _)| !effect.is_in(log)));
+            }
+            stored = stored.and(result);
+        }
+        let joined = self.apply_queue_effects(effects).await;
+        stored.and(joined)?;
+        self.leave_by_deletion(group, changes).await
     }
 
     /// Refuses groups that could not all commit. Does not block.
     #[doc(hidden)]
     pub fn check_groups(&self, groups: &[String]) -> Result<()> {
         groups.iter().try_for_each(|group| check_group_name(group))?;
-        let drives = self.controller.drives();
-        let is_new = |group: &&String| drives.iter().all(|drive| drive.groups_without(group).is_some());
-        let new = groups.iter().filter(is_new).count();
+        let new = groups.iter().filter(|group| !self.has_group(group)).count();
         let limit = self.groups_max();
         if new > 0 && self.groups().len() + new > limit {
             return Err(
@@ -149,7 +156,8 @@ impl Node {
         check_group_name(group)?;
         let limit = self.groups_max();
         let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
-        if !changes.is_empty() && others.is_some_and(|others| others >= limit && self.groups().len() >= limit) {
+        let may_be_full = others.is_some_and(|others| others >= limit || members::exist(&self.stored_policies()));
+        if !changes.is_empty() && may_be_full && !self.has_group(group) && self.groups().len() >= limit {
             return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
         }
         let mut by_drive = BTreeMap::new();
@@ -157,99 +165,15 @@ impl Node {
             check_undeleted(log)?;
             let drive = self.controller.drive_of(log.id())?;
             check_leader(log)?;
-            if let Some(previous) =
-                committed.as_ref().filter(|_| log.earliest().0 > 0).and_then(|_| drive.committed(group, log.id()))
+            if committed.is_some()
+                && log.earliest().0 > 0
+                && let Some(unread) = self.first_unread(group, log)
             {
-                self.count_expired(group, log, previous.offset);
+                self.count_expired(group, log, unread as i64);
             }
             by_drive.entry(drive.number).or_insert((drive, Vec::new())).1.push(change.clone());
         }
         Ok(by_drive)
-    }
-
-    /// Durably deletes all committed offsets of a group, except in the partitions that another node leads. It fails if
-    /// another node leads all of them.
-    pub async fn delete_group(&self, group: &str) -> Result<()> {
-        self.delete_replicated_group(group).await.map(drop)
-    }
-
-    /// Like [`Node::delete_group`], and returns what the replicas have to confirm.
-    #[doc(hidden)]
-    pub async fn delete_replicated_group(&self, group: &str) -> Result<Confirmation> {
-        let drives = self.controller.drives();
-        if let Some(drive) = drives.iter().find(|drive| !drive.store.is_available()) {
-            return Err(drive.offline());
-        }
-        if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
-            self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
-        }
-        self.replication().after_all_commits(group).wait().await?;
-        for drive in self.controller.drives().iter() {
-            drive.await_commits().await?;
-        }
-        Ok(self.delete_rows(group, self.committed_by(group)).await?.1)
-    }
-
-    /// Deletes those of a group's rows whose partitions this node leads, and returns their number.
-    async fn delete_rows(&self, group: &str, rows: Vec<(Log, Committed)>) -> Result<(usize, Confirmation)> {
-        let all = rows.into_iter().map(|(log, _)| (log, None));
-        let (changes, copies): (Vec<_>, Vec<_>) = all.partition(|(log, _)| log.check_leader().is_ok());
-        let mut count = changes.len();
-        // A replica that has lost offsets adds this group by itself, so no leader would delete it.
-        if group == strandline::policy::LOST_OFFSETS {
-            for (log, _) in &copies {
-                self.controller.drive_of(log.id())?.change_groups(log, vec![(group.to_owned(), None)]).await?;
-                count += 1;
-            }
-        } else if let (0, Some((log, _))) = (count, copies.first()) {
-            check_leader(log)?;
-        }
-        if changes.is_empty() {
-            // The group may have committed on a later leader of any partition.
-            return Ok((count, self.replication().confirm_all_terms()));
-        }
-        let mut confirmation = self.replication().confirmation();
-        for (log, _) in &changes {
-            confirmation.add(log)?;
-        }
-        self.commit_in_chunks(group, &changes).await?;
-        Ok((count, confirmation.of_commits()))
-    }
-
-    /// Durably deletes a group's offsets in one topic. Returns the number of partitions that had one.
-    pub async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<usize> {
-        Ok(self.delete_replicated_offsets(group, topic).await?.0)
-    }
-
-    /// Like [`Node::delete_offsets`], and also returns what the replicas have to confirm.
-    #[doc(hidden)]
-    pub async fn delete_replicated_offsets(&self, group: &str, topic: &Topic) -> Result<(usize, Confirmation)> {
-        let node = self.clone();
-        let name = topic.clone();
-        let load = move || {
-            let entry = node.topic(&name)?.ok_or_else(|| crate::node::topic::no_such_topic(&name))?;
-            entry.partitions.values().try_for_each(|log| node.require_offsets_of(log.id()))
-        };
-        self.unblock(load).await?;
-        self.replication().after_all_commits(group).wait().await?;
-        let mut rows = self.committed_by(group);
-        rows.retain(|(log, _)| log.id().topic == *topic);
-        let deleted = self.delete_rows(group, rows).await?;
-        self.forget_expired(group, topic);
-        Ok(deleted)
-    }
-
-    async fn commit_in_chunks(&self, group: &str, changes: &[Change]) -> Result<()> {
-        let mut rest = changes;
-        let mut count = 256;
-        while !rest.is_empty() {
-            let (chunk, later) = rest.split_at(count.min(rest.len()));
-            match self.commit(group, chunk).await {
-                Err(NodeError::Record(_)) if chunk.len() > 1 => count = chunk.len() / 2,
-                result => rest = result.map(|()| later)?,
-            }
-        }
-        Ok(())
     }
 
     /// A group's position in a partition, without the commits of undecided atomic writes. Does not block.
@@ -274,7 +198,7 @@ impl Node {
         all
     }
 
-    /// The groups that have committed offsets. Does not block.
+    /// The groups that have committed offsets, or are members of a topic. Does not block.
     #[must_use]
     pub fn groups(&self) -> Vec<String> {
         let drives = self.controller.drives();
@@ -282,7 +206,8 @@ impl Node {
             drives
                 .iter()
                 .flat_map(|drive| drive.groups(|log| self.controller.serves(log)))
-                .filter(|group| !is_reserved_group(group)),
+                .filter(|group| !is_reserved_group(group))
+                .chain(members::all(&self.stored_policies()).map(|(group, _)| group)),
         ))
     }
 

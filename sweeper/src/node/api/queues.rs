@@ -1,16 +1,11 @@
-//! Registers consumer groups, and orders their commits with retention by consumption.
+//! Orders commits with retention by consumption, and lets producers and workers into full queues.
 
-use super::{AtomicChanges, Node};
+use super::Node;
 use crate::defect::Defect;
 use crate::node::atomic::Credit;
-use crate::node::clock;
-use crate::node::drive::Drive;
-use crate::node::error::{NodeError, Reason, Result};
-use crate::node::replication::Confirmation;
-use crate::node::topic::check_leader;
-use crate::passes::inputs::node_link::NodeLink;
-use crate::sync::lock;
-use futures_util::future::join_all;
+use crate::node::drive::{Drive, may_be_queue};
+use crate::node::error::Result;
+use crate::node::{clock, members};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -18,52 +13,23 @@ use strandline::Log;
 use strandline::Offset;
 use strandline::{ReadOptions, StoredBatch};
 
-/// The offset of a group that has read nothing, as in Kafka.
-const NO_OFFSET: i64 = -1;
-
 const CREDIT_READ: ReadOptions = ReadOptions { bytes: 16 << 10, past_durable: false };
 const ROOM_POLL_MIN: Duration = Duration::from_millis(1);
 const ROOM_POLL_MAX: Duration = Duration::from_millis(50);
 
 /// What a commit means for a topic with retention by consumption.
 pub(super) struct QueueEffect {
+    group: String,
     log: Log,
     is_deletion: bool,
     /// Its group is new, or moves back.
     holds: bool,
 }
 
-/// Deletes the consumed records of the queues that are near their limits. A small share is left to a pass, so that not
-/// every commit of a long backlog waits for a trim.
-async fn release(drive: &Drive, queues: &[&Log]) {
-    let mut urgent = Vec::new();
-    for log in queues {
-        if is_urgent(drive, log) {
-            urgent.push(Log::clone(log));
-        } else {
-            drive.note_consumption(log);
-        }
+impl QueueEffect {
+    pub fn is_in(&self, log: &Log) -> bool {
+        self.log.is_same(log)
     }
-    if urgent.is_empty() {
-        return;
-    }
-    let delete = move |drive: &Drive| {
-        // A concurrent commit may have released them meanwhile.
-        let logs = Vec::from_iter(urgent.iter().filter(|log| is_urgent(drive, log)).map(|log| log.id().clone()));
-        if let Some(sweeper) = drive.sweeper() {
-            sweeper.delete_from(&logs);
-        }
-        for log in &urgent {
-            drive.note_consumption(log);
-        }
-        Ok(())
-    };
-    // The commit has succeeded, even if the drive goes offline now.
-    _ = drive.call_async(delete).await;
-}
-
-fn is_urgent(drive: &Drive, log: &Log) -> bool {
-    log.has_long_backlog() && drive.consumed_records(log) > log.latest().0.saturating_sub(log.earliest().0) / 8
 }
 
 /// The sizes of a batch's records at these offsets. Those of a foreign batch are taken to be equal.
@@ -88,19 +54,26 @@ impl Node {
     pub(super) fn queue_effect(&self, group: &str, log: &Log, offset: Option<i64>) -> QueueEffect {
         let old = self.controller.drive_of(log.id()).ok().and_then(|drive| drive.committed(group, log.id()));
         let holds = offset.is_some_and(|new| old.is_none_or(|old| new < old.offset));
-        QueueEffect { log: log.clone(), is_deletion: offset.is_none(), holds }
+        QueueEffect { group: group.to_owned(), log: log.clone(), is_deletion: offset.is_none(), holds }
     }
 
-    /// Call it after the commit, since its topic may have become a queue meanwhile. When it returns, no pass acts on
-    /// the offsets from before.
-    pub(super) async fn apply_queue_effects(&self, mut effects: Vec<QueueEffect>) {
+    /// Call it after the commit, since its topic may have become a queue meanwhile. When it returns, the groups are
+    /// members, and no pass acts on the offsets from before.
+    pub(super) async fn apply_queue_effects(&self, mut effects: Vec<QueueEffect>) -> Result<()> {
+        if effects.is_empty() {
+            return Ok(());
+        }
+        let mut joined = Ok(());
+        for QueueEffect { group, log, .. } in effects.iter().filter(|effect| !effect.is_deletion) {
+            joined = joined.and(self.join_by_commit(group, log).await);
+        }
         // The store does not know the bindings that an application keeps.
-        if !effects.is_empty() && self.store().config().host.is_none() {
+        if self.store().config().host.is_none() {
             let policies = self.stored_policies();
             effects.retain(|effect| policies.is_queue(&effect.log.id().topic));
         }
         if effects.is_empty() {
-            return;
+            return joined;
         }
         for drive in self.controller.drives().iter() {
             // The group has also held the partitions in which it had no row.
@@ -110,11 +83,12 @@ impl Node {
                 sweeper.retention().nudge();
             }
             let own = effects.iter().map(|effect| &effect.log).filter(|log| drive.store.owns(log));
-            release(drive, &Vec::from_iter(own)).await;
-            if effects.iter().any(|effect| effect.holds) {
-                drive.store.unless_offline(NodeLink::of(&drive.store).await_passes()).await;
-            }
+            drive.release(own.cloned().collect()).await;
         }
+        if effects.iter().any(|effect| effect.holds) {
+            self.controller.await_passes().await;
+        }
+        joined
     }
 
     /// Measures what these commits would consume, up to about `bytes_max` of each partition.
@@ -166,73 +140,6 @@ impl Node {
         }
     }
 
-    /// Durably gives groups a row without an offset in a partition, all at once, unless they have committed there.
-    #[doc(hidden)]
-    pub async fn register_groups(&self, groups: &[String], log: &Log) -> Result<Confirmation> {
-        check_leader(log)?;
-        loop {
-            let mut changes = AtomicChanges::default();
-            for group in groups.iter().filter(|group| self.committed(group, log.id()).is_none()) {
-                changes.commits.push((group.clone(), log.clone(), NO_OFFSET));
-                // Conditional, so that it cannot undo the commit of another member.
-                changes.expected_commits.push((group.clone(), log.clone(), None));
-            }
-            if changes.commits.is_empty() {
-                break;
-            }
-            match self.write(changes).await? {
-                (Ok(_), confirmation) => return Ok(confirmation),
-                (Err(NodeError::Refused(Reason::Conflict, _)), confirmation) => confirmation.wait().await?,
-                (Err(error), _) => return Err(error),
-            }
-        }
-        // The call that stored them may have been cancelled, or may still wait.
-        self.apply_queue_effects(vec![QueueEffect { log: log.clone(), is_deletion: false, holds: true }]).await;
-        let mut confirmation = self.replication().confirmation();
-        confirmation.add(log)?;
-        Ok(confirmation.of_everything())
-    }
-
-    /// Registers a group in those of a member's partitions that belong to queues, so that it outlasts its members.
-    #[doc(hidden)]
-    pub async fn register_assignment(&self, group: &str, logs: Vec<Log>) -> Result<()> {
-        let groups = [group.to_owned()];
-        let is_new =
-            |log: &&Log| self.stored_policies().is_queue(&log.id().topic) && self.committed(group, log.id()).is_none();
-        let new = Vec::from_iter(logs.iter().filter(is_new).cloned());
-        let mut result = Ok(());
-        for some in new.chunks(256) {
-            let calls = Vec::from_iter(some.iter().map(|log| self.register_groups(&groups, log)));
-            // One partition is enough to make it a group of the topic, so a failure stops no other.
-            for registered in join_all(calls).await {
-                result = result.and(registered.map(drop));
-            }
-        }
-        result
-    }
-
-    /// Registers the groups whose topics have become queues since their assignment, or whose registration has failed.
-    pub(super) fn register_assigned(&self) {
-        let policies = self.stored_policies();
-        let mut assigned = Vec::new();
-        for (group, topics) in &*lock(&self.controller.assigned) {
-            assigned.extend(
-                topics.iter().filter(|topic| policies.is_queue(topic)).map(|topic| (group.clone(), topic.clone())),
-            );
-        }
-        drop(policies);
-        for (group, topic) in assigned {
-            let Some(entry) = self.catalog().ok().and_then(|catalog| catalog.get(&topic).cloned()) else { continue };
-            if entry.partitions.values().all(|log| self.committed(&group, log.id()).is_none()) {
-                let registration = self.register_assignment(&group, entry.partitions.values().cloned().collect());
-                // The next call repeats what fails or takes long.
-                if clock::block_for(registration, Duration::from_secs(1)).is_none() {
-                    return;
-                }
-            }
-        }
-    }
-
     /// Adds the group that holds a drive's queues, if it has lost offsets. The background work does that too.
     #[doc(hidden)]
     pub fn hold_queues(&self) -> Result<()> {
@@ -246,10 +153,14 @@ impl Node {
         if Defect::ExpireIdleGroups.is_injected() {
             std::sync::Arc::make_mut(&mut policies).levels = crate::node::layout::policies::LEVELS;
         }
-        self.committed_by(group).iter().any(|(log, _)| {
-            let topic = &log.id().topic;
-            // An undefined policy may be that of a queue.
-            policies.is_queue(topic) || policies.get(topic).undefined
-        })
+        self.committed_by(group).iter().any(|(log, _)| may_be_queue(&policies, &log.id().topic))
+            || members::topics_of(&policies, group).any(|topic| may_be_queue(&policies, &topic))
+    }
+
+    /// A future that ends after `time`, on any runtime. It does not keep the node open.
+    #[doc(hidden)]
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
+        let replication = self.replication().clone();
+        async move { replication.sleep(time).await }
     }
 }

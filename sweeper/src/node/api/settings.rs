@@ -109,7 +109,7 @@ impl Node {
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
         session.bind_own(topic, fields, actor)?;
         drop(session);
-        self.register_assigned();
+        self.adopt_groups_of([topic.clone()]);
         Ok(())
     }
 
@@ -147,8 +147,15 @@ impl Node {
             }
             _ => {}
         }
-        let changed = self.controller.session().change_policy(change, actor)?;
-        self.register_assigned();
+        let changed = self.controller.session().change_policy(change.clone(), actor)?;
+        match change {
+            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => self.adopt_groups_of([topic]),
+            PolicyChange::Define { name, .. } => {
+                self.adopt_groups_of(self.controller.bound_to(&PolicyName::new(&name).map_err(PolicyError::from)?))
+            }
+            PolicyChange::Delete { .. } => {}
+            _ => self.adopt_all_groups(),
+        }
         Ok(changed)
     }
 

@@ -85,7 +85,8 @@ impl Node {
                     .because(format!("topic {topic} has cleanup = {cleanup}, but a table needs compact")));
             }
         };
-        let log = self.ensure(&mut session, topic, 1, &policy, actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
+        let log =
+            self.ensure(&mut session, topic, 1, &policy, &[], actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
         let table = {
             let mut tables = lock(&self.common.tables.0);
             if tables.len() == tables.capacity() {

@@ -178,7 +178,7 @@ impl Node {
         audit_creation(&self.lead().store, true, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
             self.check_new_topic(topic, partitions, policy)?;
-            session.create(NewTopic { topic, partitions, existing: &[], policy, actor })
+            session.create(NewTopic { topic, partitions, existing: &[], policy, groups: &[], actor })
         })
     }
 
@@ -187,7 +187,7 @@ impl Node {
         audit_creation(&self.lead().store, false, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
             let existing = &self.check_growth(topic, partitions)?;
-            session.create(NewTopic { topic, partitions, existing, policy: &NewPolicy::Inherited, actor })
+            session.create(NewTopic { topic, partitions, existing, policy: &NewPolicy::Inherited, groups: &[], actor })
         })
     }
 
@@ -199,7 +199,7 @@ impl Node {
     /// The blocking part of [`Node::ensure_topic`].
     #[doc(hidden)]
     pub fn ensure_queued(&self, queued: &QueuedCreation) -> Result<Vec<Log>> {
-        let NewTopic { topic, partitions, policy, actor, .. } = queued.request();
+        let NewTopic { topic, partitions, policy, groups, actor, .. } = queued.request();
         if self.create_grouped(queued).is_some() {
             let logs = self.find_all(topic, (0..partitions).filter_map(RangeNumber::new))?;
             // Otherwise it was deleted again.
@@ -216,7 +216,7 @@ impl Node {
         if partitions as usize > limit {
             return Err(LogError::TooManyLogs { limit }.into());
         }
-        self.ensure(&mut self.controller.change(topic)?, topic, partitions, policy, actor)
+        self.ensure(&mut self.controller.change(topic)?, topic, partitions, policy, groups, actor)
     }
 
     pub(super) fn ensure(
@@ -225,6 +225,7 @@ impl Node {
         topic: &Topic,
         partitions: u32,
         mut policy: &NewPolicy,
+        groups: &[String],
         actor: &str,
     ) -> Result<Vec<Log>> {
         if let NewPolicy::Own(fields) = policy {
@@ -244,7 +245,7 @@ impl Node {
                 self.check_new_topic(topic, partitions, policy)?;
             }
             self.check_policy(topic, policy)?;
-            session.create(NewTopic { topic, partitions, existing: &existing, policy, actor })
+            session.create(NewTopic { topic, partitions, existing: &existing, policy, groups, actor })
         })?;
         self.find_all(topic, wanted())
     }

@@ -5,8 +5,8 @@ use strandline::Stage;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::{AppendError, Batch, Claimant, Log, Room, Topic};
 
-/// What a write's output may have beyond its input, for each record: framing, encryption and a few more headers.
-const ALLOWANCE_BYTES: u64 = 256;
+/// What a write's output may have beyond its input, for each record: framing, encryption and a retry's headers.
+const ALLOWANCE_BYTES: u64 = 4 << 10;
 /// A group that is ahead of another can requeue until the backlog has this multiple of its limit.
 const LEADING_GROUP_MULTIPLE: u64 = 2;
 /// A part may make its segment grow by this much beyond its own size.

@@ -194,7 +194,7 @@ fn conflict(layout: &Layout, record: &DriveRecord, state: &State) -> Option<Stri
         return Some(format!("its store has partition {log}, and so has this node"));
     }
     let differs = |edit: &PolicyEdit| match edit {
-        PolicyEdit::Defined { name, .. } => state.policies.definitions.contains_key(name),
+        PolicyEdit::Defined { name, .. } => state.policies.definitions.contains_key(name) && !name.is_group_marker(),
         PolicyEdit::Bound { topic, .. } => state.has_topic(topic),
         PolicyEdit::Unbound { topic } => layout.topics.contains_key(topic),
         PolicyEdit::Deleted { name } => name.as_str() == RETENTION_HOLD,

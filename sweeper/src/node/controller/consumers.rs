@@ -1,13 +1,15 @@
 //! Tells retention how far a topic's groups have read, across the drives and replicas of its partitions.
 
 use super::Controller;
+use crate::defect::Defect;
 use crate::node::drive::Drive;
+use crate::node::members::{self, Roster};
 use crate::node::replication::is_reserved_group;
 use crate::passes::decide::{Consumed, Holder};
 use crate::passes::inputs::node_link::{Leadership, NodeState, Purpose};
 use crate::sync::lock;
-use std::collections::{BTreeSet, HashMap};
-use strandline::{LogId, Offset, Store, Topic};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use strandline::{Log, LogId, Offset, Store, Topic};
 
 impl Controller {
     /// For each topic, the groups that may have no row yet: those with members on it, or with an undecided commit.
@@ -24,27 +26,51 @@ impl Controller {
         all
     }
 
-    /// The groups of a topic, if the offsets of all its partitions are known. `current` remembers that for each drive.
-    fn groups_of(&self, topic: &Topic, current: &mut HashMap<usize, bool>) -> Option<BTreeSet<String>> {
-        let mut drives = Vec::<Drive>::from_iter(self.only().cloned());
+    /// The groups that have a row in a topic's partitions, and whether the offsets of all those are known. `current`
+    /// remembers that for each drive.
+    pub(in crate::node) fn groups_with_offsets<'a>(
+        &self,
+        topic: &Topic,
+        partitions: impl IntoIterator<Item = &'a Log>,
+        current: &mut HashMap<usize, bool>,
+    ) -> (BTreeSet<String>, bool) {
+        let mut drives = BTreeMap::from_iter(self.only().map(|drive| (drive.number, drive.clone())));
+        let mut are_all = true;
         if drives.is_empty() {
-            for log in self.view().catalog.get(topic)?.partitions.values() {
-                let drive = self.drive_of(log.id()).ok().filter(|drive| drive.store.owns(log))?;
-                if drives.iter().all(|other| other.number != drive.number) {
-                    drives.push(drive);
+            for log in partitions {
+                match self.drive_of(log.id()) {
+                    Ok(drive) if drive.store.owns(log) => _ = drives.insert(drive.number, drive),
+                    _ => are_all = false,
                 }
             }
         }
         let mut groups = BTreeSet::new();
-        for drive in drives {
-            if !*current.entry(drive.number).or_insert_with(|| drive.has_current_offsets()) {
-                return None;
+        for drive in drives.values() {
+            are_all &= is_current(drive, current);
+            if drive.store.is_available() {
+                drive.add_groups_of(topic, &mut groups);
             }
-            drive.add_groups_of(topic, &mut groups);
         }
         groups.retain(|group| !is_reserved_group(group));
-        Some(groups)
+        (groups, are_all)
     }
+
+    /// A topic's members and the groups that are about to become members, unless an offline drive may hide others.
+    fn groups_of(&self, topic: &Topic, current: &mut HashMap<usize, bool>) -> Option<BTreeSet<String>> {
+        let entry = if self.only().is_some() { None } else { Some(self.view().catalog.get(topic)?.clone()) };
+        let partitions = entry.iter().flat_map(|entry| entry.partitions.values());
+        // Before the members, since a group becomes one before a dropped copy takes its rows away.
+        let (mut groups, are_all) = self.groups_with_offsets(topic, partitions, current);
+        let policies = self.stored_policies();
+        if !Defect::IgnoreMembers.is_injected() {
+            groups.extend(members::of(&policies, topic));
+        }
+        (are_all || Roster::of(&policies, topic) == Roster::Complete).then_some(groups)
+    }
+}
+
+fn is_current(drive: &Drive, known: &mut HashMap<usize, bool>) -> bool {
+    *known.entry(drive.number).or_insert_with(|| drive.has_current_offsets())
 }
 
 impl NodeState for Controller {
@@ -67,6 +93,7 @@ impl NodeState for Controller {
                 // Another drive may have a stale copy.
                 let drive = self.drive_of(id).ok().filter(|drive| std::ptr::eq(&*drive.store, store));
                 handles.push(drive.as_ref().and_then(|drive| drive.log_with_offsets(id)));
+                let drive = drive.filter(|drive| is_current(drive, &mut current));
                 let mut consumed =
                     drive.zip(groups.as_ref()).map(|(drive, groups)| drive.consumed(id, groups)).unwrap_or_default();
                 for (group, offset) in undecided.get(id).into_iter().flatten() {

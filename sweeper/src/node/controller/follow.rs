@@ -2,10 +2,11 @@
 
 use super::Sweeping;
 use crate::node::catalog::Catalog;
-use crate::node::drive::{Drive, Exclusive, Purge, is_unused, may_be_queue, record_lost_offsets};
+use crate::node::drive::{Drive, EDITS_PER_COMMIT, Exclusive, Purge, is_unused, may_be_queue, record_lost_offsets};
 use crate::node::error::Result;
 use crate::node::layout::policies::{self, Key};
 use crate::node::layout::{Layout, Name, Partition, Role};
+use crate::node::members;
 use crate::node::topic::ACTOR;
 use crate::node::topic::OldTopic;
 use std::collections::BTreeSet;
@@ -15,8 +16,6 @@ use strandline::format::manifest::PolicyEdit;
 use strandline::outlined::boxed;
 use strandline::pending::block_on;
 use strandline::{Log, LogId, LogOptions, Offset, Policies, Topic};
-
-const EDITS_PER_COMMIT: usize = 16;
 
 pub(super) struct Task {
     pub layout: Arc<Layout>,
@@ -152,7 +151,7 @@ impl Task {
         Ok(())
     }
 
-    /// A topic that the layout does not know keeps its policy. What cannot be stored is enforced from memory.
+    /// A topic that the layout does not know keeps its policy and members. What cannot be stored is enforced from memory.
     fn store_policies(&self, drive: &Drive, logs: &Catalog, changed: &BTreeSet<Topic>) -> Result<()> {
         let wanted = &self.layout.policies;
         let stored = drive.store.policies().stored();
@@ -169,6 +168,10 @@ impl Task {
         edits.retain(|edit| match edit {
             PolicyEdit::Bound { topic, .. } => logs.get(topic).is_some(),
             PolicyEdit::Unbound { topic } => is_known(topic),
+            PolicyEdit::Deleted { name } if name.is_group_marker() => {
+                let topic = stored.definitions.get(name).and_then(members::topic_of);
+                topic.is_none_or(|topic| is_known(&topic) || logs.get(&topic).is_none())
+            }
             PolicyEdit::Deleted { name } => drive.store.bound_to(name).iter().all(is_known),
             _ => true,
         });

@@ -14,6 +14,7 @@ mod discovery;
 mod drain;
 mod files;
 mod follow;
+mod groups;
 mod locks;
 mod lookup;
 mod members;
@@ -30,6 +31,7 @@ pub use admin::create_empty;
 pub use discovery::Discovery;
 pub(super) use drain::copy_logs;
 pub use files::{decode as decode_layout, encode as encode_layout};
+pub(super) use groups::Joining;
 pub(super) use members::{Owner, attach};
 pub(super) use open::open;
 pub use saved::SavedLayout;
@@ -82,6 +84,9 @@ pub(super) struct Controller {
     wanted: Ranked<1, Vec<topics::Wanted>>,
     /// For lookups that wait for a change.
     lookups: SerialThread,
+    /// The groups that callers wait for to become members. They are added together.
+    joining: Mutex<Vec<Joining>>,
+    member_changes: SerialThread,
     atomic: crate::node::atomic::Coordinator,
     /// The topics that are assigned to each group's members.
     pub assigned: Mutex<BTreeMap<String, BTreeSet<Topic>>>,

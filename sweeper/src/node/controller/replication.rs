@@ -1,14 +1,16 @@
 //! Connects replication to the node's drives.
 
-use super::Controller;
+use super::{Controller, Joining};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::node::replication::Host;
 use crate::passes::decide::DeletionPolicy;
 use crate::passes::inputs::policy::{deletion_policy, in_force};
-use std::sync::Weak;
+use futures_util::future::BoxFuture;
+use std::sync::{Arc, Weak};
+use strandline::outlined::boxed_send;
 use strandline::policy::FORMAT_6_LEVEL;
-use strandline::{Log, LogId, OperationError, Topic};
+use strandline::{Log, LogId, OperationError, Policies, Topic};
 
 impl Host for Weak<Controller> {
     fn drive_of(&self, log: &LogId) -> Result<Drive> {
@@ -34,6 +36,23 @@ impl Host for Weak<Controller> {
     fn drives_in_format_6(&self) -> usize {
         let drives = self.upgrade().map(|controller| controller.drives()).unwrap_or_default();
         drives.iter().filter(|drive| drive.store.policies().stored().levels.fields >= FORMAT_6_LEVEL).count()
+    }
+
+    fn policies(&self) -> Arc<Policies> {
+        self.upgrade().map(|controller| controller.stored_policies()).unwrap_or_default()
+    }
+
+    fn add_members(&self, log: &Log, groups: Vec<String>) -> BoxFuture<'static, Result<()>> {
+        let controller = self.upgrade();
+        let joining = Joining { log: log.clone(), groups, is_declared: false };
+        boxed_send(async move { controller.ok_or(OperationError::Closed)?.add_members(joining).await })
+    }
+
+    fn remove_member(&self, log: &Log, group: &str) -> BoxFuture<'static, Result<()>> {
+        let controller = self.upgrade();
+        let log = log.clone();
+        let group = group.to_owned();
+        boxed_send(async move { controller.ok_or(OperationError::Closed)?.remove_member(&log, &group).await })
     }
 
     fn between_rounds(&self, work: &mut dyn FnMut()) {

@@ -7,6 +7,7 @@ use crate::node::catalog::TopicId;
 use crate::node::drive::Drive;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::layout::{Candidate, Change, Layout, Placement, policies};
+use crate::node::members;
 use crate::node::topic::{NewPolicy, NewTopic, OldTopic, own_policy};
 use std::collections::BTreeSet;
 use strandline::format::manifest::{Edit, PolicyEdit};
@@ -53,6 +54,9 @@ impl Session<'_> {
             }
             if !layout.policies.bindings.contains_key(new.topic) {
                 change.policies.extend(self.policy_edits(new)?);
+            }
+            if !layout.topics.contains_key(new.topic) {
+                change.policies.extend(members::for_new_topic(&layout.policies, new.topic, new.groups));
             }
         }
         drop(layout);

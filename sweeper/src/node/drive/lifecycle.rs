@@ -7,6 +7,7 @@ use super::intent::{self, Creation, Intent};
 use super::offsets::Purge;
 use crate::internal::has_internal_name;
 use crate::node::error::{NodeError, Result};
+use crate::node::members;
 use crate::node::topic::{ACTOR, NewPolicy, NewTopic, OldTopic, audit_event, own_policy};
 use crate::sync::lock;
 use futures_util::future::LocalBoxFuture;
@@ -22,6 +23,9 @@ use strandline::pending::block_on;
 use strandline::{
     Fields, Log, LogError, LogId, LogOptions, Offset, OperationError, PolicyChange, PolicyError, RangeNumber, Topic,
 };
+
+/// A manifest commit has room for this many of the largest policy edits.
+pub(in crate::node) const EDITS_PER_COMMIT: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
@@ -193,6 +197,10 @@ impl Exclusive<'_> {
 
     async fn build(&self, new: &NewTopic<'_>) -> Result<()> {
         Intent::Create(Creation::of(new)).record(&self.store, new.topic).await?;
+        if new.existing.is_empty() {
+            let edits = members::for_new_topic(&self.store.policies().stored(), new.topic, new.groups);
+            self.edit_members(edits).await?;
+        }
         if let NewPolicy::Own(fields) = new.policy {
             let define = PolicyChange::Define { name: own_policy(new.topic), fields: fields.clone() };
             self.store.policies().change(define, new.actor).await?;
@@ -224,7 +232,24 @@ impl Exclusive<'_> {
         if creation.policy == Some(own_policy(topic)) {
             block_on(self.delete_own_policy(topic, actor))?;
         }
+        block_on(self.remove_members(topic))
+    }
+
+    /// Durably makes edits in order. A failure or a crash keeps a prefix of them.
+    pub async fn edit_members(&self, edits: Vec<PolicyEdit>) -> Result<()> {
+        for some in edits.chunks(EDITS_PER_COMMIT) {
+            self.store.submit_policy_edits(some.to_vec()).await?;
+        }
         Ok(())
+    }
+
+    /// Removes the members of a topic that has no logs. On a supervised drive, the drive layout decides that.
+    pub(super) async fn remove_members(&self, topic: &Topic) -> Result<()> {
+        let edits = members::removal_of_all(&self.store.policies().stored(), topic);
+        if edits.is_empty() || self.can_go_offline() || !self.store.ranges(topic).await?.is_empty() {
+            return Ok(());
+        }
+        self.edit_members(edits).await
     }
 
     fn logs(&self, topic: &Topic) -> Result<Vec<Log>> {
@@ -303,6 +328,7 @@ impl Exclusive<'_> {
         if self.is_marked_deleted(topic) {
             self.store.submit_policy_edits(vec![PolicyEdit::Unbound { topic: topic.clone() }]).await?;
         }
+        self.remove_members(topic).await?;
         self.delete_own_policy(topic, actor).await
     }
 

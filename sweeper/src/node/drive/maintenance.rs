@@ -1,9 +1,10 @@
-//! A drive's sweeper, and its thread that retries recovery, rolls short-lived segments and backs up offsets.
+//! A drive's sweeper, and its thread that retries recovery, releases queues, rolls short-lived segments and backs up offsets.
 
 use super::backup::Backup;
 use super::rolling::Followed;
 use super::{Drive, intent};
 use crate::node::background::{Background, Worker};
+use crate::node::clock;
 use crate::node::error::Result;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::{Schedule, Sweeper};
@@ -14,12 +15,22 @@ use std::time::{Duration, Instant};
 const TICK: Duration = Duration::from_secs(1);
 /// Recovery and failed reads are retried once per this many ticks.
 const RETRY_TICKS: u64 = 5;
+/// A commit's caller has this long to release its queue itself.
+const RELEASE_DELAY: Duration = Duration::from_millis(5);
 
 /// Dropping them stops them, in this order.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
     maintenance: Option<Background>,
     sweeper: Option<Arc<Sweeper>>,
+}
+
+impl Workers {
+    pub fn wake(&self) {
+        if let Some(maintenance) = &self.maintenance {
+            maintenance.wake();
+        }
+    }
 }
 
 impl Drive {
@@ -40,8 +51,14 @@ impl Drive {
         }
         let mut followed = Followed::default();
         self.follow_policies(&mut followed)?;
-        let thread =
-            Background::spawn(Maintenance { drive: self.clone(), ticks: 0, followed, backup: Backup::default() })?;
+        let thread = Background::spawn(Maintenance {
+            drive: self.clone(),
+            ticks: 0,
+            tick_at: clock::now() + TICK,
+            release_at: None,
+            followed,
+            backup: Backup::default(),
+        })?;
         lock(&self.state.workers).maintenance = Some(thread);
         Ok(self.watch()?)
     }
@@ -59,6 +76,8 @@ impl Drive {
 struct Maintenance {
     drive: Drive,
     ticks: u64,
+    tick_at: Instant,
+    release_at: Option<Instant>,
     followed: Followed,
     backup: Backup,
 }
@@ -67,12 +86,21 @@ impl Worker for Maintenance {
     const NAME: &'static str = "strandline-drive";
     const FIRST_PAUSE: Duration = TICK;
 
-    fn step(&mut self, _now: Instant) -> Option<Duration> {
-        self.ticks += 1;
-        if self.drive.store.is_available() {
-            self.maintain(self.ticks.is_multiple_of(RETRY_TICKS));
+    fn step(&mut self, now: Instant) -> Option<Duration> {
+        if self.release_at.take_if(|at| *at <= now).is_some() {
+            self.drive.release_commits();
         }
-        Some(TICK)
+        if now >= self.tick_at {
+            self.ticks += 1;
+            if self.drive.store.is_available() {
+                self.maintain(self.ticks.is_multiple_of(RETRY_TICKS));
+            }
+            self.tick_at = clock::now() + TICK;
+        }
+        if self.drive.has_commits_to_release() {
+            self.release_at.get_or_insert(now + RELEASE_DELAY);
+        }
+        Some(self.tick_at.min(self.release_at.unwrap_or(self.tick_at)).saturating_duration_since(clock::now()))
     }
 
     fn finish(&mut self) {
@@ -104,6 +132,7 @@ impl Maintenance {
         if let Err(error) = drive.hold_queues() {
             tracing::debug!(%error, "cannot add the group that stands in for lost offsets; retrying");
         }
+        drive.release_all();
         if let Err(error) = drive.follow_policies(&mut self.followed) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }

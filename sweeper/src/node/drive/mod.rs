@@ -16,7 +16,7 @@ mod stuck;
 mod watch;
 
 pub use intent::{is_unfinished, reencode_intent};
-pub(super) use lifecycle::{Exclusive, is_unused};
+pub(super) use lifecycle::{EDITS_PER_COMMIT, Exclusive, is_unused};
 pub(super) use listing::Topics;
 pub use offsets::Committed;
 pub(super) use offsets::{Author, GroupChange, GroupCursor, Purge, may_be_queue, record_lost_offsets};

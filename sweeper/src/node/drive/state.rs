@@ -114,7 +114,7 @@ impl Exclusive<'_> {
         let existing = Vec::from_iter(self.find_internal(name)?.map(|log| log.id().range));
         if existing.is_empty() || !self.store.policies().stored().bindings.contains_key(&topic) {
             let policy = &NewPolicy::Own(policy.into());
-            let new = NewTopic { topic: &topic, partitions: 1, existing: &existing, policy, actor: ACTOR };
+            let new = NewTopic { topic: &topic, partitions: 1, existing: &existing, policy, groups: &[], actor: ACTOR };
             let create = || self.create(&[new]).remove(0);
             audit_creation(&self.store, existing.is_empty(), &topic, 1, ACTOR, create)?;
         }
@@ -158,6 +158,7 @@ impl Exclusive<'_> {
         self.try_all(&topics, |topic| {
             boxed(async {
                 self.delete_own_policy(topic, ACTOR).await?;
+                self.remove_members(topic).await?;
                 Ok(Intent::Delete.clear(&self.store, topic).await?)
             })
         })

@@ -1,7 +1,7 @@
 //! The policies that all drives share: everything but the markers of topic creations and deletions, and the policies of
 //! internal topics.
 
-use crate::internal::{has_internal_name, is_marker};
+use crate::internal::{has_internal_name, is_drive_marker};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 use std::collections::BTreeSet;
@@ -55,8 +55,8 @@ fn is_shared(edit: &PolicyEdit) -> bool {
         name.as_str().strip_prefix("topic:").is_some_and(|own| Topic::new(own).is_ok_and(|own| has_internal_name(&own)))
     };
     match edit {
-        PolicyEdit::Defined { name, .. } | PolicyEdit::Deleted { name } => !is_marker(name) && !is_internal(name),
-        PolicyEdit::Bound { topic, name } => !is_marker(name) && !has_internal_name(topic),
+        PolicyEdit::Defined { name, .. } | PolicyEdit::Deleted { name } => !is_drive_marker(name) && !is_internal(name),
+        PolicyEdit::Bound { topic, name } => !is_drive_marker(name) && !has_internal_name(topic),
         PolicyEdit::Unbound { topic } => !has_internal_name(topic),
         _ => true,
     }

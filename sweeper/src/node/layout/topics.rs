@@ -1,6 +1,7 @@
 //! Placing, deleting and adopting partitions.
 
 use super::{Change, Layout, Name, Partition, TopicRecord, policies};
+use crate::node::members;
 use siphasher::sip::SipHasher24;
 use strandline::format::manifest::PolicyEdit;
 use strandline::{LogId, Policies, Topic};
@@ -62,6 +63,7 @@ impl Layout {
         change.tombstones.extend(logs.filter_map(|(log, _)| Some(tombstone(&log, self.incarnation_of(&log)?))));
         change.topics.insert(Name(topic.clone()), None);
         change.policies.push(PolicyEdit::Unbound { topic: topic.clone() });
+        change.policies.extend(members::removal_of_all(&self.policies, topic));
         if let Some((name, _)) = self.policies.definitions.get_key_value(own_policy)
             && self.bound_to(name).all(|bound| bound == topic)
         {
@@ -109,8 +111,8 @@ impl Layout {
         lost
     }
 
-    /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and its policy is copied
-    /// from the drive's `stored` policies.
+    /// Records a drive's log if it is [unknown](Role::Unknown). A new topic gets this `id`, and its policy and members are
+    /// copied from the drive's `stored` policies.
     pub fn adopt(&self, change: &mut Change, drive: usize, log: &LogId, incarnation: u64, id: u128, stored: &Policies) {
         if self.role(drive, log, incarnation) != Role::Unknown {
             return;
@@ -121,6 +123,7 @@ impl Layout {
                 _ => true,
             };
             change.policies.extend(policies::of_topic(stored, &log.topic).into_iter().filter(is_new));
+            change.policies.extend(members::copy(stored, &log.topic));
         }
         let record = self.record(change, &log.topic, id);
         // Another drive may have brought the same partition.

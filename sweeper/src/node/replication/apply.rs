@@ -338,7 +338,7 @@ impl Member {
                 self.change(ProvenanceChange::AdoptTombstoneFloor(floor)).await?;
             }
         }
-        log.apply_update(records).await.map_err(engine_error)?;
+        log.apply_update(records, replication.worker_end(log)?).await.map_err(engine_error)?;
         let catch_up_end = self.catch_up_end(leader);
         let has_all = records.matched().is_some() && log.latest() >= records.end();
         match &changes {

@@ -47,6 +47,14 @@ impl Confirmation {
         self.of(Term::all_commits)
     }
 
+    /// Like [`Confirmation::of_commits`], with an update that is read after this call.
+    pub(in crate::node) fn of_new_commits(self) -> Confirmation {
+        for (term, _) in &self.waits {
+            term.log.note_commit();
+        }
+        self.of_commits()
+    }
+
     /// Asks for all that they have now, and for proof that they still lead.
     pub(in crate::node) fn of_everything(self) -> Confirmation {
         self.of(Term::everything)

@@ -62,6 +62,7 @@ impl Replication {
         // The confirmed version may be on its way to the disk.
         drive.await_commits().await?;
         let groups = drive.changed_groups(log, None).await?.changes;
+        self.adopt_copied(log, &groups).await?;
         drive.change_groups(log, groups.into_iter().map(|(group, _)| (group, None)).collect()).await?;
         // A copy that is discarded without a mark had nothing acknowledged, and so lacks no more than before.
         let is_marked = log.provenance().recopy_end.is_some();

@@ -1,9 +1,12 @@
 //! Stores [links](Link) among a partition's consumer offsets, under reserved group names. So they are replicated, moved
 //! and deleted with those.
 
+use super::Replication;
 use super::rules::writes::{Gap, Link, Share, Stage, WriteId};
 use crate::node::drive::{Committed, Drive, GroupChange};
+use crate::node::error::Result;
 use crate::topic_text;
+use std::collections::HashSet;
 use std::sync::Arc;
 use strandline::{Log, LogId, Offset, RangeNumber, outlined};
 
@@ -83,4 +86,33 @@ pub(super) fn gap(drive: &Drive, log: &Log, previous: &Link) -> Gap {
     // A copy from before format 6 has no links at all.
     let has_all_links = log.provenance().id.is_some() || log.latest() == Offset(0);
     if has_all_links && previous.next.2 > last_released(drive, log.id()) { Gap::Missing } else { Gap::Unknown }
+}
+
+impl Replication {
+    /// On a replica that is short of space: the end of the records that a commit in a queue waits for.
+    pub(super) fn worker_end(&self, log: &Log) -> Result<Offset> {
+        let drive = self.drive_of(log.id())?;
+        if drive.store.pressure().stage == strandline::Stage::Calm {
+            return Ok(Offset(0));
+        }
+        let last = all(&drive, log.id())
+            .into_iter()
+            .rfind(|link| link.appends() && self.commits_in_queue(log.id(), link.write));
+        Ok(Offset(last.map_or(0, |link| link.end)))
+    }
+
+    /// Follows a write's links, as far as this node has them.
+    fn commits_in_queue(&self, first: &LogId, write: WriteId) -> bool {
+        let policies = self.host().policies();
+        let mut visited = HashSet::new();
+        let mut next = Some(first.clone());
+        while let Some(log) = next.filter(|log| visited.insert(log.clone())) {
+            let Some(link) = self.drive_of(&log).ok().and_then(|drive| find(&drive, &log, write)) else { break };
+            if link.commits().next().is_some() && policies.is_queue(&log.topic) {
+                return true;
+            }
+            next = next_log(&link);
+        }
+        false
+    }
 }

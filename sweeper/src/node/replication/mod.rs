@@ -12,6 +12,7 @@ mod fetcher;
 mod ledger;
 mod linker;
 mod links;
+mod membership;
 mod messages;
 mod offsets;
 mod partition;
@@ -42,11 +43,12 @@ use super::drive::Drive;
 use super::error::{NodeError, Reason, Result};
 use super::topic::{check_leader, no_such_topic};
 use crate::sync::lock;
+use futures_util::future::BoxFuture;
 use partition::Partition;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use strandline::{Log, LogId, OperationError, ReplicationError};
+use strandline::{Log, LogId, OperationError, Policies, ReplicationError};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -64,6 +66,14 @@ pub(super) trait Host: Send + Sync {
     fn policy_version(&self) -> [u64; 2];
 
     fn drives_in_format_6(&self) -> usize;
+
+    /// The policies, with the members of the topics. Does not block.
+    fn policies(&self) -> Arc<Policies>;
+
+    /// Durably makes groups members of a partition's topic.
+    fn add_members(&self, log: &Log, groups: Vec<String>) -> BoxFuture<'static, Result<()>>;
+
+    fn remove_member(&self, log: &Log, group: &str) -> BoxFuture<'static, Result<()>>;
 
     /// Runs `work` between two rounds of atomic writes.
     fn between_rounds(&self, work: &mut dyn FnMut());

@@ -4,6 +4,7 @@ use super::messages::{GroupOffset, OffsetChanges};
 use super::{Replication, is_reserved_group, links, versions};
 use crate::node::drive::{Committed, Drive, GroupChange};
 use crate::node::error::Result;
+use crate::node::members::{NO_OFFSET, OWN_NO_OFFSET};
 use std::collections::HashSet;
 use strandline::{Log, outlined};
 
@@ -39,10 +40,14 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
     if changes.is_complete {
         let kept = HashSet::<&String>::from_iter(changes.changed.iter().map(|row| &row.group));
         let own = drive.changed_groups(log, None).await?.changes;
-        all.extend(own.into_iter().filter(|(group, _)| !kept.contains(group)).map(|(group, _)| (group, None)));
+        for (group, row) in own {
+            if !kept.contains(&group) && row.is_none_or(|row| row.offset != OWN_NO_OFFSET) {
+                all.push((group, None));
+            }
+        }
     }
     for GroupOffset { group, offset, leader_epoch, metadata } in &changes.changed {
-        let mut row = Committed::new(*offset);
+        let mut row = Committed::new(NO_OFFSET.max(*offset));
         row.leader_epoch = *leader_epoch;
         row.metadata.clone_from(metadata);
         all.push((group.clone(), Some(row)));
@@ -56,7 +61,16 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
         }
     }
     outlined::sort_by_key(&mut due, |(order, _)| *order);
-    drive.change_groups(log, due.into_iter().map(|(_, change)| change).collect()).await
+    let due = Vec::from_iter(due.into_iter().map(|(_, change)| change));
+    // Members go before their rows, or a crash would leave one that no update removes.
+    replication.remove_deleted(log, &due).await;
+    drive.change_groups(log, due.clone()).await?;
+    // The background work may have adopted a group again just before its row went.
+    replication.remove_deleted(log, &due).await;
+    if let Err(error) = replication.adopt_copied(log, &due).await {
+        tracing::debug!(%error, log = %log.id(), "a group that was copied becomes a member later");
+    }
+    Ok(())
 }
 
 fn order_of(drive: &Drive, log: &Log, (group, row): &GroupChange) -> Order {

@@ -402,7 +402,7 @@ impl Session {
         context: &mut Context<'_>,
     ) {
         let share = self.turns.begin(class, response.free_bytes(), response.max_bytes);
-        self.collect_reads(class, response, context);
+        self.collect_reads(class, replication, response, context);
         let now = clock::now();
         // Start a turn only if a whole share fits. Otherwise the same partitions would get the short turn every time.
         while share <= response.free_bytes()
@@ -412,21 +412,27 @@ impl Session {
             let mut read = read.run().map(move |result| Fetched { slot, share, result }).boxed();
             // Recent records are in memory.
             if let Poll::Ready(fetched) = read.poll_unpin(context) {
-                self.send(fetched, response);
+                self.send(replication, fetched, response);
             } else {
                 self.turns.begin_read(class, share);
                 self.reads[class as usize].push(read);
             }
         }
-        self.collect_reads(class, response, context);
+        self.collect_reads(class, replication, response, context);
     }
 
-    fn collect_reads(&mut self, class: Class, response: &mut Outgoing, context: &mut Context<'_>) {
+    fn collect_reads(
+        &mut self,
+        class: Class,
+        replication: &Replication,
+        response: &mut Outgoing,
+        context: &mut Context<'_>,
+    ) {
         while response.free_bytes() > 0
             && let Poll::Ready(Some(fetched)) = self.reads[class as usize].poll_next_unpin(context)
         {
             self.turns.end_read(class, fetched.share);
-            self.send(fetched, response);
+            self.send(replication, fetched, response);
         }
     }
 
@@ -481,15 +487,18 @@ impl Session {
         })
     }
 
-    fn send(&mut self, Fetched { slot, result, .. }: Fetched, response: &mut Outgoing) {
+    fn send(&mut self, replication: &Replication, Fetched { slot, result, .. }: Fetched, response: &mut Outgoing) {
         let Some(member) = self.members.get_mut(&slot) else { return };
         let refusal = match result {
             // What was read may be from a later leader's epoch.
             _ if member.term.has_ended() => Refusal::NotLeader,
             Err(NodeError::Refused(Reason::NotLeader, _)) => Refusal::NotLeader,
             Err(error) => Refusal::Failed { is_retryable: is_retryable(&error), cause: error.to_string() },
-            Ok(Contents { records, leader, offsets, cursor }) => {
+            Ok(Contents { records, leader, mut offsets, cursor }) => {
                 let log = &member.term.log;
+                if let Some(offsets) = &mut offsets {
+                    replication.add_declared(log, offsets);
+                }
                 let sent = offsets.as_ref().and_then(versions::history_in).and_then(|history| history.latest());
                 let version = sent.or(member.version);
                 member.phase = Phase::Report { verifies: records.matched().is_some(), cursor, version };

@@ -172,13 +172,15 @@ impl Sweep {
         let done = PassReport::new(now, limits.dry_run).into();
         let pass = Executor { source: &source, now, stopping: &self.stopping, done };
         let round = &mut self.round;
+        let pressure = store.pressure();
+        round.history.note_space(pressure.free, pressure.marks.hard);
         let log_changes = store.log_changes();
         let mut timers = Vec::new();
         if let Scope::Grown(logs) = scope {
             round.plan_again(&pass, logs)?;
         } else {
             let started = Instant::now();
-            round.history.advance(at.boot_ms, store.pressure().stage);
+            round.history.advance(at.boot_ms, pressure.stage);
             timers = round.list(&pass)?;
             self.listing = Some((Instant::now(), started.elapsed()));
         }

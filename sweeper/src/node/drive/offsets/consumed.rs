@@ -2,6 +2,7 @@
 
 use crate::node::clock;
 use crate::node::drive::Drive;
+use crate::node::members;
 use crate::passes::decide::{Consumed, Holder};
 use crate::sync::lock;
 use std::collections::BTreeSet;
@@ -52,11 +53,14 @@ impl Drive {
         }
     }
 
-    /// How many of a log's records all groups with a row in it have committed. Only the plan knows whether they may go.
+    /// How many of a log's records its topic's members and all groups with a row in it have committed. Only the plan
+    /// knows whether they may go.
     pub(in crate::node) fn consumed_records(&self, log: &Log) -> u64 {
+        let members = Vec::from_iter(members::of(&self.store.policies().stored(), &log.id().topic));
         let lowest = lock(&self.state.offsets.state).with_groups(|groups| {
             let names = groups.logs.get(log.id())?.iter().filter(|name| !name.starts_with('\0'));
-            names.filter_map(|name| Some(groups.rows.get(name)?.get(log.id())?.offset)).min()
+            let offset = |name: &String| Some(groups.rows.get(name)?.get(log.id())?.offset);
+            names.chain(&members).map(offset).min().flatten()
         });
         (lowest.unwrap_or(0).max(0) as u64).saturating_sub(log.earliest().0)
     }

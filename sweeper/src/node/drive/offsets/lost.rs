@@ -4,10 +4,10 @@
 //! be written, each queue gets a group that stands in for the lost ones until an operator deletes it.
 
 use super::{Committed, GroupChange};
-use crate::defect::Defect;
 use crate::internal::{self, OFFSETS_TOPIC};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
+use crate::node::members::NO_OFFSET;
 use futures_util::future::try_join_all;
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
@@ -26,13 +26,12 @@ pub(in crate::node) fn may_be_queue(policies: &Policies, topic: &Topic) -> bool 
 }
 
 fn hold() -> GroupChange {
-    (LOST_OFFSETS.to_owned(), Some(Committed::new(-1)))
+    (LOST_OFFSETS.to_owned(), Some(Committed::new(NO_OFFSET)))
 }
 
 impl Drive {
     pub(in crate::node) fn has_lost_offsets(&self) -> bool {
         self.store.policies().stored().definitions.contains_key(LOST_OFFSETS)
-            && !Defect::IgnoreLostOffsets.is_injected()
     }
 
     /// The row that a partition is about to get, if the drive has lost offsets.

@@ -7,6 +7,7 @@
 mod consumed;
 mod feed;
 mod lost;
+mod release;
 mod repair;
 mod replicas;
 mod rows;
@@ -63,6 +64,7 @@ pub(super) struct Offsets {
     preparing: strandline::pending::Pool<1>,
     /// The ends of the logs when loading first failed. Later records were never consumed.
     ends: Mutex<HashMap<LogId, Offset>>,
+    committing: release::Committing,
 }
 
 #[derive(Debug, Default)]
@@ -119,15 +121,19 @@ fn check_final(offsets: &Log) -> Result<()> {
     Ok(())
 }
 
-/// Notifies the replicated logs among `changes` once the commit is durable, even if its caller is cancelled.
-fn note_commits(appending: Appending, changes: &[(Log, Option<Committed>)]) -> Appending {
+/// Notifies the replicated logs and the queues among `changes` once the commit is durable, even if its caller is cancelled.
+fn note_commits(drive: &Drive, appending: Appending, changes: &[(Log, Option<Committed>)]) -> Appending {
     let logs = Vec::from_iter(changes.iter().map(|(log, _)| log).filter(|log| log.fence_limit().is_some()).cloned());
-    if logs.is_empty() {
+    let release = drive.release_later(changes.iter().map(|(log, _)| log));
+    if logs.is_empty() && release.is_none() {
         return appending;
     }
     let (answer, noted) = strandline::pending::pair();
     appending.on_ready(move |result| {
         logs.iter().for_each(Log::note_commit);
+        if let Some(release) = release {
+            release();
+        }
         answer.give(result);
     });
     noted
@@ -379,7 +385,7 @@ impl Drive {
             };
             match submitted {
                 Some((_, Ok(appending), table)) => {
-                    note_commits(appending, changes).await?;
+                    note_commits(self, appending, changes).await?;
                     return table.catch_up().await;
                 }
                 Some((released, Err(_), _)) => released.await,

@@ -7,11 +7,12 @@ use crate::node::drive::lifecycle::Exclusive;
 use crate::node::drive::{Drive, intent};
 use crate::node::error::Result;
 use crate::node::materialized::Materialized;
+use crate::node::members::{NO_OFFSET, OWN_NO_OFFSET};
 use crate::node::rows::append_rows;
 use crate::sync::lock;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use strandline::pending::block_on;
 use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
@@ -82,11 +83,7 @@ impl Drive {
         let is_due = Some(state()).is_some_and(|state| state.cuts != cuts && !state.may_follow());
         let Some(table) = self.offsets_table().filter(|_| is_due) else { return Ok(()) };
         let drive = self.exclusive();
-        state().is_correcting = true;
-        let applied = table.apply_submitted().and_then(|()| super::check_final(&table.log));
-        let mut state = state();
-        state.is_correcting = false;
-        applied?;
+        let mut state = drive.without_commits(&table)?;
         let rows = Vec::from_iter(lock(&table.view).rows.iter().filter_map(|(group, id, row)| {
             let log = state.log(id)?;
             let current = row.in_log(log).filter(|current| current.offset < row.offset)?;
@@ -97,9 +94,45 @@ impl Drive {
         drop(state);
         drive.purge_offsets(Purge::All)
     }
+
+    /// Durably gives groups a row without an offset in each of these partitions, whatever its role, unless they have one.
+    pub(in crate::node) fn add_rows(&self, groups: &[String], logs: &[Log]) -> Result<()> {
+        let partitions = Vec::from_iter(logs.iter().map(|log| (log.clone(), None)));
+        while self.offsets_log(&partitions)?.is_none() {
+            self.prepare_offsets()?;
+        }
+        let drive = self.exclusive();
+        let table = self.offsets_table().ok_or_else(|| self.offline())?;
+        let mut state = drive.without_commits(&table)?;
+        for log in logs.iter().filter(|log| log.is_open()) {
+            let is_replica = log.stored_role().is_some_and(|role| role.is_replica);
+            let row = Committed::new(if is_replica { OWN_NO_OFFSET } else { NO_OFFSET });
+            let row = row.stamped(log, self.store.now().wall_ms);
+            for group in groups {
+                if state.with_groups(|all| all.rows.get(group)?.get(log.id())?.in_log(log)).is_none() {
+                    state.unwritten.push(encode(group, log.id(), Some(&row)));
+                }
+            }
+        }
+        drop(state);
+        drive.purge_offsets(Purge::Marked)?;
+        for log in logs {
+            log.note_commit();
+        }
+        Ok(())
+    }
 }
 
 impl Exclusive<'_> {
+    /// Locks the state once no commit is in flight. Later ones wait for the rows that the caller adds to `unwritten`.
+    fn without_commits(&self, table: &Arc<Materialized<Groups>>) -> Result<MutexGuard<'_, State>> {
+        lock(&self.state.offsets.state).is_correcting = true;
+        let applied = table.apply_submitted().and_then(|()| super::check_final(&table.log));
+        let mut state = lock(&self.state.offsets.state);
+        state.is_correcting = false;
+        applied.map(|()| state)
+    }
+
     /// Whether a replica still has rows from before it deleted their topic. They must stay void until its leader deletes
     /// them, or it becomes the leader.
     pub fn awaits_tombstones(&self, topic: &Topic) -> Result<bool> {

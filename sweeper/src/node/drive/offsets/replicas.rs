@@ -48,6 +48,14 @@ impl Drive {
         Ok(ChangedGroups { changes, is_complete, cursor: Some(feed.cursor()) })
     }
 
+    /// Makes the next update of each of a partition's replicas list all groups.
+    pub(in crate::node) fn resend_groups(&self, log: &Log) {
+        if let Some(table) = self.offsets_table() {
+            lock(&table.view).rows.feeds.remove(log.id());
+        }
+        log.note_commit();
+    }
+
     /// The log that a partition's rows are about. Does not block.
     pub(in crate::node) fn log_with_offsets(&self, log: &LogId) -> Option<Log> {
         lock(&self.state.offsets.state).log(log).cloned()

@@ -1,0 +1,263 @@
+//! The consumer groups that belong to a topic, its *members*.
+//!
+//! Each member is a marker policy, so it reaches the drives, backups and the bucket with the topic's own policy. A queue
+//! also has a *roster* marker. While that exists, a group becomes a member before its first commit is acknowledged.
+
+use crate::topic_text;
+use siphasher::sip128::SipHasher24;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use strandline::format::manifest::PolicyEdit;
+use strandline::policy::{FORMAT_6_LEVEL, FORMAT_7_LEVEL, GROUP_MARKER, HOST_VALUE_BYTES_MAX};
+use strandline::{Log, Policies, Policy, PolicyName, Topic};
+
+/// What the starts may take of a marker's fields, beside the longest names.
+const STARTS_BYTES_MAX: usize = 6 * HOST_VALUE_BYTES_MAX;
+
+/// The offset of a row that only names its group, as in Kafka.
+pub(super) const NO_OFFSET: i64 = -1;
+/// The same for a row that a replica has added itself. Its leader's offsets do not remove it.
+pub(super) const OWN_NO_OFFSET: i64 = -2;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Member {
+    /// Whether a call on this node has named it. Otherwise the node has found it among the offsets.
+    pub is_declared: bool,
+    /// Where the partitions started when it joined, without those at 0. `None` if that is unknown.
+    starts: Option<BTreeMap<u32, u64>>,
+}
+
+impl Member {
+    /// A group that joins a topic with these partitions.
+    pub fn joining<'a>(partitions: impl IntoIterator<Item = &'a Log>, is_declared: bool) -> Member {
+        let mut starts = BTreeMap::new();
+        for log in partitions {
+            if !log.is_available() {
+                return Member { is_declared, starts: None };
+            }
+            if log.earliest().0 > 0 {
+                starts.insert(log.id().range.get(), log.earliest().0);
+            }
+        }
+        Member { is_declared, starts: Some(starts) }
+    }
+
+    /// The first offset that a partition has kept for the group.
+    pub fn start(&self, partition: u32) -> Option<u64> {
+        Some(self.starts.as_ref()?.get(&partition).copied().unwrap_or(0))
+    }
+
+    /// The edit that stores it.
+    pub fn define(&self, topic: &Topic, group: &str) -> PolicyEdit {
+        let mut policy = marker_of(topic);
+        put_text(&mut policy, "group", group);
+        put_flag(&mut policy, "declared", self.is_declared);
+        if let Some(starts) = &self.starts {
+            let text = serde_json::to_string(starts).expect("plain data");
+            if text.len() <= STARTS_BYTES_MAX {
+                put_text(&mut policy, "starts", &text);
+            }
+        }
+        PolicyEdit::Defined { name: member_name(topic, group), policy }
+    }
+}
+
+/// What a topic's roster says about its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Roster {
+    /// The topic has never been seen as a queue.
+    Absent,
+    /// An offline drive may have the offsets of further groups.
+    Partial,
+    /// Every group with an acknowledged commit is a member.
+    Complete,
+}
+
+impl Roster {
+    pub fn of(policies: &Policies, topic: &Topic) -> Roster {
+        match policies.definitions.get(roster_name(topic).as_str()) {
+            None => Roster::Absent,
+            Some(marker) if marker.host.contains_key("complete") => Roster::Complete,
+            Some(_) => Roster::Partial,
+        }
+    }
+
+    /// The roster once all groups with offsets are members. A release of format 6 may commit without adding any.
+    pub fn after_adopting_all(policies: &Policies) -> Roster {
+        if needs_rows(policies) { Roster::Partial } else { Roster::Complete }
+    }
+
+    pub fn define(self, topic: &Topic) -> PolicyEdit {
+        let mut policy = marker_of(topic);
+        put_flag(&mut policy, "complete", self == Roster::Complete);
+        PolicyEdit::Defined { name: PolicyName::new(&roster_name(topic)).expect("a short name"), policy }
+    }
+}
+
+fn hash(bytes: &[u8]) -> String {
+    format!("{:032x}", SipHasher24::new().hash(bytes).as_u128())
+}
+
+fn roster_name(topic: &Topic) -> String {
+    format!("{GROUP_MARKER}{}", hash(topic.as_bytes()))
+}
+
+fn member_name(topic: &Topic, group: &str) -> PolicyName {
+    PolicyName::new(&format!("{}:{}", roster_name(topic), hash(group.as_bytes()))).expect("a short name")
+}
+
+fn is_roster(name: &PolicyName) -> bool {
+    !name.as_str()[GROUP_MARKER.len()..].contains(':')
+}
+
+fn marker_of(topic: &Topic) -> Policy {
+    let mut policy = Policy::default();
+    put_text(&mut policy, "topic", &topic_text::show(topic));
+    policy
+}
+
+fn put_flag(policy: &mut Policy, field: &str, is_set: bool) {
+    if is_set {
+        policy.host.insert(field.to_owned(), None);
+    }
+}
+
+/// Splits a text over the fields `field.0`, `field.1` and so on.
+fn put_text(policy: &mut Policy, field: &str, mut text: &str) {
+    let mut index = 0;
+    while !text.is_empty() {
+        let (part, rest) = text.split_at(text.floor_char_boundary(HOST_VALUE_BYTES_MAX));
+        policy.host.insert(format!("{field}.{index}"), Some(part.to_owned()));
+        text = rest;
+        index += 1;
+    }
+}
+
+fn text(policy: &Policy, field: &str) -> String {
+    (0..).map_while(|index| policy.host.get(&format!("{field}.{index}"))?.as_deref()).collect()
+}
+
+fn markers(policies: &Policies, prefix: String) -> impl Iterator<Item = (&PolicyName, &Policy)> {
+    let later = policies.definitions.range::<str, _>((Included(prefix.as_str()), Unbounded));
+    later.take_while(move |(name, _)| name.as_str().starts_with(&prefix))
+}
+
+fn all_markers(policies: &Policies) -> impl Iterator<Item = (&PolicyName, &Policy)> {
+    markers(policies, GROUP_MARKER.to_owned())
+}
+
+/// Whether the store's format has queues, and so members.
+pub(super) fn are_stored(policies: &Policies) -> bool {
+    policies.levels.fields >= FORMAT_6_LEVEL
+}
+
+/// Whether a release may open the store that knows a group only by its offset rows.
+pub(super) fn needs_rows(policies: &Policies) -> bool {
+    policies.levels.fields < FORMAT_7_LEVEL
+}
+
+/// Whether a commit makes its group a member of the topic.
+pub(super) fn follow_commits(policies: &Policies, topic: &Topic) -> bool {
+    policies.is_queue(topic) || (exist(policies) && Roster::of(policies, topic) != Roster::Absent)
+}
+
+/// Whether any topic has members or a roster.
+pub(super) fn exist(policies: &Policies) -> bool {
+    all_markers(policies).next().is_some()
+}
+
+pub(super) fn get(policies: &Policies, topic: &Topic, group: &str) -> Option<Member> {
+    let marker = policies.definitions.get(&member_name(topic, group))?;
+    let starts = serde_json::from_str(&text(marker, "starts")).ok();
+    Some(Member { is_declared: marker.host.contains_key("declared"), starts })
+}
+
+pub(super) fn contains(policies: &Policies, topic: &Topic, group: &str) -> bool {
+    policies.definitions.contains_key(&member_name(topic, group))
+}
+
+/// The names of a topic's members.
+pub(super) fn of(policies: &Policies, topic: &Topic) -> impl Iterator<Item = String> {
+    markers(policies, roster_name(topic) + ":").map(|(_, marker)| text(marker, "group"))
+}
+
+/// The names of a topic's declared members.
+pub(super) fn declared(policies: &Policies, topic: &Topic) -> impl Iterator<Item = String> {
+    let all = markers(policies, roster_name(topic) + ":");
+    all.filter(|(_, marker)| marker.host.contains_key("declared")).map(|(_, marker)| text(marker, "group"))
+}
+
+/// The topic that a marker is about.
+pub(super) fn topic_of(marker: &Policy) -> Option<Topic> {
+    topic_text::read(&text(marker, "topic")).ok()
+}
+
+/// The topics that a group is a member of.
+pub(super) fn topics_of(policies: &Policies, group: &str) -> impl Iterator<Item = Topic> {
+    let suffix = format!(":{}", hash(group.as_bytes()));
+    let own = all_markers(policies).filter(move |(name, _)| name.as_str().ends_with(&suffix) && !is_roster(name));
+    own.filter_map(|(_, marker)| topic_of(marker))
+}
+
+/// All members, each with its topic.
+pub(super) fn all(policies: &Policies) -> impl Iterator<Item = (String, Topic)> {
+    let members = all_markers(policies).filter(|(name, _)| !is_roster(name));
+    members.filter_map(|(_, marker)| Some((text(marker, "group"), topic_of(marker)?)))
+}
+
+/// The topic of each marker, with repetitions.
+pub(super) fn topics(policies: &Policies) -> impl Iterator<Item = Topic> {
+    all_markers(policies).filter_map(|(_, marker)| topic_of(marker))
+}
+
+/// The edit that removes a member, if it is one.
+pub(super) fn removal(policies: &Policies, topic: &Topic, group: &str) -> Option<PolicyEdit> {
+    contains(policies, topic, group).then(|| PolicyEdit::Deleted { name: member_name(topic, group) })
+}
+
+/// The edits that remove a topic's roster, and then its members.
+pub(super) fn removal_of_all(policies: &Policies, topic: &Topic) -> Vec<PolicyEdit> {
+    markers(policies, roster_name(topic)).map(|(name, _)| PolicyEdit::Deleted { name: name.clone() }).collect()
+}
+
+/// The edits that give another store a topic's members.
+pub(super) fn copy(policies: &Policies, topic: &Topic) -> Vec<PolicyEdit> {
+    let own = markers(policies, roster_name(topic));
+    own.map(|(name, marker)| PolicyEdit::Defined { name: name.clone(), policy: marker.clone() }).collect()
+}
+
+/// The edits that give a new topic just these members. Deleting its predecessor without the node leaves others.
+pub(super) fn for_new_topic(policies: &Policies, topic: &Topic, groups: &[String]) -> Vec<PolicyEdit> {
+    let mut edits = removal_of_all(policies, topic);
+    for group in groups {
+        edits.push(Member::joining([], true).define(topic, group));
+    }
+    if !groups.is_empty() {
+        edits.push(Roster::after_adopting_all(policies).define(topic));
+    }
+    edits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_names_and_starts_fit_a_stored_policy() {
+        let longest = (1..1024).map_while(|length| Topic::new(vec![0xff; length]).ok()).last().expect("a name");
+        for (topic, group) in [(longest, "\u{1f30a}".repeat(256)), (Topic::new("a").expect("a name"), String::new())] {
+            for (partitions, fits) in [(0, true), (55, true), (60, false)] {
+                let member =
+                    Member { is_declared: fits, starts: Some((0..partitions).map(|at| (at, u64::MAX)).collect()) };
+                let edit = PolicyEdit::from_text(&member.define(&topic, &group).into_text());
+                let Some(PolicyEdit::Defined { name, policy }) = edit else { panic!("it cannot be stored") };
+                let policies = Policies { definitions: [(name, policy)].into(), ..Policies::default() };
+                let expected = Member { starts: member.starts.clone().filter(|_| fits), ..member };
+                assert_eq!(get(&policies, &topic, &group), Some(expected));
+                assert_eq!(Vec::from_iter(all(&policies)), [(group.clone(), topic.clone())]);
+                assert_eq!(Vec::from_iter(topics_of(&policies, &group)), std::slice::from_ref(&topic));
+                assert_eq!(Roster::of(&policies, &topic), Roster::Absent);
+            }
+        }
+    }
+}
