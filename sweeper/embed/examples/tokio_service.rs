@@ -34,14 +34,13 @@ async fn run(directory: &Path) -> Result<()> {
     let address = listener.local_addr()?;
     let exporter = tokio::spawn(export(store.clone(), listener));
 
-    let mut consumers: JoinSet<_> = orders.iter().map(|log| consume(store.clone(), log.clone())).collect();
+    let mut consumers: JoinSet<_> = orders.iter().map(|log| consume(log.clone())).collect();
     // Concurrent appends share their disk writes.
     let producers: JoinSet<_> =
         (0..CUSTOMERS).map(|customer| produce(orders[(customer % PARTITIONS) as usize].clone(), customer)).collect();
     producers.join_all().await.into_iter().collect::<Result<()>>()?;
 
-    let policy = store.policy_async("orders").await?.with_max_age(7 * DAY).with_max_bytes(1 << 30);
-    store.set_policy_async("orders", &policy).await?;
+    store.update_policy_async("orders", |policy| policy.with_max_age(7 * DAY).with_max_bytes(1 << 30)).await?;
 
     while store.consumer_lag()?.iter().filter(|partition| partition.lag == 0).count() < orders.len() {
         if let Some(ended) = consumers.try_join_next() {
@@ -55,7 +54,7 @@ async fn run(directory: &Path) -> Result<()> {
     println!("{}", response.lines().find(|line| line.starts_with("strandline_logs ")).ok_or("a metric is missing")?);
 
     exporter.abort();
-    store.close_async().await?; // Ends the consumers' streams.
+    store.close_async().await?; // Ends the consumers.
     let consumed: u32 = consumers.join_all().await.into_iter().sum::<Result<_>>()?;
     println!("consumed {consumed} records");
     assert_eq!(consumed, 2 * CUSTOMERS);
@@ -74,30 +73,21 @@ async fn produce(log: Log, customer: u32) -> Result<()> {
     Ok(())
 }
 
-/// Tails a partition until the store closes, and returns how many records it has processed.
-async fn consume(store: Strandline, log: Log) -> Result<u32> {
-    let mut records = log.follow(store.committed(GROUP, &log)?.unwrap_or(0));
+/// Consumes a partition until the store closes, and returns how many records it has processed.
+async fn consume(log: Log) -> Result<u32> {
+    let mut consumer = log.consumer_async(GROUP).await?;
     let mut processed = 0;
-    while let Some(record) = records.next().await {
-        let next = match record {
-            Ok(record) => {
-                processed += 1;
-                record.offset() + 1
-            }
-            // Retention overtook this consumer.
-            Err(error) if error.is_out_of_range() => {
-                let start = log.offsets().start;
-                records = log.follow(start);
-                start
-            }
-            Err(error) => return Err(error.into()),
+    loop {
+        let step = async {
+            consumer.recv_async().await?;
+            processed += 1;
+            consumer.commit_async().await
         };
-        match store.commit_async(GROUP, &log, next).await {
-            Err(error) if error.is_closed() => break,
+        match step.await {
+            Err(error) if error.is_closed() => return Ok(processed),
             result => result?,
         }
     }
-    Ok(processed)
 }
 
 /// Responds to any request with the metrics. A real service would add a route to its HTTP server.

@@ -89,6 +89,22 @@ pub enum Error {
     /// and the call can be repeated.
     #[error("{0}")]
     TooFewCopies(String),
+    /// Retention or a trim has deleted records before a [`Consumer`](crate::Consumer)'s group read them. The consumer
+    /// continues after them.
+    #[error(
+        "offsets {offsets:?} of partition {partition} of topic {topic:?} were deleted before group {group:?} read them"
+    )]
+    #[non_exhaustive]
+    Expired {
+        /// The consumer group.
+        group: String,
+        /// The topic.
+        topic: String,
+        /// The partition.
+        partition: u32,
+        /// The offsets that the group has missed.
+        offsets: std::ops::Range<u64>,
+    },
 }
 
 impl From<AppendError> for Error {
@@ -191,6 +207,11 @@ impl Error {
     /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.
     #[must_use]
     pub fn is_out_of_range(&self) -> bool {
-        matches!(self, Error::Read(ReadError::OutOfRange { .. }) | Error::Operation(OperationError::OutOfRange { .. }))
+        matches!(
+            self,
+            Error::Read(ReadError::OutOfRange { .. })
+                | Error::Operation(OperationError::OutOfRange { .. })
+                | Error::Expired { .. }
+        )
     }
 }

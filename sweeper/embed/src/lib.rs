@@ -28,13 +28,14 @@
 //! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
 //! | read, seek and trim | [`Log::read`], [`records`](Log::records), [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
 //! | read many partitions from one task | [`Subscription`] |
-//! | store consumer offsets | [`Strandline::commit`], [`committed`](Strandline::committed) |
+//! | consume a topic or a partition for a group | [`Consumer`], [`Strandline::consumer`], [`Log::consumer`] |
+//! | store the offsets of your broker's clients | [`Strandline::commit`], [`committed`](Strandline::committed) |
 //! | keep a queue | [`Strandline::create_queue`], [`Policy::with_expires_consumed`], [`with_backlog_max_bytes`](Policy::with_backlog_max_bytes), [`Strandline::register_consumer_group`] |
 //! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
 //! | change several logs, rows and offsets atomically | [`AtomicWrite`], [`Strandline::write`] |
 //! | replicate partitions | [`Log::become_leader`], [`become_replica`](Log::become_replica), [`append_replicated`](Log::append_replicated), [`Strandline::fetch_request`] |
 //! | store the batches of Kafka clients | [`kafka`] |
-//! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
+//! | set retention and compaction | [`Policy`], [`Strandline::set_policy`], [`update_policy`](Strandline::update_policy) |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
 //! | see what a policy would delete, and why data is kept | [`Strandline::preview_policy`], [`explain`](Strandline::explain) |
 //! | take snapshots, rotate keys and scrub | [`Strandline::snapshot`], [`snapshots`](Strandline::snapshots), [`rotate_keys`](Strandline::rotate_keys), [`begin_scrub`](Strandline::begin_scrub) |
@@ -49,6 +50,7 @@ mod atomic;
 mod batch;
 mod builder;
 mod calls;
+mod consumer;
 mod consumers;
 mod cursors;
 mod drives;
@@ -75,6 +77,7 @@ mod topics;
 pub use atomic::AtomicWrite;
 pub use batch::Batch;
 pub use builder::Builder;
+pub use consumer::{Consumer, ConsumerRecord};
 pub use consumers::Lag;
 pub use entry::{Entries, Entry};
 pub use error::{Error, Result};

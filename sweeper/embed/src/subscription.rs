@@ -60,6 +60,11 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         self.followers.remove(key).map(|follower| follower.position().0)
     }
 
+    /// The next offset to read from a log.
+    pub(crate) fn position(&mut self, key: &K) -> Option<u64> {
+        self.followers.get_mut(key).map(|follower| follower.position().0)
+    }
+
     /// Waits for the keys of the logs that have records or an error to read, or until `timeout`. A key is returned until
     /// its log is read to the end, so after an error insert it at another offset or remove it. A log whose drive is
     /// offline is not ready.

@@ -1,0 +1,176 @@
+//! Commits a consumer's positions, alone or with the application's output.
+
+use super::resume::Patience;
+use super::{Consumer, Output};
+use crate::{AtomicWrite, Error, ErrorKind, Result};
+use std::ops::Range;
+use strandline::pending::block_on;
+use strandline::policy::FORMAT_5_LEVEL;
+
+impl Consumer {
+    /// Durably commits past the records that it has delivered. On a leader, this waits for the replicas.
+    ///
+    /// After an error or a cancellation, the consumer goes on where it was, and the next commit covers these records too.
+    /// They are delivered again only if the process ends or another node takes over first.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Strandline::commit`](crate::Strandline::commit), and [`Conflict`](ErrorKind::Conflict) if something
+    /// else has committed for the group. It is also a conflict directly after a failed [`Consumer::commit_with`], since
+    /// those records lack their output.
+    #[inline]
+    pub fn commit(&mut self) -> Result<()> {
+        block_on(self.commit_async())
+    }
+
+    /// The non-blocking form of [`Consumer::commit`].
+    pub async fn commit_async(&mut self) -> Result<()> {
+        if self.output.is_unwritten {
+            return Err(self.conflict("the write of their output has failed"));
+        }
+        self.settle().await?;
+        // A partition that cannot commit holds up no other.
+        let mut result = Ok(());
+        let mut partitions = Vec::new();
+        for partition in self.advanced.clone() {
+            let Err(error) = self.prepare(partition).await else {
+                partitions.push(partition);
+                continue;
+            };
+            if error.kind() == ErrorKind::NotLeader {
+                self.position(partition).rewind();
+            }
+            result = result.and(Err(error));
+        }
+        self.commit_partitions(partitions, None).await?;
+        self.output = Output::default();
+        result
+    }
+
+    /// Makes `write` and commits past the records that it has delivered, both or neither. So each record has its output
+    /// exactly once. Returns the offsets of the appends.
+    ///
+    /// After an error or a cancellation, just receive again: the consumer finds out whether the write took effect, and
+    /// otherwise delivers its records again. Repeating this call instead is safe too, since it is a conflict if the first
+    /// has taken effect.
+    ///
+    /// ```
+    /// # use strandline_embed::{AtomicWrite, Record, Strandline};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// store.log("orders", 0)?.append("order 7")?;
+    /// let invoices = store.log("invoices", 0)?;
+    /// let mut consumer = store.consumer("billing", "orders")?;
+    /// while let Some(order) = consumer.try_recv()? {
+    ///     let mut invoice = invoices.batch();
+    ///     invoice.push(&Record::new(order.value().unwrap_or_default()))?;
+    ///     let mut write = AtomicWrite::default();
+    ///     write.append(&invoices, invoice);
+    ///     consumer.commit_with(write)?;
+    /// }
+    /// assert_eq!(invoices.offsets(), 0..1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Strandline::write`](crate::Strandline::write), and [`Conflict`](ErrorKind::Conflict) if some of the
+    /// records were truncated or committed since they were delivered.
+    #[inline]
+    pub fn commit_with(&mut self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
+        block_on(self.commit_with_async(write))
+    }
+
+    /// The non-blocking form of [`Consumer::commit_with`].
+    pub fn commit_with_async(&mut self, write: AtomicWrite) -> impl Future<Output = Result<Vec<Range<u64>>>> + Send {
+        // Not in the future, which may be dropped with the output before it is polled.
+        self.output.is_unwritten = true;
+        async move {
+            self.settle().await?;
+            let partitions = Vec::from_iter(self.advanced.iter().copied());
+            for partition in &partitions {
+                self.prepare(*partition).await?;
+            }
+            if self.output.is_outdated {
+                return Err(self.conflict("some were truncated, committed or rewound since they were delivered"));
+            }
+            let offsets = self.commit_partitions(partitions, Some(write)).await?;
+            self.output = Output::default();
+            Ok(offsets)
+        }
+    }
+
+    fn conflict(&self, why: &str) -> Error {
+        let Consumer { group, topic, .. } = self;
+        Error::Conflict(format!(
+            "group {group:?} cannot commit its records of topic {topic:?}, since {why}: receive again"
+        ))
+    }
+
+    /// Brings a position up to date, if it has anything to commit.
+    async fn prepare(&mut self, partition: u32) -> Result<()> {
+        let position = self.position(partition);
+        if !position.has_uncommitted() {
+            return Ok(());
+        }
+        if !position.is_current() || !position.log.inner.is_available() {
+            self.pause(partition);
+        }
+        if self.paused.contains(&partition) {
+            self.resume(partition, Patience::Wait).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits positions that are up to date.
+    pub(super) async fn commit_partitions(
+        &mut self,
+        mut partitions: Vec<u32>,
+        output: Option<AtomicWrite>,
+    ) -> Result<Vec<Range<u64>>> {
+        partitions.retain(|partition| self.partitions[partition].has_uncommitted());
+        let is_alone = output.is_none();
+        if is_alone && partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        for partition in &partitions {
+            let position = self.position(*partition);
+            position.attempted = is_alone.then_some(position.next);
+        }
+        self.in_doubt = partitions;
+        let has_atomic_writes = self.store.node()?.stored_policies().levels.fields >= FORMAT_5_LEVEL;
+        let result = if is_alone && !has_atomic_writes {
+            self.write_one_by_one().await.map(|()| Vec::new())
+        } else {
+            self.write_together(output.unwrap_or_default()).await
+        };
+        match &result {
+            Ok(_) => {
+                for partition in std::mem::take(&mut self.in_doubt) {
+                    self.position(partition).note_committed();
+                    self.advanced.remove(&partition);
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::Unconfirmed => {}
+            Err(_) => self.pause_doubted(),
+        }
+        result
+    }
+
+    async fn write_together(&mut self, mut write: AtomicWrite) -> Result<Vec<Range<u64>>> {
+        for partition in &self.in_doubt {
+            let position = &self.partitions[partition];
+            write.expect_committed(&self.group, &position.log, position.committed);
+            write.commit(&self.group, &position.log, position.next);
+        }
+        self.store.write_async(write).await
+    }
+
+    async fn write_one_by_one(&mut self) -> Result<()> {
+        for partition in &self.in_doubt {
+            let position = &self.partitions[partition];
+            self.store.commit_async(&self.group, &position.log, position.next).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! Where a consumer is in one partition.
+
+use crate::{Log, Role};
+use std::sync::Arc;
+
+/// The state of a log for which a position holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Basis {
+    role: Option<Role>,
+    cuts: u64,
+}
+
+impl Basis {
+    pub fn of(log: &Log) -> Basis {
+        Basis { role: log.role(), cuts: log.inner.cuts() }
+    }
+}
+
+pub(super) struct Position {
+    pub log: Arc<Log>,
+    /// `None` until the group's commit was read.
+    basis: Option<Basis>,
+    /// The group's commit when it was last read or made.
+    pub committed: Option<u64>,
+    /// Where the group continues after a restart.
+    start: u64,
+    /// Whether the log's start was known when the consumer opened.
+    has_start: bool,
+    /// The offset after the last record that was delivered.
+    pub next: u64,
+    /// The offset of a commit without output whose outcome is unknown.
+    pub attempted: Option<u64>,
+}
+
+impl Position {
+    pub fn new(log: Log) -> Position {
+        let start = log.offsets().start;
+        let has_start = log.inner.is_available();
+        Position { log: Arc::new(log), basis: None, committed: None, start, has_start, next: start, attempted: None }
+    }
+
+    /// Whether the log has kept its role and its records since the position was last checked.
+    pub fn is_current(&self) -> bool {
+        self.basis == Some(Basis::of(&self.log))
+    }
+
+    pub fn has_uncommitted(&self) -> bool {
+        self.next != self.start
+    }
+
+    pub fn rewind(&mut self) {
+        self.next = self.start;
+    }
+
+    pub fn note_committed(&mut self) {
+        self.committed = Some(self.next);
+        self.start = self.next;
+        self.attempted = None;
+    }
+
+    /// Adjusts to the group's commit, which was read after `basis`, and to the truncations. A group without a commit has
+    /// to read from `first_unread`, if that is known. Returns whether this voids records that were delivered.
+    pub fn resume(&mut self, basis: Basis, committed: Option<u64>, first_unread: Option<u64>) -> bool {
+        let log = &self.log.inner;
+        let had_uncommitted = self.has_uncommitted();
+        let attempted = self.attempted.take();
+        let is_unchanged =
+            self.basis.is_some() && (committed == self.committed || (attempted.is_some() && committed == attempted));
+        let cut = self.basis.and_then(|old| log.lowest_cut_since(old.cuts)).map_or(u64::MAX, |cut| cut.0);
+        self.start = match committed.or(first_unread) {
+            Some(offset) => offset,
+            None if self.committed.is_some() || !self.has_start => log.earliest().0,
+            None => self.start.min(cut),
+        };
+        let next = if is_unchanged { self.next.min(cut).max(self.start) } else { self.start };
+        let has_moved = !is_unchanged || next != self.next;
+        self.has_start = true;
+        self.next = next;
+        self.committed = committed;
+        self.basis = Some(basis);
+        had_uncommitted && has_moved
+    }
+}

@@ -1,0 +1,156 @@
+//! Pauses the partitions whose positions may be outdated, and resumes them.
+
+use super::Consumer;
+use super::position::{Basis, Position};
+use crate::roles::not_readable;
+use crate::{AtomicWrite, Error, ErrorKind, Log, Result};
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline::ReadError;
+
+/// How often a paused partition is tried again, and a topic is checked for new partitions.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether to wait for a leader's replicas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    Wait,
+    Skip,
+}
+
+pub(super) fn check_undeleted(log: &Log) -> Result<()> {
+    if log.inner.is_deleted() { Err(ReadError::Deleted { log: log.inner.id().clone() }.into()) } else { Ok(()) }
+}
+
+/// Whether the error may end without any action of the consumer's caller.
+pub(super) fn is_temporary(error: &Error) -> bool {
+    error.is_retryable() || error.kind() == ErrorKind::NotLeader
+}
+
+impl Consumer {
+    /// Also replaces the handles that stood in for partitions which their drive had yet to create or find.
+    pub(super) fn add_partitions(&mut self, logs: &[strandline::Log]) {
+        for log in logs {
+            let partition = log.id().range.get();
+            let known = self.partitions.get(&partition);
+            if self.only.is_some_and(|only| only != partition)
+                || known.is_some_and(|known| known.log.inner.is_same(log))
+            {
+                continue;
+            }
+            self.output.is_outdated |= known.is_some_and(Position::has_uncommitted);
+            self.partitions.insert(partition, Position::new(self.store.wrap(log.clone())));
+            self.pause(partition);
+        }
+    }
+
+    pub(super) fn pause(&mut self, partition: u32) {
+        self.reader.remove(&partition);
+        self.buffer.take_if(|buffer| buffer.partition == partition);
+        self.paused.insert(partition);
+        self.check_at = Instant::now();
+    }
+
+    /// Waits until the last commit can no longer take effect unseen.
+    pub(super) async fn settle(&mut self) -> Result<()> {
+        if !self.in_doubt.is_empty() {
+            self.store.write_async(AtomicWrite::default()).await?;
+            self.pause_doubted();
+        }
+        Ok(())
+    }
+
+    pub(super) fn pause_doubted(&mut self) {
+        for partition in std::mem::take(&mut self.in_doubt) {
+            self.pause(partition);
+        }
+    }
+
+    async fn list_partitions(&mut self) -> Result<()> {
+        let version = self.store.node()?.version();
+        if version == self.version || (self.only.is_some() && self.paused.is_empty()) {
+            return Ok(());
+        }
+        let listed = self.store.partitions_of(&self.topic).await;
+        // The listing may be that of a new topic with this name.
+        for position in self.partitions.values() {
+            check_undeleted(&position.log)?;
+        }
+        self.add_partitions(&listed?);
+        self.version = version;
+        Ok(())
+    }
+
+    /// Resumes the paused partitions that need no waiting. Fails if one has a lasting error.
+    pub(super) async fn resume_all(&mut self) -> Result<()> {
+        let mut errors = Vec::from_iter(self.list_partitions().await.err());
+        for partition in self.paused.clone() {
+            errors.extend(self.resume(partition, Patience::Skip).await.err());
+        }
+        self.check_at = Instant::now() + CHECK_INTERVAL;
+        errors.into_iter().find(|error| !is_temporary(error)).map_or(Ok(()), Err)
+    }
+
+    /// Resumes one partition that may have records. Returns false if none that this node leads is paused.
+    pub(super) async fn resume_any(&mut self) -> Result<bool> {
+        self.list_partitions().await?;
+        let mut outdated = Vec::new();
+        for (partition, position) in &self.partitions {
+            if !position.is_current() || !position.log.inner.is_available() {
+                outdated.push(*partition);
+            }
+        }
+        for partition in outdated {
+            self.pause(partition);
+        }
+        let leads_none = self.paused.len() == self.partitions.len();
+        let mut result = Ok(false);
+        for partition in self.paused.clone() {
+            match self.resume(partition, Patience::Wait).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.kind() != ErrorKind::NotLeader || (leads_none && result.is_ok()) => {
+                    result = Err(error)
+                }
+                Err(_) => {}
+            }
+        }
+        result
+    }
+
+    /// Brings a paused partition's position up to date, and reads on from there.
+    pub(super) async fn resume(&mut self, partition: u32, patience: Patience) -> Result<()> {
+        let log = self.position(partition).log.clone();
+        check_undeleted(&log)?;
+        let basis = Basis::of(&log);
+        if !log.inner.is_available() {
+            self.store.node()?;
+            return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
+        }
+        log.inner.check_leader()?;
+        self.store.load_offsets_async(&log).await?;
+        let undecided = || Error::NotReadable(not_readable(&log.inner));
+        let lookup = async {
+            if let Some(readable) = self.store.until_readable(&log.inner)? {
+                readable.wait().await.map_err(|_| undecided())?;
+            }
+            self.store.decided_offset(&self.group, &log).await
+        };
+        let committed = match patience {
+            Patience::Wait => lookup.await?,
+            Patience::Skip => lookup.now_or_never().ok_or_else(undecided)??,
+        };
+        let first_unread = self.store.node()?.first_unread(&self.group, &log.inner);
+
+        // A new handle forgets the reads through the old one, which would move commits back to a truncation.
+        let log = Arc::new(self.store.wrap(log.inner.clone()));
+        let position = self.position(partition);
+        position.log = log.clone();
+        let is_outdated = position.resume(basis, committed, first_unread);
+        let next = position.next;
+        self.output.is_outdated |= is_outdated;
+        self.reader.insert(partition, &log, next);
+        self.paused.remove(&partition);
+        Ok(())
+    }
+}
