@@ -1,8 +1,9 @@
 //! The program that embeds a node. It opens the store, and follows the metadata as the replication guide describes.
 
 use super::cluster::{Cluster, Machine};
+use super::consumers::Reader;
 use super::metadata::{Assignment, Metadata};
-use super::oracle::{Partition, Rule, Topic};
+use super::oracle::{PROCESSOR, Partition, Rule, Topic};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
@@ -61,6 +62,7 @@ pub struct Application {
     pub error: RefCell<String>,
     /// The groups that are reading a partition.
     pub consumers: RefCell<BTreeSet<(String, Partition)>>,
+    pub readers: RefCell<BTreeMap<(String, Partition), Reader>>,
     pub is_closed: Cell<bool>,
 }
 
@@ -92,6 +94,7 @@ impl Application {
             version: Cell::default(),
             error: RefCell::default(),
             consumers: RefCell::default(),
+            readers: RefCell::default(),
             is_closed: Cell::default(),
         }));
         trace!("node {node} starts as {:?}", application.process);
@@ -231,6 +234,8 @@ impl Application {
             self.roles.borrow_mut().retain(|partition, _| partition.topic != topic);
             self.policies.borrow_mut().remove(&topic);
             let _logs = Vec::from_iter(self.logs.borrow_mut().extract_if(.., |partition, _| partition.topic == topic));
+            let _readers =
+                Vec::from_iter(self.readers.borrow_mut().extract_if(.., |(_, partition), _| partition.topic == topic));
             let _table = self.table.borrow_mut().take_if(|_| topic == Topic::State);
             self.report(format_args!("delete_topic({name:?})"), store.delete_topic(name))?;
             generations.borrow_mut().remove(&topic);
@@ -246,9 +251,13 @@ impl Application {
         }
         if !self.logs.borrow().contains_key(&partitions[0]) {
             let count = partitions.len() as u32;
-            let created = store
-                .create_topic(name, count, &policy)
-                .map(|logs| self.logs.borrow_mut().extend(partitions.into_iter().zip(logs)));
+            // Its processor holds a queue from the start, on every node and before any role.
+            let created = if topic == Topic::Jobs {
+                store.create_queue(name, count, &policy, &[PROCESSOR])
+            } else {
+                store.create_topic(name, count, &policy)
+            };
+            let created = created.map(|logs| self.logs.borrow_mut().extend(partitions.into_iter().zip(logs)));
             self.report(format_args!("create_topic({name:?}, {count})"), created)?;
         }
         match topic {

@@ -20,7 +20,7 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
     (Defect::IgnoreConflicts, &[Rule::LostRecord, Rule::ShortScan]),
     (Defect::IgnoreTombstones, &[Rule::WrongRow, Rule::UnequalCopies]),
     (Defect::ExpireIdleGroups, &[Rule::EarlyDeletion]),
-    (Defect::IgnoreLostOffsets, &[Rule::EarlyDeletion]),
+    (Defect::IgnoreMembers, &[Rule::EarlyDeletion]),
     (Defect::ExpireWithoutLeading, &[Rule::EarlyDeletion]),
 ];
 /// From this many histories on, every feature must have met every fault.
@@ -168,8 +168,8 @@ pub fn run(seeds: Range<u64>, keep_going: bool) -> io::Result<bool> {
 /// Whether a seed draws the smallest cluster that has the defect's code. Its steps do not matter.
 fn is_cheap_for(defect: Defect, seed: u64) -> bool {
     let (configuration, _) = plan::draw(seed);
-    let nodes = if matches!(defect, Defect::ExpireIdleGroups | Defect::IgnoreLostOffsets) { 1 } else { 3 };
-    (configuration.nodes, configuration.drives, configuration.format) == (nodes, 1, 6)
+    let nodes = if matches!(defect, Defect::ExpireIdleGroups | Defect::IgnoreMembers) { 1 } else { 3 };
+    (configuration.nodes, configuration.drives, configuration.format) == (nodes, 1, 7)
 }
 
 /// Returns whether every defect was found.

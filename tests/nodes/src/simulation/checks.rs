@@ -3,8 +3,7 @@
 use super::application::{Application, HOUR, SEGMENT_BYTES};
 use super::cluster::{Cluster, eventually};
 use super::faults::pass_time;
-use super::metadata::PROCESSOR;
-use super::oracle::{Partition, Records, Rule, Topic};
+use super::oracle::{PROCESSOR, Partition, Records, Rule, Topic};
 use std::collections::BTreeMap;
 use strandline_embed::{DriveStatus, ErrorKind};
 use strandline_kernel::now;
@@ -180,8 +179,8 @@ impl Cluster {
         }
         let mut processed = BTreeMap::new();
         for partition in self.snapshot().partitions.into_keys() {
-            let contents = eventually(Rule::UnequalCopies, || self.compare_copies(partition));
-            self.oracle().check_commits(partition, &contents.commits);
+            let (contents, start) = eventually(Rule::UnequalCopies, || self.compare_copies(partition));
+            self.oracle().check_commits(partition, &contents.commits, start);
             processed.extend(contents.commits.get(PROCESSOR).map(|offset| (partition, offset.unwrap_or(0))));
         }
         let first = self.settled_id.replace(self.last_id.get());
@@ -195,12 +194,14 @@ impl Cluster {
         eventually(Rule::NoProgress, || self.run(node, move |own| own.contents(partition)))
     }
 
-    /// Their starts may differ, since an earlier leader may have deleted more.
-    fn compare_copies(&self, partition: Partition) -> Result<Contents, String> {
+    /// Their starts may differ, since an earlier leader may have deleted more. Returns the leader's, and the highest start.
+    fn compare_copies(&self, partition: Partition) -> Result<(Contents, u64), String> {
         let leader = self.leader_of(partition);
         let (original, start) = self.contents(leader, partition);
+        let mut highest_start = start;
         for node in self.nodes().filter(|node| *node != leader) {
             let (mut copy, own_start) = self.contents(node, partition);
+            highest_start = highest_start.max(own_start);
             copy.records = copy.records.split_off(&start.max(own_start));
             let expected = Contents {
                 records: original.records.clone().split_off(&start.max(own_start)),
@@ -211,8 +212,7 @@ impl Cluster {
                 return Err(format!("node {node} has {copy:?} of {partition:?}, and its leader {expected:?}"));
             }
         }
-
-        Ok(original)
+        Ok((original, highest_start))
     }
 
     pub fn register_groups(&self) {

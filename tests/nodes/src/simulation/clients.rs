@@ -1,9 +1,9 @@
 //! The calls of producers and consumers. Each tells the oracle what it attempts, and what it has seen.
 
 use super::application::{Application, REPLICA_TIMEOUT};
-use super::metadata::PROCESSOR;
-use super::oracle::{Id, Partition, RESULTS, Records, RowWrite, Rule, STATE, Topic};
+use super::oracle::{Id, PROCESSOR, Partition, RESULTS, Records, RowWrite, Rule, STATE, Topic};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Record, Role, Table};
@@ -17,7 +17,7 @@ fn value_of(id: Id, bytes: usize) -> Vec<u8> {
     (id << 32 | bytes as u64).to_le_bytes().repeat(bytes / 8)
 }
 
-fn id_of(value: &[u8]) -> Id {
+pub fn id_of(value: &[u8]) -> Id {
     let id = value.first_chunk().map_or(0, |word| u64::from_le_bytes(*word) >> 32);
     if value != value_of(id, value.len()) {
         Rule::ForeignRecord.fail(format!("a value of {} bytes was never written", value.len()));
@@ -26,7 +26,7 @@ fn id_of(value: &[u8]) -> Id {
 }
 
 /// Sometimes drops the future before it is complete.
-fn impatiently<T>(random: &mut Random, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub fn impatiently<T>(random: &mut Random, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let deadline = random.one_in(12).then(|| Instant::now() + Duration::from_micros(random.below_u64(3_000)));
     block_until(call, deadline).unwrap_or_else(|| Err(Error::Unconfirmed("it was cancelled".to_owned())))
 }
@@ -41,7 +41,7 @@ impl Application {
         }
     }
 
-    fn is_current(&self, partition: Partition, epoch: Option<u64>) -> bool {
+    pub fn is_current(&self, partition: Partition, epoch: Option<u64>) -> bool {
         self.cluster.metadata.borrow().partitions.get(&partition).is_some_and(|own| Some(own.epoch) == epoch)
     }
 
@@ -77,9 +77,14 @@ impl Application {
         Ok(())
     }
 
-    /// Completes a write with both results, and sometimes with a row.
-    pub fn write(&self, id: Id, mut write: AtomicWrite, what: &str, random: &mut Random) -> Result<(), String> {
+    pub fn write(&self, id: Id, write: AtomicWrite, what: &str, random: &mut Random) -> Result<(), String> {
         let store = self.store()?;
+        let write = self.output(id, write, random)?;
+        self.note_write(id, what, impatiently(random, store.write_async(write)))
+    }
+
+    /// Completes a write with both results, and sometimes with a row.
+    pub fn output(&self, id: Id, mut write: AtomicWrite, random: &mut Random) -> Result<AtomicWrite, String> {
         for partition in RESULTS {
             let log = self.log(partition)?;
             write.append(&log, self.batch(partition, &log, &[id], random.pick(&[16, 16, 3_000])));
@@ -91,17 +96,20 @@ impl Application {
             let key = random.below(KEYS.into()) as u8;
             self.cluster.oracle().rows.insert(id, RowWrite { key, value: Some(id), during: now()..Duration::MAX });
             write.put(&table, [key], value_of(id, 16));
-            row = format!(", put({key})");
+            row = format!(", with put({key})");
         }
-        trace!("  node {}: write {id} begins", self.node);
-        let result = impatiently(random, store.write_async(write));
+        trace!("  node {}: write {id} begins{row}", self.node);
+        Ok(write)
+    }
+
+    pub fn note_write(&self, id: Id, what: &str, result: Result<Vec<Range<u64>>, Error>) -> Result<(), String> {
         if result.as_ref().is_err_and(|error| !matches!(error.kind(), ErrorKind::Unconfirmed | ErrorKind::Closed)) {
             for partition in RESULTS {
                 self.cluster.oracle().note_refused(partition, id);
             }
         }
         self.note_row(id, &result);
-        let offsets = self.report(format_args!("write(append({id}){what}{row})"), result)?;
+        let offsets = self.report(format_args!("write(append({id}), {what})"), result)?;
         for (partition, offsets) in RESULTS.into_iter().zip(offsets) {
             self.cluster.oracle().note_record(partition, offsets.start, id);
         }
@@ -201,11 +209,19 @@ impl Application {
         random: &mut Random,
     ) -> Result<bool, String> {
         let consumer = (group.to_owned(), partition);
-        // The conditions of atomic writes order the members of their group.
-        if group != PROCESSOR && !self.consumers.borrow_mut().insert(consumer.clone()) {
+        if !self.consumers.borrow_mut().insert(consumer.clone()) {
+            // The conditions of atomic writes order the members of their group.
+            if group == PROCESSOR {
+                return self.read_and_commit(group, partition, count, random);
+            }
             return Err(format!("{group} is reading already"));
         }
-        let result = self.read_and_commit(group, partition, count, random);
+        // Half of the other groups keep their own positions, as the clients of a broker do.
+        let result = if group == PROCESSOR || group.ends_with(['0', '2', '4', '6', '8']) {
+            self.run_consumer(group, partition, count, random)
+        } else {
+            self.read_and_commit(group, partition, count, random)
+        };
         self.consumers.borrow_mut().remove(&consumer);
         result
     }
@@ -238,7 +254,7 @@ impl Application {
             self.cluster.oracle().note_input(id, partition, position, first..end);
             let mut write = AtomicWrite::default();
             write.expect_committed(group, &log, committed).commit(group, &log, end);
-            self.write(id, write, &format!(", {call}"), random)?;
+            self.write(id, write, &call, random)?;
         } else {
             self.report(call, impatiently(random, store.commit_async(group, &log, end)))?;
         }
@@ -249,7 +265,7 @@ impl Application {
     pub fn register(&self, group: &str) -> Result<(), String> {
         let partitions = self.cluster.metadata.borrow().of(Topic::Jobs);
         let epochs = Vec::from_iter(partitions.iter().map(|partition| self.led_epoch(*partition)));
-        // Without a role, a partition would take the registration as its own.
+        // The queue may be an earlier one of this name.
         self.log(*partitions.last().ok_or("there is no queue")?)?;
         self.report(
             format_args!("register_consumer_group({group:?}, \"jobs\")"),

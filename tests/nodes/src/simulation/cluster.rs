@@ -142,7 +142,7 @@ impl Cluster {
         let in_use = [
             self.configuration.drives == 1,
             self.configuration.drives == 3,
-            self.metadata.borrow().format < 6,
+            self.metadata.borrow().format < 7,
             self.configuration.is_tiered,
             self.configuration.is_encrypted,
             !oracle.rows.is_empty(),

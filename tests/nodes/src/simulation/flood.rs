@@ -1,8 +1,7 @@
 //! Producers fill a node's drives, and consumers have to empty them while no one else frees space.
 
 use super::cluster::{Cluster, eventually};
-use super::metadata::PROCESSOR;
-use super::oracle::{Partition, Rule, Topic};
+use super::oracle::{PROCESSOR, Partition, Rule, Topic};
 use std::time::Duration;
 use strandline_embed::AtomicWrite;
 use strandline_kernel::sleep;
@@ -88,6 +87,7 @@ impl super::application::Application {
     fn skip(&self, group: &str, partition: Partition, end: u64, random: &mut Random) -> Result<(), String> {
         let store = self.store()?;
         let log = self.log(partition)?;
+        let _overtaken = self.readers.borrow_mut().remove(&(group.to_owned(), partition));
         let committed =
             self.report(format_args!("committed({group:?}, {partition:?})"), store.committed(group, &log))?;
         let position = committed.unwrap_or(0);

@@ -4,8 +4,7 @@ use super::Case;
 use super::application::{ENGINE_DEFECT, HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS, SETTINGS_FILE};
 use super::cluster::{Cluster, eventually};
 use super::faults::pass_time;
-use super::metadata::PROCESSOR;
-use super::oracle::{Limits, Partition, Rule, Topic};
+use super::oracle::{Limits, PROCESSOR, Partition, Rule, Topic};
 use super::plan::{self, Action};
 use super::trace;
 use std::io;
@@ -128,7 +127,7 @@ impl Cluster {
                     self.may_tear.set(true);
                 }
             }
-            Action::Finalize if self.snapshot().format < 6 => self.finalize(),
+            Action::Finalize if self.snapshot().format < 7 => self.finalize(),
             Action::BackUp => self.back_up(random.below(self.configuration.nodes)),
             Action::Evict => self.evict(self.troubled_node(&mut random)),
             Action::Readmit => _ = self.readmit(),
@@ -161,7 +160,7 @@ impl Cluster {
             let random = &mut random;
             match action {
                 Action::Append => own.append(partition, random.pick(&[16, 400, 4_000, 10_000]), random),
-                Action::AppendAtomically => own.write(own.cluster.next_id(), AtomicWrite::default(), "", random),
+                Action::AppendAtomically => own.write(own.cluster.next_id(), AtomicWrite::default(), "alone", random),
                 Action::Process | Action::Consume => {
                     let group = groups.get(random.below(groups.len().max(1))).ok_or("there is no group")?;
                     own.consume(group, partition, random.pick(&[1, 2, 8]), random).map(drop)
@@ -189,7 +188,9 @@ impl Cluster {
                 })
             });
         }
-        self.change().format = 6;
-        self.add_queue();
+        let old_format = std::mem::replace(&mut self.change().format, 7);
+        if old_format < 6 {
+            self.add_queue();
+        }
     }
 }

@@ -1,10 +1,7 @@
 //! What an application keeps in its consensus service: topics, policies, groups and leaders.
 
-use super::oracle::{Limits, Partition, Topic};
+use super::oracle::{Limits, PROCESSOR, Partition, Topic};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The group that turns jobs into results with atomic writes.
-pub const PROCESSOR: &str = "processor";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {

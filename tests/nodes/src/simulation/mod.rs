@@ -11,6 +11,7 @@ mod campaign;
 mod checks;
 mod clients;
 mod cluster;
+mod consumers;
 mod disasters;
 mod faults;
 mod flood;

@@ -5,6 +5,9 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+/// The group that turns jobs into results with atomic writes.
+pub const PROCESSOR: &str = "processor";
+
 /// An upper bound of the headers and padding of one record.
 const OVERHEAD_BYTES: u64 = 8 << 10;
 
@@ -25,6 +28,8 @@ pub enum Rule {
     LostCommit,
     /// No offset passes a record that its group has not processed.
     SkippedInput,
+    /// A consumer delivers a record again only after a failed write, a failover or a loss of commits.
+    RepeatedInput,
     TornWrite,
     WrongRow,
     UnequalCopies,
@@ -106,6 +111,8 @@ pub struct Group {
     pub is_removed: bool,
     attempted: u64,
     acknowledged: u64,
+    /// The highest offset that a `Consumer` has committed.
+    pub consumed: u64,
 }
 
 impl Group {
@@ -152,7 +159,19 @@ impl History {
         self.released = self.released.max(before);
     }
 
+    /// Checks that a consumer may pass these offsets without a word, when the log starts at `start`.
+    pub fn check_unskipped(&mut self, name: &str, offsets: Range<u64>, start: u64) {
+        let Group { attempted, acknowledged, is_removed, .. } = *self.group(name);
+        // A group without a commit begins at the log's start.
+        let begins_at = if acknowledged == 0 || is_removed { start } else { 0 };
+        let from = offsets.start.max(attempted).max(begins_at).min(offsets.end);
+        if let Some((offset, _)) = self.known.range(from..offsets.end).next() {
+            Rule::SkippedInput.fail(format!("the consumer of {name} passes {offset} on its way to {}", offsets.end));
+        }
+    }
+
     fn release_consumed(&mut self) {
+        self.group(PROCESSOR).holds = true;
         let holding = self.groups.values().filter(|group| group.holds && !group.is_removed);
         let furthest = self.groups.values().map(|group| group.attempted).max();
         self.release(holding.map(|group| group.attempted).min().or(furthest).unwrap_or(0));
@@ -190,6 +209,7 @@ pub struct Oracle {
     pub may_tear: BTreeSet<Id>,
     pub was_full: bool,
     pub was_damaged: bool,
+    pub commit_losses: u64,
 }
 
 impl Oracle {
@@ -215,7 +235,9 @@ impl Oracle {
         self.may_tear.extend(self.inputs.keys());
         for group in self.partitions.values_mut().flat_map(|history| history.groups.values_mut()) {
             group.acknowledged = 0;
+            group.consumed = 0;
         }
+        self.commit_losses += 1;
     }
 
     pub fn note_sent(&mut self, partition: Partition, id: Id, bytes: u64, at: Duration) {
@@ -279,14 +301,16 @@ impl Oracle {
         }
     }
 
-    /// Checks the offsets, once nothing is in flight.
-    pub fn check_commits(&mut self, partition: Partition, commits: &BTreeMap<String, Option<u64>>) {
+    /// Checks the offsets, once nothing is in flight. A consumer commits past deleted records by itself.
+    pub fn check_commits(&mut self, partition: Partition, commits: &BTreeMap<String, Option<u64>>, start: u64) {
         for (name, offset) in commits {
             let Group { attempted, acknowledged, .. } = *self.of(partition).group(name);
             if offset.unwrap_or(0) < acknowledged {
                 Rule::LostCommit.fail(format!("{name} has {offset:?} in {partition:?}, after {acknowledged}"));
             }
-            if offset.unwrap_or(0) > attempted {
+            let passed = attempted.max(start)..offset.unwrap_or(0);
+            // A consumer also passes the records that a repair has dropped.
+            if !passed.is_empty() && (!self.was_damaged || self.of(partition).known.range(passed).next().is_some()) {
                 Rule::SkippedInput.fail(format!("{name} has {offset:?} in {partition:?}, and has read to {attempted}"));
             }
         }

@@ -109,7 +109,7 @@ pub fn draw(seed: u64) -> (Configuration, Vec<Step>) {
         nodes,
         drives,
         shards: random.pick(&[1, 1, 1, 2]),
-        format: if random.one_in(4) { oldest_format + random.below(6 - oldest_format as usize) as u32 } else { 6 },
+        format: if random.one_in(4) { oldest_format + random.below(7 - oldest_format as usize) as u32 } else { 7 },
         is_tiered: random.one_in(3),
         is_encrypted: random.one_in(3),
         has_table: !random.one_in(4),
@@ -162,6 +162,6 @@ fn weighted_actions(random: &mut Random, configuration: &Configuration) -> Vec<A
     }
     weights.push((RecreateTopic, random.pick(&[0, 0, 2])));
     weights.extend([(Append, 40), (Read, 20), (Wait, 3), (Heal, 10), (Settle, 2), (Readmit, 5 * replicated)]);
-    weights.push((Finalize, 2 * usize::from(configuration.format < 6)));
+    weights.push((Finalize, 2 * usize::from(configuration.format < 7)));
     weights.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect()
 }

@@ -5,6 +5,7 @@ use super::oracle::Rule;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::fs::MetadataExt;
+use std::task::{Context, Waker};
 use std::time::Duration;
 use strandline_embed::{AtomicWrite, Batch, ErrorKind, Log, Policy, Record, Result, Strandline};
 use strandline_kernel::{Process, mount, now, sleep, with_drive};
@@ -41,6 +42,10 @@ scenarios! {
     a_dead_group_bounds_the_requeues,
     a_damaged_marker_does_not_stop_compaction,
     a_drive_that_returns_while_idle_is_reopened,
+    workers_that_requeue_drain_a_full_disk,
+    a_worker_that_requeues_drains_two_full_disks,
+    a_retry_adds_an_error_header_at_the_limit,
+    a_cancelled_commit_lets_producers_in,
 }
 
 /// A failure ends the process.
@@ -190,7 +195,12 @@ fn atomic_producers_leave_the_reserve() -> Result<()> {
 /// The leader, and the replica on the small drive.
 fn replicate(topic: &str) -> Result<[(Strandline, Log); 2]> {
     let nodes = [open_topic(1, topic)?, open_topic(0, topic)?];
-    let [(leader, original), (replica, copy)] = nodes.clone();
+    connect(&nodes[0].0, &nodes[0].1, nodes[1].clone())?;
+    Ok(nodes)
+}
+
+fn connect(leader: &Strandline, original: &Log, (replica, copy): (Strandline, Log)) -> Result<()> {
+    let leader = leader.clone();
     original.become_leader(1, &[0])?;
     copy.become_replica(1, 1)?;
     Process::current().spawn(move || -> Result<()> {
@@ -198,7 +208,7 @@ fn replicate(topic: &str) -> Result<[(Strandline, Log); 2]> {
             replica.apply_fetch(leader.serve_fetch(&replica.fetch_request(0, 1)?, 1 << 20, SECOND / 2)?)?;
         }
     });
-    Ok(nodes)
+    Ok(())
 }
 
 fn a_full_replica_confirms_commits() -> Result<()> {
@@ -471,5 +481,95 @@ fn a_store_with_little_space_has_its_emergency_reserve() -> Result<()> {
     let _open = open(0, &Policy::default())?;
     sleep(3 * SECOND);
     assert_eq!(std::fs::metadata("/0/store/strandline.reserve")?.len(), 1 << 20);
+    Ok(())
+}
+
+/// Drains the partitions in turn, and requeues one job in `period` once. It waits out a full disk, but not for long.
+fn drain_with_retries(store: &Strandline, partitions: &[Log], period: u64) -> Result<()> {
+    let ends = Vec::from_iter(partitions.iter().map(|log| log.engine().latest().0));
+    let mut offset = store.committed("workers", &partitions[0])?.unwrap_or(0);
+    while partitions.iter().any(|log| offset < log.engine().latest().0) {
+        for (log, end) in partitions.iter().zip(&ends) {
+            if offset >= log.engine().latest().0 {
+                continue;
+            }
+            let retry = [(log, JOB_BYTES)];
+            let outputs = if offset < *end && offset % period == period - 1 { &retry[..] } else { &[] };
+            let started = now();
+            while let Err(error) = write(store, outputs, Some((log, offset + 1))) {
+                assert!(now() < started + 20 * SECOND, "job {offset} of {end} is stuck: {error}; {}", usage());
+                sleep(SECOND / 10);
+            }
+        }
+        offset += 1;
+    }
+    Ok(())
+}
+
+fn workers_that_requeue_drain_a_full_disk() -> Result<()> {
+    let (store, jobs) = open(0, &Policy::default())?;
+    for (partitions, period) in [(1, 3), (16, 3), (40, 1)] {
+        let logs = store.create_queue("wide", partitions, &Policy::default(), &["workers"])?;
+        for _ in 0..3 {
+            fill(ErrorKind::Full, || logs.iter().try_for_each(append));
+            sleep(2 * SECOND);
+        }
+        drain_with_retries(&store, &logs, period)?;
+        assert_freed(&jobs)?;
+        store.delete_topic("wide")?;
+    }
+    Ok(())
+}
+
+fn a_worker_that_requeues_drains_two_full_disks() -> Result<()> {
+    mount(DRIVE_BYTES, Duration::from_micros(50));
+    let leader = Strandline::builder("/2/store").replica_timeout(5 * SECOND).copies_min(2).open()?;
+    let jobs = leader.create_queue("jobs", 1, &Policy::default(), &["workers"])?.remove(0);
+    connect(&leader, &jobs, open(0, &Policy::default())?)?;
+    for period in [20, 2] {
+        for _ in 0..3 {
+            while append(&jobs).is_ok() {}
+            sleep(2 * SECOND);
+        }
+        drain_with_retries(&leader, std::slice::from_ref(&jobs), period)?;
+        assert_freed(&jobs)?;
+    }
+    Ok(())
+}
+
+fn a_retry_adds_an_error_header_at_the_limit() -> Result<()> {
+    let (store, jobs) = open(1, &limited(10_000))?;
+    fill(ErrorKind::BacklogFull, || jobs.append([0; 10]).map(drop));
+    let end = jobs.offsets().end;
+    let excessive = write(&store, &[(&jobs, 4_200)], Some((&jobs, 1)));
+    assert_eq!(excessive.map_err(|error| error.kind()), Err(ErrorKind::BacklogFull));
+    for offset in 0..end {
+        write(&store, &[(&jobs, if offset % 2 == 0 { 310 } else { 4_000 })], Some((&jobs, offset + 1)))?;
+    }
+    Ok(())
+}
+
+fn a_cancelled_commit_lets_producers_in() -> Result<()> {
+    let (store, jobs) = open(1, &limited(4 * JOB_BYTES))?;
+    write(&store, &[], Some((&jobs, 0)))?;
+    for is_atomic in [false, true] {
+        fill(ErrorKind::BacklogFull, || append(&jobs));
+        sleep(3 * SECOND);
+        let end = jobs.offsets().end;
+        let mut atomic = AtomicWrite::default();
+        atomic.commit("workers", &jobs, end);
+        let commit = async {
+            if is_atomic {
+                store.write_async(atomic).await.map(drop)
+            } else {
+                store.commit_async("workers", &jobs, end).await
+            }
+        };
+        // It is neither polled again nor dropped.
+        let mut commit = std::pin::pin!(commit);
+        assert!(commit.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        sleep(SECOND / 20);
+        append(&jobs)?;
+    }
     Ok(())
 }
