@@ -1,4 +1,7 @@
-//! Fails over between a node of release 0.1.4 and one of this release. `.ci/mixed` builds it against both.
+//! Fails over between a node of an earlier release and one of this release. `.ci/mixed` builds it against both.
+
+#[cfg(feature = "queues")]
+mod queues;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -71,5 +74,7 @@ fn main() -> Outcome {
         newer.close()?;
     }
     println!("eight epochs between the releases: ok");
+    #[cfg(feature = "queues")]
+    queues::run(directory.path())?;
     Ok(())
 }
