@@ -179,3 +179,30 @@ tests:
             exp_annotations:
               summary: 'Replication is held up, and with it reads and retention'
               description: 'Run `strandline replication list`. Bring the replica back, or remove it from the in-sync set.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_queue_backlog_percent{instance="a", topic="jobs"}'
+        values: '10x4 80x2 75x6 5x20'
+      - series: 'strandline_queue_backlog_percent{instance="a", topic="below"}'
+        values: '74x30'
+      - series: 'strandline_queue_backlog_percent{instance="a", topic="burst"}'
+        values: '0x8 100x3 0x20'
+      - series: 'strandline_queue_backlog_percent{instance="a", topic="unread"}'
+        values: '0x14 100x15'
+    alert_rule_test:
+      - { eval_time: 9m, alertname: StrandlineQueueNearLimit, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: StrandlineQueueNearLimit
+        exp_alerts:
+          - exp_labels: { instance: a, topic: jobs, severity: warning }
+            exp_annotations:
+              summary: 'Queue jobs is at 75% of its backlog limit'
+              description: 'A full queue refuses appends. Run `strandline doctor` for the group that it waits for, and check the consumers of that group.'
+      - { eval_time: 16m, alertname: StrandlineQueueNearLimit, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: StrandlineQueueNearLimit
+        exp_alerts:
+          - exp_labels: { instance: a, topic: unread, severity: warning }
+            exp_annotations:
+              summary: 'Queue unread is at 100% of its backlog limit'
+              description: 'A full queue refuses appends. Run `strandline doctor` for the group that it waits for, and check the consumers of that group.'

@@ -187,6 +187,14 @@ groups:
         annotations:
           summary: 'A consumer group is behind and is not catching up'
           description: 'Run `strandline group list` and check its consumers.'
+      - alert: StrandlineQueueNearLimit
+        expr: strandline_queue_backlog_percent >= 75
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Queue {{ $labels.topic }} is at {{ $value }}% of its backlog limit'
+          description: 'A full queue refuses appends. Run `strandline doctor` for the group that it waits for, and check the consumers of that group.'
       - alert: StrandlineGroupLimit
         expr: strandline_consumer_groups >= 0.9 * strandline_consumer_groups_max
         for: 5m

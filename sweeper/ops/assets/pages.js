@@ -34,7 +34,18 @@ function replication() {
   $("replication").replaceChildren(...(total ? [make("h2", {}, "Replication"), tableOf(titles, rows, cells), more] : []));
 }
 
+/// Says how full a queue is, and which group it waits for.
+function queueLine({ backlog_max_bytes: limit, has_groups: hasGroups, backlog }) {
+  const fullness = limit === null ? "This queue has no backlog limit."
+    : backlog ? `This queue is ${Math.floor(backlog.ratio * 100)}% full: its limit is ${bytes(limit)} per partition.`
+      : `This queue's backlog limit is ${bytes(limit)} per partition.`;
+  const holder = backlog?.group != null ? ["It waits for group ", groupLink(backlog.group), `, which has ${bytes(backlog.bytes)} to read.`]
+    : [hasGroups ? "No records are known to wait for a group." : "It has no consumer group, so nothing counts as consumed."];
+  return make("span", { className: backlog?.trouble ? "bad" : "" }, `${fullness} `, ...holder, backlog?.trouble ? ` Warning: ${backlog.trouble}.` : null);
+}
+
 function topicPage() {
+  if (changed("queue", detail.queue)) $("queue").replaceChildren(...(detail.queue ? [queueLine(detail.queue)] : []));
   table("partitions", ["Partition", "#Start", "#End", "#Segments", "#Size"], detail.partitions, (row) => [
     make("td", {}, row.partition, row.failed && make("div", { className: "bad" }, row.failed)), numberCell("Start", row.start),
     numberCell("End", row.end), numberCell("Segments", row.segments), numberCell("Size", bytes(row.bytes))]);

@@ -11,6 +11,27 @@ pub(crate) struct TopicPage {
     settings: wire::TopicPolicy,
     /// The topic's consumer groups, with their lag in this topic.
     groups: Vec<Group>,
+    /// `None` if the topic is not a queue.
+    queue: Option<Queue>,
+}
+
+#[derive(Serialize)]
+struct Queue {
+    backlog_max_bytes: Option<u64>,
+    has_groups: bool,
+    /// `None` if no records are known to be waiting.
+    backlog: Option<Backlog>,
+}
+
+/// What the slowest group of a queue's fullest partition has yet to read, in all partitions in which it is the slowest.
+#[derive(Serialize)]
+struct Backlog {
+    /// `None` if the queue has no group.
+    group: Option<String>,
+    bytes: u64,
+    /// The share of `backlog_max_bytes` that is unread in the fullest partition.
+    ratio: Option<f64>,
+    trouble: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -43,7 +64,27 @@ pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, Ops
         bytes: log.segments.iter().map(|segment| segment.logical_bytes).sum(),
         failed: log.failed,
     });
-    Ok(TopicPage { partitions: partitions.collect(), settings: service.topic_policy(name)?, groups })
+    let queue = queue(service, name)?;
+    Ok(TopicPage { partitions: partitions.collect(), settings: service.topic_policy(name)?, groups, queue })
+}
+
+fn queue(service: &AdminService, name: &str) -> Result<Option<Queue>, OpsError> {
+    let topic = crate::desk::topic(name)?;
+    let node = service.node();
+    let policies = node.policies()?;
+    if !policies.is_queue(&topic) {
+        return Ok(None);
+    }
+    let mut backlog: Option<Backlog> = None;
+    // The largest comes first, and so stands for a queue without a limit.
+    for held in node.held_queues() {
+        if held.topic == topic && backlog.as_ref().is_none_or(|fullest| held.backlog_ratio > fullest.ratio) {
+            let ratio = held.backlog_ratio;
+            backlog = Some(Backlog { group: held.group, bytes: held.bytes, ratio, trouble: held.trouble });
+        }
+    }
+    let has_groups = node.topics_by_group().values().any(|topics| topics.contains(&topic));
+    Ok(Some(Queue { backlog_max_bytes: policies.backlog_max_bytes(&topic), has_groups, backlog }))
 }
 
 pub(crate) fn group(service: &AdminService, name: &str) -> Result<GroupPage, OpsError> {

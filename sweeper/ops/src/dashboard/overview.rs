@@ -265,7 +265,7 @@ impl TopicSummary {
 fn policy_summaries(policies: &Policies) -> Vec<PolicySummary<'_>> {
     let mut bound = BTreeMap::new();
     policies.bindings.values().for_each(|name| *bound.entry(name.as_str()).or_insert(0) += 1);
-    let definitions = policies.definitions.iter();
+    let definitions = policies.definitions.iter().filter(|(name, _)| !strandline_sweeper::node::is_marker(name));
     definitions
         .map(|(name, policy)| PolicySummary {
             name: name.as_str(),

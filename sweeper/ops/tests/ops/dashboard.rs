@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{Evidence, Fields, ObservedDirectory, PolicyName, Record, Store, Topic};
+use strandline_embed::{Policy, Strandline};
 use strandline_ops::ask::Role;
 use strandline_ops::desk::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_ops::error::OpsError;
@@ -317,5 +318,54 @@ fn an_administrator_reads_records_by_offset_or_time_as_text() {
         browser.evaluate("document.querySelector('#records pre').innerText"),
         "<img src=x onerror=alert(1)>\\x1b"
     );
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn the_page_of_a_queue_says_how_full_it_is_and_which_group_it_waits_for() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let token = Token::random().expect("a token");
+    let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
+    let node = Strandline::builder(directory.path().join("data")).http(listener, access).open().expect("opened");
+    let slow = "<img src=x onerror=alert(1)>";
+    let limit = Policy::default().with_backlog_max_bytes(64 << 10);
+    let jobs = node.create_queue("jobs", 1, &limit, &["fast", slow]).expect("created").remove(0);
+    let unread = node.create_queue("unread", 1, &limit, &[]).expect("created").remove(0);
+    node.create_queue("empty", 1, &Policy::default(), &["fast"]).expect("created");
+    node.create_topic("plain", 1, &Policy::default()).expect("created");
+    for log in [&jobs, &unread] {
+        log.append(vec![0_u8; 80 << 10]).expect("stored");
+    }
+    node.commit("fast", &jobs, 1).expect("committed");
+
+    let queue_of = |name: &str| {
+        let response = get(address, &format!("/overview/topic?name={name}"), token.reveal());
+        assert_eq!(response.status, 200, "{}", response.body);
+        let page: Value = serde_json::from_str(&response.body).expect("JSON");
+        page["queue"].clone()
+    };
+    for (name, group) in [("jobs", Some(slow)), ("unread", None)] {
+        let queue = queue_of(name);
+        assert_eq!(queue["has_groups"], group.is_some(), "{queue}");
+        assert_eq!(queue["backlog"]["group"].as_str(), group, "{queue}");
+        assert!(queue["backlog"]["ratio"].as_f64() >= Some(1.0), "{queue}");
+    }
+    assert_eq!(queue_of("empty"), json!({ "backlog_max_bytes": null, "has_groups": true, "backlog": null }));
+    assert!(queue_of("plain").is_null());
+
+    let Some(mut browser) = Browser::start() else { return };
+    let shows = |text: &str| format!("document.querySelector('#queue').innerText.includes({})", json!(text));
+    browser.navigate(&format!("http://{address}/#token={}&topic=jobs", token.reveal()));
+    browser.wait_for(&shows(&format!("% full: its limit is 64 KiB per partition. It waits for group {slow}")));
+    assert_eq!(browser.evaluate("document.querySelectorAll('#queue img').length"), 0, "markup is shown as text");
+    browser.screenshot("queue");
+    browser.evaluate("location.hash = 'topic=unread'");
+    browser.wait_for(&shows("% full: its limit is 64 KiB per partition. It has no consumer group"));
+    browser.evaluate("location.hash = 'topic=plain'");
+    browser.wait_for("document.querySelector('#subject').innerText === 'Topic plain'");
+    browser.wait_for("document.querySelector('#partitions td')");
+    assert_eq!(browser.evaluate("document.querySelector('#queue').textContent"), "");
     assert_eq!(browser.errors, Vec::<String>::new());
 }
