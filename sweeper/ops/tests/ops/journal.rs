@@ -184,7 +184,7 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert!(!is_advised());
     for dir in [&dir, &restored(&root, "after")] {
         dir.open().close().expect("closed"); // The application creates the journal, in its own size.
-        assert_eq!((field_level(dir), journals(&dir.root()).len()), (7, 1));
+        assert_eq!((field_level(dir), journals(&dir.root()).len()), (8, 1));
         assert_eq!(offsets(dir, "rolled"), Vec::from_iter(20..600));
     }
 }
