@@ -44,12 +44,7 @@ impl Writer {
         }
         if let Some(error) = rejection(log, place, batch.span).or_else(|| shortage(&core.cx, log, place, awaits_space))
         {
-            if !matches!(error, AppendError::Overtaking { .. }) {
-                log.shared.note_refusal();
-                if !error.is_backlog_full() {
-                    core.cx.queue.faults.note_append(&log.shared, &error);
-                }
-            }
+            note_refusal(&core.cx, log, &error);
             return core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
         }
         let receipt = log.appends.next_receipt(batch.span, level, append_time_ms(log, place, now.wall_ms));
@@ -107,6 +102,16 @@ impl Writer {
             log.appends.flush_through(end);
             self.request_flush(logs, number);
             logs.schedule(number); // Its batches may be waiting for their turn.
+        }
+    }
+}
+
+#[cold]
+fn note_refusal<D>(cx: &Context<D>, log: &Log<Admitted>, error: &AppendError) {
+    if !matches!(error, AppendError::Overtaking { .. }) {
+        log.shared.note_refusal();
+        if !error.is_backlog_full() {
+            cx.queue.faults.note_append(&log.shared, error);
         }
     }
 }

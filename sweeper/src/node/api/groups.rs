@@ -59,7 +59,11 @@ impl Node {
         for (topic, log) in BTreeMap::from_iter(logs.iter().map(|log| (&log.id().topic, log))) {
             if self.stored_policies().is_queue(topic) {
                 let joining = Joining { log: log.clone(), groups: groups.clone(), is_declared: true };
-                result = result.and(self.controller.add_members(joining).await);
+                let added = self.controller.add_members(joining).await;
+                // A member through its commits can do without the declaration.
+                if !members::contains(&self.stored_policies(), topic, group) {
+                    result = result.and(added);
+                }
             }
         }
         result
@@ -74,9 +78,7 @@ impl Node {
         let joining = Joining { log: log.clone(), groups: vec![group.to_owned()], is_declared: false };
         let Err(error) = self.controller.add_members(joining).await else { return Ok(()) };
         // Its row holds the queue until the background work adopts it, unless other drives could go on without that row.
-        let is_relied_on =
-            self.all_drives().len() > 1 && Roster::of(&self.stored_policies(), topic) == Roster::Complete;
-        if is_relied_on && !log.is_deleted() {
+        if self.controller.relies_on_roster(topic) && !log.is_deleted() {
             return Err(Reason::Unconfirmed.because(format!("group {group:?} cannot join queue {topic} ({error})")));
         }
         Ok(())

@@ -124,6 +124,11 @@ impl Controller {
         }
     }
 
+    /// Whether a drive may release a queue's records by its members alone, while another drive is offline.
+    pub fn relies_on_roster(&self, topic: &Topic) -> bool {
+        self.drives().len() > 1 && Roster::of(&self.stored_policies(), topic) == Roster::Complete
+    }
+
     pub fn logs_of(&self, topic: &Topic) -> Result<Vec<Log>> {
         Ok(self.topic(topic)?.iter().flat_map(|entry| entry.partitions.values().cloned()).collect())
     }

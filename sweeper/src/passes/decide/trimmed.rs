@@ -68,7 +68,10 @@ impl History {
         let consumed = stored.saturating_sub(left);
         input.consumed.is_some()
             && bytes.checked_div(stored).is_some_and(|each| each.saturating_mul(consumed) > TINY_FILE_BYTES)
-            && self.consumed_divisor.is_some_and(|divisor| consumed >= stored / divisor)
+            && self
+                .consumed_divisor
+                .and_then(|divisor| stored.checked_div(divisor))
+                .is_some_and(|least| consumed >= least)
     }
 
     pub fn note(&mut self, log: &LogId, roll: Option<(Seq, RollReason)>, rewrite: Option<Rewrite>, now_ms: u64) {
