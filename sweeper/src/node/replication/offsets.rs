@@ -1,7 +1,7 @@
 //! Stores a leader's consumer offsets and links on a replica, in an order of which a crash may keep any prefix.
 
 use super::messages::{GroupOffset, OffsetChanges};
-use super::{Replication, is_reserved_group, links, versions};
+use super::{Replication, is_reserved_group, links, membership, versions};
 use crate::node::drive::{Committed, Drive, GroupChange};
 use crate::node::error::Result;
 use crate::node::members::{NO_OFFSET, OWN_NO_OFFSET};
@@ -62,11 +62,12 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
     }
     outlined::sort_by_key(&mut due, |(order, _)| *order);
     let due = Vec::from_iter(due.into_iter().map(|(_, change)| change));
+    let removed = membership::removed_groups(&drive, log, changes, &due);
     // Members go before their rows, or a crash would leave one that no update removes.
-    replication.remove_deleted(log, &due).await;
+    replication.remove_members(log, &removed).await;
     drive.change_groups(log, due.clone()).await?;
     // The background work may have adopted a group again just before its row went.
-    replication.remove_deleted(log, &due).await;
+    replication.remove_members(log, &removed).await;
     if let Err(error) = replication.adopt_copied(log, &due).await {
         tracing::debug!(%error, log = %log.id(), "a group that was copied becomes a member later");
     }
