@@ -3,11 +3,11 @@
 use crate::host::{ALL, Host, has_problem, is_online};
 use crate::node::until;
 use crate::queues::{fill, queue, starts};
-use crate::replication::{assign, catch_up, exchange, replicating};
+use crate::replication::{assign, catch_up, exchange, poll, replicating};
 use std::time::Duration;
 use strandline::pending::block_on;
 use strandline::policy::FORMAT_6_LEVEL;
-use strandline_embed::{ErrorKind, Log, Policy, Strandline};
+use strandline_embed::{Cleanup, ErrorKind, Log, Policy, Strandline};
 
 const DRIVES: [&[&str]; 2] = [&["a"], ALL];
 
@@ -93,6 +93,59 @@ fn a_leader_passes_its_groups_and_their_removal_on_to_its_replicas() {
         assert_eq!(nodes.each_ref().map(groups), [["busy"]; 2]);
         assert_eq!(start_after_reading(&nodes, 1, &logs[1][0]), 12);
     }
+}
+
+#[test]
+fn a_leader_that_never_knew_a_group_does_not_remove_it() {
+    for has_committed in [false, true] {
+        let hosts = [Host::new(), Host::new(), Host::new()];
+        let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+        let logs = nodes.each_ref().map(|node| create(node, 1, &["busy"]).remove(0));
+        let lead = |epoch, leader: usize| {
+            let replicas = Vec::from_iter((0..3).filter(|node| *node != leader as u64));
+            logs[leader].become_leader(epoch, &replicas).expect("promoted");
+            for node in replicas {
+                logs[node as usize].become_replica(epoch, leader as u64).expect("demoted");
+            }
+        };
+        let fetch = |leader, replica| (0..4).for_each(|_| assert!(exchange(&nodes, leader, replica).is_empty()));
+        lead(1, 0);
+        fill(&logs[0]);
+        fetch(0, 1);
+        fetch(0, 2);
+        create(&nodes[0], 1, &["new"]);
+        fetch(0, 1);
+        if has_committed {
+            let mut commit = std::pin::pin!(nodes[0].commit_async("new", &logs[0], 1));
+            until(|| {
+                poll(commit.as_mut()).is_none() && nodes[0].committed("new", &logs[0]).is_ok_and(|at| at.is_some())
+            });
+            fetch(0, 1);
+        }
+        lead(2, 2);
+        fetch(2, 0);
+        fetch(2, 1);
+        assert_eq!([groups(&nodes[0]), groups(&nodes[1])], [["busy", "new"]; 2]);
+    }
+}
+
+#[test]
+fn a_replica_that_was_down_learns_of_a_removal() {
+    let hosts = [Host::new(), Host::new()];
+    let [leader, replica] = hosts.each_ref().map(|host| host.open(&["a"]));
+    let nodes = [leader.clone(), replica];
+    let logs = nodes.each_ref().map(|node| create(node, 1, &["busy", "idle", "kept"]));
+    assign(1, 0, &logs[0], &logs[1]);
+    replicating(&nodes, 0, leader.commit_async("busy", &logs[0][0], 0));
+    nodes[1].clone().close().expect("closed");
+    logs[0][0].become_leader(1, &[]).expect("evicted");
+    for group in ["busy", "idle"] {
+        leader.unregister_consumer_group(group, "t").expect("removed");
+    }
+    let nodes = [leader, hosts[1].open(&["a"])];
+    assign(1, 0, &logs[0], &create(&nodes[1], 1, &[]));
+    catch_up(&nodes, 0, &logs[0]);
+    assert_eq!(groups(&nodes[1]), ["kept"]);
 }
 
 #[test]
@@ -274,6 +327,17 @@ fn a_policy_that_ends_a_queue_by_omission_is_a_problem() {
     assert!(!has_problem(&node, "queue_ended"));
     node.set_policy("t", &Policy::default().with_expires_consumed(false)).expect("set");
     assert!(!has_problem(&node, "queue_ended"));
+}
+
+#[test]
+fn compacting_a_queue_is_a_problem() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    create(&node, 1, &["workers"]);
+    node.update_policy("t", |policy| policy.with_cleanup(Cleanup::Compact)).expect("set");
+    assert!(has_problem(&node, "queue_compacted"));
+    node.update_policy("t", |policy| policy.with_expires_consumed(false)).expect("set");
+    assert!(!has_problem(&node, "queue_compacted"));
 }
 
 #[test]

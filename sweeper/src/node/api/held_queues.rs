@@ -164,10 +164,16 @@ impl Node {
         }
         let mut limited = Vec::new();
         let mut ended = Vec::new();
+        let mut compacted = Vec::new();
         for (topic, entry) in self.catalog().unwrap_or_default().topics() {
             let own = &entry.settings.policy;
             if policies.is_queue(topic) {
                 limited.extend(inherited_limit(&entry.settings).map(|field| format!("{} ({field})", show(topic))));
+            } else if own.fields.expires_consumed() == Some(true)
+                && policies.cleanup(topic).compacts()
+                && members::of(&policies, topic).next().is_some()
+            {
+                compacted.push(show(topic));
             } else if !own.undefined
                 && (own.fields.expires_consumed().is_none() || policies.backlog_max_bytes(topic).is_some())
                 && Roster::of(&policies, topic) != Roster::Absent
@@ -178,6 +184,9 @@ impl Node {
         }
         problems.add("queue_limited", listed(limited.into_iter()).map(|queues| {
             format!("These queues inherit a limit that deletes unread records: {queues}. Turn it off in their policies, or set it there if it is intended.")
+        }));
+        problems.add("queue_compacted", listed(compacted.into_iter()).map(|topics| {
+            format!("These topics were queues and still have groups, but are compacted now, which deletes unread records: {topics}. Set their cleanup to delete. To end a queue, set retention.consumed to false.")
         }));
         problems.add("queue_ended", listed(ended.into_iter()).map(|topics| {
             format!("These topics were queues and still have groups, but their policies no longer set retention.consumed=true, so consuming frees nothing: {topics}. Set it again. To end a queue, set it to false and turn backlog.max_bytes off.")
