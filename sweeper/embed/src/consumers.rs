@@ -78,7 +78,8 @@ impl Strandline {
     /// restore.
     ///
     /// The commit of an atomic write counts once that write is decided, and a leader waits for that. Otherwise this
-    /// blocks only on a replica, or if the offsets were unreadable when the store opened.
+    /// blocks only on a replica, or if the offsets were unreadable when the store opened. A [plain
+    /// commit](Strandline::commit) counts before its replicas have confirmed it.
     ///
     /// # Errors
     ///

@@ -7,6 +7,9 @@ use std::ops::Range;
 use strandline::pending::block_on;
 use strandline::policy::FORMAT_5_LEVEL;
 
+/// One commit records the start of at most this many partitions that have delivered nothing.
+const STARTS_MAX: usize = 256;
+
 impl Consumer {
     /// Durably commits past the records that it has delivered. On a leader, this waits for the replicas.
     ///
@@ -91,7 +94,7 @@ impl Consumer {
             for partition in &partitions {
                 self.prepare(*partition).await?;
             }
-            if self.output.is_outdated {
+            if self.output.is_outdated || self.output.is_rewound {
                 return Err(self.conflict("some were truncated, committed or rewound since they were delivered"));
             }
             let offsets = self.commit_partitions(partitions, Some(write)).await?;
@@ -133,6 +136,7 @@ impl Consumer {
         if is_alone && partitions.is_empty() {
             return Ok(Vec::new());
         }
+        partitions.extend(self.starts_to_record());
         for partition in &partitions {
             let position = self.position(*partition);
             position.attempted = is_alone.then_some(position.next);
@@ -149,12 +153,24 @@ impl Consumer {
                 for partition in std::mem::take(&mut self.in_doubt) {
                     self.position(partition).note_committed();
                     self.advanced.remove(&partition);
+                    self.uncommitted.remove(&partition);
                 }
             }
             Err(error) if error.kind() == ErrorKind::Unconfirmed => {}
             Err(_) => self.pause_doubted(),
         }
         result
+    }
+
+    /// The partitions without a commit that have delivered nothing. Without a commit there, the next consumer could not
+    /// tell what was deleted unread.
+    fn starts_to_record(&self) -> Vec<u32> {
+        let is_due = |partition: &u32| {
+            let position = &self.partitions[partition];
+            let is_ready = !self.paused.contains(partition) && position.is_current();
+            is_ready && position.log.inner.is_available() && position.committed.is_none() && !position.has_uncommitted()
+        };
+        self.uncommitted.iter().copied().filter(is_due).take(STARTS_MAX).collect()
     }
 
     async fn write_together(&mut self, mut write: AtomicWrite) -> Result<Vec<Range<u64>>> {

@@ -6,10 +6,12 @@
 mod commit;
 mod position;
 mod receive;
+mod resumable;
 mod resume;
 
 use crate::{Entries, Entry, Error, Log, Result, Strandline, Subscription};
 use position::Position;
+use resumable::Resumable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -45,6 +47,7 @@ pub struct Consumer {
     only: Option<u32>,
     /// The node's version when the partitions were listed.
     version: u64,
+    listing: Resumable<u64, Result<Vec<strandline::Log>>>,
     partitions: BTreeMap<u32, Position>,
     paused: BTreeSet<u32>,
     /// When the paused partitions are tried again.
@@ -56,8 +59,11 @@ pub struct Consumer {
     buffer: Option<Buffer>,
     /// Those that may have positions to commit.
     advanced: BTreeSet<u32>,
+    /// Those in which a consumer of a whole topic has found no commit.
+    uncommitted: BTreeSet<u32>,
     /// Those of a commit that may still take effect.
     in_doubt: Vec<u32>,
+    settling: Resumable<(), Result<()>>,
     output: Output,
     /// A loss that the next call to receive reports.
     expired: Option<Error>,
@@ -80,6 +86,8 @@ struct Output {
     is_unwritten: bool,
     /// Some of those records were truncated or committed since, so it must not be written.
     is_outdated: bool,
+    /// The caller has rewound past its records, and has not received since.
+    is_rewound: bool,
 }
 
 /// A record that a [`Consumer`] has delivered. It has the methods of an [`Entry`].
@@ -169,6 +177,7 @@ impl Consumer {
             topic: topic.to_owned(),
             only,
             version,
+            listing: Resumable::default(),
             partitions: BTreeMap::new(),
             paused: BTreeSet::new(),
             check_at: Instant::now(),
@@ -176,7 +185,9 @@ impl Consumer {
             ready: VecDeque::new(),
             buffer: None,
             advanced: BTreeSet::new(),
+            uncommitted: BTreeSet::new(),
             in_doubt: Vec::new(),
+            settling: Resumable::default(),
             output: Output::default(),
             expired: None,
             read_error: None,
@@ -197,11 +208,13 @@ impl Consumer {
 
     /// Delivers the records since the group's last commit again, as after failing to process them.
     pub fn rewind(&mut self) {
+        let mut is_rewound = self.output.is_rewound;
         for partition in std::mem::take(&mut self.advanced) {
+            is_rewound |= self.position(partition).has_uncommitted();
             self.position(partition).rewind();
             self.pause(partition);
         }
-        self.output = Output::default();
+        self.output = Output { is_rewound, ..Output::default() };
     }
 
     fn position(&mut self, partition: u32) -> &mut Position {

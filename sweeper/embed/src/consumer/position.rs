@@ -1,6 +1,7 @@
 //! Where a consumer is in one partition.
 
-use crate::{Log, Role};
+use super::resumable::Resumable;
+use crate::{Log, Result, Role};
 use std::sync::Arc;
 
 /// The state of a log for which a position holds.
@@ -30,13 +31,24 @@ pub(super) struct Position {
     pub next: u64,
     /// The offset of a commit without output whose outcome is unknown.
     pub attempted: Option<u64>,
+    /// Loads the offsets of its drive.
+    pub loading: Resumable<Basis, Result<()>>,
 }
 
 impl Position {
-    pub fn new(log: Log) -> Position {
-        let start = log.offsets().start;
-        let has_start = log.inner.is_available();
-        Position { log: Arc::new(log), basis: None, committed: None, start, has_start, next: start, attempted: None }
+    /// All records of a partition that `is_added` after the consumer has opened are unread.
+    pub fn new(log: Log, is_added: bool) -> Position {
+        let start = if is_added { 0 } else { log.offsets().start };
+        Position {
+            has_start: log.inner.is_available(),
+            log: Arc::new(log),
+            basis: None,
+            committed: None,
+            start,
+            next: start,
+            attempted: None,
+            loading: Resumable::default(),
+        }
     }
 
     /// Whether the log has kept its role and its records since the position was last checked.

@@ -78,9 +78,9 @@ impl Consumer {
         }
     }
 
-    /// The caller now knows that the consumer has rewound after a failed write.
+    /// The caller now knows that the consumer has rewound.
     fn note_returned(&mut self) {
-        if self.output.is_unwritten {
+        if self.output.is_unwritten || self.output.is_rewound {
             self.output = Output::default();
         }
     }
@@ -102,7 +102,7 @@ impl Consumer {
     async fn next_available(&mut self) -> Result<Option<ConsumerRecord>> {
         if self.output.is_unwritten {
             self.rewind();
-            self.output = Output { is_unwritten: true, is_outdated: true };
+            self.output = Output { is_unwritten: true, is_outdated: true, is_rewound: true };
         }
         self.settle().await?;
         // A partition whose read fails stays ready, so each gets one more turn at most.

@@ -31,6 +31,7 @@ pub(super) fn is_temporary(error: &Error) -> bool {
 impl Consumer {
     /// Also replaces the handles that stood in for partitions which their drive had yet to create or find.
     pub(super) fn add_partitions(&mut self, logs: &[strandline::Log]) {
+        let is_open = !self.partitions.is_empty();
         for log in logs {
             let partition = log.id().range.get();
             let known = self.partitions.get(&partition);
@@ -40,7 +41,8 @@ impl Consumer {
                 continue;
             }
             self.output.is_outdated |= known.is_some_and(Position::has_uncommitted);
-            self.partitions.insert(partition, Position::new(self.store.wrap(log.clone())));
+            let position = Position::new(self.store.wrap(log.clone()), is_open && known.is_none());
+            self.partitions.insert(partition, position);
             self.pause(partition);
         }
     }
@@ -55,7 +57,8 @@ impl Consumer {
     /// Waits until the last commit can no longer take effect unseen.
     pub(super) async fn settle(&mut self) -> Result<()> {
         if !self.in_doubt.is_empty() {
-            self.store.write_async(AtomicWrite::default()).await?;
+            let store = self.store.clone();
+            self.settling.run((), async move { store.write_async(AtomicWrite::default()).await.map(drop) }).await?;
             self.pause_doubted();
         }
         Ok(())
@@ -72,7 +75,9 @@ impl Consumer {
         if version == self.version || (self.only.is_some() && self.paused.is_empty()) {
             return Ok(());
         }
-        let listed = self.store.partitions_of(&self.topic).await;
+        let store = self.store.clone();
+        let topic = self.topic.clone();
+        let listed = self.listing.run(version, async move { store.partitions_of(&topic).await }).await;
         // The listing may be that of a new topic with this name.
         for position in self.partitions.values() {
             check_undeleted(&position.log)?;
@@ -128,7 +133,9 @@ impl Consumer {
             return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
         }
         log.inner.check_leader()?;
-        self.store.load_offsets_async(&log).await?;
+        let store = self.store.clone();
+        let loaded = log.clone();
+        self.position(partition).loading.run(basis, async move { store.load_offsets_async(&loaded).await }).await?;
         let undecided = || Error::NotReadable(not_readable(&log.inner));
         let lookup = async {
             if let Some(readable) = self.store.until_readable(&log.inner)? {
@@ -149,6 +156,9 @@ impl Consumer {
         let is_outdated = position.resume(basis, committed, first_unread);
         let next = position.next;
         self.output.is_outdated |= is_outdated;
+        if self.only.is_none() && first_unread.is_none() {
+            self.uncommitted.insert(partition);
+        }
         self.reader.insert(partition, &log, next);
         self.paused.remove(&partition);
         Ok(())

@@ -151,6 +151,71 @@ fn records_that_were_deleted_unread_are_reported_once() {
 }
 
 #[test]
+fn a_loss_is_reported_in_a_partition_that_has_delivered_nothing() {
+    let host = Host::new();
+    let (node, logs) = open(&host, 2);
+    let expect_loss = |log: &Log, consumer: &mut Consumer| {
+        let error = consumer.recv().expect_err("reported");
+        let expected = (log.partition(), &(0..4));
+        assert!(matches!(&error, Error::Expired { partition, offsets, .. } if (*partition, offsets) == expected));
+        assert_eq!(drain(consumer), [4, 5].map(|offset| (log.partition(), offset)));
+    };
+    let lose = |log: &Log| {
+        fill(log);
+        log.trim(4).expect("trimmed");
+    };
+    logs[0].append("only").expect("stored");
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    assert_eq!(drain(&mut consumer), [(0, 0)]);
+    consumer.commit().expect("committed");
+    lose(&logs[1]);
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    expect_loss(&logs[1], &mut consumer);
+    let added = node.log("t", 2).expect("created");
+    lose(&added);
+    expect_loss(&added, &mut consumer);
+}
+
+#[test]
+fn a_caller_that_polls_each_call_only_once_gets_its_records() {
+    let host = Host::new();
+    let (node, _) = open(&host, 2);
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    for partition in 1..3 {
+        node.log("t", partition).expect("created").append("record").expect("stored");
+        until(|| poll(pin!(consumer.recv_async())).is_some_and(|got| got.expect("received").partition() == partition));
+    }
+}
+
+#[test]
+fn the_output_of_records_is_not_written_after_a_rewind() {
+    let host = Host::new();
+    let (_node, logs) = open(&host, 2);
+    fill(&logs[0]);
+    let mut consumer = logs[0].consumer("g").expect("opened");
+    assert_eq!(next(&mut consumer), Some(0));
+    consumer.rewind();
+    assert_eq!(consumer.commit_with(output(&logs[1], "early")).expect_err("refused").kind(), ErrorKind::Conflict);
+    assert_eq!(next(&mut consumer), Some(0));
+    consumer.commit_with(output(&logs[1], "once")).expect("written");
+    assert_eq!(logs[1].offsets(), 0..1);
+}
+
+#[test]
+fn a_member_opens_without_a_majority_of_the_drives() {
+    let host = Host::new();
+    let node = host.open(&["a", "b"]);
+    for log in node.create_queue("t", 2, &Policy::default(), &[]).expect("created") {
+        log.append("job").expect("stored");
+        node.commit("g", &log, 0).expect("committed");
+    }
+    node.close().expect("closed");
+    host.unmount("a");
+    let node = host.open(&["a", "b"]);
+    assert_eq!(node.consumer("g", "t").expect("opened").recv().expect("received").offset(), 0);
+}
+
+#[test]
 fn a_record_that_another_consumer_has_committed_is_neither_lost_nor_written_twice() {
     let host = Host::new();
     let node = host.open(&["a"]);
