@@ -222,6 +222,10 @@ fn a_full_replica_confirms_commits() -> Result<()> {
         write(&leader, &[], Some((&jobs, 2 * offset + 1)))?;
     }
     assert!(now() < started + 5 * SECOND, "the commits wait for retries of the records");
+    // These commits may have relieved the replica, and its leader releases early only while it is full.
+    for _ in 0..3 {
+        fill(ErrorKind::Unconfirmed, || append(&jobs));
+    }
     assert_drains(&leader, &jobs)
 }
 
