@@ -359,6 +359,11 @@ pub trait Disk: Clone + 'static {
         None
     }
 
+    /// Whether a file is known to have no holes and no unwritten or shared extents. Blocks briefly.
+    fn is_fully_written(&self, _file: &File) -> bool {
+        false
+    }
+
     /// Gives a file its own copy of the blocks that it shares with a clone, so that overwriting them needs no free
     /// space. Blocks while it copies. Does nothing on file systems without this operation.
     ///

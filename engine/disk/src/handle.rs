@@ -50,12 +50,13 @@ struct OpenHandle {
     number: u32,
     path: Arc<str>,
     handles: Handles,
+    is_covered_by_barriers: Cell<bool>,
 }
 
 impl OpenHandle {
     fn new(number: u32, path: Arc<str>, handles: &Handles) -> Rc<OpenHandle> {
         handles.0.open.set(handles.0.open.get() + 1);
-        Rc::new(OpenHandle { number, path, handles: handles.clone() })
+        Rc::new(OpenHandle { number, path, handles: handles.clone(), is_covered_by_barriers: Cell::new(false) })
     }
 }
 
@@ -130,6 +131,18 @@ impl File {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.read_only
+    }
+
+    /// Whether a [barrier](crate::Operation::Barrier) on another file makes the writes through this handle durable. See
+    /// [`files::use_barriers`](crate::files::use_barriers).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_covered_by_barriers(&self) -> bool {
+        self.inner.is_covered_by_barriers.get()
+    }
+
+    pub(crate) fn set_covered_by_barriers(&self, is_covered: bool) {
+        self.inner.is_covered_by_barriers.set(is_covered);
     }
 
     /// True when it was opened for direct I/O.

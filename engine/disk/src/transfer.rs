@@ -197,16 +197,19 @@ pub async fn sync_directory<D: Disk>(disk: &D, directory: &Directory) -> Result<
 
 /// Preallocates the file up to `length` and sets its length.
 pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    file.set_covered_by_barriers(false);
     retry_transient(disk, || Operation::Allocate { file: file.clone(), length }).await.map(drop)
 }
 
 /// Runs [`Operation::WriteZeroes`], which requires `write_zeroes` in the capability report.
 pub async fn write_zeroes<D: Disk>(disk: &D, file: &File, from: Position, length: u64) -> Result<(), DiskError> {
+    file.set_covered_by_barriers(false);
     retry_transient(disk, || Operation::WriteZeroes { file: file.clone(), from, length }).await.map(drop)
 }
 
 /// Sets the file's length.
 pub async fn truncate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    file.set_covered_by_barriers(false);
     retry_transient(disk, || Operation::Truncate { file: file.clone(), length }).await.map(drop)
 }
 

@@ -8,6 +8,7 @@ mod counters;
 pub(crate) mod direct;
 mod directory;
 mod drive;
+mod extent_map;
 mod extents;
 pub(crate) mod file_rules;
 mod file_size;

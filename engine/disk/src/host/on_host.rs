@@ -99,6 +99,10 @@ impl<T: OnHost> Disk for T {
         self.with_descriptor(file.number(), |file| rustix::fs::fstat(file)).ok().map(|stat| stat.st_blocks as u64 * 512)
     }
 
+    fn is_fully_written(&self, file: &File) -> bool {
+        self.with_descriptor(file.number(), super::extent_map::is_fully_written).unwrap_or(false)
+    }
+
     fn unshare(&self, file: &File) -> Result<(), DiskError> {
         let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
         match self.with_descriptor(file.number(), |descriptor| fallocate(descriptor, flags, 0, file.length().max(1))) {

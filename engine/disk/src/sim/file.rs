@@ -136,6 +136,11 @@ impl File {
         }
     }
 
+    pub(super) fn is_fully_written(&self) -> bool {
+        (0..self.length.div_ceil(BLOCK as u64) as usize)
+            .all(|block| self.blocks.get(block).is_some_and(Block::is_written))
+    }
+
     /// Blocks that a write or an allocation of this span would have to allocate.
     pub(super) fn holes(&self, position: u64, length: usize) -> usize {
         pieces(position, length).filter(|piece| !self.blocks.get(piece.block).is_some_and(Block::is_allocated)).count()

@@ -223,6 +223,12 @@ impl Disk for SimDisk {
         world.files.get(&inode).map(|file| (file.allocated_blocks() * crate::BLOCK) as u64)
     }
 
+    fn is_fully_written(&self, file: &File) -> bool {
+        let Some(world) = self.is_alive().then(|| self.0.world.0.borrow()) else { return false };
+        let inode = inode_of(&world, self.0.disk, file.number(), file.path());
+        world.files.get(&inode).is_some_and(|file| file.is_fully_written())
+    }
+
     fn handles(&self) -> Handles {
         self.0.handles.clone()
     }

@@ -6,7 +6,7 @@ use std::fs;
 use strandline_disk::capabilities::{Capabilities, Journal};
 use strandline_disk::host::{Backend, DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
-use strandline_disk::{BLOCK, Disk, DiskError, File, OperationKind, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, OperationKind, Position, files, transfer};
 use strandline_testkit::mounted::Mounted;
 use strandline_testkit::seccomp;
 
@@ -42,6 +42,29 @@ fn a_barrier_completes_and_preserves_written_data() {
             assert_eq!(fs::read(dir.path().join(name)).expect("it exists"), bytes);
         }
     }
+}
+
+#[test]
+fn only_a_file_without_holes_and_unwritten_extents_is_fully_written() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "file").expect("created");
+    let put = |block: u64| {
+        let at = Position(block * disk.block_bytes() as u64);
+        run(&disk, transfer::write(&disk, &file, filled(&disk, disk.block_bytes(), 1), at, true)).1.expect("written");
+    };
+    put(0);
+    put(2);
+    assert!(!disk.is_fully_written(&file), "a hole");
+    put(1);
+    // Other file systems may not list extents.
+    assert!(disk.is_fully_written(&file) || !disk.capabilities().barrier.allowed);
+    files::use_barriers(&disk, &file);
+    if run(&disk, transfer::allocate(&disk, &file, 4 * disk.block_bytes() as u64)).is_ok() {
+        fs::read(dir.path().join("file")).expect("cached");
+        assert!(!disk.is_fully_written(&file), "an unwritten extent");
+    }
+    assert!(!file.is_covered_by_barriers());
 }
 
 #[test]
