@@ -48,6 +48,10 @@ impl OperationGate {
         self.background_tasks > 0
     }
 
+    pub fn background_tasks(&self) -> usize {
+        self.background_tasks
+    }
+
     pub fn set_exclusive(&mut self, running: bool) {
         self.exclusive = running;
         self.admits_appends = false;

@@ -15,7 +15,7 @@ mod runner;
 mod snapshot;
 mod truncate;
 
-use crate::log::Log;
+use crate::log::{Log, Successor};
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -163,6 +163,13 @@ fn make_ready<D: Disk>(
     next: &Operation,
 ) -> bool {
     let log = &core.logs[number];
+    // An expiry touches only a sealed segment, so it waits neither for appends nor for the next segment.
+    let is_preparing = matches!(log.next.state(), Successor::Preparing);
+    if matches!(next, Operation::DeleteSegment { end: Some(_), .. })
+        && log.gate.background_tasks() == usize::from(is_preparing)
+    {
+        return true;
+    }
     let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
     if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
     {
