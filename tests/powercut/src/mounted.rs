@@ -19,6 +19,8 @@ pub enum FileSystem {
     Ext4NoJournal,
     /// XFS with default options.
     Xfs,
+    /// XFS without reflinks, where commits share flushes.
+    XfsNoReflink,
     /// Btrfs with default options.
     Btrfs,
 }
@@ -28,7 +30,7 @@ impl FileSystem {
     pub fn disk_bytes(self) -> u64 {
         match self {
             FileSystem::Ext4 | FileSystem::Ext4NoJournal => 32 << 20,
-            FileSystem::Xfs => 320 << 20,
+            FileSystem::Xfs | FileSystem::XfsNoReflink => 320 << 20,
             FileSystem::Btrfs => 256 << 20,
         }
     }
@@ -39,6 +41,7 @@ impl FileSystem {
             FileSystem::Ext4 => "ext4",
             FileSystem::Ext4NoJournal => "ext4-no-journal",
             FileSystem::Xfs => "xfs",
+            FileSystem::XfsNoReflink => "xfs-no-reflink",
             FileSystem::Btrfs => "btrfs",
         }
     }
@@ -51,6 +54,7 @@ impl FileSystem {
                 ("mkfs.ext4", &["-q", "-F", "-O", "^has_journal", "-E", "nodiscard,lazy_itable_init=0"])
             }
             FileSystem::Xfs => ("mkfs.xfs", &["-q", "-f", "-K"]),
+            FileSystem::XfsNoReflink => ("mkfs.xfs", &["-q", "-f", "-K", "-m", "reflink=0"]),
             FileSystem::Btrfs => ("mkfs.btrfs", &["-q", "-f", "-K"]),
         }
     }
@@ -58,7 +62,7 @@ impl FileSystem {
     fn options(self) -> &'static CStr {
         match self {
             // The images are copies of one disk, and XFS rejects a duplicate UUID.
-            FileSystem::Xfs => c"nouuid",
+            FileSystem::Xfs | FileSystem::XfsNoReflink => c"nouuid",
             _ => c"",
         }
     }
@@ -99,6 +103,9 @@ impl Device {
         if kind == FileSystem::Ext4NoJournal {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
             kind = FileSystem::Ext4;
+        }
+        if kind == FileSystem::XfsNoReflink {
+            kind = FileSystem::Xfs;
         }
         rustix::mount::mount(&self.name, point, kind.name(), rustix::mount::MountFlags::empty(), kind.options())
             .map_err(|errno| system("mounting")(errno.into()))?;

@@ -79,7 +79,7 @@ pub struct Exercised {
 /// The number of cuts that CI runs on this file system. A run of this size must interrupt every operation.
 fn ci_cuts(file_system: FileSystem) -> u64 {
     match file_system {
-        FileSystem::Ext4 | FileSystem::Ext4NoJournal | FileSystem::Xfs => 400,
+        FileSystem::Ext4 | FileSystem::Ext4NoJournal | FileSystem::Xfs | FileSystem::XfsNoReflink => 400,
         FileSystem::Btrfs => 80,
     }
 }

@@ -265,7 +265,7 @@ impl<'a> Run<'a> {
             FileSystem::Ext4NoJournal => {
                 Clock::open(&self.path("clock")).and_then(|clock| clock.read()).map_err(system("the clock"))?.events
             }
-            FileSystem::Ext4 | FileSystem::Xfs | FileSystem::Btrfs => 0,
+            FileSystem::Ext4 | FileSystem::Xfs | FileSystem::XfsNoReflink | FileSystem::Btrfs => 0,
         };
         let allowed_states =
             (0..ALL).map(|log| allowed_states(&work.worked.steps, log, planned.position as u64)).collect();

@@ -47,7 +47,7 @@ pub enum Defect {
     RecordBeforeEdit,
     /// Keep the bytes past the end of a log after a crash.
     KeepDeadTail,
-    /// No effect: the store uses no barriers.
+    /// No effect.
     BarrierForAll,
     /// Roll a segment without waiting for its flush.
     RollBeforeFlush,
