@@ -19,7 +19,7 @@ pub enum Sabotage {
     SkipDirectorySync,
     /// Acknowledge appends when their commit starts.
     AnswerBeforeCompletion,
-    /// No effect: the store uses no barriers.
+    /// No effect.
     BarrierForAll,
     /// Roll without waiting for the previous segment's flush.
     RollBeforeFlush,

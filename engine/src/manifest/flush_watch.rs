@@ -11,6 +11,17 @@ pub trait FlushWatch {
 
     /// Waits for the flushes now in flight, and returns the last failure if the count has risen above `seen`.
     fn failure_since(&self, seen: u64) -> impl Future<Output = Option<DiskError>>;
+
+    /// One durable write, whatever happens to other flushes.
+    fn write_once(
+        &self,
+        disk: &impl Disk,
+        file: &File,
+        buffer: Buffer,
+        at: Position,
+    ) -> impl Future<Output = (Buffer, Result<(), DiskError>)> {
+        transfer::write(disk, file, buffer, at, true)
+    }
 }
 
 /// For a store that is being opened, where nothing else flushes.
@@ -35,7 +46,7 @@ pub async fn write_durably(
     let mut rewrites = 0..REWRITES_MAX;
     loop {
         let seen = watch.failures();
-        buffer = match transfer::write(disk, file, buffer, at, true).await {
+        buffer = match watch.write_once(disk, file, buffer, at).await {
             (buffer, Ok(())) => buffer,
             failed => return failed,
         };

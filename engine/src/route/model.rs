@@ -261,5 +261,13 @@ impl Model {
 
 /// A write to an open, recycled file.
 pub fn candidate(bytes: usize) -> Candidate {
-    Candidate { bytes, backlog: 0, is_closed: false, is_unwritten: false, outstanding: 0, block_bytes: BLOCK }
+    Candidate {
+        bytes,
+        backlog: 0,
+        is_closed: false,
+        is_unwritten: false,
+        shares_flush: false,
+        outstanding: 0,
+        block_bytes: BLOCK,
+    }
 }

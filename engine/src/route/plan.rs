@@ -36,6 +36,8 @@ pub struct Candidate {
     pub is_closed: bool,
     /// Whether it would convert unwritten extents.
     pub is_unwritten: bool,
+    /// Whether it would share its flush with other commits, as a frame's entries do.
+    pub shares_flush: bool,
     /// The bytes that all callers have in flight. Concurrent writes share the file system's commit.
     pub outstanding: usize,
     /// The file system's block size.
@@ -122,6 +124,9 @@ impl Plan {
     /// Whether a write of its own is faster than the journal, even with bandwidth to spare.
     #[inline]
     pub fn prefers_direct(&self, write: Candidate) -> bool {
+        if write.shares_flush && self.allows_direct() && write.bytes >= self.break_even(write) {
+            return true;
+        }
         let Some(margin) = write.bytes.checked_sub(self.direct_from) else { return false };
         if write.is_closed && margin < METADATA_COST {
             return false;

@@ -24,7 +24,7 @@ use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
 use appends::Appends;
 use backlog::{Backlog, Backlogs, Work};
 use budget::Budget;
-pub(crate) use flush_slots::FlushSlots;
+use flush_slots::FlushSlots;
 use gap::Gaps;
 use lane::Lane;
 use latencies::Latencies;

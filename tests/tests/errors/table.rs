@@ -339,7 +339,7 @@ const REACHED: &[(&str, &str, &str)] = &[
 /// Variants that no test can reach on one machine, each with the reason why it exists.
 const NOT_REACHED: &[(&str, &str)] = &[
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
-    ("OpenError::NoBarrier", "released, and never returned because the store uses no barriers"),
+    ("OpenError::NoBarrier", "released, and never returned because the store needs no barriers"),
 ];
 
 fn root() -> PathBuf {

@@ -22,6 +22,7 @@ mod restart;
 mod rolls;
 mod routes;
 mod scheduler;
+mod shared_flush;
 mod spill;
 mod tail;
 mod tiering;

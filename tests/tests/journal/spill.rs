@@ -306,9 +306,8 @@ fn a_deletion_drops_a_backlog_without_writing_it_back() {
 #[test]
 fn a_deletion_that_fails_keeps_the_backlog() {
     let mut sim = spilled();
-    for verb in [OperationKind::Write, OperationKind::DurableWrite] {
-        inject(&sim.world, verb, "manifest", FaultEffect::Errno(Errno::IO), Times::Forever);
-    }
+    // A write that fails with EIO may still have stored the deletion.
+    inject(&sim.world, OperationKind::Write, "manifest", FaultEffect::Errno(Errno::ROFS), Times::Forever);
     let (answer, deleted) = strandline::pending::pair();
     assert!(sim.machine.running().try_submit(0, strandline::shard::protocol::Operation::Delete { answer }));
     sim.wait(deleted).expect_err("the manifest cannot be written");

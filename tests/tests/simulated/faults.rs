@@ -151,11 +151,14 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
     for (setup, path) in PATHS {
         for what in [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
             let mut machine = faults::begin(5, setup, None).expect("a start");
-            let path = FaultTrigger::VerbOnPath(OperationKind::Write, path.to_owned());
-            machine.world.inject(Fault { when: path, what, times: Times::Once });
+            for verb in [OperationKind::Write, OperationKind::Barrier] {
+                let when = FaultTrigger::VerbOnPath(verb, path.to_owned());
+                machine.world.inject(Fault { when, what: what.clone(), times: Times::Once });
+            }
             machine.tolerant = true;
             machine.run(&[append(0, 1, 300), Step::Answer]).expect("a response");
             assert!(machine.model.logs[0].failed, "the sync failed");
+            machine.world.clear_faults();
             for serial in 2..5 {
                 let later = submit_append(&mut machine, 0, serial, 300);
                 await_append(&mut machine, later).expect_err("the log stays failed, though the disk works again");

@@ -110,12 +110,6 @@ pub(crate) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, ui
     }
 }
 
-/// Durably writes a header block, and leaves the rest of the file unchanged.
-pub async fn write_header<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
-    let buffer: Buffer = transfer::buffer_of(disk, &header.encode()).await;
-    transfer::write(disk, file, buffer, Position(0), true).await.1
-}
-
 /// Opens the pool directory.
 pub async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");

@@ -1,30 +1,24 @@
-//! Turns a spare file into a new segment's file, with a rename and one block write.
+//! Turns a spare file into a new segment's file, with a rename.
 
 use super::recycle;
 use super::spares::Spares;
-use super::syncs::Syncs;
-use crate::config::{CheckedConfig, sabotaged};
 use crate::format::segment::SegmentHeader;
 use crate::id::Generation;
 use crate::layout;
-use crate::scheduler::FlushSlots;
 use crate::segment::source::SegmentSource;
 use crate::segment::source::open_file;
-use strandline_disk::{Disk, DiskError, Errno, File, transfer};
+use strandline_disk::{Directory, Disk, DiskError, Errno, File, transfer};
 
-/// Moves a spare file to the directory of the segment in `header`, and durably writes that header. Returns `None` if
-/// there is no spare file or the name is taken; the caller then creates a file.
+/// Moves a spare file to the directory of the segment in `header`, and returns it with the pool's directory. The
+/// caller has to write the header and sync both directories. Returns `None` if there is no spare file or the name is taken; the caller then creates a file.
 ///
 /// # Errors
 /// Any I/O error. The spare file may have left the pool; the next attempt to prepare the segment then finds it.
 pub(crate) async fn reuse<D: Disk>(
     disk: &D,
-    config: &CheckedConfig,
     spares: &Spares,
-    syncs: &Syncs,
-    slots: &FlushSlots,
     header: &SegmentHeader,
-) -> Result<Option<File>, DiskError> {
+) -> Result<Option<(File, Directory)>, DiskError> {
     let Some(taken @ (spare, _)) = spares.take(header.size, disk.now().boot_ns) else { return Ok(None) };
     let pool = recycle::pool(disk).await.inspect_err(|_| spares.put_back(taken))?;
     let root = disk.root();
@@ -57,15 +51,6 @@ pub(crate) async fn reuse<D: Disk>(
         tracing::warn!(uid = %spare.uid, "a spare file's header does not match its name");
         return Ok(None);
     }
-    slots.wait(disk).await;
-    recycle::write_header(disk, &file, header).await?;
-    // Otherwise a power failure could move the directory back into the pool, along with acknowledged records.
-    if !sabotaged!(config, SkipDirectorySync) {
-        slots.wait(disk).await;
-        syncs.root.sync(disk, &root).await?;
-        slots.wait(disk).await;
-        syncs.pool.sync(disk, &pool).await?;
-    }
     spares.note_reused();
-    Ok(Some(file))
+    Ok(Some((file, pool)))
 }

@@ -73,8 +73,11 @@ impl<D: Disk> Catalog<D> {
     fn start_commit(&mut self, cx: &Context<D>) -> bool {
         let Some(commit) = self.manifest.stage_watched(cx.env()) else { return false };
         let env = cx.env();
+        let rides = self.manifest.files().iter().all(|file| env.rides_on_commit(file));
         cx.spawn(&self.mailbox, async move {
-            env.await_flush_slot().await;
+            if !rides {
+                env.await_flush_slot().await;
+            }
             CatalogCompletion::Committed(commit.await)
         });
         true

@@ -7,11 +7,12 @@ pub mod flushes;
 mod offload;
 pub(crate) mod read_limits;
 pub mod reopen_state;
+mod shared_flush;
 pub mod suspects;
 pub mod timers;
 pub mod woken;
 
-use crate::config::{CheckedConfig, sabotaged};
+use crate::config::{CheckedConfig, SyncMode, sabotaged};
 use crate::error::OperationError;
 use crate::host::Refusal;
 use crate::id::{Life, SegmentId, StoreId};
@@ -61,6 +62,7 @@ pub struct Env<D> {
     pub(crate) window: Rc<WriteWindow>,
     pub(crate) urgent_window: Rc<WriteWindow>,
     pub(crate) sync_group: SyncGroup,
+    pub(crate) shared_flush: shared_flush::SharedFlush,
     pub(crate) offload: offload::WriteOffload,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
@@ -118,6 +120,25 @@ impl<D: Disk> Env<D> {
         flush_watch::write_durably(&self.disk, self, file, buffer, at).await.1
     }
 
+    /// Whether the writes to this file may share a flush with those to others.
+    pub fn may_share_flush(&self, file: &File) -> bool {
+        file.is_covered_by_barriers() && matches!(self.config.sync, SyncMode::Auto | SyncMode::Barrier)
+    }
+
+    /// Whether a background write to this file can leave its flush to the next commit.
+    pub fn rides_on_commit(&self, file: &File) -> bool {
+        self.may_share_flush(file) && self.shared_flush.expects_commit(self.disk.now().boot_ns)
+    }
+
+    /// Makes background writes durable, with the flush of the next commit if possible.
+    pub async fn sync_in_background(&self, file: &File) -> Result<(), DiskError> {
+        if self.rides_on_commit(file) {
+            return self.shared_flush.sync(&self.disk, file, false).await;
+        }
+        self.await_flush_slot().await;
+        transfer::sync(&self.disk, file).await
+    }
+
     /// Before a background flush: waits until it delays commits the least.
     pub async fn await_flush_slot(&self) {
         self.common.services.scheduler.flush_slots.wait(&self.disk).await;
@@ -137,6 +158,20 @@ impl<D: Disk> FlushWatch for Rc<Env<D>> {
     async fn failure_since(&self, seen: u64) -> Option<DiskError> {
         self.await_other_flushes().await;
         self.common.failures.since(seen).map(|(_, source)| source)
+    }
+
+    async fn write_once(
+        &self,
+        disk: &impl Disk,
+        file: &File,
+        buffer: Buffer,
+        at: Position,
+    ) -> (Buffer, Result<(), DiskError>) {
+        if self.rides_on_commit(file) {
+            self.shared_flush.write(disk, file, buffer, at, false).await
+        } else {
+            transfer::write(disk, file, buffer, at, true).await
+        }
     }
 }
 

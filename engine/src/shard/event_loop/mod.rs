@@ -96,6 +96,7 @@ impl<D: Disk> Shard<D> {
             progress |= self.catalog.as_mut().is_some_and(|catalog| catalog.commit(&self.core.cx));
             progress |= self.evict_files();
             progress |= self.run_tasks();
+            progress |= self.writer.start_shared_flush(&self.core.cx);
             // The disk is idle while producers come back, so write-back is submitted first.
             if self.writer.take_io_unblocked() {
                 self.idle.turn_ended_early = true;

@@ -171,6 +171,7 @@ fn context<D: Disk>(
         window: WriteWindow::new(),
         urgent_window: WriteWindow::new(),
         sync_group: Default::default(),
+        shared_flush: Default::default(),
         offload: Default::default(),
         cache,
         index_entries_max,

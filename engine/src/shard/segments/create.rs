@@ -86,6 +86,9 @@ impl<D: Disk> Creator<D> {
                         let file = prepared.file.allocated_up_to(prepared.allocated);
                         files::grow_or_undo(&self.env.disk, &file, prepared.allocated, allocated).await?;
                     }
+                    if prepared.prewritten {
+                        files::use_barriers(&self.env.disk, &prepared.file);
+                    }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }
                 Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
@@ -155,16 +158,9 @@ impl<D: Disk> Creator<D> {
         self.env.common.services.note_space_use(false);
         self.env.common.services.spares.set_log_count(self.env.common.log_count());
         if self.size <= self.expected.max(SMALL_SPARE_BYTES)
-            && let Some(file) = reuse::reuse(
-                &self.env.disk,
-                &self.env.config,
-                &self.env.common.services.spares,
-                &self.env.syncs,
-                &self.env.common.services.scheduler.flush_slots,
-                &header,
-            )
-            .await?
+            && let Some((file, pool)) = reuse::reuse(&self.env.disk, &self.env.common.services.spares, &header).await?
         {
+            self.adopt_spare(&file, &pool, &header).await?;
             return Ok(Some((header, file, None)));
         }
         let Some(grant) = self.grant() else {
@@ -192,6 +188,24 @@ impl<D: Disk> Creator<D> {
         let (contents, (inner, outer)) = join(boxed(transfer::sync(disk, &file)), boxed(names)).await;
         contents.and(inner).and(outer)?;
         Ok(Some((header, file, Some(allocated))))
+    }
+
+    /// Durably gives a file from the pool its new header and name.
+    async fn adopt_spare(&self, file: &File, pool: &Directory, header: &SegmentHeader) -> Result<(), DiskError> {
+        let Env { disk, config, syncs, .. } = &*self.env;
+        files::use_barriers(disk, file);
+        if !self.env.rides_on_commit(file) {
+            self.env.await_flush_slot().await;
+        }
+        self.env.write_durably(file, transfer::buffer_of(disk, &header.encode()).await, Position(0)).await?;
+        if sabotaged!(config, SkipDirectorySync) {
+            return Ok(());
+        }
+        // Otherwise a power failure could move the directory back into the pool, along with acknowledged records.
+        self.env.await_flush_slot().await;
+        syncs.root.sync(disk, &disk.root()).await?;
+        self.env.await_flush_slot().await;
+        syncs.pool.sync(disk, pool).await
     }
 
     /// Creates a segment's file. Without space for it, removes the directory too, so that a spare can take its name.

@@ -24,7 +24,7 @@ use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
 use crate::shard::protocol::{LogNumber, OperationResult, Sealed};
 use std::collections::BTreeSet;
-use strandline_disk::{Disk, DiskError, Errno, File, OpenFile, OperationKind, Position, transfer};
+use strandline_disk::{Disk, DiskError, Errno, File, OpenFile, OperationKind, Position};
 
 pub enum SealError {
     Read(DiskError),
@@ -244,9 +244,8 @@ async fn write_footer<D: Disk>(
             seal::write(&env.disk, (file, size), index, footer, false).await?;
         }
         drop(permit);
-        env.await_flush_slot().await;
         // Durable before the manifest records the seal. Until then, a torn write is only repeated.
-        transfer::sync(&env.disk, file).await?;
+        env.sync_in_background(file).await?;
         env.await_other_flushes().await;
         if env.check_flushes_since(seen).is_ok() {
             return Ok(());

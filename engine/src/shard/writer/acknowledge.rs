@@ -65,6 +65,7 @@ impl Writer {
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns) {
             self.meter.note_commit(started_ns, core.cx.now().boot_ns, is_whole);
             self.gatherer.note_commit(ns);
+            core.cx.shared_flush.note_commit(core.cx.now().boot_ns, self.meter.commit_limit_ns());
         }
         self.io_unblocked |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
     }

@@ -54,6 +54,7 @@ pub struct DirectPath {
     bytes_in_flight: usize,
     bytes_max: usize,
     flush_requests: Vec<LogNumber>,
+    last_log: Option<LogNumber>,
 }
 
 impl DirectPath {
@@ -95,13 +96,20 @@ impl DirectPath {
         cx.offload.apply(&mut buffer);
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);
+        // A log that writes alone is faster with a single request.
+        let has_company = self.last_log.replace(number) != Some(number) || self.is_busy();
+        let shares_flush = dsync && cx.may_share_flush(&file) && (has_company || cx.shared_flush.has_members());
         log.appends.begin_write(flight);
         self.writes_in_flight += 1;
         self.bytes_in_flight += end.block_ceiling(BLOCK).since(at) as usize;
         cx.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         cx.spawn(mailbox, async move {
             // With `dsync`, this is the flush that a durable acknowledgement relies on.
-            let (buffer, result) = transfer::write(&env.disk, &file, buffer, at, dsync).await;
+            let (buffer, result) = if shares_flush {
+                env.shared_flush.write(&env.disk, &file, buffer, at, true).await
+            } else {
+                transfer::write(&env.disk, &file, buffer, at, dsync).await
+            };
             env.queue.counters.writes.note(Destination::Direct, buffer.len());
             drop(buffer);
             // Otherwise the tail cache returns it.
@@ -153,7 +161,13 @@ fn start_flush<D: Disk>(core: &mut Core<D>, mailbox: &Mailbox<WriterCompletion>,
     env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
     core.cx.spawn(mailbox, async move {
         // Plain writes are acknowledged as durable only after this.
-        let result = if sabotaged!(env.config, SkipFlush) { Ok(()) } else { transfer::sync(&env.disk, &file).await };
+        let result = if sabotaged!(env.config, SkipFlush) {
+            Ok(())
+        } else if env.may_share_flush(&file) {
+            env.shared_flush.sync(&env.disk, &file, true).await
+        } else {
+            transfer::sync(&env.disk, &file).await
+        };
         env.await_other_flushes().await;
         WriterCompletion::Flushed(FlushDone { number, covered, result, started_ns })
     });

@@ -265,7 +265,8 @@ impl Writer {
         let turn_ns =
             if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns().min(self.stalled_at_ns()) };
         let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
-        self.deadline_ns.min(held_ns).min(if has_turn { turn_ns } else { u64::MAX })
+        let flush_ns = cx.shared_flush.due_ns(self.is_committing());
+        self.deadline_ns.min(held_ns).min(flush_ns).min(if has_turn { turn_ns } else { u64::MAX })
     }
 
     /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
@@ -294,6 +295,18 @@ impl Writer {
     /// Starts the requested flushes. Returns whether any started.
     pub fn start_flushes<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         self.direct.has_flush_requests() && self.direct.start_flushes(core, &self.mailbox)
+    }
+
+    /// Starts the flush that several writes share, if it is due. Returns whether it did.
+    #[inline]
+    pub fn start_shared_flush<D: Disk>(&self, cx: &Context<D>) -> bool {
+        if cx.shared_flush.due_ns(self.is_committing()) > cx.now().boot_ns {
+            return false;
+        }
+        let Some(round) = cx.shared_flush.take_round() else { return false };
+        let env = cx.env();
+        cx.spawn_detached(async move { env.shared_flush.flush(&env.disk, round).await });
+        true
     }
 
     pub fn is_writing_frame(&self) -> bool {

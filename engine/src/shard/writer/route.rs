@@ -5,6 +5,7 @@ use crate::format::batch::{HEADER_BYTES, total_length};
 use crate::log::{Level, Log};
 use crate::route::{Candidate, Load, Plan};
 use crate::shard::protocol::{Admitted, LogNumber};
+use strandline_disk::File;
 
 /// A log counts as the shard's sole writer after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
@@ -78,6 +79,7 @@ impl Router {
             backlog: log.backlog.bytes(),
             is_closed: active.is_some_and(|active| active.file.is_none()),
             is_unwritten: active.is_none_or(|active| !active.prewritten),
+            shares_flush: log.active_file().is_some_and(File::is_covered_by_barriers),
             outstanding: self.outstanding,
             block_bytes: self.block_bytes,
         }

@@ -191,6 +191,7 @@ fn journal_rows() -> Vec<Control> {
             By::Test("journal/flushes.rs", "a_direct_write_that_another_ring_dropped_is_not_acknowledged"),
             &[],
         ),
+        disk(Lie::SkipBarrier, By::Test("journal/shared_flush.rs", "a_barrier_that_flushes_nothing_is_detected"), &[]),
         journal(
             TailBeforeSpill,
             By::Test("journal/spill.rs", "spilled_records_survive_a_crash_and_need_the_file_and_its_flush"),
@@ -356,8 +357,8 @@ pub fn missing() -> Vec<String> {
         variants(source, "pub enum Defect {"),
         variants(lies, "pub enum Lie {"),
     ];
-    // A wrapper, and two released variants that have no effect because the store uses no barriers.
-    let exempt = ["Sabotage", "BarrierForAll", "SkipBarrier"];
+    // A wrapper, and a released variant that has no effect.
+    let exempt = ["Sabotage", "BarrierForAll"];
     let variants = variants.into_iter().flatten().filter(|variant| !exempt.contains(&variant.as_str()));
     let defects = variants.filter(|variant| !named(variant)).map(|variant| format!("no row for {variant}"));
     let noticed = |tier: &Tier| table.iter().any(|control| control.tier() == Some(*tier));

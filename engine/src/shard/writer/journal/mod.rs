@@ -12,16 +12,17 @@ use crate::journal::file::JournalFile;
 use crate::log::Level;
 use crate::manifest::flush_watch::FlushWatch;
 use crate::route::Destination;
-use crate::shard::context::{Context, Mailbox};
+use crate::shard::context::{Context, Env, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
 use maintain::Maintenance;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
+use strandline_disk::{Buffer, Disk, DiskError, File, Position, transfer};
 
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
@@ -296,7 +297,7 @@ impl Journal {
             // The flush that every acknowledgement of this frame relies on.
             let mut result = match is_plain || sabotaged!(env.config, SkipFlush) {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
-                false => env.write_durably(&file, buffer, at).await,
+                false => write_frame(&env, &file, buffer, at).await,
             };
             env.queue.counters.writes.note(Destination::Journal, length);
             // The last frame of a lap leaves old bytes after itself, and at the start of the ring.
@@ -418,4 +419,16 @@ impl Journal {
             });
         }
     }
+}
+
+/// Writes a frame durably. Its flush also serves the writes that are waiting for one.
+async fn write_frame<D: Disk>(env: &Rc<Env<D>>, file: &File, buffer: Buffer, at: Position) -> Result<(), DiskError> {
+    if !env.shared_flush.is_in_use(env.disk.now().boot_ns) {
+        return env.write_durably(file, buffer, at).await;
+    }
+    let seen = env.failures();
+    let (buffer, result) = env.shared_flush.write(&env.disk, file, buffer, at, true).await;
+    result?;
+    // The failed flush of another file may have dropped it.
+    if env.failure_since(seen).await.is_some() { env.write_durably(file, buffer, at).await } else { Ok(()) }
 }

@@ -54,8 +54,9 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
-    let delays_commits = env.sync_group.is_open();
-    let shares_flush = delays_commits && !ticket.is_hurried() && image.bytes() > SMALL_BYTES;
+    let rides = env.rides_on_commit(file);
+    let delays_commits = rides || env.sync_group.is_open();
+    let shares_flush = delays_commits && !rides && !ticket.is_hurried() && image.bytes() > SMALL_BYTES;
     while at < end {
         let length = next_piece(env, image, ticket, at).await;
         let _permit = admit(env, ticket, length).await;
@@ -73,12 +74,10 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         select(pin!(ticket.hurried()), pin!(env.join_sync_group())).await;
     }
     if needs_sync {
-        if env.has_volatile_cache() {
-            env.await_flush_slot().await;
-        } else {
+        if !env.has_volatile_cache() {
             yield_to_commit(env, ticket, image).await;
         }
-        transfer::sync(disk, file).await?;
+        env.sync_in_background(file).await?;
     }
     Ok(env.confirm_flushes_since(seen).await.is_ok())
 }
