@@ -123,6 +123,17 @@ fn a_manifest_edit_takes_the_flush_of_a_commit() {
 }
 
 #[test]
+fn a_stalled_first_commit_does_not_make_edits_wait_as_long() {
+    let mut sim = Sim::new(large_journal(Config { shards: 1, ..config() }), 1);
+    inject(&sim.world, OperationKind::DurableWrite, RING, FaultEffect::Delay(50), Times::Once);
+    let append = sim.send(0, 900);
+    sim.until("the frame is being written", |sim| sim.world.faults_fired() > 0);
+    sim.world.let_pass(3_600_000);
+    sim.finish(append).expect("an append");
+    sim.wait(sim.logs[0].trim(Offset(1))).expect("a trim");
+}
+
+#[test]
 fn a_write_that_hangs_holds_up_no_other_log() {
     let mut sim = recycled(world());
     inject(&sim.world, OperationKind::Write, "t0-r0-", FaultEffect::Delay(5_000), Times::Once);

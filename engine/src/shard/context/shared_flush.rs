@@ -11,6 +11,8 @@ use strandline_disk::{Buffer, Disk, DiskError, File, OperationKind, Position, tr
 
 /// Commits count as running until this fraction (1/n) of the longest wait has passed without one.
 const PAUSE_FRACTION: u64 = 4;
+/// The measured limit is far too high if a shard's only commits have met a stall.
+const WAIT_MAX_NS: u64 = 20_000_000;
 
 /// The result of a round.
 struct Outcome {
@@ -54,7 +56,7 @@ impl SharedFlush {
     pub fn note_commit(&self, now_ns: u64, limit_ns: u64) {
         let mut state = self.0.borrow_mut();
         state.commit_ended_ns = now_ns;
-        state.wait_ns = limit_ns;
+        state.wait_ns = limit_ns.min(WAIT_MAX_NS);
     }
 
     /// Whether another commit is likely to come soon.
