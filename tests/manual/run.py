@@ -25,11 +25,13 @@ EXEMPT = [
     ("embedding", "create_topic", "is a doctest of sweeper/ops/src/manual.rs"),
     ("embedding", "compare_and_set", "is a doctest of sweeper/ops/src/manual.rs"),
     ("embedding", "AtomicWrite", "is a doctest of sweeper/ops/src/manual.rs"),
-    ("queues", "fn main", "is a doctest of sweeper/ops/src/manual.rs"),
+    ("queues", "AtomicWrite", "is a doctest of sweeper/ops/src/manual.rs"),
+    ("queues", "update_policy", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replicated-broker", "cargo run", "builds an example, which .ci/run runs"),
     ("replicated-broker", "cargo install", "builds an example; its demo in .ci/run starts members with these flags"),
     ("replicated-broker", "$client create", "needs that example's cluster; its tests send these requests from Rust"),
     ("replication", "--example work_queue", "builds an example, which .ci/run runs"),
+    ("replication", "recv_async", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
 ]
 # Blocks of from-kafka.md that only `.ci/manual --full` runs, because Kafka and MirrorMaker are slow to start.
