@@ -73,6 +73,8 @@ fn fail_over(directory: &Path) -> Outcome {
     newer.create_queue("jobs", 1, &Default::default(), &["busy", "idle"])?;
     replicating!(newer, older, 1, new::Result::Ok(()));
     assert_eq!(kept!(old, older, 2), 1);
+    // A replica follows a removal once its leader has listed the group.
+    replicating!(older, newer, 3, old::Result::Ok(()));
     replicating!(older, newer, 3, older.unregister_consumer_group("idle", "jobs"));
     assert_eq!(kept!(new, newer, 4), 0);
     Ok(())
