@@ -51,7 +51,9 @@ pub mod view;
 pub use batch::{
     Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, SharedSlice, StoredBatch, StoredRecord,
 };
-pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteRoute};
+pub use config::{
+    Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteCache, WriteRoute,
+};
 pub use error::{
     AppendError, CloseError, Latch, LogError, OpenError, OperationError, OrphanError, Overloaded, PolicyError,
     ReadError, ReplicationError, SnapshotError,

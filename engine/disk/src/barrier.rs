@@ -17,6 +17,13 @@ pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrie
     }
 }
 
+/// Whether a sync that commits one file's metadata also commits all earlier metadata, and flushes the drive. Extents
+/// that an overwrite has moved are such metadata, so reflinks do not matter here.
+pub(crate) fn commits_in_order(filesystem: &Filesystem, direct: &Direct) -> bool {
+    let without_reflink = Filesystem { reflink: Some(false), ..filesystem.clone() };
+    !filesystem.is_ext4_without_journal() && why_unsafe(&without_reflink, direct).is_none()
+}
+
 /// Why barriers are unsafe here, if they are.
 fn why_unsafe(filesystem: &Filesystem, direct: &Direct) -> Option<String> {
     if !direct.effective {
@@ -165,6 +172,24 @@ mod tests {
         for (filesystem, named) in table {
             let Barrier { allowed, reason } = verdict(&filesystem);
             assert!(!allowed && reason.contains(named), "{filesystem:?}: {reason}");
+        }
+    }
+
+    #[test]
+    fn only_a_file_system_with_one_ordered_log_commits_in_order() {
+        let direct = Direct { effective: true, ..Direct::default() };
+        let table = [
+            (ext4(), true),
+            (Filesystem { reflink: Some(true), ..xfs() }, true),
+            (Filesystem { journal: Some(Journal::Absent), ..ext4() }, false),
+            (Filesystem { fast_commit: None, ..ext4() }, false),
+            (Filesystem { options: options(&["logdev=/dev/sdb"]), ..xfs() }, false),
+            (Filesystem { zoned: Some(true), ..xfs() }, false),
+            (Filesystem { kind: "btrfs".into(), ..xfs() }, false),
+        ];
+        for (filesystem, expected) in table {
+            assert_eq!(commits_in_order(&filesystem, &direct), expected, "{filesystem:?}");
+            assert!(!commits_in_order(&filesystem, &Direct::default()), "{filesystem:?}");
         }
     }
 

@@ -138,6 +138,15 @@ impl Drive {
     pub fn has_volatile_cache(&self) -> bool {
         self.write_cache.as_deref() != Some("write through")
     }
+
+    /// Whether a durable overwrite bypasses its cache with Force Unit Access, instead of flushing it. Stacked devices,
+    /// such as md and device mapper, report FUA and may still emulate it with a flush.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_native_fua(&self) -> bool {
+        let is_physical = self.name.as_deref().is_some_and(|name| name.starts_with("nvme") || name.starts_with("sd"));
+        is_physical && self.fua == Some(true)
+    }
 }
 
 /// Direct I/O, as probed by a real write and read.

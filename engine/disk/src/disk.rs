@@ -360,7 +360,19 @@ pub trait Disk: Clone + 'static {
     }
 
     /// Whether a file is known to have no holes and no unwritten or shared extents. Blocks briefly.
-    fn is_fully_written(&self, _file: &File) -> bool {
+    fn is_fully_written(&self, file: &File) -> bool {
+        self.is_written_below(file, Position(u64::MAX))
+    }
+
+    /// Whether a [barrier](Operation::Barrier) on a file whose size has changed makes everything before that change
+    /// durable: all direct writes, sizes, extents and names.
+    #[doc(hidden)]
+    fn commits_in_order(&self) -> bool {
+        false
+    }
+
+    /// As [`Disk::is_fully_written`], for the part of the file before `end`.
+    fn is_written_below(&self, _file: &File, _end: Position) -> bool {
         false
     }
 

@@ -1,7 +1,7 @@
 //! Validates each setting and the constraints between settings, and derives values from them.
 
 use super::options::Extras;
-use super::{Config, LogOptions, WriteRoute};
+use super::{Config, LogOptions, WriteCache, WriteRoute};
 use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
@@ -334,6 +334,12 @@ impl CheckedConfig {
     #[must_use]
     pub fn write_route(&self) -> WriteRoute {
         self.1.write_route
+    }
+
+    /// Whether the detection of the drive's write cache is overridden.
+    #[must_use]
+    pub fn write_cache(&self) -> WriteCache {
+        self.1.write_cache
     }
 
     #[cfg(feature = "simulation")]

@@ -9,7 +9,7 @@ pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_IT
 pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES, UPLOAD_PARTS_MIN};
 pub use log_options::LogOptions;
 pub(crate) use options::JOURNAL_BYTES_MIN;
-pub use options::{Options, WriteRoute};
+pub use options::{Options, WriteCache, WriteRoute};
 pub(crate) use sabotage::sabotaged;
 #[cfg(feature = "simulation")]
 pub use sabotage::{Defect, Sabotage};

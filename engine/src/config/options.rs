@@ -41,6 +41,19 @@ impl WriteRoute {
     }
 }
 
+/// Whether the store treats its drive as having a volatile write cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WriteCache {
+    /// As the kernel reports it.
+    #[default]
+    Auto,
+    /// The drive has none, or one that survives a power loss, although the kernel reports one. md RAID and thin LVM
+    /// always do. The store still syncs everything, but no longer waits to share flushes.
+    Off,
+}
+
 /// A [`Config`] with further settings, for [`Store::open_with`](crate::Store::open_with).
 ///
 /// ```
@@ -69,6 +82,7 @@ pub(super) struct Extras {
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
     pub write_route: WriteRoute,
+    pub write_cache: WriteCache,
     pub drives: usize,
     pub is_restoring: bool,
     pub bucket: Option<ByAddress<dyn Bucket>>,
@@ -176,6 +190,12 @@ impl Options {
     /// Fixes how appends reach their segments. By default the store measures its drive, and chooses.
     pub fn write_route(mut self, route: WriteRoute) -> Options {
         self.extras.write_route = route;
+        self
+    }
+
+    /// Overrides the detection of the drive's write cache.
+    pub fn write_cache(mut self, cache: WriteCache) -> Options {
+        self.extras.write_cache = cache;
         self
     }
 

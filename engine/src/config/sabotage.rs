@@ -61,6 +61,8 @@ pub enum Defect {
     TailBeforeSpill,
     /// Expire segments of a log that has a role and does not lead.
     ExpireWithoutLeading,
+    /// Seal a rolled segment while some of its batches are only in the journal.
+    SealBeforeWriteBack,
 }
 
 #[cfg(feature = "simulation")]

@@ -107,6 +107,15 @@ pub async fn open<D: Disk>(
     }
 }
 
+/// Creates an empty file without a name. If a crash leaves its name, the next open removes it.
+pub(super) async fn create_unnamed<D: Disk>(disk: &D) -> Result<File, DiskError> {
+    let directory = directory(disk).await?;
+    let name = Kind::New.name(Uid(disk.random()));
+    let file = transfer::open(disk, &directory, &name, OpenFile::New, Access::Auto).await?;
+    transfer::unlink(disk, &directory, &name).await?;
+    Ok(file)
+}
+
 /// Needs no sync: replaying the file once more would be harmless.
 pub async fn remove<D: Disk>(disk: &D, name: &Name) {
     let result = async { files::remove(disk, &directory(disk).await?, name).await }.await;
@@ -226,10 +235,11 @@ pub async fn create_spill<D: Disk>(
 }
 
 /// The journal size for a busy shard on which `backlogs` logs await write-back. A larger ring would only take longer to
-/// write through once, and to search after a crash.
-pub fn busy_bytes(config: &CheckedConfig, backlogs: usize) -> u64 {
+/// write through once, and to search after a crash. With a write cache, it also holds what waits for a checkpoint.
+pub fn busy_bytes(config: &CheckedConfig, backlogs: usize, has_write_cache: bool) -> u64 {
     let buffer = config.write_back_bytes() as u64;
-    let bytes = (backlogs as u64 * BYTES_PER_BACKLOG).next_power_of_two();
+    let unsynced = if has_write_cache { buffer / 2 } else { 0 };
+    let bytes = (backlogs as u64 * BYTES_PER_BACKLOG + unsynced).next_power_of_two();
     bytes.clamp(buffer / 2, bytes_max(config, backlogs)).next_multiple_of(BLOCK as u64)
 }
 

@@ -5,6 +5,7 @@
 
 pub mod extents;
 pub mod file;
+pub(crate) mod filesystem_commit;
 pub mod patch;
 pub mod replay;
 pub mod rescue;

@@ -104,6 +104,12 @@ impl Backlog {
         self.spilled().map_or(self.start, Spilled::start)
     }
 
+    /// Takes all batches, and leaves an empty backlog for the next segment.
+    pub fn detach(&mut self) -> Backlog {
+        let next = Backlog { has_used_journal: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
+        std::mem::replace(self, next)
+    }
+
     /// Starts the backlog. Call it before pushing the first entry.
     pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
         (self.uid, self.start, self.has_used_journal) = (uid, start, true);
@@ -209,7 +215,7 @@ impl Backlog {
         let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
         image.copy_to(end.block_floor(BLOCK), &mut prefix);
         if self.is_empty() {
-            *self = Backlog { has_used_journal: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
+            self.detach();
             return Some(prefix);
         }
         self.set_prefix(prefix);

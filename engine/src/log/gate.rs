@@ -13,6 +13,8 @@ pub struct OperationGate {
     linking: bool,
     is_release_deferred: bool,
     background_tasks: usize,
+    /// Whether one of those tasks is an operation.
+    has_background_operation: bool,
 }
 
 impl OperationGate {
@@ -48,8 +50,12 @@ impl OperationGate {
         self.background_tasks > 0
     }
 
-    pub fn background_tasks(&self) -> usize {
-        self.background_tasks
+    pub fn has_background_operation(&self) -> bool {
+        self.has_background_operation
+    }
+
+    pub fn set_background_operation(&mut self, running: bool) {
+        self.has_background_operation = running;
     }
 
     pub fn set_exclusive(&mut self, running: bool) {

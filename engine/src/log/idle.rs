@@ -21,7 +21,7 @@ impl<A> Log<A> {
     /// Whether it is drained, has nothing left to write back, and no operation is using it.
     pub fn is_quiet(&self) -> bool {
         let busy = self.gate.is_exclusive() || self.gate.has_truncation() || self.segments.is_reopening();
-        self.is_drained() && self.backlog.is_empty() && !busy && !self.meta.is_deleted()
+        self.is_drained() && !self.has_backlog() && !busy && !self.meta.is_deleted()
     }
 
     /// Whether it is quiet and its durable end is recorded on disk, so that its files may be closed.
@@ -83,7 +83,7 @@ impl<A> Log<A> {
 
     /// The edit that records the log as clean, if it is drained, written back and has its durable marker.
     pub fn clean_edit(&self) -> Option<Edit> {
-        if !self.is_drained() || !self.backlog.is_empty() || !self.appends.is_marked() {
+        if !self.is_drained() || self.has_backlog() || !self.appends.is_marked() {
             return None;
         }
         let active = self.active_in_manifest().map(|active| (active.id.clone(), active.durable_end()));

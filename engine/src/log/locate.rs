@@ -11,6 +11,7 @@ use crate::segment::time::Time;
 pub enum ReadStart<'a> {
     /// The index of a rolled or idle segment in `SegmentList::closed`.
     Closed(usize),
+    /// The active segment, or the [rolled](super::Rolled) one that still has a backlog.
     Active(&'a Active),
     End,
 }
@@ -35,6 +36,9 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Rea
     if let Some(active) = log.segments.active().filter(|active| offset >= active.base) {
         return Ok(ReadStart::Active(active));
     }
+    if let Some(rolled) = log.rolled_at(offset) {
+        return Ok(ReadStart::Active(&rolled.segment));
+    }
     let index = log.segments.closed().partition_point(|closed| closed.end <= offset);
     match log.segments.closed().get(index) {
         Some(closed) if closed.base <= offset => Ok(ReadStart::Closed(index)),
@@ -54,7 +58,8 @@ pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> 
     let first = log.segments.closed().partition_point(|closed| closed.end <= from);
     for (index, closed) in log.segments.closed().iter().enumerate().skip(first) {
         if closed.base < closed.end && closed.latest.reaches(time) != Some(false) {
-            return Ok(ReadStart::Closed(index));
+            let rolled = log.rolled_at(closed.base);
+            return Ok(rolled.map_or(ReadStart::Closed(index), |rolled| ReadStart::Active(&rolled.segment)));
         }
     }
     match log.health.unreadable() {

@@ -21,6 +21,7 @@ pub mod preallocation;
 pub mod rate;
 pub mod ready_set;
 mod replica;
+mod rolled;
 mod segments;
 pub mod shared;
 pub mod spilled;
@@ -34,6 +35,7 @@ pub use flight::{AppendPosition, Flight, Level, Queued, Receipt, Staged, Waiting
 pub use meta::Meta;
 pub use pipeline::STAMP_AHEAD_MAX_MS;
 pub use pipeline::{SpareLists, SpareQueues};
+pub use rolled::Rolled;
 pub use segments::{Growth, IdleSegment, SegmentList};
 pub use shared::SharedLog;
 pub use state::Log;

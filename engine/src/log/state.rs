@@ -30,7 +30,9 @@ pub struct Log<A> {
     pub segments: SegmentList,
     pub next: NextSegment,
     pub appends: Pipeline<A>,
+    /// The active segment's batches that await write-back.
     pub backlog: Backlog,
+    pub rolled: Option<Box<super::Rolled>>,
     pub health: Health,
     pub gate: OperationGate,
     /// Whether all its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
@@ -54,6 +56,7 @@ impl<A> Log<A> {
             next,
             appends: Pipeline::new(),
             backlog,
+            rolled: None,
             health,
             gate,
             is_cached,
@@ -160,7 +163,7 @@ impl<A> Log<A> {
 
     /// Whether everything staged is durable in the segment itself.
     pub fn is_written_back(&self) -> bool {
-        self.is_settled() && self.backlog.is_empty()
+        self.is_settled() && !self.has_backlog()
     }
 
     /// How many queued batches come before the next control operation.

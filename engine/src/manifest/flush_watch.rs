@@ -2,7 +2,8 @@
 
 use strandline_disk::{Buffer, Disk, DiskError, File, Position, transfer};
 
-const REWRITES_MAX: usize = 16;
+/// How often a write is repeated because other flushes keep failing.
+pub(crate) const REWRITES_MAX: usize = 16;
 
 /// Tracks failed flushes across a whole store.
 pub trait FlushWatch {

@@ -161,10 +161,6 @@ impl<D: Disk> Manifest<D> {
         &self.state
     }
 
-    pub(crate) fn files(&self) -> &[strandline_disk::File; 2] {
-        self.copies.files()
-    }
-
     /// The size of each copy in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {

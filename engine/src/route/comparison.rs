@@ -49,9 +49,8 @@ impl Comparison {
     pub fn observe_direct(&mut self, window: &Traffic, load: Load, elapsed_ns: u64) {
         let rate = window.journal_equivalent_bytes() / elapsed_ns as f64;
         self.direct_rate += WEIGHT * (rate - self.direct_rate);
-        // A turn shows in p99, so a load that the drive carries with pauses gets none. But flushes make direct writes
-        // slower at any load.
-        if load < Load::Saturated && !window.has_write_cache {
+        // A turn shows in p99, so a load that the drive carries with pauses gets none.
+        if load < Load::Saturated {
             self.doubtful_windows = 0;
             self.slow_windows = 0;
             return;

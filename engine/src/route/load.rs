@@ -4,10 +4,6 @@ use super::Traffic;
 
 /// A commit has queued if it takes this many times as long as the quickest.
 const QUEUED_FACTOR: u64 = 4;
-/// With a write cache, it also waits for the flush in progress, and for what the file system flushes.
-const QUEUED_FACTOR_WITH_CACHE: u64 = 12;
-/// With a write cache, appends that wait this long on average would be no slower if they gathered for direct writes.
-const LONG_WAIT_NS: f64 = 40e6;
 /// The quickest commit is forgotten over about this many commits on an otherwise idle shard.
 const MEMORY_COMMITS: u64 = 1_024;
 
@@ -29,13 +25,8 @@ impl Load {
         let queued_share = window.time.queued_ns as f64 / elapsed_ns as f64;
         let deferred_share = window.backlog_growth as f64 / window.written_bytes.max(1) as f64;
         // This shows a step of the load at once, while the buffer still has space.
-        let mut will_queue =
+        let will_queue =
             deferred_share > 0.25 && window.time.busy_ns as f64 * (1.0 + deferred_share) > elapsed_ns as f64;
-        if window.has_write_cache {
-            // Flushes keep a drive busy at any load, so only a queue counts: in the drive, or in front of it.
-            let appends_wait = window.waited_byte_ns > LONG_WAIT_NS * window.appended_bytes as f64;
-            will_queue = (will_queue && queued_share > 0.5) || (appends_wait && window.time.busy_ns > elapsed_ns / 2);
-        }
         if queued_share > 0.8 {
             Load::Saturated
         } else if window.is_behind || will_queue {
@@ -75,7 +66,6 @@ impl ShardTime {
 /// Weighs commits by time and not by number, because a token bucket makes most of them quick and a few very slow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitTimer {
-    pub has_write_cache: bool,
     quickest_ns: Option<u64>,
     last_end_ns: u64,
 }
@@ -83,7 +73,11 @@ pub struct CommitTimer {
 impl CommitTimer {
     /// The longest that a commit takes on a drive with neither a queue nor other flushes.
     pub fn limit_ns(&self) -> u64 {
-        QUEUED_FACTOR * self.quickest_ns.unwrap_or(0)
+        QUEUED_FACTOR * self.quickest_ns()
+    }
+
+    pub fn quickest_ns(&self) -> u64 {
+        self.quickest_ns.unwrap_or(0)
     }
 
     /// Adds a commit that has just ended to `time`. Commits that overlap count once. One without `is_whole`
@@ -99,8 +93,7 @@ impl CommitTimer {
             self.quickest_ns = Some(quickest_ns);
         }
         time.busy_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns + quickest_ns));
-        let factor = if self.has_write_cache { QUEUED_FACTOR_WITH_CACHE } else { QUEUED_FACTOR };
-        if ns > factor * quickest_ns {
+        if ns > QUEUED_FACTOR * quickest_ns {
             time.queued_ns += now_ns.saturating_sub(self.last_end_ns.max(started_ns));
         }
         self.last_end_ns = now_ns;

@@ -15,7 +15,7 @@ mod tests;
 
 pub use counters::{Destination, WriteCounters};
 pub use load::{CommitTimer, Load, ShardTime};
-pub use plan::{Candidate, Plan, WRITE_ONCE_FROM};
+pub use plan::{Candidate, Flush, Plan, WRITE_ONCE_FROM};
 pub use policy::WINDOW_NS;
 
 use crate::config::WriteRoute;
@@ -29,8 +29,6 @@ const READ_WEIGHT: f64 = 0.5;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Traffic {
     pub time: ShardTime,
-    /// Whether durable writes need flushes.
-    pub has_write_cache: bool,
     /// Whether write-back does not keep up.
     pub is_behind: bool,
     /// The change of the bytes that still have to be written back.
@@ -38,8 +36,6 @@ pub struct Traffic {
     /// The appends that were written, and their payload.
     pub appends: u64,
     pub appended_bytes: u64,
-    /// The payload that waited to be written, multiplied by the time for which it did.
-    pub waited_byte_ns: f64,
     /// The bytes of batches that went to the journal, and straight to their segments.
     pub journalled_bytes: u64,
     pub direct_bytes: u64,
@@ -70,10 +66,8 @@ impl Traffic {
 
     fn add(&mut self, other: &Traffic) {
         self.time.add(other.time);
-        self.has_write_cache |= other.has_write_cache;
         self.is_behind |= other.is_behind;
         self.backlog_growth += other.backlog_growth;
-        self.waited_byte_ns += other.waited_byte_ns;
         self.appends += other.appends;
         self.appended_bytes += other.appended_bytes;
         self.journalled_bytes += other.journalled_bytes;
@@ -164,7 +158,7 @@ impl Routing {
             }
             state.mix = state.mix.with(&window);
         }
-        let plan = prescribed.unwrap_or_else(|| state.policy.plan().with_write_cache(traffic.has_write_cache));
+        let plan = prescribed.unwrap_or_else(|| state.policy.plan());
         Plan { load: state.load, ..plan }
     }
 

@@ -1,6 +1,6 @@
 //! A shard in front of a drive with one queue, for testing the routing in virtual time.
 
-use super::{Candidate, CommitTimer, Plan, Routing, Traffic, WINDOW_NS};
+use super::{Candidate, CommitTimer, Flush, Plan, Routing, Traffic, WINDOW_NS};
 use crate::config::WriteRoute;
 use std::collections::VecDeque;
 use strandline_disk::BLOCK;
@@ -130,7 +130,6 @@ impl Model {
     /// Runs with random arrivals. The drive's speed varies by a twentieth from window to window.
     pub fn run(&mut self, seconds: f64, usual: Drive, load: Workload) -> &mut Model {
         let mut drive = usual;
-        self.timer.has_write_cache = drive.flush_ns > 0;
         let mut arrival_ns = self.now_ns;
         for _ in 0..(seconds * 1e9) as u64 / TICK_NS {
             self.now_ns += TICK_NS;
@@ -139,8 +138,6 @@ impl Model {
                 drive = Drive { bytes: usual.bytes * speed, requests: usual.requests * speed, ..usual };
                 self.report();
             }
-            self.traffic.has_write_cache = drive.flush_ns > 0;
-            self.traffic.waited_byte_ns += (self.outstanding * load.batch) as f64 * TICK_NS as f64;
             self.complete(load);
             self.read(drive, load);
             while arrival_ns <= self.now_ns && self.outstanding * load.batch < load.outstanding {
@@ -213,7 +210,8 @@ impl Model {
     }
 
     fn stage(&mut self, drive: Drive, load: Workload) {
-        let write = candidate(load.batch);
+        let flush = if drive.flush_ns > 0 { Flush::own(self.timer.quickest_ns()) } else { Flush::None };
+        let write = Candidate { flush, ..candidate(load.batch) };
         while let Some(&arrival) = self.unstaged.front() {
             let is_diverted = self.credit > 0.0 && load.batch >= self.plan.break_even(write);
             if is_diverted || self.plan.prefers_direct(write) {
@@ -266,7 +264,7 @@ pub fn candidate(bytes: usize) -> Candidate {
         backlog: 0,
         is_closed: false,
         is_unwritten: false,
-        shares_flush: false,
+        flush: Flush::None,
         outstanding: 0,
         block_bytes: BLOCK,
     }

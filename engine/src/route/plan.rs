@@ -7,8 +7,8 @@ use strandline_disk::BLOCK;
 /// What a request counts as, in bytes, while the drive has bandwidth to spare. Then only latency matters, which is
 /// lower in the journal.
 const LATENCY_COST: usize = 36 << 10;
-/// The same with a write cache, where a frame saves a flush for each write that joins it.
-const LATENCY_COST_WITH_CACHE: usize = 124 << 10;
+/// What a flush of the drive's cache counts as.
+const FLUSH_COST: usize = 88 << 10;
 /// Converting unwritten extents delays a write by about this much more, and so does reopening its file.
 const METADATA_COST: usize = 152 << 10;
 /// A backlog raises the threshold by up to this much, which keeps a log near the threshold from flapping between
@@ -26,6 +26,30 @@ const WIDEN_LATE_FROM: f64 = 0.8;
 /// The first step from the journal towards direct writes.
 pub(super) const PROBE_SHARE: f64 = 0.05;
 
+/// A drive's flush is slow if its quickest commit takes this long.
+const SLOW_COMMIT_NS: u64 = 1_000_000;
+
+/// What makes a direct write durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Flush {
+    /// The write itself: the drive has no cache, or the write bypasses it.
+    #[default]
+    None,
+    /// One flush for it and other commits, as for a frame's entries.
+    Shared,
+    /// A flush of its own. The measured cost of a request includes that.
+    Quick,
+    /// The same, but so slow that even probing for its cost would delay commits.
+    Slow,
+}
+
+impl Flush {
+    /// The flush of a single write, on a drive whose quickest commit takes `commit_ns`.
+    pub fn own(commit_ns: u64) -> Flush {
+        if commit_ns < SLOW_COMMIT_NS { Flush::Quick } else { Flush::Slow }
+    }
+}
+
 /// A log's next write.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
@@ -36,8 +60,7 @@ pub struct Candidate {
     pub is_closed: bool,
     /// Whether it would convert unwritten extents.
     pub is_unwritten: bool,
-    /// Whether it would share its flush with other commits, as a frame's entries do.
-    pub shares_flush: bool,
+    pub flush: Flush,
     /// The bytes that all callers have in flight. Concurrent writes share the file system's commit.
     pub outstanding: usize,
     /// The file system's block size.
@@ -57,6 +80,8 @@ pub struct Plan {
     pub spill_below: usize,
     /// The load of the last window.
     pub load: Load,
+    /// What a write costs in addition, in bytes, if it flushes the drive's cache for itself.
+    pub flush_cost: usize,
 }
 
 impl Default for Plan {
@@ -74,14 +99,8 @@ impl Plan {
             divert_from: WRITE_ONCE_FROM,
             spill_below: spill_below.unwrap_or(UNMEASURED_SPILL_BELOW).min(SPILL_BELOW_BYTES),
             load: Load::Light,
+            flush_cost: FLUSH_COST,
         }
-    }
-
-    pub(super) fn with_write_cache(mut self, has_write_cache: bool) -> Plan {
-        if has_write_cache {
-            self.direct_from = self.direct_from.max(BLOCK + LATENCY_COST_WITH_CACHE);
-        }
-        self
     }
 
     /// The plan that a setting prescribes.
@@ -90,7 +109,7 @@ impl Plan {
         match route {
             WriteRoute::Auto => None,
             WriteRoute::Journal => Some(journal),
-            WriteRoute::Direct => Some(Plan::new(1.0, 0, Some(0))),
+            WriteRoute::Direct => Some(Plan { flush_cost: 0, ..Plan::new(1.0, 0, Some(0)) }),
             WriteRoute::Spill => Some(Plan { spill_below: SPILL_BELOW_BYTES, ..journal }),
         }
     }
@@ -98,7 +117,7 @@ impl Plan {
     /// The plan for `step` in a cycle that covers every transition between two kinds of plan.
     #[cfg(feature = "simulation")]
     pub fn in_turn(step: u64) -> Plan {
-        let once = Plan { divert_from: 0, ..Plan::new(1.0, 0, Some(0)) };
+        let once = Plan { divert_from: 0, flush_cost: 0, ..Plan::new(1.0, 0, Some(0)) };
         let spill = Plan { direct_from: usize::MAX, spill_below: SPILL_BELOW_BYTES, ..Plan::default() };
         let mixed = Plan { load: Load::Saturated, ..Plan::new(0.7, 0, Some(SPILL_BELOW_BYTES)) };
         [Plan::default(), once, spill, mixed, once, Plan::default(), mixed, spill, once, mixed][step as usize % 10]
@@ -124,10 +143,12 @@ impl Plan {
     /// Whether a write of its own is faster than the journal, even with bandwidth to spare.
     #[inline]
     pub fn prefers_direct(&self, write: Candidate) -> bool {
-        if write.shares_flush && self.allows_direct() && write.bytes >= self.break_even(write) {
+        if write.flush == Flush::Shared && self.allows_direct() && write.bytes >= self.break_even(write) {
             return true;
         }
-        let Some(margin) = write.bytes.checked_sub(self.direct_from) else { return false };
+        let needs_flush = matches!(write.flush, Flush::Quick | Flush::Slow);
+        let least = self.direct_from.saturating_add(if needs_flush { self.flush_cost } else { 0 });
+        let Some(margin) = write.bytes.checked_sub(least) else { return false };
         if write.is_closed && margin < METADATA_COST {
             return false;
         }
@@ -157,6 +178,9 @@ impl Plan {
         }
         if write.is_closed {
             cost += METADATA_COST;
+        }
+        if write.flush == Flush::Slow {
+            cost += self.flush_cost;
         }
         self.divert_from + cost.saturating_sub(WRITE_ONCE_FROM - BLOCK)
     }

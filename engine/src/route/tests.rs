@@ -198,7 +198,7 @@ fn a_drive_with_a_write_cache_returns_to_the_journal_once_that_carries_the_load(
         for _ in 0..3 {
             model.run(3.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)).outcome();
             assert_p99(model.run(5.0, QUICK_FLUSH, percent(60, QUICK_FLUSH)), 30.0);
-            model.run(3.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome();
+            model.run(25.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome();
             assert!(model.run(5.0, QUICK_FLUSH, percent(20, QUICK_FLUSH)).outcome().direct_share < 0.001);
         }
     }
@@ -210,7 +210,7 @@ fn a_stall_does_not_leave_a_drive_with_a_write_cache_on_direct_writes() {
     for seed in SEEDS {
         let mut model = started(seed, WriteRoute::Auto, QUICK_FLUSH);
         for (seconds, factor) in [(0.6, 4.0), (0.03, 50.0)] {
-            model.run(seconds, slowed(QUICK_FLUSH, factor), load).run(4.0, QUICK_FLUSH, load).outcome();
+            model.run(seconds, slowed(QUICK_FLUSH, factor), load).run(25.0, QUICK_FLUSH, load).outcome();
             let outcome = model.run(5.0, QUICK_FLUSH, load).outcome();
             assert!(outcome.direct_share < 0.01, "{outcome:?} after a stall of {seconds} s");
         }
@@ -273,7 +273,7 @@ fn readers_are_not_taken_for_a_cost_of_requests() {
 fn direct_writes_that_carry_less_than_the_journal_are_tried_ever_more_rarely() {
     let routing = Routing::default();
     let shard = routing.join();
-    let journal = Traffic { has_write_cache: true, diverted_bytes: 1 << 20, ..congested() };
+    let journal = Traffic { diverted_bytes: 1 << 20, ..congested() };
     let direct = Traffic { journalled_bytes: 0, direct_bytes: 1 << 20, written_bytes: 2 << 20, ..journal };
     let mut plan = Plan::default();
     let mut direct_windows = 0;

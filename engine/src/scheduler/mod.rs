@@ -8,14 +8,13 @@
 mod appends;
 pub mod backlog;
 mod budget;
-mod flush_slots;
+mod checkpoints;
 pub mod gap;
 mod lane;
 pub mod latencies;
 pub mod need;
 pub mod observer;
 pub mod sweeps;
-pub(crate) mod sync_group;
 mod timeline;
 pub(crate) mod window;
 pub mod write_back;
@@ -24,7 +23,7 @@ use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
 use appends::Appends;
 use backlog::{Backlog, Backlogs, Work};
 use budget::Budget;
-use flush_slots::FlushSlots;
+use checkpoints::Checkpoints;
 use gap::Gaps;
 use lane::Lane;
 use latencies::Latencies;
@@ -106,7 +105,7 @@ pub struct Scheduler {
     pub sweeps: sweeps::Sweeps,
     /// The idle windows between commits, for all pieces except a shard's reads.
     pub gaps: Gaps,
-    pub(crate) flush_slots: FlushSlots,
+    checkpoints: Checkpoints,
     busy_until_ns: AtomicU64,
     bursty_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
@@ -179,6 +178,7 @@ impl Scheduler {
         Scheduler {
             state: Mutex::new(State { timeline, erasure, ..State::default() }),
             upload_parts_max: config.upload_parts_max(),
+            checkpoints: Checkpoints::new(config.write_cache()),
             ..Scheduler::default()
         }
     }
@@ -222,6 +222,7 @@ impl Scheduler {
         state.backlogs.note_appends(bytes);
         let limit = state.append_limit(now_ns);
         let start_ns = state.appends.admit(bytes, limit, now_ns);
+        self.checkpoints.follow(state.appends.rate(now_ns).max(state.appends.sustained_rate));
         limit.map(|_| start_ns)
     }
 

@@ -21,6 +21,9 @@ pub struct Pacer {
     /// Whether a commit is in flight, and the I/O that waits for its end.
     is_holding: Cell<bool>,
     held: RefCell<Vec<Waker>>,
+    /// The jobs that have written everything and wait for their sync, and their bytes.
+    unsynced_jobs: Cell<usize>,
+    unsynced_bytes: Cell<usize>,
 }
 
 impl Pacer {
@@ -48,6 +51,14 @@ impl Pacer {
 
     pub fn is_owed(&self) -> bool {
         self.owed.get() > 0
+    }
+
+    pub fn unsynced_jobs(&self) -> usize {
+        self.unsynced_jobs.get()
+    }
+
+    pub fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes.get()
     }
 
     /// Registers a job that writes `bytes`.
@@ -115,6 +126,17 @@ impl Ticket {
             Poll::Pending
         })
         .await;
+    }
+
+    /// Counts the job's `bytes` as unsynced while `sync` runs.
+    pub async fn unsynced<T>(&self, bytes: usize, sync: impl Future<Output = T>) -> T {
+        let Pacer { unsynced_jobs, unsynced_bytes, .. } = &*self.pacer;
+        unsynced_jobs.update(|jobs| jobs + 1);
+        unsynced_bytes.update(|total| total + bytes);
+        let result = sync.await;
+        unsynced_jobs.update(|jobs| jobs - 1);
+        unsynced_bytes.update(|total| total - bytes);
+        result
     }
 
     /// Waits for credit, and returns how many of `wanted` bytes to write now.

@@ -25,7 +25,7 @@ pub struct PreparedFile {
     pub file: File,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Active {
     pub id: SegmentId,
     pub uid: Uid,
@@ -280,9 +280,9 @@ impl Active {
         self.staged
     }
 
-    /// The checksum of its partly filled last block.
+    /// The checksum of its partly filled last block, unless a backlog has that block.
     #[must_use]
-    pub fn tail_checksum(&self) -> u32 {
+    pub fn tail_checksum(&self) -> Option<u32> {
         self.tail.checksum()
     }
 

@@ -125,7 +125,7 @@ impl Closed {
             (active.logical_bytes(), active.allocated(), Latest::of_index(&active.index));
         let (data_end, tail_checksum, mut index) = (active.staged_end(), active.tail_checksum(), active.index);
         index.set_entries_max(index.entries_max());
-        let known = Known { index: Rc::new(index), end: Some(data_end), tail_checksum: Some(tail_checksum) };
+        let known = Known { index: Rc::new(index), end: Some(data_end), tail_checksum };
         Closed { end, logical_bytes, allocated, latest, known: Some(Rc::new(known)), ..empty }
     }
 

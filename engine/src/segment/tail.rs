@@ -8,7 +8,7 @@ use crate::format::checksum::crc32c;
 use strandline_disk::{BLOCK, Buffer, Pool, Position};
 
 /// The end of what a file holds, and the bytes of the block that it falls in.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Tail {
     end: Position,
     /// The bytes from the last block boundary to `end`.
@@ -56,10 +56,10 @@ impl Tail {
         std::mem::take(&mut self.block)
     }
 
-    /// A checksum of the bytes that it keeps.
+    /// A checksum of the bytes that it keeps, unless they were taken.
     #[must_use]
-    pub fn checksum(&self) -> u32 {
-        crc32c(&self.block[..self.kept()])
+    pub fn checksum(&self) -> Option<u32> {
+        self.block.get(..self.kept()).map(crc32c)
     }
 
     fn kept(&self) -> usize {

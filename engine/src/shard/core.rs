@@ -42,6 +42,13 @@ impl<D: Disk> Core<D> {
         self.logs.reject_queued(&self.cx, number, 0, error);
     }
 
+    /// Keeps a log's background tasks from waiting for periodic checkpoints, because a caller waits for them.
+    pub fn hurry_background(&self, number: LogNumber) {
+        if self.logs[number].gate.has_background_tasks() {
+            self.cx.checkpoint.hurry_for(number);
+        }
+    }
+
     /// Spawns a task that the log's operations wait for, and its appends do not.
     pub fn spawn_background<T: 'static>(
         &mut self,

@@ -91,7 +91,9 @@ pub use strandline as engine;
 pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;
 pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
-pub use strandline::{BudgetStatus, MemoryBounds, OpenReport, Rotated, WriteRoute, WriteStatus, set_io_threads_max};
+pub use strandline::{
+    BudgetStatus, MemoryBounds, OpenReport, Rotated, WriteCache, WriteRoute, WriteStatus, set_io_threads_max,
+};
 pub use strandline_kafka as kafka;
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;

@@ -5,7 +5,7 @@ use strandline::AppendError;
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 
-/// Faults for a small write-back, which is a single durable write.
+/// Faults for a small write-back, which without a write cache is a single durable write.
 pub const WRITE_BACK_FAULTS: [FaultEffect; 3] =
     [FaultEffect::Errno(Errno::IO), FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice];
 /// Faults for a larger write-back, which is plain writes and a sync.
@@ -18,7 +18,10 @@ pub const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
 
 /// Two logs with three records each, all only in the journal.
 fn journalled_logs() -> Sim {
-    let mut sim = Sim::new(small_journal(config()), 2);
+    with_records(Sim::new(small_journal(config()), 2))
+}
+
+fn with_records(mut sim: Sim) -> Sim {
     sim.commit(&[0, 1], 3);
     sim.advance_secs(0);
     assert_eq!(in_segments(&sim.world, 0), 0);
@@ -28,7 +31,10 @@ fn journalled_logs() -> Sim {
 
 /// Like `journalled_logs`, after a failed write-back moved log 0's batches to a rescue file and the journal wrapped.
 fn rescued(verb: OperationKind, what: FaultEffect) -> Sim {
-    let mut sim = journalled_logs();
+    let mut sim = match verb {
+        OperationKind::DurableWrite => with_records(Sim::write_through(small_journal(config()), 2)),
+        _ => journalled_logs(),
+    };
     inject(&sim.world, verb, SEGMENT, what, Times::Once);
     sim.advance_secs(31);
     assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
@@ -87,7 +93,7 @@ fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
 #[test]
 fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
     let mut sim = journalled_logs();
-    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDevice, Times::Once);
+    inject(&sim.world, OperationKind::Sync, SEGMENT, FaultEffect::FailedSyncDropsDevice, Times::Once);
     sim.crash_points = Some(Vec::new());
     sim.advance_secs(31);
     assert!(paths(&sim.world, RESCUE).len() == 1 && header(&sim.world).tail > 0);
@@ -97,7 +103,7 @@ fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
 #[test]
 fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
     let mut sim = journalled_logs();
-    inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::FailedSyncDropsDirty, Times::Once);
+    inject(&sim.world, OperationKind::Sync, SEGMENT, FaultEffect::FailedSyncDropsDirty, Times::Once);
     inject(&sim.world, OperationKind::Write, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.advance_secs(31);
     sim.commit(&[1], 30);

@@ -21,7 +21,8 @@ fn sizes_kib(sim: &Sim) -> Vec<u64> {
 
 #[test]
 fn the_journal_stays_small_in_a_quiet_store_and_grows_with_the_number_of_busy_logs() {
-    let mut sim = Sim::new(Options::new(Config { segment_bytes: 8 << 20, ..config() }).write_back_bytes(1 << 20), 2);
+    let options = Options::new(Config { segment_bytes: 8 << 20, ..config() }).write_back_bytes(1 << 20);
+    let mut sim = Sim::write_through(options, 2);
     for _ in 0..40 {
         sim.commit(&[0, 1], 1);
         sim.advance_secs(11);

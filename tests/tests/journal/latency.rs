@@ -122,10 +122,10 @@ fn a_load_that_the_journal_cannot_carry_moves_to_direct_writes() {
     let [journal, auto] = [WriteRoute::Journal, WriteRoute::Auto].map(|route| {
         let mut run = Run::new(route);
         run.offer(25, 500);
-        [run.offer(68, 2_000), run.offer(68, 500)]
+        [run.offer(68, 3_000), run.offer(68, 500)]
     });
     assert!(journal[0] > 300 && journal[1] > 300, "{journal:?} ms");
-    assert!(auto[0] <= 150 && auto[1] <= 30, "{auto:?} ms");
+    assert!(auto[0] <= 75 && auto[1] <= 15, "{auto:?} ms");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Format 2: the journal, write-back and the growing manifest under crashes, errors and corruption, and the upgrade.
 
 mod block_cache;
+mod checkpoints;
 mod corruption;
 mod creation;
 mod encrypted_replicas;

@@ -185,8 +185,8 @@ fn a_crash_at_any_turn_loses_nothing_while_routes_change() {
 }
 
 #[test]
-fn a_small_write_back_is_one_durable_write() {
-    let mut sim = Sim::new(large_journal(config()), 2);
+fn without_a_write_cache_a_small_write_back_is_one_durable_write() {
+    let mut sim = Sim::write_through(large_journal(config()), 2);
     sim.commit(&[0, 1], 3);
     sim.world.keep_trace(true);
     sim.write_back(0);

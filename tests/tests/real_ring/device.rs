@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use strandline::{AppendError, Log, Offset, ReadError, StoredBatch};
+use strandline::{AppendError, Config, Log, Offset, Options, ReadError, Store, StoredBatch, WriteCache, WriteRoute};
 use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, small};
 use tempfile::TempDir;
 
@@ -183,6 +183,44 @@ fn is_durable(entries: &[Entry], value: &[u8]) -> bool {
     let holds = |entry: &Entry| entry.data.windows(64).any(|window| window == &value[..64]);
     let at = entries.iter().position(holds);
     at.is_some_and(|at| entries[at].is_durable || entries[at + 1..].iter().any(|entry| entry.flushes))
+}
+
+/// Appends beside write-back on the NVMe drive that holds the temporary directory. Returns the drive's flushes.
+fn flushes_for_appends(cache: WriteCache, appends: u64) -> u64 {
+    let directory = tempfile::tempdir().expect("a directory");
+    let config = Config { shards: 1, segment_bytes: 8 << 20, ..small(directory.path()) };
+    let options = Options::new(config).journal_bytes(1 << 20).write_route(WriteRoute::Journal).write_cache(cache);
+    let store = Store::open_with(options).expect("a store");
+    let drive = store.capabilities().drive.clone();
+    assert!(drive.has_native_fua() && drive.has_volatile_cache(), "{drive:?}");
+    let path = format!("/sys/block/{}/stat", drive.name.expect("a name"));
+    let flushes = || {
+        let text = std::fs::read_to_string(&path).expect("the drive's statistics");
+        text.split_whitespace().nth(15).and_then(|count| count.parse::<u64>().ok()).expect("a count of flushes")
+    };
+    let log = log_of(&store, "counted");
+    // After one lap, all blocks of the journal are written.
+    for number in 0..appends {
+        append(&log, &value(number));
+    }
+    let before = flushes();
+    for number in appends..2 * appends {
+        append(&log, &value(number));
+    }
+    let count = flushes() - before;
+    check(&read_from(&log, Offset(0)).expect("a read"), 2 * appends);
+    count
+}
+
+#[test]
+#[ignore = "needs the temporary directory on an otherwise idle NVMe drive with a write cache"]
+fn t4_frames_bypass_the_cache_of_an_nvme_drive() {
+    const APPENDS: u64 = 400;
+    for cache in [WriteCache::Auto, WriteCache::Off] {
+        let flushes = flushes_for_appends(cache, APPENDS);
+        eprintln!("{cache:?}: {flushes} flushes for {APPENDS} appends with FUA");
+        assert!((1..APPENDS / 4).contains(&flushes), "only write-back flushes");
+    }
 }
 
 #[test]

@@ -51,7 +51,10 @@ fn the_replay_script_reaches_write_back_checkpoints_and_replay() {
     let trace = machine.world.trace();
     let (before, after) = trace.split_at(trace.iter().position(|line| line.starts_with("kill")).expect("a kill"));
     let has = |lines: &[String], parts: &[&str]| lines.iter().any(|line| parts.iter().all(|part| line.contains(part)));
-    assert!(has(before, &["DurableWrite t0-r0-s0/"]), "no write-back: {before:#?}");
+    assert!(
+        has(before, &[" Sync t0-r0-s0/"]) && has(before, &[" Write t0-r0-s0/", " at 0.."]),
+        "no write-back: {before:#?}"
+    );
     assert!(has(before, &["DurableWrite journal/ring", " at 0.."]), "no checkpoint: {before:#?}");
     assert!(has(after, &["Read journal/ring"]) && has(after, &[" Write t1-r0-s0/"]), "no replay: {after:#?}");
 }

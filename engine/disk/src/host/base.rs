@@ -52,6 +52,7 @@ pub struct Base {
     file_size: FileSize,
     /// Whether each flush must be followed by a syncfs, because fsync may not flush the drive on this host.
     pub(super) needs_syncfs: bool,
+    pub(super) commits_in_order: bool,
     /// The backend's fatal error. Once it is set, no operation completes.
     pub(crate) failed: Cell<Option<Errno>>,
     /// Declared last, so that everything else is closed before the lock is released.
@@ -73,9 +74,10 @@ impl Base {
         let root = rustix::io::fcntl_dupfd_cloexec(lock.directory(), 0).map_err(failed)?;
         let root = Directory::new(insert(root), ".".into(), &handles);
         let doorbell = Doorbell::new().map_err(failed)?;
-        let Capabilities { kernel, filesystem, drive, .. } = &capabilities;
+        let Capabilities { kernel, filesystem, drive, direct, .. } = &capabilities;
         Ok(Base {
             needs_syncfs: super::flush::fsync_skips_flush(kernel, filesystem, drive),
+            commits_in_order: crate::barrier::commits_in_order(filesystem, direct),
             slots: Slots::default(),
             pool,
             queue: RefCell::default(),

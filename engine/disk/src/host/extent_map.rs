@@ -40,9 +40,9 @@ struct Request {
     extents: [Extent; EXTENTS_AT_ONCE],
 }
 
-/// Whether the whole file is known to lie in written extents that it shares with no other.
-pub(super) fn is_fully_written(file: BorrowedFd<'_>) -> rustix::io::Result<bool> {
-    let length = rustix::fs::fstat(file)?.st_size as u64;
+/// Whether the part of the file before `end` is known to lie in written extents that it shares with no other.
+pub(super) fn is_written_below(file: BorrowedFd<'_>, end: u64) -> rustix::io::Result<bool> {
+    let length = end.min(rustix::fs::fstat(file)?.st_size as u64);
     let mut checked = 0;
     for _ in 0..REQUESTS_MAX {
         let header = Header {

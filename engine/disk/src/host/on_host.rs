@@ -99,8 +99,12 @@ impl<T: OnHost> Disk for T {
         self.with_descriptor(file.number(), |file| rustix::fs::fstat(file)).ok().map(|stat| stat.st_blocks as u64 * 512)
     }
 
-    fn is_fully_written(&self, file: &File) -> bool {
-        self.with_descriptor(file.number(), super::extent_map::is_fully_written).unwrap_or(false)
+    fn commits_in_order(&self) -> bool {
+        self.base().commits_in_order
+    }
+
+    fn is_written_below(&self, file: &File, end: Position) -> bool {
+        self.with_descriptor(file.number(), |file| super::extent_map::is_written_below(file, end.0)).unwrap_or(false)
     }
 
     fn unshare(&self, file: &File) -> Result<(), DiskError> {

@@ -68,7 +68,11 @@ impl World {
             }
             Effect::Sync { file, direct } => self.apply_sync(*file, *direct, started, fault, skipped),
             Effect::Barrier { file, direct } => {
+                let resized = self.file(*file).last_unsynced_resize(started);
                 let reply = self.apply_sync(*file, *direct, started, fault, skipped)?;
+                if let Some(through) = resized.filter(|_| self.options.commits_in_order() && !skipped) {
+                    self.commit_log(through);
+                }
                 if self.options.barrier_works && !skipped {
                     self.apply_barrier(started);
                 }
@@ -258,6 +262,20 @@ impl World {
                 Rc::make_mut(file).persist_overwrites(started);
             }
         }
+    }
+
+    /// Makes everything up to sequence number `through` durable.
+    fn commit_log(&mut self, through: u64) {
+        let skipped_files = self.lies.skipped_files(&self.names);
+        for (inode, file) in &mut self.files {
+            if file.has_unsynced_changes() && !skipped_files.contains(inode) {
+                Rc::make_mut(file).sync(through);
+            }
+        }
+        if !self.lies.skips(crate::OperationKind::SyncDirectory, "") {
+            self.names().sync_all(through);
+        }
+        self.forget_unreachable();
     }
 
     /// Models a failed device flush, in which every file loses its unsynced data. All files are assumed to have the

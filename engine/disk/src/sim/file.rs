@@ -136,8 +136,8 @@ impl File {
         }
     }
 
-    pub(super) fn is_fully_written(&self) -> bool {
-        (0..self.length.div_ceil(BLOCK as u64) as usize)
+    pub(super) fn is_written_below(&self, end: u64) -> bool {
+        (0..self.length.min(end).div_ceil(BLOCK as u64) as usize)
             .all(|block| self.blocks.get(block).is_some_and(Block::is_written))
     }
 
@@ -200,6 +200,15 @@ impl File {
 
     fn has_pending_change(&self) -> bool {
         !self.lengths.is_empty() || self.unsynced.iter().any(|block| self.blocks[*block].has_pending_extent())
+    }
+
+    /// The sequence number of the last change of its length up to `through`, unless that is durable.
+    pub(super) fn last_unsynced_resize(&self, through: u64) -> Option<u64> {
+        self.lengths.iter().map(|(sequence, _)| *sequence).rfind(|sequence| *sequence <= through)
+    }
+
+    pub(super) fn has_unsynced_changes(&self) -> bool {
+        self.has_unsynced_blocks() || !self.lengths.is_empty()
     }
 
     /// Whether any block has unsynced changes.

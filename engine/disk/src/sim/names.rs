@@ -192,6 +192,12 @@ impl Names {
         self.persist(&persisted);
     }
 
+    /// Makes all changes up to sequence number `through` durable.
+    pub(super) fn sync_all(&mut self, through: u64) {
+        let persisted = Vec::from_iter(self.changes.iter().map(|change| change.sequence <= through));
+        self.persist(&persisted);
+    }
+
     /// Adds to `kept` the earlier changes that a kept one depends on: those to the same name, and those inside a
     /// removed directory. Otherwise a crash could leave a directory under two names (`a -> b` lost and `b -> c` kept),
     /// or lose a file that was moved out of a directory before its removal.

@@ -223,10 +223,14 @@ impl Disk for SimDisk {
         world.files.get(&inode).map(|file| (file.allocated_blocks() * crate::BLOCK) as u64)
     }
 
-    fn is_fully_written(&self, file: &File) -> bool {
+    fn commits_in_order(&self) -> bool {
+        self.0.world.0.borrow().options.commits_in_order()
+    }
+
+    fn is_written_below(&self, file: &File, end: crate::Position) -> bool {
         let Some(world) = self.is_alive().then(|| self.0.world.0.borrow()) else { return false };
         let inode = inode_of(&world, self.0.disk, file.number(), file.path());
-        world.files.get(&inode).is_some_and(|file| file.is_fully_written())
+        world.files.get(&inode).is_some_and(|file| file.is_written_below(end.0))
     }
 
     fn handles(&self) -> Handles {
@@ -309,7 +313,7 @@ fn report(arena_bytes: usize, options: &Options) -> Capabilities {
         ring: Ring { entries: 256, arena_bytes: arena_bytes as u64, ..Ring::default() },
         filesystem: Filesystem { kind: "sim".into(), ..Filesystem::default() },
         drive: Drive {
-            name: Some("sim".into()),
+            name: Some(if options.nvme { "nvme0n1" } else { "sim" }.into()),
             write_cache: Some(if options.write_through { "write through" } else { "write back" }.into()),
             fua: Some(true),
             logical_block: Some(super::SECTOR as u32),

@@ -39,12 +39,20 @@ pub(super) struct Options {
     pub(super) direct: bool,
     pub(super) barrier_works: bool,
     pub(super) write_through: bool,
+    pub(super) nvme: bool,
+    has_ordered_log: bool,
     pub(super) write_zeroes: bool,
     pub(super) allow_overlap: bool,
     pub(super) block_bytes: usize,
     pub(super) speed: Option<Speed>,
     pub(super) pool_bytes: usize,
     pub(super) descriptors: usize,
+}
+
+impl Options {
+    pub(super) fn commits_in_order(&self) -> bool {
+        self.has_ordered_log && self.direct
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -90,6 +98,8 @@ impl SimWorld {
             direct: true,
             barrier_works: true,
             write_through: false,
+            nvme: false,
+            has_ordered_log: false,
             allow_overlap: false,
             block_bytes: BLOCK,
             speed: None,
@@ -257,6 +267,18 @@ impl SimWorld {
     /// Makes disks opened from now on report a drive without a volatile cache. Crashes lose as much as before.
     pub fn report_write_through(&self) {
         self.0.borrow_mut().options.write_through = true;
+    }
+
+    /// Gives the file system a log, as XFS has. See [`crate::Disk::commits_in_order`].
+    #[doc(hidden)]
+    pub fn commit_in_order(&self) {
+        self.0.borrow_mut().options.has_ordered_log = true;
+    }
+
+    /// Makes disks opened from now on report an NVMe drive, whose Force Unit Access is trusted.
+    #[doc(hidden)]
+    pub fn report_nvme(&self) {
+        self.0.borrow_mut().options.nvme = true;
     }
 
     /// Makes disks opened from now on report this [block size](crate::Disk::block_bytes). They allocate as before.

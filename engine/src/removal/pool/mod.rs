@@ -3,4 +3,3 @@
 pub mod recycle;
 pub mod reuse;
 pub mod spares;
-pub mod syncs;

@@ -11,7 +11,7 @@ use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::segment::source::SegmentSource;
 use strandline_disk::files;
-use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
+use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// How much of a file is known to be written and synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl SegmentFile {
     }
 }
 
-/// Durably overwrites a file's header, which makes it a spare file.
+/// Overwrites a file's header, which makes it a spare file. The caller must sync it before [`move_in`].
 pub(crate) async fn mark_spare<D: Disk>(
     disk: &D,
     store: StoreId,
@@ -65,16 +65,10 @@ pub(crate) async fn mark_spare<D: Disk>(
         transfer::sync(disk, file).await?;
     }
     let spare = Spare { size, uid: Uid(disk.random()) };
-    write_header_and_sync(disk, file, &spare_header(store, segment, spare)).await?;
-    Ok(spare)
-}
-
-/// Writes an unused file's header block and syncs it separately. An unwritable block then counts as a failed write,
-/// which affects only this file, and not as a failed flush.
-async fn write_header_and_sync<D: Disk>(disk: &D, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
-    let buffer: Buffer = transfer::buffer_of(disk, &header.encode()).await;
+    // A plain write, so that an unwritable block affects only this file and does not count as a failed flush.
+    let buffer = transfer::buffer_of(disk, &spare_header(store, segment, spare).encode()).await;
     transfer::write(disk, file, buffer, Position(0), false).await.1?;
-    transfer::sync(disk, file).await
+    Ok(spare)
 }
 
 /// Moves a file with a `spare` header into the pool. The caller must sync both directories before the manifest drops

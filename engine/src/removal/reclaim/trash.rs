@@ -12,7 +12,6 @@ use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::outlined::boxed;
-use crate::removal::pool::syncs::Syncs;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -62,8 +61,7 @@ pub struct TrashContents {
 pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<TrashContents, DiskError> {
     let trash = open(disk).await?;
     // Make any rename that a crash interrupted durable, since the decisions below depend on where each directory is.
-    let syncs = Syncs::default();
-    sync_both(disk, &trash, &syncs).await?;
+    sync_both(disk, &trash).await?;
     let mut found = TrashContents::default();
     let mut present = BTreeSet::new();
     for entry in disk.list(&trash)? {
@@ -86,7 +84,7 @@ pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Tr
         let name = layout::directory_name(&record.segment);
         match recheck(disk, state, &listed, (*uid, &name)).await? {
             Recheck::Unchanged => {
-                move_in(disk, &trash, &syncs, (&name, *uid)).await?;
+                move_in(disk, &trash, (&name, *uid)).await?;
                 found.held.insert(*uid);
             }
             Recheck::Gone => found.gone.push(*uid),
@@ -140,19 +138,14 @@ async fn recheck<D: Disk>(
 ///
 /// # Errors
 /// Any I/O error; ENOTEMPTY or EEXIST if the target exists. The next open finds the directory in either location.
-pub async fn move_in<D: Disk>(
-    disk: &D,
-    trash: &Directory,
-    syncs: &Syncs,
-    (name, uid): (&Name, Uid),
-) -> Result<bool, DiskError> {
+pub async fn move_in<D: Disk>(disk: &D, trash: &Directory, (name, uid): (&Name, Uid)) -> Result<bool, DiskError> {
     let target = layout::uid_directory_name(uid);
     let moved = match transfer::rename_to(disk, (&disk.root(), name), (trash, &target)).await {
         Ok(()) => true,
         Err(error) if error.is_absent() => false,
         Err(error) => return Err(error),
     };
-    sync_both(disk, trash, syncs).await?;
+    sync_both(disk, trash).await?;
     Ok(moved)
 }
 
@@ -163,7 +156,6 @@ pub async fn move_in<D: Disk>(
 /// is missing.
 pub async fn move_all_in<D: Disk, P>(
     disk: &D,
-    syncs: &Syncs,
     directories: &[(Name, Uid, u64)],
     admit: &impl AsyncFn() -> P,
 ) -> Vec<Result<Option<u64>, DiskError>> {
@@ -190,7 +182,7 @@ pub async fn move_all_in<D: Disk, P>(
     });
     let moved = join_all(moves.map(boxed)).await;
     let _permit = admit().await;
-    match sync_both(disk, &trash, syncs).await {
+    match sync_both(disk, &trash).await {
         Ok(()) => moved,
         Err(error) => to_all(error),
     }
@@ -200,14 +192,14 @@ pub async fn move_all_in<D: Disk, P>(
 ///
 /// # Errors
 /// Any I/O error; ENOTEMPTY, EEXIST or ENOTDIR if its name is taken.
-pub async fn move_out<D: Disk>(disk: &D, syncs: &Syncs, uid: Uid, name: &Name) -> Result<bool, DiskError> {
+pub async fn move_out<D: Disk>(disk: &D, uid: Uid, name: &Name) -> Result<bool, DiskError> {
     let trash = open(disk).await?;
     match transfer::rename_to(disk, (&trash, &layout::uid_directory_name(uid)), (&disk.root(), name)).await {
         Ok(()) => {}
         Err(error) if error.is_absent() => return Ok(false),
         Err(error) => return Err(error),
     }
-    sync_both(disk, &trash, syncs).await?;
+    sync_both(disk, &trash).await?;
     Ok(true)
 }
 
@@ -303,7 +295,7 @@ pub(crate) async fn examine<D: Disk>(
 }
 
 /// A rename is durable only once both directories are synced.
-async fn sync_both<D: Disk>(disk: &D, trash: &Directory, syncs: &Syncs) -> Result<(), DiskError> {
-    syncs.trash.sync(disk, trash).await?;
-    syncs.root.sync(disk, &disk.root()).await
+async fn sync_both<D: Disk>(disk: &D, trash: &Directory) -> Result<(), DiskError> {
+    transfer::sync_directory(disk, trash).await?;
+    transfer::sync_directory(disk, &disk.root()).await
 }

@@ -39,7 +39,7 @@ pub(super) struct FlushGate<D> {
 
 impl<D: Disk> FlushGate<D> {
     pub(super) fn new(disk: D, scheduler: Arc<Scheduler>) -> FlushGate<D> {
-        let is_needed = disk.capabilities().drive.has_volatile_cache();
+        let is_needed = scheduler.has_write_cache(&disk);
         FlushGate { disk, scheduler, is_needed, held_since_ns: Cell::new(None) }
     }
 

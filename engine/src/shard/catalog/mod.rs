@@ -72,14 +72,7 @@ impl<D: Disk> Catalog<D> {
     #[inline(never)]
     fn start_commit(&mut self, cx: &Context<D>) -> bool {
         let Some(commit) = self.manifest.stage_watched(cx.env()) else { return false };
-        let env = cx.env();
-        let rides = self.manifest.files().iter().all(|file| env.rides_on_commit(file));
-        cx.spawn(&self.mailbox, async move {
-            if !rides {
-                env.await_flush_slot().await;
-            }
-            CatalogCompletion::Committed(commit.await)
-        });
+        cx.spawn(&self.mailbox, async move { CatalogCompletion::Committed(commit.await) });
         true
     }
 

@@ -8,7 +8,6 @@ use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::pending::Answer;
-use crate::removal::pool::syncs::Syncs;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
@@ -52,7 +51,7 @@ impl<D: Disk> Catalog<D> {
         };
         cx.common.held.take(uid);
         cx.spawn(&self.mailbox, async move {
-            let mut result = move_back(&env.disk, &env.syncs, (uid, &name), taken).await;
+            let mut result = move_back(&env.disk, (uid, &name), taken).await;
             if result.is_ok() {
                 // Forgotten only once it is durably back in place.
                 result = env.edits.submit(vec![Edit::Gone { uid }]).await.map_err(OrphanError::from);
@@ -108,19 +107,14 @@ fn held_records(state: &State) -> Vec<HeldRecord> {
     held.map(record).collect()
 }
 
-async fn move_back<D: Disk>(
-    disk: &D,
-    syncs: &Syncs,
-    (uid, name): (Uid, &Name),
-    taken: OrphanError,
-) -> Result<(), OrphanError> {
+async fn move_back<D: Disk>(disk: &D, (uid, name): (Uid, &Name), taken: OrphanError) -> Result<(), OrphanError> {
     // A rename would silently replace an empty directory.
     match disk.stat(&disk.root(), name) {
         Ok(_) => return Err(taken),
         Err(error) if error.is_absent() => {}
         Err(error) => return Err(error.into()),
     }
-    match trash::move_out(disk, syncs, uid, name).await {
+    match trash::move_out(disk, uid, name).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(OrphanError::NotHeld { uid }),
         Err(error) if [Errno::NOTEMPTY, Errno::EXIST, Errno::NOTDIR].contains(&error.errno) => Err(taken),

@@ -216,7 +216,7 @@ fn submit_edits(
 /// Moves directories whose release is durable, so that the manifest knows everything in the trash. Returns each new
 /// ctime, or `None` if the directory is missing.
 async fn move_all<D: Disk>(
-    env @ Env { disk, edits, syncs, .. }: &Env<D>,
+    env @ Env { disk, edits, .. }: &Env<D>,
     moving: &PerDirectory<Option<PendingMove>>,
     durable: Vec<Result<(), ManifestError>>,
 ) -> PerDirectory<Option<u64>> {
@@ -227,7 +227,7 @@ async fn move_all<D: Disk>(
         (claimed.name.clone(), moving.outgoing.release.uid, *ctime_ms)
     });
     let batch: Vec<_> = batch.collect();
-    let mut moved = trash::move_all_in(disk, syncs, &batch, &|| admit(env, DIRECTORY_BYTES)).await.into_iter();
+    let mut moved = trash::move_all_in(disk, &batch, &|| admit(env, DIRECTORY_BYTES)).await.into_iter();
     let mut results = PerDirectory::new();
     for (moving, durable) in recorded {
         let moved = match durable {

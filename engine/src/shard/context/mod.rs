@@ -1,5 +1,6 @@
 //! What every component uses: the disk, configuration, manifest edits, time, timers and the task set.
 
+mod checkpoint;
 pub mod clock;
 pub mod common;
 pub mod descriptors;
@@ -20,13 +21,13 @@ use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::outlined::boxed;
-use crate::removal::pool::syncs::Syncs;
-use crate::scheduler::sync_group::SyncGroup;
+use crate::removal::space::pressure::Stage;
 use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
 use crate::semaphore::Permit;
 use crate::shard::protocol::{LogNumber, Queue};
+pub use checkpoint::Turn;
 use common::CommonState;
 use descriptors::Descriptors;
 use futures_util::future::LocalBoxFuture;
@@ -53,7 +54,6 @@ pub struct Env<D> {
     pub life: Life,
     pub edits: Edits,
     pub common: Arc<CommonState>,
-    pub syncs: Syncs,
     pub descriptors: Descriptors,
     pub flushes: flushes::FlushReporter,
     pub cache: Rc<BlockCache>,
@@ -61,7 +61,7 @@ pub struct Env<D> {
     /// For background writes. Those that appends wait for have their own, so that the others cannot hold them up.
     pub(crate) window: Rc<WriteWindow>,
     pub(crate) urgent_window: Rc<WriteWindow>,
-    pub(crate) sync_group: SyncGroup,
+    pub(crate) checkpoint: checkpoint::Checkpoint,
     pub(crate) shared_flush: shared_flush::SharedFlush,
     pub(crate) offload: offload::WriteOffload,
     /// The limit for each segment's index, which falls as logs are added.
@@ -99,7 +99,7 @@ impl<D> Env<D> {
 impl<D: Disk> Env<D> {
     /// Whether one failed flush can drop the data of another.
     pub fn has_volatile_cache(&self) -> bool {
-        self.disk.capabilities().drive.has_volatile_cache()
+        self.common.services.scheduler.has_write_cache(&self.disk)
     }
 
     /// After a successful flush: waits until any failed flush that overlapped it is known.
@@ -122,7 +122,9 @@ impl<D: Disk> Env<D> {
 
     /// Whether the writes to this file may share a flush with those to others.
     pub fn may_share_flush(&self, file: &File) -> bool {
-        file.is_covered_by_barriers() && matches!(self.config.sync, SyncMode::Auto | SyncMode::Barrier)
+        file.is_covered_by_barriers()
+            && matches!(self.config.sync, SyncMode::Auto | SyncMode::Barrier)
+            && self.has_volatile_cache()
     }
 
     /// Whether a background write to this file can leave its flush to the next commit.
@@ -130,23 +132,33 @@ impl<D: Disk> Env<D> {
         self.may_share_flush(file) && self.shared_flush.expects_commit(self.disk.now().boot_ns)
     }
 
-    /// Makes background writes durable, with the flush of the next commit if possible.
-    pub async fn sync_in_background(&self, file: &File) -> Result<(), DiskError> {
+    /// Makes background writes durable: with the flush of the next commit if that covers them, or else with the next
+    /// checkpoint.
+    pub async fn sync_in_background(&self, file: &File, turn: Turn) -> Result<(), DiskError> {
         if self.rides_on_commit(file) {
-            return self.shared_flush.sync(&self.disk, file, false).await;
+            self.shared_flush.sync(&self.disk, file, false).await
+        } else {
+            self.checkpoint.sync(&self.disk, file, turn).await
         }
-        self.await_flush_slot().await;
-        transfer::sync(&self.disk, file).await
     }
 
-    /// Before a background flush: waits until it delays commits the least.
-    pub async fn await_flush_slot(&self) {
-        self.common.services.scheduler.flush_slots.wait(&self.disk).await;
-    }
-
-    /// Waits until other background syncs start too, if that saves flushes.
-    pub async fn join_sync_group(&self) {
-        self.sync_group.join(async |wait| drop(transfer::sleep(&self.disk, wait).await)).await;
+    /// Runs `write` and syncs `file` in the background, and repeats both if the flush of another file failed meanwhile.
+    pub async fn write_in_background(
+        self: &Rc<Self>,
+        file: &File,
+        turn: Turn,
+        write: impl AsyncFn() -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let mut rewrites = 0..flush_watch::REWRITES_MAX;
+        loop {
+            let seen = self.failures();
+            write().await?;
+            self.sync_in_background(file, turn).await?;
+            let failure = self.failure_since(seen).await;
+            if failure.is_none() || rewrites.next().is_none() {
+                return failure.map_or(Ok(()), Err);
+            }
+        }
     }
 }
 
@@ -264,6 +276,34 @@ impl<D: Disk> Context<D> {
     /// The time to record for a seal. If the clock is in doubt it errs late, so that nothing expires early.
     pub fn seal_time_ms(&self) -> u64 {
         self.common.clock.latest_ms(self.now)
+    }
+
+    /// When a full checkpoint is due. Those that wait for it hold descriptors, and put off freeing space.
+    fn full_checkpoint_ns(&self, since_ns: u64) -> u64 {
+        let services = &self.common.services;
+        if self.closing || self.descriptors.has_waiters() || services.gauge.stage() != Stage::Calm {
+            return 0;
+        }
+        services.scheduler.checkpoint_ns(&self.disk, since_ns)
+    }
+
+    #[inline]
+    pub fn checkpoint_due_ns(&self) -> u64 {
+        self.checkpoint.due_ns(|since_ns| self.full_checkpoint_ns(since_ns))
+    }
+
+    /// Starts the next checkpoint if it is due. Returns whether it did.
+    #[inline]
+    pub fn start_checkpoint(&self) -> bool {
+        if self.checkpoint_due_ns() > self.now.boot_ns {
+            return false;
+        }
+        let members = self.checkpoint.begin(self.now.boot_ns, |since_ns| self.full_checkpoint_ns(since_ns));
+        let env = self.env();
+        self.spawn_detached(
+            async move { env.checkpoint.run(&env.disk, &env.common.services.scheduler, members).await },
+        );
+        true
     }
 
     pub fn is_closing(&self) -> bool {

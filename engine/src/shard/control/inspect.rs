@@ -84,23 +84,27 @@ pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> OperationResult<Target> {
     if log.meta.is_deleted() {
         return Err(OperationError::NoSuchLog { log: log.id.clone() });
     }
-    let closed = log.segments.get(seq).cloned().or_else(|| stored_part(log).filter(|active| active.id.seq == seq));
+    let closed = stored_parts(log).find(|part| part.id.seq == seq).or_else(|| log.segments.get(seq).cloned());
     let closed = closed.ok_or_else(|| OperationError::NoSuchSegment { segment: log.segment_id(seq) })?;
     Ok(Target { unsealed: (!closed.sealed).then(|| log.meta.epoch()), ..Target::from(&closed) })
 }
 
-/// What the active segment's file holds durably.
-fn stored_part(log: &Log<Admitted>) -> Option<Closed> {
-    let active = log.segments.active()?;
-    let (position, end) = log.backlog.start().unwrap_or((active.durable_end(), log.appends.durable_end()));
-    let empty = Closed::empty(&Unopened::from(active), active.base, active.opened_at_ms);
-    Some(Closed { end, logical_bytes: position.since(DATA_START), ..empty })
+/// What the files of the rolled segment with a backlog, and of the active segment, hold durably.
+fn stored_parts(log: &Log<Admitted>) -> impl Iterator<Item = Closed> {
+    let segments = log.rolled.iter().map(|rolled| &rolled.segment).chain(log.segments.active());
+    segments.map(|segment| {
+        let (backlog, end) = log.backlog_of(segment, log.appends.durable_end());
+        let (position, end) = backlog.start().unwrap_or((segment.durable_end(), end));
+        let empty = Closed::empty(&Unopened::from(segment), segment.base, segment.opened_at_ms);
+        Closed { end, logical_bytes: position.since(DATA_START), ..empty }
+    })
 }
 
 impl<D: Disk> Runner<'_, D> {
     pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
         let (log, env) = (self.log(), self.core.cx.env());
-        let segments = log.segments.closed().iter().map(Closed::unopened).chain(stored_part(log));
+        let is_stored = |closed: &&Closed| log.rolled.as_ref().is_none_or(|rolled| rolled.segment.uid != closed.uid);
+        let segments = log.segments.closed().iter().filter(is_stored).map(Closed::unopened).chain(stored_parts(log));
         let targets: Vec<_> =
             segments.filter(|closed| seq.map_or(closed.evicted.is_none(), |seq| seq == closed.id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {

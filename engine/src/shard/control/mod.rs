@@ -15,7 +15,7 @@ mod runner;
 mod snapshot;
 mod truncate;
 
-use crate::log::{Log, Successor};
+use crate::log::Log;
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -60,7 +60,7 @@ impl Control {
         operation: Operation,
         admitted: Admitted,
     ) {
-        let needs_write_back = operation.needs_active_segment() && !core.logs[number].backlog.is_empty();
+        let needs_write_back = operation.needs_active_segment() && core.logs[number].has_backlog();
         let changes_role = matches!(operation, Operation::Replica { .. } | Operation::Fence { .. });
         if (operation.truncates() || needs_write_back || changes_role) && core.logs[number].health.is_resumable() {
             writer.try_resume(core, number);
@@ -163,21 +163,28 @@ fn make_ready<D: Disk>(
     next: &Operation,
 ) -> bool {
     let log = &core.logs[number];
-    // An expiry touches only a sealed segment, so it waits neither for appends nor for the next segment.
-    let is_preparing = matches!(log.next.state(), Successor::Preparing);
+    // An expiry touches only a sealed segment, so it waits neither for appends nor for the rolls behind it.
+    let may_conflict = log.gate.has_background_operation()
+        || log.segments.is_reopening()
+        || log.health.is_failed()
+        || segments.shrinking(number).is_some();
     if matches!(next, Operation::DeleteSegment { end: Some(_), .. })
-        && log.gate.background_tasks() == usize::from(is_preparing)
+        && !(may_conflict && log.gate.has_background_tasks())
     {
         return true;
     }
     let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
     if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
     {
+        core.hurry_background(number);
         return false;
     }
-    // A deletion drops the backlog unwritten, and waits only for a write-back that has begun.
-    let needs_write_back =
-        next.needs_active_segment() || (matches!(next, Operation::Delete { .. }) && writer.is_writing_back(number));
+    let needs_write_back = match next {
+        // A deletion drops the backlog unwritten, and waits only for a write-back that has begun.
+        Operation::Delete { .. } => writer.is_writing_back(number),
+        // Operations find rolled segments sealed.
+        _ => next.needs_active_segment() || log.rolled.is_some(),
+    };
     if needs_write_back && writer.request_write_back(log, number) {
         return false;
     }

@@ -95,8 +95,7 @@ impl<D: Disk> Runner<'_, D> {
         self.log_mut().trim(quarantine.end);
         self.invalidate_caches(Some(quarantine.end));
         let name = layout::directory_name(&quarantine.outgoing.release.record.segment);
-        let moved =
-            async move { trash::move_in(&env.disk, &trash::open(&env.disk).await?, &env.syncs, (&name, uid)).await };
+        let moved = async move { trash::move_in(&env.disk, &trash::open(&env.disk).await?, (&name, uid)).await };
         self.spawn(Blocks::Nothing, async move {
             Outcome::Quarantined(quarantine, moved.await.map(drop).map_err(OperationError::from))
         });

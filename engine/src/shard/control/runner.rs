@@ -89,7 +89,10 @@ impl<'a, D: Disk> Runner<'a, D> {
             outcome: Box::new(outcome),
         });
         match blocked {
-            Blocks::Operations => return self.core.spawn_background(number, &self.control.mailbox, task),
+            Blocks::Operations => {
+                self.log_mut().gate.set_background_operation(true);
+                return self.core.spawn_background(number, &self.control.mailbox, task);
+            }
             Blocks::AppendsAndOperations => self.log_mut().gate.set_exclusive(true),
             Blocks::Nothing => {}
         }
@@ -159,8 +162,10 @@ impl<'a, D: Disk> Runner<'a, D> {
     }
 
     pub fn complete(&mut self, ControlCompletion { blocked, outcome, .. }: ControlCompletion) {
-        if blocked == Blocks::AppendsAndOperations {
-            self.log_mut().gate.set_exclusive(false);
+        match blocked {
+            Blocks::AppendsAndOperations => self.log_mut().gate.set_exclusive(false),
+            Blocks::Operations => self.log_mut().gate.set_background_operation(false),
+            Blocks::Nothing => {}
         }
         match *outcome {
             Outcome::Edited(change, Ok(())) => self.apply(change),

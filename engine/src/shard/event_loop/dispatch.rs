@@ -210,6 +210,9 @@ impl<D: Disk> Shard<D> {
                 failures.catch_up(cx, logs);
                 if let Some(number) = background_of {
                     logs[number].gate.end_background();
+                    if !logs[number].gate.has_background_tasks() {
+                        cx.checkpoint.relax(number);
+                    }
                     logs.wake_operations(number);
                 }
                 self.complete();
@@ -245,6 +248,7 @@ impl<D: Disk> Shard<D> {
                     core.logs.finish_creation(number);
                 } else {
                     segments.prepare(core, number);
+                    core.hurry_background(number);
                 }
             }
         } else if let Some(catalog) = catalog

@@ -64,7 +64,7 @@ impl<D: Disk> Shard<D> {
         let Core { cx, files, .. } = &mut self.core;
         cx.queue.counters.descriptors.store(cx.descriptors.open() as u64, Ordering::Relaxed);
         let longest = if is_busy { cx.now().boot_ns.saturating_add(BUSY_SLEEP_NS) } else { u64::MAX };
-        let background = self.writer.deadline_ns(cx).min(self.inventories.deadline_ns());
+        let background = self.writer.deadline_ns(cx).min(self.inventories.deadline_ns()).min(cx.checkpoint_due_ns());
         cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(background).min(longest)
     }
 

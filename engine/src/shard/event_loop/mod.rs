@@ -74,6 +74,13 @@ impl<D: Disk> Shard<D> {
         self.writer.check_invariants(&self.core.logs);
     }
 
+    /// Whether background writes wait for a checkpoint.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn awaits_checkpoint(&self) -> bool {
+        self.core.cx.checkpoint_due_ns() != u64::MAX
+    }
+
     /// A turn without its wait.
     pub(crate) fn advance(&mut self) -> ShardState {
         self.core.cx.tick();
@@ -97,6 +104,7 @@ impl<D: Disk> Shard<D> {
             progress |= self.evict_files();
             progress |= self.run_tasks();
             progress |= self.writer.start_shared_flush(&self.core.cx);
+            progress |= self.core.cx.start_checkpoint();
             // The disk is idle while producers come back, so write-back is submitted first.
             if self.writer.take_io_unblocked() {
                 self.idle.turn_ended_early = true;
@@ -194,7 +202,7 @@ impl<D: Disk> Shard<D> {
         // Such a log only lacks its durable marker, or still has its torn tail.
         let only_lacks_space = |log: &Log<_>| {
             let is_full = log.health.failure().is_some_and(|latch| latch.source.is_full());
-            is_full && log.health.is_resumable() && !log.has_unflushed() && log.backlog.is_empty() && !has_lost
+            is_full && log.health.is_resumable() && !log.has_unflushed() && !log.has_backlog() && !has_lost
         };
         let failed = core
             .logs

@@ -7,7 +7,6 @@ use crate::error::OpenError;
 use crate::id::{Life, LogId, StoreId};
 use crate::manifest::state::LogRecord;
 use crate::manifest::{Edits, Manifest};
-use crate::removal::pool::syncs::Syncs;
 use crate::scheduler::window::WriteWindow;
 use crate::segment::cache::BlockCache;
 use crate::segment::index;
@@ -152,7 +151,7 @@ fn context<D: Disk>(
     (store, life, edits, common): (StoreId, Life, Edits, Arc<CommonState>),
     entries_max: usize,
 ) -> Context<D> {
-    let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
+    let descriptors = Descriptors::new(disk.handles(), config.descriptors_of_a_shard());
     let (flushes, index_entries_max) = (common.flushes.join_as_shard(), entries_max.into());
     let cache = BlockCache::new(config.block_cache_bytes() / config.shards, common.services.scheduler.clone());
     let read_limits = ReadLimits::new(descriptors.budget());
@@ -164,13 +163,12 @@ fn context<D: Disk>(
         life,
         edits,
         common,
-        syncs,
         descriptors,
         flushes,
         read_limits,
         window: WriteWindow::new(),
         urgent_window: WriteWindow::new(),
-        sync_group: Default::default(),
+        checkpoint: Default::default(),
         shared_flush: Default::default(),
         offload: Default::default(),
         cache,

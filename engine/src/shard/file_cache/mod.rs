@@ -31,6 +31,9 @@ const CHECK_NS: u64 = STALL_NS / 8;
 /// The most rolled segments whose files stay open. With few logs the limit is about two per log: the segment being
 /// read, and the next.
 const LOADED_MAX: usize = 2_048;
+/// A search for files to evict visits every open log. The next one waits this long for each, in ns, which bounds their
+/// share of the CPU time.
+const SEARCH_PAUSE_NS: u64 = 1_000;
 
 /// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
 type Candidates = VecDeque<(u64, LogNumber)>;
@@ -61,6 +64,9 @@ pub struct FileCache {
     stall: Option<Stall>,
     seen_shortages: u64,
     limited_until_ns: u64,
+    /// The earliest time for the next search, and whether an eviction waits for it.
+    search_at_ns: u64,
+    awaits_search: bool,
 }
 
 impl FileCache {
@@ -128,11 +134,14 @@ impl FileCache {
     /// When [`FileCache::serve_waiters`] must run again, in ns since boot.
     pub fn deadline_ns(&self, descriptors: &Descriptors) -> u64 {
         let Some(stall) = &self.stall else { return u64::MAX };
-        stall.checked_at_ns.saturating_add(CHECK_NS).min(if descriptors.is_limited() {
-            self.limited_until_ns
-        } else {
-            u64::MAX
-        })
+        let mut deadline_ns = stall.checked_at_ns.saturating_add(CHECK_NS);
+        if descriptors.is_limited() {
+            deadline_ns = deadline_ns.min(self.limited_until_ns);
+        }
+        if self.awaits_search {
+            deadline_ns = deadline_ns.min(self.search_at_ns);
+        }
+        deadline_ns
     }
 
     /// Backs off if the process ran out of descriptors although the shard is within its budget.
@@ -153,10 +162,17 @@ impl FileCache {
 
     /// Closes up to `batch` files in eviction order, but moves on to the next kind of file only while fewer than
     /// `needed` are closed. Returns how many it closed.
-    fn evict<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, needed: usize, batch: usize) -> usize {
+    fn evict<D: Disk>(&mut self, cx: &Context<D>, logs: &mut LogTable, needed: usize, batch: usize) -> usize {
         let mut freed = self.evict_loaded(logs, batch);
+        self.awaits_search = false;
         for rescan in [false, true] {
             if rescan && freed < needed {
+                // A shard without I/O in flight has the time.
+                if cx.now().boot_ns < self.search_at_ns && cx.disk.in_flight() > 0 {
+                    self.awaits_search = true;
+                    return freed;
+                }
+                self.search_at_ns = cx.now().boot_ns + SEARCH_PAUSE_NS * self.open_logs.len() as u64;
                 self.open_logs.retain(|number| logs[*number].has_open_files());
                 self.prepared_candidates = self.candidates(logs, can_evict_prepared);
                 self.active_candidates = self.candidates(logs, can_evict_active);

@@ -314,7 +314,7 @@ impl LogTable {
         let Log { appends, gate, .. } = &self[number];
         let writes = appends.has_queued() || appends.has_waiters() || appends.has_io() || appends.expects_flush();
         writes
-            || !self[number].backlog.is_empty()
+            || self[number].has_backlog()
             || gate.has_background_tasks()
             || gate.is_exclusive()
             || gate.has_waiting()

@@ -195,7 +195,8 @@ impl ShardReader {
                     (closed.uid, loaded.file.local(), &*loaded.index, loaded.data_end, Some(closed.end))
                 }
                 Ok(ReadStart::Active(active)) => {
-                    let limit = log.backlog.start().map_or(active.durable_end(), |(position, _)| position);
+                    let (backlog, _) = log.backlog_of(active, log.appends.durable_end());
+                    let limit = backlog.start().map_or(active.durable_end(), |(position, _)| position);
                     (active.uid, active.file.as_ref(), &active.index, limit, None)
                 }
                 _ => return,

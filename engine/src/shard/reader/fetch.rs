@@ -136,7 +136,8 @@ impl ShardReader {
         match location {
             Ok(ReadStart::Active(active)) => {
                 let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
-                if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
+                let (backlog, end) = log.backlog_of(active, end);
+                if let Some(batches) = backlog.read(range.offset..end, range.bytes) {
                     let next = batches.last().map_or(end, |last| last.end()); // No batches means an offset gap.
                     let result = Ok(Unverified::good(batches, range.offset).up_to(next));
                     return self.begin_task(cx, number, std::future::ready(done(caller, None, None, result)));
@@ -194,6 +195,7 @@ impl ShardReader {
         let result = result.map_err(|error| core.cx.descriptors.explain_read(error));
         // An active segment that this read had to open may have been sealed and rewritten meanwhile.
         let has_rolled = core.logs[number].segments.closed().back().is_some_and(|last| range.offset < last.end)
+            && core.logs[number].rolled_at(range.offset).is_none()
             && core.logs[number].health.unreadable().is_none();
         let replaced = segment.map_or(has_rolled, |(version, loaded)| {
             version.keep_open(core, number, loaded);
@@ -254,10 +256,11 @@ pub fn plan_active<D: Disk>(
     need: SharedNeed,
 ) -> impl Future<Output = Result<Plan, ReadError>> + use<D> {
     let ReadRange { offset, bytes, past_durable } = range;
-    let (to, end) = log.backlog.start().unwrap_or(match past_durable {
+    let (to, end) = match past_durable {
         true => (active.written_end(), log.appends.written_end()),
         false => (active.durable_end(), log.appends.durable_end()),
-    });
+    };
+    let (to, end) = log.backlog_of(active, end).0.start().unwrap_or((to, end));
     let (segment, uid, from) = (active.id.clone(), active.uid, active.index.locate(offset));
     let (file, cache) = (file_cache::open_active(env, active), env.cache.file(file_key(log, uid), need));
     async move {

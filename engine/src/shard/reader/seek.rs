@@ -119,9 +119,12 @@ impl ShardReader {
             }
             Ok(ReadStart::Active(active)) => {
                 let (position, first) = time.start(&active.index, active.base);
-                let end = log.appends.durable_end();
-                if let Some(batches) = log.backlog.read(first.max(from)..end, usize::MAX) {
+                let (backlog, end) = log.backlog_of(active, log.appends.durable_end());
+                if let Some(batches) = backlog.read(first.max(from)..end, usize::MAX) {
                     let found = first_of(Unverified::good(batches, from), &target);
+                    if found.is_none() && log.rolled_at(active.base).is_some() {
+                        return self.search_next(core, Seek { from: end, ..seek });
+                    }
                     return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(SeekMatch::At(seek.until))));
                 }
                 if let Some(read) = SpilledRead::plan(log, first.max(from), SEEK_BYTES) {
@@ -166,7 +169,9 @@ impl ShardReader {
     ) {
         self.end_task(seek.number);
         // A segment that has rolled may have been rewritten too.
-        let mut replaced = active.is_some() && active != core.logs[seek.number].segments.active().map(|now| now.uid);
+        let log = &core.logs[seek.number];
+        let mut unsealed = log.rolled.iter().map(|rolled| &rolled.segment).chain(log.segments.active());
+        let mut replaced = active.is_some_and(|uid| unsealed.all(|segment| segment.uid != uid));
         if let Some((version, Discovered { latest, loaded })) = discovered {
             match version.resolve(&mut core.logs[seek.number]) {
                 Some(closed) => {

@@ -50,7 +50,7 @@ pub async fn reopen_segment<D: Disk>(
     };
     if let Some(Known { index, tail_checksum: Some(checksum), .. }) = closed.known.as_deref() {
         let tail = Tail::from_block(end, &source.read(end.block_floor(BLOCK)..end).await?);
-        if tail.checksum() == *checksum {
+        if tail.checksum() == Some(*checksum) {
             return Ok(resume(prepared, (tail, (**index).clone())));
         }
     }

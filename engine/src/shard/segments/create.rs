@@ -14,6 +14,7 @@ use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::log::preallocation::BYTES_MIN;
 use crate::manifest::ManifestError;
+use crate::manifest::flush_watch::FlushWatch;
 use crate::outlined::boxed;
 use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
@@ -22,7 +23,7 @@ use crate::removal::space::pressure::Stage;
 use crate::segment::active::PreparedFile;
 use crate::segment::source::SegmentSource;
 use crate::segment::unopened::Unopened;
-use crate::shard::context::Env;
+use crate::shard::context::{Env, Turn};
 use futures_util::future::join;
 use std::rc::Rc;
 use strandline_disk::{
@@ -160,6 +161,7 @@ impl<D: Disk> Creator<D> {
         if self.size <= self.expected.max(SMALL_SPARE_BYTES)
             && let Some((file, pool)) = reuse::reuse(&self.env.disk, &self.env.common.services.spares, &header).await?
         {
+            drop(permit);
             self.adopt_spare(&file, &pool, &header).await?;
             return Ok(Some((header, file, None)));
         }
@@ -170,42 +172,43 @@ impl<D: Disk> Creator<D> {
         let allocated = grant.bytes;
         let file = self.allocate(segment, &directory, grant).await?;
         drop(permit);
-        let Env { disk, config, syncs, .. } = &*self.env;
-
-        let buffer = transfer::buffer_of(disk, &header.encode()).await;
-        transfer::write(disk, &file, buffer, Position(0), false).await.1?;
-        self.env.await_flush_slot().await;
+        let seen = self.env.common.failures.count();
+        self.write_header(&file, &header).await?;
         // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
-        let root = disk.root();
-        let names = async {
-            match sabotaged!(config, SkipDirectorySync) {
-                true => (Ok(()), Ok(())),
-                false => {
-                    join(boxed(transfer::sync_directory(disk, &directory)), boxed(syncs.root.sync(disk, &root))).await
-                }
-            }
-        };
-        let (contents, (inner, outer)) = join(boxed(transfer::sync(disk, &file)), boxed(names)).await;
-        contents.and(inner).and(outer)?;
+        let contents = boxed(self.env.sync_in_background(&file, Turn::Full));
+        let (contents, names) = join(contents, boxed(self.sync_names(&directory))).await;
+        contents.and(names)?;
+        if self.env.failure_since(seen).await.is_some() {
+            self.env.write_in_background(&file, Turn::Any, async || self.write_header(&file, &header).await).await?;
+        }
         Ok(Some((header, file, Some(allocated))))
     }
 
-    /// Durably gives a file from the pool its new header and name.
+    /// Durably gives a file from the pool its new name and header.
     async fn adopt_spare(&self, file: &File, pool: &Directory, header: &SegmentHeader) -> Result<(), DiskError> {
-        let Env { disk, config, syncs, .. } = &*self.env;
-        files::use_barriers(disk, file);
-        if !self.env.rides_on_commit(file) {
-            self.env.await_flush_slot().await;
-        }
-        self.env.write_durably(file, transfer::buffer_of(disk, &header.encode()).await, Position(0)).await?;
+        files::use_barriers(&self.env.disk, file);
+        // Otherwise a power failure could move the directory back into the pool, along with acknowledged records. The
+        // pool would not recognize it with the new header either.
+        self.sync_names(pool).await?;
+        self.env.write_in_background(file, Turn::Any, async || self.write_header(file, header).await).await
+    }
+
+    async fn write_header(&self, file: &File, header: &SegmentHeader) -> Result<(), DiskError> {
+        let disk = &self.env.disk;
+        let buffer = transfer::buffer_of(disk, &header.encode()).await;
+        transfer::write(disk, file, buffer, Position(0), false).await.1
+    }
+
+    /// Syncs the store's root and `directory` in the next checkpoint.
+    async fn sync_names(&self, directory: &Directory) -> Result<(), DiskError> {
+        let Env { disk, config, checkpoint, .. } = &*self.env;
         if sabotaged!(config, SkipDirectorySync) {
             return Ok(());
         }
-        // Otherwise a power failure could move the directory back into the pool, along with acknowledged records.
-        self.env.await_flush_slot().await;
-        syncs.root.sync(disk, &disk.root()).await?;
-        self.env.await_flush_slot().await;
-        syncs.pool.sync(disk, pool).await
+        let root = disk.root();
+        let sync = |directory| boxed(checkpoint.sync_directory(disk, directory));
+        let (outer, inner) = join(sync(&root), sync(directory)).await;
+        outer.and(inner)
     }
 
     /// Creates a segment's file. Without space for it, removes the directory too, so that a spare can take its name.
@@ -254,7 +257,7 @@ impl<D: Disk> Creator<D> {
             opened => opened?,
         };
         let pool = recycle::pool(&self.env.disk).await?;
-        self.env.syncs.pool.sync(&self.env.disk, &pool).await?;
+        transfer::sync_directory(&self.env.disk, &pool).await?;
         let file_name = layout::data_file_name(Generation(0));
         match transfer::open(&self.env.disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await {
             Err(error) if error.is_absent() => return Ok(Some(directory)),

@@ -71,8 +71,6 @@ pub struct Segments {
     shrinking: Vec<Shrink>,
     pub upkeep: upkeep::Upkeep,
     failed_edits: Vec<DiskError>,
-    /// How many next segments are being prepared.
-    preparing: Cell<usize>,
     /// How many allocations are being changed.
     growing: Cell<usize>,
     /// The earliest time for freeing unused allocation again.

@@ -16,9 +16,8 @@ use strandline_disk::Disk;
 
 /// From this fill level of the active segment, per mille, the next one is needed soon.
 pub const NEEDED_SOON_PER_MILLE: u64 = 500;
-/// Each preparation in flight postpones another by this much, since their syncs delay commits, but only up to a level.
-const POSTPONE_PER_MILLE: u64 = 50;
-const LATEST_PER_MILLE: u64 = 750;
+/// From this level on, it is not left to the periodic checkpoint.
+const URGENT_PER_MILLE: u64 = 875;
 
 impl Segments {
     /// Grows the active segment's allocation, and prepares the next segment, before appends need them.
@@ -27,8 +26,8 @@ impl Segments {
         let log = &core.logs[number];
         // The manifest must record this segment as live before it records the next as prepared.
         let Some(active) = log.segments.active().filter(|active| active.announced) else { return };
-        let per_mille = LATEST_PER_MILLE.min(NEEDED_SOON_PER_MILLE + POSTPONE_PER_MILLE * self.preparing.get() as u64);
-        if active.staged_end().0 * 1000 < active.roll_bytes * per_mille {
+        let per_mille = active.staged_end().0 * 1000 / active.roll_bytes.max(1);
+        if per_mille < NEEDED_SOON_PER_MILLE {
             return;
         }
         match log.next.state() {
@@ -36,6 +35,7 @@ impl Segments {
             // It would only be evicted again.
             Successor::None if log.next.parked().is_some() && core.cx.descriptors.are_scarce() => {}
             Successor::None | Successor::Failed(..) => self.prepare(core, number),
+            Successor::Preparing if per_mille >= URGENT_PER_MILLE => hurry_next(core, number),
             Successor::Preparing | Successor::Ready(_) => {}
         }
     }
@@ -49,7 +49,6 @@ impl Segments {
         }
         let (parked, next) = (log.next.parked().cloned(), log.next.seq().map(|seq| log.segment_id(seq)));
         log.next.set_state(Successor::Preparing);
-        self.preparing.update(|count| count + 1);
         // A spare file is worth taking for a log that will fill most of it.
         let (expected, allocation) =
             (preallocation::expected_bytes(log) * 4, preallocation::for_next_segment(log, size, logs));
@@ -79,7 +78,6 @@ impl Segments {
         number: LogNumber,
         result: Result<PreparedFile, PrepareError>,
     ) {
-        self.preparing.update(|count| count - 1);
         let cause = match result {
             Ok(prepared) => {
                 let replaced = core.logs[number].next.set_ready(prepared);
@@ -122,5 +120,12 @@ impl Segments {
         core.logs.schedule(number);
         file_cache::schedule_close(&mut core.cx, number);
         core.logs.finish_creation(number);
+    }
+}
+
+/// Keeps a log's next segment from waiting for periodic checkpoints. Reopening a parked one needs none.
+pub(super) fn hurry_next<D: Disk>(core: &Core<D>, number: LogNumber) {
+    if core.logs[number].next.parked().is_none() {
+        core.hurry_background(number);
     }
 }

@@ -1,5 +1,6 @@
 //! Replaces a full or old active segment by the preallocated (prepared) next one. A roll does no I/O.
 
+use super::prepare::hurry_next;
 use super::{RETRY_NS, Segments, size_limit};
 use crate::config::sabotaged;
 use crate::error::{AppendError, OperationError};
@@ -7,7 +8,7 @@ use crate::format::batch::total_length;
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{LogId, Offset};
-use crate::log::{Growth, Log, Successor, Unprepared};
+use crate::log::{Growth, Log, Rolled, Successor, Unprepared};
 use crate::policy::SEGMENT_MAX_AGE_MS_MIN;
 use crate::segment::active::{Active, PreparedFile, batch_limit};
 use crate::segment::closed::{Closed, Loaded};
@@ -30,7 +31,7 @@ const AGE_CHECK_MIN: Duration = Duration::from_millis(1);
 pub enum NoSpace {
     /// Earlier writes must become durable first.
     NeedsFlush,
-    /// The segment is full, and only an active segment may have batches that are just in the journal.
+    /// The segment is full, and cannot take its backlog along.
     NeedsWriteBack,
     /// The log is scheduled again when its next segment, or more space, is ready.
     Preparing,
@@ -38,8 +39,14 @@ pub enum NoSpace {
 }
 
 impl Segments {
-    /// Makes the active segment fit the first queued batch, rolling if necessary.
-    pub fn reserve<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Result<(), NoSpace> {
+    /// Makes the active segment fit the first queued batch, rolling if necessary. The old segment's backlog then
+    /// becomes that of a [`Rolled`] segment, if it `may_keep_backlog`.
+    pub fn reserve<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        may_keep_backlog: bool,
+    ) -> Result<(), NoSpace> {
         let logs = core.logs.len();
         let (cx, log) = (&core.cx, &mut core.logs[number]);
         let Some(first) = log.appends.queued().front() else { return Ok(()) };
@@ -60,7 +67,7 @@ impl Segments {
                 }
             }
         }
-        if !log.backlog.is_empty() {
+        if !log.backlog.is_empty() && !may_keep_backlog {
             return Err(NoSpace::NeedsWriteBack);
         }
         // Nothing in the next segment may become durable before all of this one, or a crash would leave a hole.
@@ -134,6 +141,7 @@ impl Segments {
                 self.prepare(core, number);
             }
         }
+        hurry_next(core, number);
         NoSpace::Preparing
     }
 
@@ -150,12 +158,17 @@ impl Segments {
         }
     }
 
-    /// Ends the active segment and seals it in the background.
+    /// Ends the active segment and seals it in the background once it is written back.
     pub(super) fn close_active<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         let log = &mut core.logs[number];
         let Some(full) = log.segments.take_active() else { return };
         let seq = full.id.seq;
-        log.segments.push(into_closed(full, log.appends.staged_end()));
+        let end = log.appends.staged_end();
+        if !log.backlog.is_empty() {
+            assert!(log.rolled.is_none() && log.backlog.spilled().is_none(), "the backlog has to be written first");
+            log.rolled = Some(Box::new(Rolled { segment: full.clone(), end, backlog: log.backlog.detach() }));
+        }
+        log.segments.push(into_closed(full, end));
         self.seal(core, number, seq);
     }
 

@@ -5,6 +5,7 @@
 
 use super::shrink::Shrink;
 use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
+use crate::config::sabotaged;
 use crate::error::OperationError;
 use crate::format::index::INDEX_ENTRY_BYTES;
 use crate::format::segment::SegmentFooter;
@@ -17,13 +18,14 @@ use crate::segment::closed::Closed;
 use crate::segment::index::SegmentIndex;
 use crate::segment::seal;
 use crate::segment::source::open_file;
-use crate::shard::context::Env;
 use crate::shard::context::timers::Timer;
+use crate::shard::context::{Env, Turn};
 use crate::shard::core::Core;
 use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
 use crate::shard::protocol::{LogNumber, OperationResult, Sealed};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use strandline_disk::{Disk, DiskError, Errno, File, OpenFile, OperationKind, Position};
 
 pub enum SealError {
@@ -96,7 +98,12 @@ impl Segments {
             },
         };
         self.seal_waiters.entry((number, seq)).or_default().push((dropped, answer));
-        if log.segments.is_active(seq) { self.close_active(core, number) } else { self.seal(core, number, seq) }
+        if log.segments.is_active(seq) {
+            self.close_active(core, number);
+        } else {
+            self.seal(core, number, seq);
+        }
+        core.hurry_background(number);
     }
 
     pub fn seal<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, seq: Seq) {
@@ -107,6 +114,11 @@ impl Segments {
         let Some(closed) = core.logs[number].segments.get(seq).filter(|closed| !closed.sealed && !closed.fenced) else {
             return;
         };
+        // Replay skips a sealed segment. Write-back calls this again.
+        let has_backlog = core.logs[number].rolled.as_ref().is_some_and(|rolled| rolled.segment.uid == closed.uid);
+        if has_backlog && !sabotaged!(core.cx.config, SealBeforeWriteBack) {
+            return;
+        }
         let (closed, env, at_ms) = (closed.clone(), core.cx.env(), core.cx.seal_time_ms());
         self.clear_seal_error(number, seq);
         self.spawn(core, number, async move {
@@ -193,7 +205,7 @@ fn sealed(closed: &Closed, dropped: u64) -> Sealed {
 }
 
 async fn write_seal<D: Disk>(
-    env: &Env<D>,
+    env: &Rc<Env<D>>,
     closed: &Closed,
     at_ms: u64,
     footer_optional: bool,
@@ -228,27 +240,21 @@ async fn write_seal<D: Disk>(
 
 /// Durably writes the index and the footer, and again if the flush of another file failed meanwhile.
 async fn write_footer<D: Disk>(
-    env: &Env<D>,
+    env: &Rc<Env<D>>,
     file: &File,
     size: u64,
     index: &SegmentIndex,
     footer: SegmentFooter,
     joins: bool,
 ) -> Result<(), DiskError> {
-    loop {
-        let seen = env.common.failures.count();
-        let permit = env.window.admit(index.entries().len() * INDEX_ENTRY_BYTES).await;
+    let write = async || {
+        let _permit = env.window.admit(index.entries().len() * INDEX_ENTRY_BYTES).await;
         if joins {
-            seal::write_joined(&env.disk, file, size, index, footer).await?;
+            seal::write_joined(&env.disk, file, size, index, footer).await
         } else {
-            seal::write(&env.disk, (file, size), index, footer, false).await?;
+            seal::write(&env.disk, (file, size), index, footer, false).await
         }
-        drop(permit);
-        // Durable before the manifest records the seal. Until then, a torn write is only repeated.
-        env.sync_in_background(file).await?;
-        env.await_other_flushes().await;
-        if env.check_flushes_since(seen).is_ok() {
-            return Ok(());
-        }
-    }
+    };
+    // Durable before the manifest records the seal. Until then, a torn write is only repeated.
+    env.write_in_background(file, Turn::Full, write).await
 }

@@ -59,13 +59,16 @@ impl Acknowledged {
 }
 
 impl Writer {
-    /// A commit `is_whole` if both its write and its flush have succeeded.
-    fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool) {
+    /// A commit `is_whole` if both its write and its flush have succeeded. Background writes wait only for
+    /// commits that may flush the cache.
+    fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool, flushes: bool) {
         core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns) {
             self.meter.note_commit(started_ns, core.cx.now().boot_ns, is_whole);
             self.gatherer.note_commit(ns);
-            core.cx.shared_flush.note_commit(core.cx.now().boot_ns, self.meter.commit_limit_ns());
+            if flushes {
+                core.cx.shared_flush.note_commit(core.cx.now().boot_ns, self.meter.commit_limit_ns());
+            }
         }
         self.io_unblocked |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
     }
@@ -74,7 +77,7 @@ impl Writer {
         self.direct.note_written(done.end.block_ceiling(BLOCK).since(done.at) as usize);
         let flights = core.logs[done.number].appends.flights();
         let is_durable = flights.iter().any(|flight| flight.end == done.end && flight.durable);
-        self.note_commit(core, done.started_ns, is_durable && done.result.is_ok());
+        self.note_commit(core, done.started_ns, is_durable && done.result.is_ok(), true);
         let log = &mut core.logs[done.number];
         let carried_backlog = log.appends.flights().front().is_some_and(|first| first.end == done.end);
         if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
@@ -89,7 +92,7 @@ impl Writer {
             let started_ns = frame.started_ns;
             core.fail_on_flush_error(&result);
             if !frame.members.is_empty() {
-                self.note_commit(core, started_ns, result.is_ok());
+                self.note_commit(core, started_ns, result.is_ok(), !self.journal.uses_fua());
             }
             for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
                 if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {
@@ -176,7 +179,7 @@ impl Writer {
     pub(super) fn complete_flush<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: FlushDone) {
         let logs = core.logs.len();
         let FlushDone { number, covered: (end, position), result, started_ns } = done;
-        self.note_commit(core, started_ns, false);
+        self.note_commit(core, started_ns, false, true);
         core.logs[number].appends.end_flush();
         if let Err(source) = &result {
             failures::fail_unflushed(&core.cx, &mut core.logs, number, source);

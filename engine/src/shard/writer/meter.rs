@@ -40,6 +40,10 @@ impl Meter {
         self.timer.limit_ns()
     }
 
+    pub fn quickest_commit_ns(&self) -> u64 {
+        self.timer.quickest_ns()
+    }
+
     /// Records at the start of a turn that the thread is awake.
     #[inline]
     pub fn note_awake(&mut self, now_ns: u64) {
@@ -60,8 +64,6 @@ impl Meter {
         let now_ns = cx.now().boot_ns;
         self.note_sleep(now_ns);
         self.note_awake(now_ns);
-        // After a long pause, what waits now has probably just arrived.
-        let waited_ns = REPORT_INTERVAL_NS + now_ns.saturating_sub(self.report_ns).min(REPORT_INTERVAL_NS);
         self.report_ns = now_ns + REPORT_INTERVAL_NS;
         let (requests, written_bytes) = cx.queue.counters.writes.total();
         let segment_waits = cx.queue.counters.rolls_waited.load(Ordering::Relaxed);
@@ -69,11 +71,8 @@ impl Meter {
         let totals = Totals { requests, written_bytes, spilled_bytes, segment_waits };
         // The counters outlive a shard that is reopened.
         let last = self.totals.replace(totals).unwrap_or(totals);
-        let backlog_bytes = write_back.memory();
-        self.timer.has_write_cache = cx.has_volatile_cache();
+        let backlog_bytes = write_back.unwritten();
         let traffic = Traffic {
-            has_write_cache: cx.has_volatile_cache(),
-            waited_byte_ns: cx.ledger().unwritten_bytes() as f64 * waited_ns as f64,
             is_behind: write_back.is_behind(&cx.config),
             backlog_growth: backlog_bytes as i64 - std::mem::replace(&mut self.backlog_bytes, backlog_bytes) as i64,
             read_bytes: cx.common.services.scheduler.take_read_bytes(),

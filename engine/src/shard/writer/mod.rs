@@ -27,7 +27,7 @@ use crate::config::CheckedConfig;
 use crate::log::Log;
 use crate::log::rate::Rate;
 use crate::log::{SpareLists, SpareQueues};
-use crate::route::{Load, Plan};
+use crate::route::{Flush, Load, Plan};
 use crate::scheduler::observer::{Arrival, Observer};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
@@ -166,6 +166,9 @@ impl Writer {
 
     fn follow<D: Disk>(&mut self, cx: &Context<D>, plan: Plan) {
         self.router.plan = plan;
+        self.router.own_flush =
+            if cx.has_volatile_cache() { Flush::own(self.meter.quickest_commit_ns()) } else { Flush::None };
+        self.router.has_fua = self.journal.uses_fua();
         self.journal.has_write_cache = cx.has_volatile_cache();
         self.write_back.follow(plan, self.meter.commit_limit_ns());
         self.direct.adapt(cx, self.written, self.meter.commit_limit_ns());
@@ -265,7 +268,7 @@ impl Writer {
         let turn_ns =
             if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns().min(self.stalled_at_ns()) };
         let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
-        let flush_ns = cx.shared_flush.due_ns(self.is_committing());
+        let flush_ns = cx.shared_flush.due_ns(self.will_flush());
         self.deadline_ns.min(held_ns).min(flush_ns).min(if has_turn { turn_ns } else { u64::MAX })
     }
 
@@ -300,13 +303,18 @@ impl Writer {
     /// Starts the flush that several writes share, if it is due. Returns whether it did.
     #[inline]
     pub fn start_shared_flush<D: Disk>(&self, cx: &Context<D>) -> bool {
-        if cx.shared_flush.due_ns(self.is_committing()) > cx.now().boot_ns {
+        if cx.shared_flush.due_ns(self.will_flush()) > cx.now().boot_ns {
             return false;
         }
         let Some(round) = cx.shared_flush.take_round() else { return false };
         let env = cx.env();
         cx.spawn_detached(async move { env.shared_flush.flush(&env.disk, round).await });
         true
+    }
+
+    /// Whether a commit is under way that background writes can share a flush with.
+    fn will_flush(&self) -> bool {
+        self.direct.is_busy() || (self.journal.is_committing() && !self.journal.uses_fua())
     }
 
     pub fn is_writing_frame(&self) -> bool {
@@ -351,9 +359,11 @@ impl Writer {
                 self.io_unblocked |= self.write_back.hold(false);
             }
             WriterCompletion::WrittenBack(number, done) => {
-                self.write_back.complete(core, number, done);
+                if let Some(seq) = self.write_back.complete(core, number, done) {
+                    segments.seal(core, number, seq);
+                }
                 let log = &mut core.logs[number];
-                if log.health.is_resumable() && log.backlog.is_empty() {
+                if log.health.is_resumable() && !log.has_backlog() {
                     log.health.reset_attempts();
                     self.try_resume(core, number);
                 }

@@ -44,7 +44,7 @@ impl Writer {
         if !log.health.take_attempt(core.cx.now().boot_ns, RETRY_NS) {
             return;
         }
-        if !log.backlog.is_empty() {
+        if log.has_backlog() {
             return self.write_back.retry(log, number);
         }
         let Active { uid, base, size, look_ahead, opened_at_ms, announced, .. } = *active;

@@ -3,7 +3,7 @@
 use super::encode::PIPELINE_BYTES;
 use crate::format::batch::{HEADER_BYTES, total_length};
 use crate::log::{Level, Log};
-use crate::route::{Candidate, Load, Plan};
+use crate::route::{Candidate, Flush, Load, Plan};
 use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::File;
 
@@ -40,6 +40,9 @@ pub struct Router {
     credit: i64,
     /// The file system's block size.
     pub block_bytes: usize,
+    /// What makes a write durable that barriers do not cover, and whether overwrites bypass the drive's cache.
+    pub own_flush: Flush,
+    pub has_fua: bool,
 }
 
 impl Router {
@@ -74,12 +77,19 @@ impl Router {
     #[inline]
     pub fn candidate(&self, log: &Log<Admitted>) -> Candidate {
         let active = log.segments.active();
+        let is_unwritten = active.is_none_or(|active| !active.prewritten);
+        let flush = match self.own_flush {
+            Flush::None => Flush::None,
+            _ if log.active_file().is_some_and(File::is_covered_by_barriers) => Flush::Shared,
+            _ if self.has_fua && !is_unwritten => Flush::None,
+            own => own,
+        };
         Candidate {
             bytes: log.appends.queued_bytes() + HEADER_BYTES * log.appends.queued().len(),
             backlog: log.backlog.bytes(),
             is_closed: active.is_some_and(|active| active.file.is_none()),
-            is_unwritten: active.is_none_or(|active| !active.prewritten),
-            shares_flush: log.active_file().is_some_and(File::is_covered_by_barriers),
+            is_unwritten,
+            flush,
             outstanding: self.outstanding,
             block_bytes: self.block_bytes,
         }

@@ -58,12 +58,13 @@ impl Writer {
             let queues = (is_full || plan.prefers_direct(write)) && (is_crowded || !self.gatherer.is_empty());
             return if queues { Timing::InTurn(Wait::Slot) } else { Timing::Now { may_divert } };
         }
-        let wait = if plan.must_grow(write) { Wait::BreakEven } else { Wait::Batches };
+        // The cost of a request is an estimate. Only a drive that has really fallen behind justifies the long wait.
+        let wait = if plan.must_grow(write) && plan.load >= Load::Behind { Wait::BreakEven } else { Wait::Batches };
         let gains = self.gatherer.gains(log, number, wait, (write.bytes, break_even), now_ns);
         if !is_waiting && !gains && write.bytes < break_even {
             return Timing::Now { may_divert };
         }
-        if !is_waiting && (!self.router.may_carry(log) || self.write_back.is_writing(number)) {
+        if !is_waiting && (!self.router.may_carry(log) || self.write_back.is_writing_active(log, number)) {
             // It keeps to the journal until paced write-back has made way.
             self.write_back.make_due(log, number);
             return Timing::Now { may_divert };
@@ -112,9 +113,11 @@ impl Writer {
             core.logs[number].close_active_file();
             return segments.reopen(core, number);
         }
-        match segments.reserve(core, number) {
+        let may_keep_backlog = self.write_back.may_roll(&core.logs[number], number);
+        match segments.reserve(core, number, may_keep_backlog) {
             Ok(()) => {
                 let log = &mut core.logs[number];
+                self.write_back.follow_roll(log, number);
                 let queued_bytes = log.appends.queued_bytes();
                 let is_left_over = if route == Route::Journal {
                     self.encode_entry(&core.cx, log, number);
@@ -168,7 +171,7 @@ impl Writer {
             return None;
         }
         let carry_max = || {
-            if self.write_back.is_writing(number) || log.backlog.spilled().is_some() {
+            if self.write_back.is_writing_active(log, number) || log.backlog.spilled().is_some() {
                 0
             } else {
                 config.commit_bytes_max as usize - 2 * BLOCK

@@ -50,6 +50,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("shards", Count, config.shards, "number of I/O threads"),
     knob!("sync", Keyword, config.sync, "how writes are made durable"),
     knob!("write_route", Keyword, write_route, "how appends reach their segments"),
+    knob!("write_cache", Keyword, write_cache, "whether the drive is taken to have a volatile write cache"),
     knob!("journal_bytes", BytesOrAuto, journal_bytes, "journal size per shard"),
     knob!("write_back_bytes", BytesOrAuto, write_back_bytes, "memory per shard for batches awaiting write-back"),
     knob!("block_cache_bytes", BytesOrAuto, block_cache_bytes, "memory for data read from disk; 0 disables it"),

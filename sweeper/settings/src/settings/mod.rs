@@ -78,6 +78,7 @@ pub struct Settings {
     /// Store configuration. [`Settings::options`] adds the settings that it has no fields for.
     pub config: Config,
     write_route: strandline::WriteRoute,
+    write_cache: strandline::WriteCache,
     journal_bytes: Option<u64>,
     write_back_bytes: Option<usize>,
     block_cache_bytes: Option<usize>,
@@ -123,6 +124,7 @@ impl Settings {
         Settings {
             config: Config::new(root),
             write_route: strandline::WriteRoute::Auto,
+            write_cache: strandline::WriteCache::Auto,
             journal_bytes: None,
             write_back_bytes: None,
             block_cache_bytes: None,
@@ -321,7 +323,8 @@ impl Settings {
         let mut options = Options::new(self.config.clone())
             .spare_max_age(self.spare_max_age)
             .default_retention(self.retention)
-            .write_route(self.write_route);
+            .write_route(self.write_route)
+            .write_cache(self.write_cache);
         if let Some(delay) = self.erase_within {
             options = options.erase_within(delay);
         }

@@ -3,7 +3,7 @@
 use crate::text;
 use std::time::Duration;
 use strandline::policy::{HOST_VALUE_BYTES_MAX, RetentionRules};
-use strandline::{Backend, DirectIo, Preallocate, Removal, SmallCommits, SyncMode, WriteRoute};
+use strandline::{Backend, DirectIo, Preallocate, Removal, SmallCommits, SyncMode, WriteCache, WriteRoute};
 use strandline_sweeper::decide::Mode;
 
 fn fits<T: TryFrom<u64>>(number: u64, text: &str) -> Result<T, String> {
@@ -224,6 +224,7 @@ words!(DirectIo, "auto" => Auto, "off" => Off);
 words!(Backend, "auto" => Auto, "uring" => Uring, "posix" => Posix);
 words!(SyncMode, "auto" => Auto, "dsync" => Dsync, "barrier" => Barrier, "per_file" => PerFile);
 words!(WriteRoute, "auto" => Auto, "journal" => Journal, "direct" => Direct, "spill" => Spill);
+words!(WriteCache, "auto" => Auto, "off" => Off);
 words!(SmallCommits, "rewrite" => Rewrite, "pad" => Pad);
 words!(Removal, "governed" => Governed, "unpaced" => Unpaced);
 words!(Mode, "delete" => Delete, "report" => Report, "off" => Off);

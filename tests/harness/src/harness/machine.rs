@@ -421,6 +421,7 @@ impl Machine {
             let is_busy = is_busy && !(self.tolerant && self.running().only_retries_removal());
             // Free space is polled for as long as it is low.
             let is_busy = is_busy && !self.running().only_polls_free_space();
+            let is_busy = is_busy || self.running().shards.iter().flatten().any(|shard| shard.awaits_checkpoint());
             started = self.world.operations();
             quiet = if is_busy { 0 } else { quiet + 1 };
             if quiet > 8 {

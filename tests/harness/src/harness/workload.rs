@@ -142,6 +142,12 @@ pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
     machine.journal = (extra.pick(&[64 << 10, 128 << 10, 256 << 10, 0]), extra.pick(&[16 << 10, 48 << 10, 1 << 20]));
     machine.routes = (extra.pick(&[None, Some(1)]), extra.pick(&[None, None, Some(2), Some(7)]));
     machine.world.set_direct(!random.chance(1, 4));
+    if extra.chance(1, 2) {
+        machine.world.commit_in_order();
+    }
+    if extra.chance(1, 4) {
+        machine.world.report_nvme();
+    }
     if let Some(lie) = &variation.lie {
         machine.world.sabotage(lie.clone());
     }

@@ -193,6 +193,16 @@ fn journal_rows() -> Vec<Control> {
         ),
         disk(Lie::SkipBarrier, By::Test("journal/shared_flush.rs", "a_barrier_that_flushes_nothing_is_detected"), &[]),
         journal(
+            config::Defect::SealBeforeWriteBack,
+            By::Test("journal/rolls.rs", "a_seal_before_the_write_back_is_detected"),
+            &[],
+        ),
+        disk(
+            Lie::SkipSyncOf("journal/new".to_owned()),
+            By::Test("journal/checkpoints.rs", "a_checkpoint_that_commits_nothing_is_detected"),
+            &[],
+        ),
+        journal(
             TailBeforeSpill,
             By::Test("journal/spill.rs", "spilled_records_survive_a_crash_and_need_the_file_and_its_flush"),
             &[],

@@ -54,11 +54,15 @@ impl<D: Disk> Remover<D> {
     /// Without these syncs, a name could come back after the manifest has dropped it.
     async fn sync_directories(&self, batch: &[Finished]) -> Result<(), DiskError> {
         let disk = &self.disk;
-        self.services.scheduler.flush_slots.wait(disk).await;
+        // The orphan sweep waits for its directories.
+        let has_orphans = batch.iter().any(|done| done.job.file.orphan.is_some());
+        if self.services.scheduler.await_filesystem_commit(disk, || has_orphans || self.is_hurried()).await {
+            return Ok(());
+        }
         if batch.iter().any(|done| done.spare.is_some()) {
             transfer::sync_directory(disk, &recycle::pool(disk).await?).await?;
         }
-        if batch.iter().any(|done| done.job.file.orphan.is_some()) {
+        if has_orphans {
             transfer::sync_directory(disk, &trash::open(disk).await?).await?;
         }
         if batch.iter().any(|done| done.job.file.orphan.is_none()) {

@@ -65,7 +65,7 @@ impl<D: Disk> Remover<D> {
             .blocks
             .is_some_and(|blocks| blocks.are_recyclable() && self.services.spares.wants(blocks.size));
         let stage = if is_wanted { &self.to_recycle } else { &self.to_unlink };
-        stage.put([Job { file, tracked, failures: 0 }]);
+        stage.put([Job { file, tracked, failures: 0, since_ns: self.now_ns() }]);
     }
 
     async fn measure(&self, FileRelease { record, .. }: &FileRelease) -> Option<u64> {

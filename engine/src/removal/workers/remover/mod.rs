@@ -25,6 +25,7 @@ use crate::outlined::boxed;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::trash::Removed;
+use crate::removal::space::pressure::Stage;
 use crate::scheduler::{Class, Permit};
 use futures_channel::mpsc;
 use futures_util::future::join5;
@@ -50,6 +51,8 @@ struct Job {
     file: Outgoing,
     tracked: Tracked,
     failures: u32,
+    /// When it was released.
+    since_ns: u64,
 }
 
 impl Job {
@@ -183,6 +186,11 @@ impl<D: Disk> Remover<D> {
 
     async fn admit(&self, class: Class, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {
         self.services.scheduler.admit(&self.disk, class, bytes, || self.is_closed() || is_urgent()).await
+    }
+
+    /// Whether work must not wait for a checkpoint.
+    fn is_hurried(&self) -> bool {
+        self.is_closed() || self.services.gauge.stage() != Stage::Calm
     }
 
     fn is_closed(&self) -> bool {

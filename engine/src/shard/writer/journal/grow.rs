@@ -48,7 +48,7 @@ impl Journal {
         if now_ns >= growth.window.1 + WINDOW_NS {
             growth.window = (head, now_ns);
         }
-        let wanted = file::busy_bytes(&cx.config, count);
+        let wanted = file::busy_bytes(&cx.config, count, cx.has_volatile_cache());
         let is_due = head - growth.window.0 >= header.capacity / BUSY_FRACTION
             && 2 * header.file_bytes() <= wanted
             && now_ns >= growth.retry_at_ns
@@ -85,6 +85,7 @@ impl Journal {
             (self.head, self.completed, self.written, self.growth.base) = (base, base, base, base);
             (self.open.buffer, self.growth.retry_at_ns, self.growth.window.0) = (None, 0, base);
             self.maintenance.note_new_ring(base);
+            self.uses_fua = false;
             self.growth.previous = self.ring.replace(next);
         }
         true

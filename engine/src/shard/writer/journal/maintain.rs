@@ -335,6 +335,7 @@ impl Journal {
             }
         };
         self.maintenance.is_running = false;
+        self.check_fua(&core.cx);
         if self.ring.is_none() && result.as_ref().is_err_and(|error| error.errno == Errno::OPNOTSUPP) {
             // Without fallocate nothing reserves the space for write-back. The capability report says so.
             self.maintenance.is_closed = true;

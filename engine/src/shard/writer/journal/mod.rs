@@ -1,5 +1,6 @@
 //! A shard's journal. One durable write, a frame, commits the batches of all logs.
 
+mod frame_write;
 mod grow;
 mod maintain;
 
@@ -12,17 +13,17 @@ use crate::journal::file::JournalFile;
 use crate::log::Level;
 use crate::manifest::flush_watch::FlushWatch;
 use crate::route::Destination;
-use crate::shard::context::{Context, Env, Mailbox};
+use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
+use frame_write::write_frame;
 use maintain::Maintenance;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_disk::{Buffer, Disk, DiskError, File, Position, transfer};
+use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
@@ -96,6 +97,7 @@ struct PendingEnds {
 #[derive(Default)]
 pub struct Journal {
     pub has_write_cache: bool,
+    uses_fua: bool,
     /// With the header as it is on disk.
     ring: Option<JournalFile>,
     /// The LSN of the open frame.
@@ -187,7 +189,7 @@ impl Journal {
 
     /// The size at which a frame starts beside others. In a larger one, more batches share an entry.
     pub fn full_bytes(&self) -> usize {
-        let least = if self.has_write_cache { PIPELINE_BYTES_WITH_CACHE } else { PIPELINE_BYTES };
+        let least = if self.has_write_cache && !self.uses_fua { PIPELINE_BYTES_WITH_CACHE } else { PIPELINE_BYTES };
         (self.outstanding / PIPELINE_STAGES).min(self.entry_bytes_max() / 2).max(least)
     }
 
@@ -286,18 +288,17 @@ impl Journal {
         self.outstanding -= self.outstanding / 8;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
         self.head = end;
+        let bypasses_cache = self.bypasses_cache(end);
         env.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         if count > 1 && !is_plain {
             env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
             env.queue.counters.barriers.fetch_add(1, Ordering::Relaxed);
         }
         cx.spawn(mailbox, async move {
-            let slots = &env.common.services.scheduler.flush_slots;
-            let _commit = (!is_plain && env.has_volatile_cache()).then(|| slots.begin_commit(&env.disk));
             // The flush that every acknowledgement of this frame relies on.
             let mut result = match is_plain || sabotaged!(env.config, SkipFlush) {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
-                false => write_frame(&env, &file, buffer, at).await,
+                false => write_frame(&env, &file, buffer, at, bypasses_cache).await,
             };
             env.queue.counters.writes.note(Destination::Journal, length);
             // The last frame of a lap leaves old bytes after itself, and at the start of the ring.
@@ -419,16 +420,4 @@ impl Journal {
             });
         }
     }
-}
-
-/// Writes a frame durably. Its flush also serves the writes that are waiting for one.
-async fn write_frame<D: Disk>(env: &Rc<Env<D>>, file: &File, buffer: Buffer, at: Position) -> Result<(), DiskError> {
-    if !env.shared_flush.is_in_use(env.disk.now().boot_ns) {
-        return env.write_durably(file, buffer, at).await;
-    }
-    let seen = env.failures();
-    let (buffer, result) = env.shared_flush.write(&env.disk, file, buffer, at, true).await;
-    result?;
-    // The failed flush of another file may have dropped it.
-    if env.failure_since(seen).await.is_some() { env.write_durably(file, buffer, at).await } else { Ok(()) }
 }

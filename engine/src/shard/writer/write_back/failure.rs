@@ -36,7 +36,11 @@ pub enum Stranded {
 
 impl WriteBack {
     pub(super) fn fail<D: Disk>(&mut self, core: &mut Core<D>, key @ (_, number): Key, error: &DiskError) {
-        let log = &core.logs[number];
+        let log = &mut core.logs[number];
+        // The file cache could not evict it.
+        if let Some(rolled) = &mut log.rolled {
+            rolled.segment.file = None;
+        }
         // The open has already waited. An operation or a close needs an outcome; otherwise try again.
         if error.is_out_of_descriptors() && !(log.health.is_failed() || log.gate.has_waiting() || core.cx.is_closing())
         {
@@ -102,23 +106,28 @@ impl WriteBack {
             .filter(|_| journal.failure().is_none_or(DiskError::is_without_room) && !core.cx.is_closing());
         for &number in &numbers {
             let (log, env) = (&mut core.logs[number], core.cx.env());
-            memory += log.backlog.memory();
+            memory += log.backlog_memory();
             let retry_ns =
                 if let Stranded::InJournal(retry_ns) = self.stranded[&number] { Some(retry_ns) } else { None };
             holds_tail |= retry_ns.is_some();
-            match (log.segments.active(), header) {
+            match header {
                 _ if self.is_writing(number) => {}
-                (None, _) => {
-                    self.discard(log, number);
+                _ if log.meta.is_deleted() => {
+                    self.discard_deleted(log, number);
                     self.forget_stranded(&core.cx, number);
                 }
-                (Some(_), Some(header))
+                Some(header)
                     if retry_ns.is_some_and(|retry_ns| retry_ns <= last_commit_ns) && self.running.len() < JOBS_MAX =>
                 {
-                    let image = log.backlog.resident_image(None); // The spill file keeps the rest.
+                    // The spill file keeps the rest.
+                    let backlogs = log.rolled.iter_mut().map(|rolled| &mut rolled.backlog).chain([&mut log.backlog]);
+                    let images = Vec::from_iter(backlogs.map(|backlog| backlog.resident_image(None)));
                     self.running.entry(number).or_insert(self.pacer.ticket(0)).hurry();
                     core.cx.spawn(mailbox, async move {
-                        WriterCompletion::WrittenBack(number, JobDone::Rescued(job::rescue(&env, header, &image).await))
+                        WriterCompletion::WrittenBack(
+                            number,
+                            JobDone::Rescued(job::rescue(&env, header, &images).await),
+                        )
                     });
                 }
                 _ => {}

@@ -11,8 +11,13 @@ impl WriteBack {
         for number in logs.numbers() {
             let log = &logs[number];
             let id = &log.id;
-            memory += log.backlog.memory();
-            let Some(lsn) = log.backlog.lsn() else {
+            memory += log.backlog_memory();
+            if let Some(rolled) = &log.rolled {
+                assert!(rolled.backlog.resident_bytes() > 0, "{id} keeps a rolled segment without a backlog");
+                assert!(log.backlog.spilled().is_none(), "{id} has spilled past its rolled segment");
+                assert!(log.backlog.lsn().is_none_or(|lsn| Some(lsn) > rolled.backlog.lsn()), "{id} is out of order");
+            }
+            let Some(lsn) = log.oldest_backlog().lsn() else {
                 assert!(!self.running.contains_key(&number), "{id} has a job and no backlog");
                 assert!(!self.awaited.contains(&number), "{id} waits for a backlog that it does not have");
                 continue;

@@ -12,7 +12,7 @@ use crate::route::Destination;
 use crate::scheduler::window::WritePermit;
 use crate::scheduler::write_back::Ticket;
 use crate::segment::source::SegmentSource;
-use crate::shard::context::Env;
+use crate::shard::context::{Env, Turn};
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use std::pin::pin;
@@ -49,14 +49,19 @@ async fn next_piece<D: Disk>(env: &Env<D>, image: &Image, ticket: &Ticket, at: P
 }
 
 /// Returns false if the flush of another file failed meanwhile, which may have dropped these writes.
-pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticket: &Ticket) -> Result<bool, DiskError> {
+pub async fn write_back<D: Disk>(
+    env: &Env<D>,
+    file: &File,
+    is_prewritten: bool,
+    image: &Image,
+    ticket: &Ticket,
+) -> Result<bool, DiskError> {
     let (disk, seen) = (&env.disk, env.common.failures.count());
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
     // After the sync, the journal's tail may pass these batches.
     let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
-    let rides = env.rides_on_commit(file);
-    let delays_commits = rides || env.sync_group.is_open();
-    let shares_flush = delays_commits && !rides && !ticket.is_hurried() && image.bytes() > SMALL_BYTES;
+    // Only a flush, or the file system's commit of converted extents, is worth sharing.
+    let shares_sync = env.has_volatile_cache() || (!is_prewritten && disk.commits_in_order());
     while at < end {
         let length = next_piece(env, image, ticket, at).await;
         let _permit = admit(env, ticket, length).await;
@@ -65,21 +70,29 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         env.offload.apply(&mut buffer);
         yield_to_commit(env, ticket, image).await;
         // A durable write covers only its own bytes, so it replaces the sync only if it is the only piece.
-        let is_whole = !delays_commits && at == image.span.start && at.plus(length) == end;
+        let is_whole = !shares_sync && at == image.span.start && at.plus(length) == end;
         transfer::write(disk, file, buffer, at, is_whole && std::mem::take(&mut needs_sync)).await.1?;
         env.queue.counters.writes.note(Destination::WriteBack, length);
         at = at.plus(length);
     }
-    if shares_flush {
-        select(pin!(ticket.hurried()), pin!(env.join_sync_group())).await;
-    }
-    if needs_sync {
-        if !env.has_volatile_cache() {
-            yield_to_commit(env, ticket, image).await;
-        }
-        env.sync_in_background(file).await?;
+    if needs_sync && shares_sync {
+        ticket.unsynced(image.bytes(), sync(env, file, ticket)).await?;
+    } else if needs_sync {
+        yield_to_commit(env, ticket, image).await;
+        transfer::sync(disk, file).await?;
     }
     Ok(env.confirm_flushes_since(seen).await.is_ok())
+}
+
+/// Syncs a job's file, and does not wait for the periodic checkpoint once the job is hurried.
+async fn sync<D: Disk>(env: &Env<D>, file: &File, ticket: &Ticket) -> Result<(), DiskError> {
+    match select(pin!(env.sync_in_background(file, Turn::Any)), pin!(ticket.hurried())).await {
+        Either::Left((result, _)) => result,
+        Either::Right(((), synced)) => {
+            env.checkpoint.hurry();
+            synced.await
+        }
+    }
 }
 
 /// Writes the frame at `lsn` of the spill file, after its new tail if there is one. Returns the file's header and the
@@ -132,16 +145,18 @@ pub async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Se
     }
 }
 
-/// Copies a backlog into a journal file of its own, which the next open replays.
-pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image) -> Result<Name, DiskError> {
+/// Copies a log's backlogs into a journal file of its own, which the next open replays.
+pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, images: &[Image]) -> Result<Name, DiskError> {
     let (disk, seen) = (&env.disk, env.common.failures.count());
     let _permit = env.descriptors.reserve(2).await?;
     let name = file::create(disk, Kind::Rescue, async |file| {
         let mut writer = RescueWriter::new(disk, file, journal);
-        for (position, header) in image.batches() {
-            let entry =
-                Entry { uid: image.uid, position, length: header.total_length(), epoch: header.epoch, end: header.end };
-            writer.push(entry, |space| image.copy_to(position, space)).await?;
+        for image in images {
+            for (position, header) in image.batches() {
+                let length = header.total_length();
+                let entry = Entry { uid: image.uid, position, length, epoch: header.epoch, end: header.end };
+                writer.push(entry, |space| image.copy_to(position, space)).await?;
+            }
         }
         writer.finish().await
     })

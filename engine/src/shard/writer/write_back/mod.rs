@@ -1,6 +1,7 @@
 //! Writes each log's backlog (the batches that are in the journal but not yet in the segment) to its segment.
 //!
-//! A backlog stays in memory or in the spill file until its segment is synced, so a failure loses nothing and needs no second sync.
+//! A backlog stays in memory or in the spill file until its segment is synced, which may wait for a checkpoint. So a
+//! failure loses nothing and needs no second sync. A log has one job at a time, for its oldest backlog.
 
 mod failure;
 #[cfg(feature = "simulation")]
@@ -13,6 +14,7 @@ mod spill;
 use super::WriterCompletion;
 use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
+use crate::id::Seq;
 use crate::log::Log;
 use crate::log::backlog::{Cursor, Image, NO_LSN};
 use crate::log::rate::Rate;
@@ -40,8 +42,6 @@ use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 const LARGE_FRACTION: usize = 4;
 const LARGE_BYTES_MIN: usize = 384 << 10;
 const LARGE_BYTES_MAX: usize = 2 << 20;
-/// Before a roll, which waits for the backlog, that size falls to this.
-const BEFORE_ROLL_BYTES: usize = 128 << 10;
 
 const JOBS_MAX: usize = 32;
 
@@ -71,8 +71,8 @@ pub struct WriteBack {
     /// The awaited logs are served round-robin from this log number, so that none starves.
     next_awaited: usize,
     large: VecDeque<LogNumber>,
-    /// For this many more bytes of appends, some log is about to roll.
-    before_roll: usize,
+    /// Logs whose rolled segment waits for a job. They go before the large backlogs.
+    rolled: BTreeSet<LogNumber>,
     spill: Spill,
     /// The spilled parts of the jobs that were just started.
     to_load: Vec<(Spilled, oneshot::Sender<job::Loaded>)>,
@@ -112,14 +112,14 @@ impl WriteBack {
             .filter(|lsn| *lsn != NO_LSN)
     }
 
-    /// The memory of all backlogs.
-    pub fn memory(&self) -> usize {
-        self.memory
+    /// The memory of the batches that are still to be written.
+    pub fn unwritten(&self) -> usize {
+        self.memory.saturating_sub(self.pacer.unsynced_bytes())
     }
 
     /// Whether appends outrun write-back.
     pub fn is_behind(&self, config: &CheckedConfig) -> bool {
-        !self.is_stalled && self.memory as f64 / self.capacity(config) as f64 > schedule::USAGE_BEHIND
+        !self.is_stalled && self.unwritten() as f64 / self.capacity(config) as f64 > schedule::USAGE_BEHIND
     }
 
     /// Takes the plan, and the longest that a commit takes without counting as queued.
@@ -147,6 +147,28 @@ impl WriteBack {
         self.running.contains_key(&number) || self.spill.is_writing(number)
     }
 
+    /// Whether the backlog of the active segment is being written.
+    pub fn is_writing_active(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
+        log.rolled.is_none() && self.is_writing(number)
+    }
+
+    /// Whether the log may roll before its backlog is written.
+    #[inline]
+    pub fn may_roll(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
+        log.rolled.is_none() && log.backlog.spilled().is_none() && !self.spill.is_writing(number)
+    }
+
+    /// Has a rolled segment written back in time for the next roll.
+    #[inline]
+    pub fn follow_roll(&mut self, log: &Log<Admitted>, number: LogNumber) {
+        let (Some(_), Some(active)) = (&log.rolled, log.segments.active()) else { return };
+        match self.running.get(&number) {
+            Some(ticket) if active.staged_end().0 >= active.roll_bytes / 2 => ticket.hurry(),
+            Some(_) => {}
+            None => _ = self.rolled.insert(number),
+        }
+    }
+
     pub fn is_awaited(&self, number: LogNumber) -> bool {
         self.awaited.contains(&number)
     }
@@ -157,7 +179,7 @@ impl WriteBack {
 
     /// Whether [`WriteBack::run`] may take a while.
     pub fn has_work(&self) -> bool {
-        !self.large.is_empty() || self.is_busy()
+        self.has_due() || self.is_busy()
     }
 
     pub fn hold(&self, is_holding: bool) -> bool {
@@ -179,7 +201,7 @@ impl WriteBack {
         entry: &[u8],
         is_mark: bool,
     ) {
-        if log.backlog.resident_bytes() == 0 {
+        if log.backlog.resident_bytes() == 0 && log.rolled.is_none() {
             let (spilled, key) = ((NO_LSN, number), (start.lsn, number));
             if !log.backlog.is_empty() && self.waiting.remove(&spilled).is_none() && self.held.remove(&spilled) {
                 self.held.insert(key);
@@ -193,16 +215,12 @@ impl WriteBack {
         self.pages.pool.clock += tail.map_or(0, |_| entry.len() as u64);
         self.memory += log.backlog.push(start, entry, &mut self.pages.pool, tail);
         let bytes = log.backlog.bytes();
-        if bytes < BEFORE_ROLL_BYTES || log.backlog.is_large {
+        if bytes < LARGE_BYTES_MIN || log.backlog.is_large {
             return;
         }
         let share = cx.config.write_back_bytes() / LARGE_FRACTION / self.waiting.len().max(1);
-        let rolls_soon = bytes >= bytes_until_roll(log) / 2;
-        if (rolls_soon || bytes >= share.clamp(LARGE_BYTES_MIN, LARGE_BYTES_MAX)) && !self.is_writing(number) {
+        if bytes >= share.min(LARGE_BYTES_MAX) {
             self.make_due(log, number);
-            if rolls_soon {
-                self.before_roll = LARGE_BYTES_MAX.min(self.before_roll + bytes);
-            }
         }
     }
 
@@ -210,7 +228,7 @@ impl WriteBack {
     pub fn make_due(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         if !log.backlog.is_large && !self.is_writing(number) {
             log.backlog.is_large = true;
-            // Small ones are due because a roll or a direct write is next, and make way soonest.
+            // Small ones are due because a direct write is next, and make way soonest.
             if log.backlog.bytes() < LARGE_BYTES_MIN {
                 self.large.push_front(number);
             } else {
@@ -219,12 +237,14 @@ impl WriteBack {
         }
     }
 
-    /// Drops a backlog that a direct write has made durable, or whose log was deleted.
+    /// Drops the active segment's backlog, because a direct write has made it durable or its log was deleted.
     pub fn discard(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         let Some(lsn) = log.backlog.lsn() else { return };
         self.waiting.remove(&(lsn, number));
         self.held.remove(&(lsn, number));
-        self.awaited.remove(&number);
+        if log.rolled.is_none() {
+            self.awaited.remove(&number);
+        }
         self.spill.forget(log, number);
         self.memory -= log.backlog.memory();
         for page in std::mem::take(&mut log.backlog).into_pages() {
@@ -239,12 +259,17 @@ impl WriteBack {
                 self.large.retain(|other| *other != number);
             }
             self.discard(log, number);
+            if let Some(rolled) = log.rolled.take() {
+                log.backlog = rolled.backlog;
+                self.rolled.remove(&number);
+                self.discard(log, number);
+            }
         }
     }
 
     /// Returns whether the log has a job to wait for.
     pub fn request(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
-        let is_waiting = log.backlog.lsn().is_some_and(|lsn| self.waiting.contains_key(&(lsn, number)));
+        let is_waiting = log.oldest_backlog().lsn().is_some_and(|lsn| self.waiting.contains_key(&(lsn, number)));
         let has_job = self.running.get(&number).inspect(|ticket| ticket.hurry()).is_some()
             || is_waiting
             || self.is_awaited(number);
@@ -261,7 +286,7 @@ impl WriteBack {
 
     /// Tries the segment again after a failure that lost nothing.
     pub fn retry(&mut self, log: &Log<Admitted>, number: LogNumber) {
-        if !log.backlog.is_empty() {
+        if log.has_backlog() {
             self.awaited.insert(number);
         }
     }
@@ -288,7 +313,7 @@ impl WriteBack {
             return rescue_ns;
         }
         let is_ready = |number: &&LogNumber| !self.is_writing(**number) && !core.logs[**number].appends.has_io();
-        let slots = JOBS_MAX.saturating_sub(self.running.len()).max(1);
+        let slots = JOBS_MAX.saturating_sub(self.writing_jobs()).max(1);
         let next = LogNumber(self.next_awaited);
         let in_turn = self.awaited.range(next..).chain(self.awaited.range(..next));
         for number in Vec::from_iter(in_turn.filter(is_ready).take(slots).copied()) {
@@ -311,13 +336,18 @@ impl WriteBack {
         number: LogNumber,
     ) -> Rc<Ticket> {
         let (log, env) = (&mut core.logs[number], core.cx.env());
-        let (active, lsn) = log.segments.active().zip(log.backlog.lsn()).expect("only an active segment has a backlog");
+        let lsn = log.oldest_backlog().lsn().expect("a job has a backlog");
+        self.rolled.remove(&number);
         self.held.extend(self.waiting.remove_entry(&(lsn, number)).map(|(key, _)| key));
-        let in_flight = log.appends.flights().front().and_then(|flight| flight.entry);
-        let (mut image, file) = (log.backlog.image(in_flight), file_cache::open_active(&env, active));
-        if !active.prewritten {
+        let rolled = log.rolled.as_ref().map(|rolled| &rolled.segment);
+        let segment = rolled.or(log.segments.active()).expect("a backlog has a segment");
+        let in_flight = log.appends.flights().front().and_then(|flight| flight.entry).filter(|_| rolled.is_none());
+        let file = file_cache::open_active(&env, segment);
+        let is_prewritten = segment.prewritten;
+        if !is_prewritten {
             env.queue.counters.writes.note_conversion();
         }
+        let mut image = log.oldest_backlog_mut().image(in_flight);
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());
@@ -337,7 +367,7 @@ impl WriteBack {
             if let Some(range) = image.missing_prefix() {
                 image.set_prefix(SegmentSource::new(&env.disk, &file).read_exactly(range).await?);
             }
-            Ok(if job::write_back(&env, &file, &image, &ticket).await? {
+            Ok(if job::write_back(&env, &file, is_prewritten, &image, &ticket).await? {
                 JobDone::Synced(image, file)
             } else {
                 JobDone::Uncertain
@@ -349,48 +379,73 @@ impl WriteBack {
         self.running[&number].clone()
     }
 
-    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, done: JobDone) {
+    /// Returns the rolled segment whose backlog is now durable, and which can be sealed.
+    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, done: JobDone) -> Option<Seq> {
         self.running.remove(&number).inspect(|ticket| ticket.hurry());
-        let key = (core.logs[number].backlog.lsn().expect("a backlog outlives its job"), number);
+        let key = (core.logs[number].oldest_backlog().lsn().expect("a backlog outlives its job"), number);
+        let is_synced = matches!(done, JobDone::Synced(..));
+        let mut written_back = None;
         match done {
             JobDone::Synced(image, file) => {
                 self.held.remove(&key);
-                self.release(core, number, &image, file);
+                written_back = self.release(core, number, &image, file);
             }
             JobDone::Uncertain => self.requeue(key),
             JobDone::Failed(error) => self.fail(core, key, &error),
             JobDone::Rescued(result) => self.complete_rescue(core, key, result),
         }
-        if (core.logs[number].backlog.is_empty() || self.stranded.contains_key(&number)) && self.awaited.remove(&number)
-        {
+        let is_stranded = self.stranded.contains_key(&number);
+        if core.logs[number].rolled.is_some() && !is_stranded {
+            self.rolled.insert(number);
+        }
+        if (!core.logs[number].has_backlog() || (is_stranded && !is_synced)) && self.awaited.remove(&number) {
             core.logs.schedule(number);
         }
+        written_back
     }
 
-    /// Frees what a job has synced.
-    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) {
-        self.forget_stranded(&core.cx, number);
-        self.spill.forget(&core.logs[number], number);
-        let (cx, Log { backlog, segments, is_cached, .. }) = (&mut core.cx, &mut core.logs[number]);
-        let before = backlog.memory();
-        let last_block = backlog.release(image, |page| self.pages.retire(number, is_cached.get(), page));
-        self.memory -= before - backlog.memory();
-        self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
-        backlog.is_large = false;
-        let Some(active) = segments.active_mut() else { return };
-        // A roll that waits for this seals the file next.
-        if !cx.descriptors.are_scarce() || (self.awaited.contains(&number) && !cx.descriptors.has_waiters()) {
-            active.file.get_or_insert(file);
+    /// Frees what a job has synced. Returns the rolled segment if that has no backlog left.
+    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) -> Option<Seq> {
+        let cx = &mut core.cx;
+        let log = &mut core.logs[number];
+        self.spill.forget(log, number);
+        let is_cached = log.is_cached.get();
+        let before = log.backlog_memory();
+        let last_block = log.oldest_backlog_mut().release(image, |page| self.pages.retire(number, is_cached, page));
+        self.memory -= before - log.backlog_memory();
+        log.backlog.is_large = false;
+        let is_active = log.rolled.is_none();
+        let rolled = log.rolled.take_if(|rolled| rolled.backlog.is_empty());
+        match (log.oldest_backlog().lsn(), self.stranded.get(&number)) {
+            (None, _) => self.forget_stranded(cx, number),
+            (Some(lsn), None) => _ = self.waiting.insert((lsn, number), cx.now().boot_ns),
+            (Some(lsn), Some(Stranded::InJournal(_))) => _ = self.held.insert((lsn, number)),
+            (Some(_), Some(Stranded::Rescued(_))) => {}
         }
-        // After a failed direct write more is staged, and resuming the log reads the block.
-        if let Some(bytes) = last_block.filter(|_| active.staged_end() == image.span.end) {
-            active.restore_prefix(&bytes);
+        if let Some(active) = log.segments.active_mut().filter(|_| is_active) {
+            // A roll that waits for this seals the file next.
+            if !cx.descriptors.are_scarce() || (self.awaited.contains(&number) && !cx.descriptors.has_waiters()) {
+                active.file.get_or_insert(file);
+            }
+            // After a failed direct write more is staged, and resuming the log reads the block.
+            if let Some(bytes) = last_block.filter(|_| active.staged_end() == image.span.end) {
+                active.restore_prefix(&bytes);
+            }
+        }
+        if !log.has_backlog() {
             schedule_clean(cx, number);
         }
         schedule_mark(core, number);
+        rolled.map(|rolled| rolled.segment.id.seq)
     }
-}
 
-fn bytes_until_roll(log: &Log<Admitted>) -> usize {
-    log.segments.active().map_or(0, |active| active.roll_bytes.saturating_sub(active.staged_end().0)) as usize
+    /// The jobs that still have to write.
+    fn writing_jobs(&self) -> usize {
+        self.running.len() - self.pacer.unsynced_jobs()
+    }
+
+    /// Whether a backlog is due whatever its age.
+    fn has_due(&self) -> bool {
+        !self.large.is_empty() || !self.rolled.is_empty()
+    }
 }

@@ -18,11 +18,8 @@ pub(super) const USAGE_BEHIND: f64 = 0.8;
 const USAGE_HIGH: f64 = 0.95;
 /// Batches in the spill file wait this many times as long as those in memory.
 const SPILL_AGES: u64 = 20;
-/// Write-back outruns appends by at least this factor, and by more while a backlog must shrink before its roll.
+/// Write-back outruns appends by at least this factor.
 const PACE_MIN: f64 = 1.125;
-const PACE_BEFORE_ROLL: f64 = 2.0;
-/// Flushes already take much of the time that appends leave.
-const PACE_BEFORE_ROLL_WITH_FLUSHES: f64 = 1.3;
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Without a journal commit for this long, write-back is not paced.
 const IDLE_NS: u64 = 2_000_000;
@@ -31,9 +28,12 @@ const IDLE_JOBS_MAX: usize = 2;
 const IDLE_GRANT_BYTES: i64 = 128 << 10;
 /// The limit on background writes is lifted after this long without a commit.
 const WINDOW_IDLE_NS: u64 = 20_000_000;
-/// A sync waits for others for the time of this many slow commits.
-const SYNC_WAIT_COMMITS: u64 = 16;
-const SYNC_WAIT_MAX: Duration = Duration::from_millis(100);
+/// A checkpoint starts early once this fraction (1/n) of the buffer waits for it, or the smaller one if the buffer is
+/// filling up.
+const UNSYNCED_FRACTION: usize = 4;
+const UNSYNCED_FRACTION_WHEN_FILLING: usize = 6;
+/// The same for the number of files, if the checkpoint syncs each. They must leave kernel workers for commits.
+const UNSYNCED_JOBS_MAX: usize = 48;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Pace {
@@ -57,10 +57,13 @@ impl WriteBack {
         let is_idle = now_ns > last_commit_ns + WINDOW_IDLE_NS && !journal.is_committing();
         let is_unlimited = is_idle || self.usage >= 1.0 || cx.is_closing();
         let per_commit = self.journalled.bytes_in(self.commit_limit_ns, now_ns);
-        self.pacer.set_piece_bytes(per_commit / 4 * 3);
+        // With a write cache, about half of a commit is its flush, which leaves no time for writes.
+        self.pacer.set_piece_bytes(per_commit / if cx.has_volatile_cache() { 8 } else { 4 } * 3);
         let limit = if is_unlimited { usize::MAX } else { self.plan.background_bytes(per_commit, self.usage) };
         cx.window.set_limit(limit);
-        self.group_syncs(cx, !is_unlimited && self.running.len() < busy_jobs_max(cx));
+        if self.needs_checkpoint(cx) {
+            cx.checkpoint.hurry();
+        }
         // Appends that wait for write-back get their part of a drive that others queue for.
         cx.urgent_window.set_limit(limit.max(cx.ledger().unwritten_bytes() / 2));
     }
@@ -88,7 +91,7 @@ impl WriteBack {
             self.spill.retire(&core.cx, mailbox);
         }
         let next_grant_ns = now_ns + IDLE_NS;
-        while self.running.len() < jobs_max {
+        while self.writing_jobs() < jobs_max {
             let oldest =
                 self.waiting.range(..(completed, LogNumber(0))).find(|((_, number), _)| self.can_start(core, *number));
             let aged_ns = oldest.map_or(u64::MAX, |(_, since_ns)| since_ns + age_ns);
@@ -97,7 +100,7 @@ impl WriteBack {
             let drain_ns = self.oldest_spilled(core).next().map_or(u64::MAX, |(_, since_ns)| {
                 if of_spill > USAGE_LOW { 0 } else { retire_ns.min(since_ns + SPILL_AGES * age_ns) }
             });
-            if oldest.is_none() && self.large.is_empty() && drain_ns > now_ns {
+            if oldest.is_none() && !self.has_due() && drain_ns > now_ns {
                 let retire_ns = Some(retire_ns).filter(|ns| *ns > now_ns && self.spill.has_file()).unwrap_or(u64::MAX);
                 return if self.pacer.is_owed() { next_grant_ns } else { aged_ns.min(drain_ns).min(retire_ns) };
             }
@@ -105,12 +108,12 @@ impl WriteBack {
                 break;
             }
             let numbers = if (oldest.is_none() || !self.is_journal_fuller)
-                && let Some((lsn, number)) = self.pop_large(core)
+                && let Some((lsn, number)) = self.pop_due(core)
             {
                 Vec::from_iter((lsn < completed && self.can_start(core, number)).then_some(number))
             } else if drain_ns <= now_ns && (oldest.is_none() || of_spill >= usage || retire_ns == 0) {
                 // Neighbours share their reads.
-                if self.running.len() > jobs_max / 2 {
+                if self.writing_jobs() > jobs_max / 2 {
                     break;
                 }
                 self.oldest_spilled(core).take(jobs_max.div_ceil(2)).map(|((_, number), _)| number).collect()
@@ -135,18 +138,24 @@ impl WriteBack {
         next_grant_ns
     }
 
-    /// Lets syncs wait for each other while their flushes would delay commits, and waiting holds nothing up.
-    fn group_syncs<D: Disk>(&self, cx: &Context<D>, has_time: bool) {
-        let mut wait = Duration::ZERO;
-        if has_time && self.usage <= USAGE_BEHIND && cx.has_volatile_cache() {
-            wait = SYNC_WAIT_MAX.min(Duration::from_nanos(SYNC_WAIT_COMMITS * self.commit_limit_ns));
+    /// Whether the jobs that wait for the periodic checkpoint hold too much memory, too many descriptors, or too much of
+    /// the journal.
+    fn needs_checkpoint<D: Disk>(&self, cx: &Context<D>) -> bool {
+        let jobs = self.pacer.unsynced_jobs();
+        if jobs == 0 {
+            return false;
         }
-        cx.sync_group.set_wait(wait);
+        let fraction = if self.usage > USAGE_LOW { UNSYNCED_FRACTION_WHEN_FILLING } else { UNSYNCED_FRACTION };
+        self.pacer.unsynced_bytes() >= self.capacity(&cx.config) / fraction
+            || self.usage > USAGE_BEHIND
+            || jobs >= cx.descriptors.budget() / 8
+            || (jobs >= UNSYNCED_JOBS_MAX && !cx.disk.commits_in_order())
     }
 
     fn can_start<D>(&self, core: &Core<D>, number: LogNumber) -> bool {
         let log = &core.logs[number];
-        !log.has_direct_writes() && !log.meta.is_being_deleted && !self.spill.is_writing(number)
+        let may_write = log.rolled.is_some() || !log.has_direct_writes();
+        may_write && !log.meta.is_being_deleted && !self.spill.is_writing(number)
     }
 
     /// The logs with spilled batches whose job can start, oldest first, with the time of their first spill.
@@ -157,10 +166,13 @@ impl WriteBack {
         })
     }
 
-    fn pop_large<D>(&mut self, core: &mut Core<D>) -> Option<Key> {
-        let number =
-            self.large.pop_front().filter(|number| std::mem::take(&mut core.logs[*number].backlog.is_large))?;
-        Some((core.logs[number].backlog.lsn()?, number)).filter(|key| self.waiting.contains_key(key))
+    /// Takes the next backlog that is due whatever its age.
+    fn pop_due<D>(&mut self, core: &mut Core<D>) -> Option<Key> {
+        let number = match self.rolled.pop_first() {
+            Some(number) => number,
+            None => self.large.pop_front().filter(|number| std::mem::take(&mut core.logs[*number].backlog.is_large))?,
+        };
+        Some((core.logs[number].oldest_backlog().lsn()?, number)).filter(|key| self.waiting.contains_key(key))
     }
 
     /// Lets the running jobs write in proportion to the appends since the last call.
@@ -184,10 +196,7 @@ impl WriteBack {
         if appended > 0 {
             // Twice as fast as the appends at 80 %, six times at 90 %.
             let for_usage = 2.0 * (usage - USAGE_LOW) / (1.0 - usage);
-            let before_roll = if cx.sync_group.is_open() { PACE_BEFORE_ROLL_WITH_FLUSHES } else { PACE_BEFORE_ROLL };
-            let least = if self.before_roll > 0 { before_roll } else { PACE_MIN };
-            self.before_roll = self.before_roll.saturating_sub(appended as usize);
-            self.pacer.grant((appended as f64 * for_usage.clamp(least, 64.0)) as i64);
+            self.pacer.grant((appended as f64 * for_usage.clamp(PACE_MIN, 64.0)) as i64);
         }
         Pace::PerCommit
     }

@@ -140,6 +140,7 @@ impl Spill {
         bytes < self.below_bytes
             && extents < EXTENTS_MAX
             && log.backlog.bytes() < SPILLED_BYTES_MAX
+            && log.rolled.is_none()
             && !log.health.is_failed()
             && !log.meta.is_being_deleted
             && self.ring.as_ref().is_none_or(fits)

@@ -1,0 +1,182 @@
+//! With a write cache, background writes wait for one checkpoint, and the journal keeps their data until then.
+
+use crate::fixture::*;
+use strandline::{Config, Options, WriteCache, WriteRoute};
+use strandline_disk::sim::{FaultEffect, Lie, SimWorld, Times};
+use strandline_disk::{Errno, OperationKind};
+
+const LOGS: [usize; 3] = [0, 1, 2];
+/// Its appends keep commits running.
+const BUSY: usize = 3;
+/// A full segment has so many records of 8,000 bytes.
+const RECORDS: usize = 14;
+/// The file whose sync commits the file system.
+const COMMIT: &str = "journal/new.";
+
+fn options() -> Options {
+    let config = Config { shards: 1, segment_bytes: 128 << 10, spare_bytes_max: 4 << 20, ..config() };
+    large_journal(config).journal_bytes(4 << 20).write_route(WriteRoute::Journal)
+}
+
+/// A drive with a write cache, and a file system like default XFS or, without `has_log`, like btrfs.
+fn world_with(has_log: bool) -> SimWorld {
+    let world = world();
+    world.set_barrier_works(false);
+    if has_log {
+        world.commit_in_order();
+    }
+    world
+}
+
+/// Commits for so many milliseconds, without a pause that would start a checkpoint.
+fn keep_busy(sim: &mut Sim, ms: u64) {
+    for _ in 0..ms / 50 {
+        sim.world.let_pass(50);
+        sim.append(BUSY, 10).expect("an append");
+    }
+}
+
+fn roll_all(sim: &mut Sim) {
+    for _ in 0..17 {
+        for append in LOGS.map(|log| sim.send(log, 8_000)) {
+            sim.finish(append).expect("an append");
+        }
+    }
+}
+
+/// Three logs have rolled. Their old segments are written, and wait for the checkpoint.
+fn unsynced(world: SimWorld) -> Sim {
+    let mut sim = Sim::open(world, options(), vec![History::default(); 4]);
+    roll_all(&mut sim);
+    sim.world.keep_trace(true);
+    // Write-back is paced by the appends.
+    for _ in 0..45 {
+        sim.append(BUSY, 2_000).expect("an append");
+    }
+    sim.advance_secs(0);
+    assert_eq!(LOGS.map(|log| in_segments(&sim.world, log)), [RECORDS; 3]);
+    assert_eq!(LOGS.map(|log| in_segments(&sim.power_cut(), log)), [0; 3]);
+    sim
+}
+
+#[test]
+fn background_writes_wait_for_the_checkpoint_and_share_its_flush() {
+    for has_log in [true, false] {
+        let mut sim = unsynced(world_with(has_log));
+        sim.crash_points = Some(Vec::new());
+        keep_busy(&mut sim, 2_200);
+        assert_eq!(LOGS.map(|log| in_segments(&sim.power_cut(), log)), [RECORDS; 3]);
+        // One checkpoint for the data, and one for the footers.
+        let flushes = (traced(&sim.world, &["land", "Barrier", COMMIT]), traced(&sim.world, &["land", "Sync", "-s0/"]));
+        assert_eq!(flushes, if has_log { (2, 0) } else { (0, 6) }, "{:#?}", sim.world.trace());
+        sim.check_crash_points().expect("nothing is lost");
+    }
+}
+
+#[test]
+fn a_checkpoint_that_commits_nothing_is_detected() {
+    let mut sim = unsynced(world_with(true));
+    sim.world.sabotage(Lie::SkipSyncOf(COMMIT.to_owned()));
+    keep_busy(&mut sim, 2_200);
+    assert!(sim.reopen(sim.power_cut()).check().is_err());
+}
+
+#[test]
+fn after_a_failed_checkpoint_everything_is_written_again_from_memory() {
+    let faults = [
+        (OperationKind::Barrier, FaultEffect::FailedSyncDropsDevice),
+        (OperationKind::Truncate, FaultEffect::Errno(Errno::NOSPC)),
+    ];
+    for (verb, effect) in faults {
+        let mut sim = unsynced(world_with(true));
+        inject(&sim.world, verb, COMMIT, effect, Times::Once);
+        sim.crash_points = Some(Vec::new());
+        keep_busy(&mut sim, 3_200);
+        assert_eq!(sim.world.faults_fired(), 1);
+        assert_eq!(LOGS.map(|log| in_segments(&sim.power_cut(), log) >= RECORDS), [true; 3]);
+        sim.check_crash_points().expect("nothing is lost");
+        sim.crash_points = None;
+        sim.commit(&LOGS, 1);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_failed_sync_in_a_checkpoint_fails_only_its_own_log() {
+    let mut sim = unsynced(world_with(false));
+    inject(&sim.world, OperationKind::Sync, SEGMENT, FaultEffect::FailedSyncDropsDevice, Times::Once);
+    keep_busy(&mut sim, 3_200);
+    assert_eq!(LOGS.map(|log| sim.append(log, 100).is_ok()), [false, true, true]);
+    sim.assert_durable();
+}
+
+#[test]
+fn no_caller_waits_for_the_periodic_checkpoint() {
+    let mut sim = unsynced(world_with(true));
+    let now_ms = |sim: &mut Sim| strandline_disk::Disk::now(&sim.machine.running().disks[0]).boot_ns / 1_000_000;
+    let calls: [fn(&mut Sim); 4] =
+        [|sim| drop(sim.wait(sim.logs[0].seal()).expect("a seal")), Sim::create, roll_all, |sim| sim.truncate(1, 3)];
+    for (number, call) in calls.into_iter().enumerate() {
+        sim.commit(&[BUSY], 1);
+        let started_ms = now_ms(&mut sim);
+        call(&mut sim);
+        let waited_ms = now_ms(&mut sim) - started_ms;
+        assert!(waited_ms < 60, "call {number} took {waited_ms} ms");
+    }
+    sim.assert_durable();
+}
+
+#[test]
+fn a_crash_leaves_no_recycled_file_that_the_pool_does_not_recognize() {
+    let mut sim = unsynced(world_with(true));
+    keep_busy(&mut sim, 2_200);
+    sim.delete(0);
+    sim.recreate(0);
+    sim.crash_points = Some(Vec::new());
+    keep_busy(&mut sim, 3_200);
+    assert!(!paths(&sim.world, "spare/").is_empty());
+    let spares = paths(&sim.world, "spare/");
+    roll_all(&mut sim);
+    assert!(spares.iter().any(|spare| sim.world.read_file(spare).is_none()), "a spare file was reused");
+    for (turn, (point, _)) in sim.crash_points.iter().flatten().enumerate() {
+        for (crash, world) in crashes(point, turn as u64) {
+            for path in paths(&world, "spare/") {
+                assert!(path.contains(&uid(&world, &path).to_string()), "{crash:?} at turn {turn}: {path}");
+            }
+        }
+    }
+}
+
+/// Whether an append completes while the sync of another log's write-back hangs.
+fn overtakes_a_flush(world: SimWorld, cache: WriteCache, laps: usize) -> bool {
+    let options = small_journal(Config { shards: 1, ..config() }).journal_bytes(256 << 10);
+    let options = options.write_route(WriteRoute::Journal).write_cache(cache);
+    let mut sim = Sim::open(world, options, vec![History::default(); 2]);
+    for _ in 0..laps {
+        sim.wrap_journal(1);
+    }
+    sim.commit(&[0, 1], 1);
+    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
+        inject(&sim.world, verb, SEGMENT, FaultEffect::Delay(2_000), Times::Once);
+    }
+    let _verified = sim.logs[0].verify(None);
+    sim.until("the flush starts", |sim| sim.world.faults_fired() > 0);
+    let (_, mut append) = sim.send(1, 900);
+    (0..100).any(|_| {
+        sim.turn();
+        poll(&mut append).is_some()
+    })
+}
+
+#[test]
+fn a_frame_waits_for_other_flushes_only_if_it_may_have_been_in_the_cache() {
+    let nvme = || {
+        let world = world_with(false);
+        world.report_nvme();
+        world
+    };
+    assert!(!overtakes_a_flush(world_with(false), WriteCache::Auto, 1), "a stacked device may emulate FUA");
+    assert!(!overtakes_a_flush(nvme(), WriteCache::Auto, 0), "a write to unwritten extents uses no FUA");
+    assert!(overtakes_a_flush(nvme(), WriteCache::Auto, 1));
+    assert!(overtakes_a_flush(world_with(false), WriteCache::Off, 0));
+}
