@@ -1,7 +1,7 @@
 //! When a store's threads sync their background writes. They use the same times, so that their flushes coincide.
 
 use super::{IDLE_NS, Scheduler, sleep_until};
-use crate::config::WriteCache;
+use crate::config::{CheckedConfig, WriteCache};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use strandline_disk::Disk;
 
@@ -18,14 +18,19 @@ const MARGIN_FRACTION: u64 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     write_cache: WriteCache,
+    /// With `erase_within`, the longest interval. Erasing a record can take several checkpoints.
+    interval_max_ns: Option<u64>,
     halvings: AtomicU32,
+    /// When a shard last started a full checkpoint.
+    started_ns: AtomicU64,
     /// Every direct write and change of a name that completed before this time is durable.
     committed_ns: AtomicU64,
 }
 
 impl Checkpoints {
-    pub(super) fn new(write_cache: WriteCache) -> Checkpoints {
-        Checkpoints { write_cache, ..Checkpoints::default() }
+    pub(super) fn new(config: &CheckedConfig) -> Checkpoints {
+        let interval_max_ns = config.erase_step().and_then(|step| (step / 8).as_nanos().try_into().ok());
+        Checkpoints { write_cache: config.write_cache(), interval_max_ns, ..Checkpoints::default() }
     }
 
     /// Adapts the interval to the appended bytes per second.
@@ -35,7 +40,11 @@ impl Checkpoints {
     }
 
     fn interval_ns(&self) -> u64 {
-        INTERVAL_NS >> self.halvings.load(Relaxed)
+        (INTERVAL_NS >> self.halvings.load(Relaxed)).min(self.interval_max_ns.unwrap_or(u64::MAX))
+    }
+
+    fn has_started_since(&self, since_ns: u64) -> bool {
+        self.started_ns.load(Relaxed) > since_ns
     }
 }
 
@@ -57,6 +66,11 @@ impl Scheduler {
         self.busy_until_ns.load(Relaxed).saturating_sub(IDLE_NS - PAUSE_NS)
     }
 
+    /// Records the start of a full checkpoint. If one comes early, the removal thread does not wait for the next.
+    pub(crate) fn note_checkpoint(&self, now_ns: u64) {
+        self.checkpoints.started_ns.fetch_max(now_ns, Relaxed);
+    }
+
     /// Records a successful commit of the whole file system.
     pub(crate) fn note_filesystem_commit(&self, started_ns: u64) {
         self.checkpoints.committed_ns.fetch_max(started_ns, SeqCst);
@@ -67,7 +81,8 @@ impl Scheduler {
         let interval_ns = self.checkpoints.interval_ns();
         let lead_ns = if disk.commits_in_order() { interval_ns / MARGIN_FRACTION } else { 0 };
         let until_ns = (since_ns + lead_ns).next_multiple_of(interval_ns) - lead_ns;
-        self.wait_while_committing(disk, until_ns, is_needed).await;
+        self.wait_while_committing(disk, until_ns, || self.checkpoints.has_started_since(since_ns) || is_needed())
+            .await;
     }
 
     /// Waits until a shard has committed the file system, and returns true. Returns false when the caller has to sync
@@ -78,7 +93,8 @@ impl Scheduler {
         let grace_ns = if disk.commits_in_order() { interval_ns / MARGIN_FRACTION } else { 0 };
         let is_committed = || self.checkpoints.committed_ns.load(SeqCst) > since_ns;
         let until_ns = since_ns.next_multiple_of(interval_ns) + grace_ns;
-        self.wait_while_committing(disk, until_ns, || is_committed() || is_needed()).await;
+        let has_company = || !disk.commits_in_order() && self.checkpoints.has_started_since(since_ns);
+        self.wait_while_committing(disk, until_ns, || is_committed() || has_company() || is_needed()).await;
         is_committed()
     }
 

@@ -178,7 +178,7 @@ impl Scheduler {
         Scheduler {
             state: Mutex::new(State { timeline, erasure, ..State::default() }),
             upload_parts_max: config.upload_parts_max(),
-            checkpoints: Checkpoints::new(config.write_cache()),
+            checkpoints: Checkpoints::new(config),
             ..Scheduler::default()
         }
     }

@@ -137,8 +137,11 @@ fn fill(store: &Store, name: &str) {
     let has_next_segment =
         || store.listed_segments().expect("a response").segments.iter().any(|(of, _)| *of == id(name, 3));
     // Preallocation starts once the active segment is partly filled.
-    while !has_next_segment() {
+    while !store.config().root.join(id(name, 3).to_string()).exists() {
         append(&log).expect("appended");
+    }
+    while !has_next_segment() {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -1,6 +1,7 @@
 //! With a write cache, background writes wait for one checkpoint, and the journal keeps their data until then.
 
 use crate::fixture::*;
+use std::time::Duration;
 use strandline::{Config, Options, WriteCache, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Lie, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
@@ -145,6 +146,45 @@ fn a_crash_leaves_no_recycled_file_that_the_pool_does_not_recognize() {
             }
         }
     }
+}
+
+#[test]
+fn a_short_erasure_deadline_shortens_the_interval() {
+    let options = options().journal_bytes(1 << 20).erase_within(Duration::from_secs(1));
+    let mut sim = Sim::open(world_with(true), options, vec![History::default(); 4]);
+    let has_record = |sim: &Sim, byte: u8| {
+        let mut files = paths(&sim.world, "").into_iter().filter_map(|path| sim.world.read_file(&path));
+        files.any(|bytes| bytes.chunks(512).any(|chunk| chunk == [byte; 512]))
+    };
+    for _ in 0..3 {
+        let byte = sim.next_serial() as u8 | 1;
+        sim.append(0, 8_000).expect("an append");
+        assert!(has_record(&sim, byte));
+        sim.delete(0);
+        let deadline_ns = sim.world.now().boot_ns + 1_000_000_000;
+        while sim.world.now().boot_ns < deadline_ns {
+            sim.advance_secs(0);
+            sim.append(BUSY, 10).expect("an append");
+        }
+        assert!(!has_record(&sim, byte));
+        sim.recreate(0);
+    }
+}
+
+#[test]
+fn a_parked_file_that_is_gone_is_replaced_at_once() {
+    let config =
+        Config { idle_close_after: Some(Duration::from_millis(200)), ..(*options().check().expect("valid")).clone() };
+    let mut sim = Sim::open(world_with(true), large_journal(config), vec![History::default(); 4]);
+    for _ in 0..RECORDS {
+        sim.append(0, 8_000).expect("an append");
+    }
+    keep_busy(&mut sim, 3_000);
+    sim.world.remove_file("t0-r0-s1/data.0");
+    let started_ns = sim.world.now().boot_ns;
+    sim.append(0, 8_000).expect("an append");
+    assert_eq!(paths(&sim.world, "t0-r0-s2/").len(), 1);
+    assert!(sim.world.now().boot_ns < started_ns + 60_000_000);
 }
 
 /// Whether an append completes while the sync of another log's write-back hangs.

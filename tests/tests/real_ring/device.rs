@@ -185,6 +185,18 @@ fn is_durable(entries: &[Entry], value: &[u8]) -> bool {
     at.is_some_and(|at| entries[at].is_durable || entries[at + 1..].iter().any(|entry| entry.flushes))
 }
 
+/// The flushes of all NVMe drives. With multipathing, only a drive's hidden path devices count them.
+fn flushes() -> u64 {
+    let mut total = 0;
+    for device in std::fs::read_dir("/sys/block").expect("sysfs").flatten() {
+        if device.file_name().to_string_lossy().starts_with("nvme") {
+            let text = std::fs::read_to_string(device.path().join("stat")).expect("the drive's statistics");
+            total += text.split_whitespace().nth(15).and_then(|count| count.parse::<u64>().ok()).expect("a count");
+        }
+    }
+    total
+}
+
 /// Appends beside write-back on the NVMe drive that holds the temporary directory. Returns the drive's flushes.
 fn flushes_for_appends(cache: WriteCache, appends: u64) -> u64 {
     let directory = tempfile::tempdir().expect("a directory");
@@ -193,11 +205,6 @@ fn flushes_for_appends(cache: WriteCache, appends: u64) -> u64 {
     let store = Store::open_with(options).expect("a store");
     let drive = store.capabilities().drive.clone();
     assert!(drive.has_native_fua() && drive.has_volatile_cache(), "{drive:?}");
-    let path = format!("/sys/block/{}/stat", drive.name.expect("a name"));
-    let flushes = || {
-        let text = std::fs::read_to_string(&path).expect("the drive's statistics");
-        text.split_whitespace().nth(15).and_then(|count| count.parse::<u64>().ok()).expect("a count of flushes")
-    };
     let log = log_of(&store, "counted");
     // After one lap, all blocks of the journal are written.
     for number in 0..appends {

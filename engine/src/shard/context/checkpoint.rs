@@ -35,6 +35,7 @@ pub struct Members {
     directories: BTreeMap<Arc<str>, (Directory, Vec<Answer>)>,
     since_ns: u64,
     is_hurried: bool,
+    is_full: bool,
 }
 
 impl Members {
@@ -115,7 +116,7 @@ impl Checkpoint {
         state.is_running = true;
         let mut members = state.next.take().unwrap_or_default();
         if !state.awaited.is_empty() || schedule(members.since_ns) <= now_ns {
-            return members;
+            return Members { is_full: true, ..members };
         }
         let files = members.files.extract_if(.., |(_, turn, _)| *turn == Turn::Any).collect();
         members.is_hurried = false;
@@ -128,6 +129,9 @@ impl Checkpoint {
     pub async fn run<D: Disk>(&self, disk: &D, scheduler: &Scheduler, members: Members) {
         let is_shared = members.files.len() + members.directories.len() > 1;
         let started_ns = disk.now().boot_ns;
+        if members.is_full {
+            scheduler.note_checkpoint(started_ns);
+        }
         let is_durable = is_shared && self.filesystem.run(disk).await == Ok(true);
         if is_durable {
             scheduler.note_filesystem_commit(started_ns);

@@ -24,6 +24,7 @@ use crate::segment::active::PreparedFile;
 use crate::segment::source::SegmentSource;
 use crate::segment::unopened::Unopened;
 use crate::shard::context::{Env, Turn};
+use crate::shard::protocol::LogNumber;
 use futures_util::future::join;
 use std::rc::Rc;
 use strandline_disk::{
@@ -54,6 +55,7 @@ fn no_space(segment: &SegmentId) -> PrepareError {
 
 pub struct Creator<D> {
     pub env: Rc<Env<D>>,
+    pub number: LogNumber,
     pub epoch: Epoch,
     pub size: u64,
     /// How much of the file the log is likely to use.
@@ -96,6 +98,8 @@ impl<D: Disk> Creator<D> {
                 Err(error) => tracing::warn!(%error, "cannot open a prepared segment; creating another"),
             }
             drop(permit);
+            // A roll expects a parked file to need no checkpoint.
+            self.env.checkpoint.hurry_for(self.number);
         }
         self.create_segment(next.ok_or(PrepareError::Exhausted)?, ahead).await
     }

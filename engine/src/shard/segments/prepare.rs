@@ -57,6 +57,7 @@ impl Segments {
         let needed = first_end.map_or(0, |end| super::grow::least_for(end.0));
         let creator = Creator {
             env: core.cx.env(),
+            number,
             epoch: log.meta.epoch(),
             size,
             expected,
