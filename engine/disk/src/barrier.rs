@@ -18,8 +18,12 @@ pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrie
 }
 
 /// Whether a sync that commits one file's metadata also commits all earlier metadata, and flushes the drive. Extents
-/// that an overwrite has moved are such metadata, so reflinks do not matter here.
-pub(crate) fn commits_in_order(filesystem: &Filesystem, direct: &Direct) -> bool {
+/// that an overwrite has moved are such metadata, so reflinks matter only with large blocks.
+pub(crate) fn commits_in_order(filesystem: &Filesystem, direct: &Direct, block_bytes: usize) -> bool {
+    // XFS sends a direct write to part of a cloned file's block through the page cache, where no commit reaches it.
+    if block_bytes > crate::BLOCK && filesystem.reflink != Some(false) {
+        return false;
+    }
     let without_reflink = Filesystem { reflink: Some(false), ..filesystem.clone() };
     !filesystem.is_ext4_without_journal() && why_unsafe(&without_reflink, direct).is_none()
 }
@@ -188,9 +192,11 @@ mod tests {
             (Filesystem { kind: "btrfs".into(), ..xfs() }, false),
         ];
         for (filesystem, expected) in table {
-            assert_eq!(commits_in_order(&filesystem, &direct), expected, "{filesystem:?}");
-            assert!(!commits_in_order(&filesystem, &Direct::default()), "{filesystem:?}");
+            assert_eq!(commits_in_order(&filesystem, &direct, 4096), expected, "{filesystem:?}");
+            assert!(!commits_in_order(&filesystem, &Direct::default(), 4096), "{filesystem:?}");
         }
+        assert!(commits_in_order(&xfs(), &direct, 65_536));
+        assert!(!commits_in_order(&Filesystem { reflink: Some(true), ..xfs() }, &direct, 65_536));
     }
 
     #[test]

@@ -166,14 +166,13 @@ impl Log {
         let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
         let mut read = self.read_stored(from, ReadOptions { bytes, past_durable: true }).await?;
         read.cut(from, end);
-        Ok(ReplicaUpdate {
-            epoch,
-            end: read.next,
-            fingerprint,
-            keys: self.wrapped_keys(fingerprint.and_then(|fingerprint| fingerprint.proof), &read.batches),
-            batches: read.batches,
-            ..update
-        })
+        let keys = self.wrapped_keys(fingerprint.and_then(|fingerprint| fingerprint.proof), &read.batches);
+        let lacks_key = |id| keys.iter().all(|wrapped| wrapped.id != id);
+        if read.batches.iter().filter_map(|batch| batch.key()).any(lacks_key) {
+            // This fails if the topic was deleted since the read, which destroys its keys.
+            self.read_stored(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
+        }
+        Ok(ReplicaUpdate { epoch, end: read.next, fingerprint, keys, batches: read.batches, ..update })
     }
 
     /// The leader epoch of the record at `offset`.

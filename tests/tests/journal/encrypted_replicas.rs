@@ -64,3 +64,18 @@ fn a_replica_keeps_its_topic_key_wrapped_by_the_newest_master_key() {
         }
     }
 }
+
+#[test]
+fn a_topic_that_is_deleted_during_a_fetch_sends_no_batch_without_its_key() {
+    let mut leader = Sim::new(with_masters(&[1]), 1);
+    leader.commit(&[0], 3);
+    let log = leader.logs[0].clone();
+    let position = Sim::new(with_masters(&[1]), 1).logs[0].replica_position();
+    let mut fetch = Box::pin(log.fetch_for_replica(position, 1 << 20));
+    assert!(poll(&mut fetch).is_none());
+    leader.advance_secs(0);
+    let first = leader.machine.running().queues[0].clone();
+    leader.wait(log.delete_with_keys(&first)).expect("a deletion");
+    let fetched = leader.wait(fetch);
+    assert!(matches!(fetched, Err(strandline::ReadError::Deleted { .. })), "{:?}", fetched.map(|_| "an update"));
+}

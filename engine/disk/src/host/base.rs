@@ -77,7 +77,7 @@ impl Base {
         let Capabilities { kernel, filesystem, drive, direct, .. } = &capabilities;
         Ok(Base {
             needs_syncfs: super::flush::fsync_skips_flush(kernel, filesystem, drive),
-            commits_in_order: crate::barrier::commits_in_order(filesystem, direct),
+            commits_in_order: crate::barrier::commits_in_order(filesystem, direct, lock.host().block_bytes),
             slots: Slots::default(),
             pool,
             queue: RefCell::default(),

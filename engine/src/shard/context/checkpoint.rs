@@ -139,7 +139,8 @@ impl Checkpoint {
         let syncs = FuturesUnordered::new();
         for (file, _, answer) in members.files {
             syncs.push(boxed(async move {
-                let _ = answer.send(if is_durable { Ok(()) } else { transfer::sync(disk, &file).await });
+                let is_covered = is_durable && file.is_direct();
+                let _ = answer.send(if is_covered { Ok(()) } else { transfer::sync(disk, &file).await });
             }));
         }
         for (directory, answers) in members.directories.into_values() {

@@ -101,7 +101,7 @@ impl<D: Disk> Remover<D> {
         let finish = async |marked: Result<Option<(SegmentFile, Spare)>, DiskError>| {
             let Some((owned, spare)) = marked? else { return Ok(None) };
             let moved = async {
-                if !committed.clone()? {
+                if !committed.clone()? || !owned.file.is_direct() {
                     transfer::sync(&self.disk, &owned.file).await?;
                 }
                 recycle::move_in(&self.disk, pool, spare, &owned).await
