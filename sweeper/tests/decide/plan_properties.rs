@@ -134,6 +134,9 @@ proptest! {
         let expiring = explained.segments.iter().filter(|segment| matches!(segment.fate, Fate::Expire(_)));
         let expiring: Vec<u32> = expiring.map(|segment| segment.segment.seq.get()).collect();
         prop_assert_eq!(expiring, planned(&log, &now));
+        let decided = Vec::from_iter(fates(&log, &now).into_iter().map(|(segment, fate)| (segment.seq, fate)));
+        let shown = Vec::from_iter(explained.segments.iter().map(|one| (one.segment.seq, one.fate.clone())));
+        prop_assert_eq!(decided, shown);
         for segment in &explained.segments {
             let alone = explain_segment(&log, segment.segment.seq, &now, &schedule);
             prop_assert_eq!(alone.as_ref(), Some(segment));

@@ -1,10 +1,8 @@
 //! The plans that wait for a pass. Taking a pass's share costs by its caps, however many wait.
 
-use super::clock::Now;
 use super::log_plan::LogPlan;
-use super::plan::{Caps, Deletion, Held, HeldBy, Plan, Planned, Turn, judge};
+use super::plan::{Caps, Held, HeldBy, Planned, Turn};
 use super::roll::RollReason;
-use super::segment::KeptLog;
 use super::trimmed::Rewrite;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -135,22 +133,4 @@ impl DueLogs {
         }
         held
     }
-}
-
-/// Plans the expiries and the rolls by age of a pass over `logs`, which must be distinct.
-///
-/// Logs are served round-robin, one segment at a time, so one log's backlog cannot starve another.
-#[must_use]
-pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
-    let mut plan = Plan { clock_held: now.held, ..Plan::default() };
-    let mut due = DueLogs::new(turn, 0);
-    for log in logs {
-        let expire = judge(Default::default(), log, Default::default(), now, &mut plan);
-        due.insert(LogPlan::new(log.id.clone(), Default::default(), expire));
-    }
-    let next = Vec::from_iter(due.in_turn().take(caps.segments_per_pass).cloned());
-    let taken = due.take_turn(&next, caps);
-    plan.expire = taken.iter().flat_map(LogPlan::deletions).map(Deletion::planned).collect();
-    plan.held.extend(due.deferred(&taken, caps, usize::MAX));
-    Plan { budget_spent: !due.is_empty(), backlog_bytes: due.backlog_bytes, turn: due.turn, ..plan }
 }

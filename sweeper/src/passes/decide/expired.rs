@@ -95,14 +95,6 @@ pub struct Expiry {
 }
 
 /// The sealed segments that exceed a retention limit, oldest first.
-///
-/// The age and size rules are independent, so their order does not matter and a second pass at the same time finds
-/// nothing more. Only the size rule applies while the clock is untrusted.
-#[must_use]
-pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Expiry> {
-    expired_under(RetentionRules::default(), segments, now, effective)
-}
-
 pub(super) fn expired_under(
     rules: RetentionRules,
     segments: &[Segment],

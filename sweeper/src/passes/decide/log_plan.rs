@@ -7,7 +7,7 @@ use super::clock::Now;
 use super::expired::{Reasons, SizeReason};
 use super::log_input::{Basis, LogInput};
 use super::plan::{Deletion, Plan, judge};
-use super::roll::RollReason;
+use super::roll::{Roll, RollReason, roll_age_ms, rolls_at};
 use super::segment::{Segment, State};
 use super::segment_decision::Rules;
 use super::trimmed::{History, Rewrite, SMALL_FILE_BYTES};
@@ -71,6 +71,13 @@ pub(crate) struct Oversized<'a> {
 impl LogInput {
     /// Adds the segments that are due but held, and seal times in the future, to `findings`.
     pub fn plan(&self, now: &Now, history: &History, findings: &mut Plan) -> LogPlan {
+        let plan = self.plan_unchecked(now, history, findings);
+        self.assert_allowed(&plan);
+        plan
+    }
+
+    /// The same plan without its assertions, which presume offsets and sizes that a store can have.
+    pub(super) fn plan_unchecked(&self, now: &Now, history: &History, findings: &mut Plan) -> LogPlan {
         let rules = self.rules();
         let expire = judge(rules, &self.kept, self.info.bounds.start, now, findings);
         let mut start = expire.back().map_or(self.info.bounds.start, |last| last.offsets.end);
@@ -84,12 +91,18 @@ impl LogInput {
         }
         plan.rewrite =
             if is_shortened && self.cut.is_some() { Some(Rewrite::Shortened) } else { history.rewrite(self, start) };
-        let by_age = findings.roll.pop().map(|_| RollReason::Age);
-        let reason =
-            if self.exceeds_limit(now) { Some(RollReason::Limit) } else { history.roll(self, start).or(by_age) };
-        plan.roll = self.info.segments.last().map(|active| active.seq).zip(reason);
-        self.assert_allowed(&plan);
+        let reason = if self.exceeds_limit(now) { Some(RollReason::Limit) } else { history.roll(self, start) };
+        let by_age = self.rolls_by_age(now).last().map(|(seq, _)| (seq, RollReason::Age));
+        plan.roll = self.info.segments.last().map(|active| active.seq).zip(reason).or(by_age);
         plan
+    }
+
+    /// The active segments that have reached their roll age.
+    pub(super) fn rolls_by_age(&self, now: &Now) -> impl Iterator<Item = (Seq, Roll)> {
+        let effective = &self.kept.effective;
+        let roll_ms = roll_age_ms(effective);
+        let rolls = self.kept.segments.iter().map(move |own| (own.seq, rolls_at(roll_ms, own, now, effective)));
+        rolls.filter(|(_, roll)| matches!(roll, Roll::Due { .. }))
     }
 
     pub fn rules(&self) -> Rules {

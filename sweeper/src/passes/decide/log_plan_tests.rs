@@ -1,10 +1,11 @@
-//! Examples of where a log's plan moves its start.
+//! Examples and properties of where a log's plan moves its start.
 
 use super::log_input::{Basis, Consumed, DeletionPolicy, LogInput};
 use super::log_plan::LogPlan;
 use super::roll::RollReason;
 use super::trimmed::{History, Rewrite};
-use super::{Cleanup, Fate, Global, KeptLog, Now, Pin, Plan, Policies, effective, fates};
+use super::{Cleanup, Global, HeldBy, KeptLog, Now, Pin, Plan, Policies, effective};
+use proptest::prelude::*;
 use strandline::id::{Epoch, Generation, Seq};
 use strandline::policy::RetentionRules;
 use strandline::{Bounds, LogId, LogInfo, Offset, RangeNumber, SegmentInfo, SegmentState, Stage, Topic};
@@ -110,8 +111,11 @@ fn a_pin_holds_exactly_as_many_bytes_as_it_may() {
         let mut input = log(&[MIB; 3]).limited(0).pinned_from(0);
         input.kept.pins[0].bytes_max = bytes_max;
         assert_eq!(input.outcome().0, expiring);
-        let fates = fates(&input.kept, &Now::trusted(NOW_MS));
-        assert!(matches!(fates[expiring].1, Fate::Pinned { .. }), "{fates:?}");
+        let mut findings = Plan::default();
+        input.plan(&Now::trusted(NOW_MS), &History::default(), &mut findings);
+        let first = &findings.held[0];
+        assert_eq!(first.segment.seq, input.kept.segments[expiring].seq);
+        assert!(matches!(first.by, HeldBy::Pin { .. }), "{first}");
     }
 }
 
@@ -236,4 +240,31 @@ fn a_change_to_any_field_that_deletes_records_voids_a_plan() {
         planned.difference(&DeletionPolicy::new(&policy, RetentionRules::Kafka, false)),
         Some("retention.rules")
     );
+}
+
+proptest! {
+    /// Covers the inputs that the public `plan` cannot express, together with the plan's own assertions.
+    #[test]
+    fn a_plan_deletes_all_that_is_consumed_and_nothing_that_is_pinned(
+        sizes in prop::collection::vec(0..4 * MIB, 1..6),
+        max_bytes in prop::option::of(0..8 * MIB),
+        is_old in any::<bool>(),
+        consumed in 0..60_u64,
+        pin in 0..60_u64,
+        cut in prop::option::of(0..10_u64),
+        limits in prop::sample::select(vec![RetentionRules::default(), RetentionRules::Kafka]),
+        stage in prop::sample::select(vec![Stage::Calm, Stage::Hard]),
+    ) {
+        let mut input = LogInput { limits, stage, ..log(&sizes).consumed_to(consumed).pinned_from(pin) };
+        input.kept.effective.max_bytes.value = max_bytes;
+        input.kept.effective.max_age_ms.value = Some(if is_old { AGE_MS - 1 } else { AGE_MS });
+        input.cut = input.oversized().zip(cut).map(|(own, records)| own.segment.base.plus(records + 1));
+        let (expiring, start) = input.outcome();
+        let allowed = pin.min(input.info.bounds.end.0);
+        prop_assert!(expiring < sizes.len(), "the active segment stays");
+        prop_assert!(consumed.min(allowed) <= start && start <= allowed, "it starts at {}", start);
+        if max_bytes.is_none() && !is_old {
+            prop_assert_eq!(start, consumed.min(allowed));
+        }
+    }
 }

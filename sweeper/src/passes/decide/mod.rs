@@ -1,7 +1,8 @@
 //! The sweeper's rules as pure functions: the caller passes in the time, and nothing does I/O.
 //!
-//! Retention resolves a policy with [`effective()`], decides each segment with [`fates`] and applies the per-pass
-//! limits with [`plan()`]. [`explain_log`] describes the same decisions.
+//! Retention resolves a policy with [`effective()`], plans each log with `LogInput::plan`, and takes one pass's share
+//! of those plans from `DueLogs`. [`plan()`], [`expired()`] and [`fates`] apply the same code to logs without a store.
+//! [`explain_log`] describes the decisions.
 //!
 //! The orphan sweep runs [`candidates()`], [`explain`], [`check_authority`] and [`review()`] in that order.
 //!
@@ -38,6 +39,7 @@ mod review;
 mod roll;
 mod segment;
 mod segment_decision;
+mod standalone;
 mod survivors;
 mod tiering;
 mod trimmed;
@@ -53,10 +55,9 @@ pub use cleanable::{CleanablePrefix, StopReason};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
 pub(crate) use due::DueLogs;
-pub use due::plan;
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
 pub use entry::{DirectoryName, Entry, Evidence, Header, Kind, is_segment_directory};
-pub use expired::{AgeReason, Expiry, Reasons, SizeReason, expired};
+pub use expired::{AgeReason, Expiry, Reasons, SizeReason};
 pub use grouping::{GROUP_SEGMENTS_MAX, Group, GroupLimits, first_group};
 pub use guard::{LiveSet, Skipped, check_authority};
 pub use key_map::{HashedKey, KeyMap, MapIsFull};
@@ -82,7 +83,8 @@ pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };
 pub use segment::{KeptLog, Pin, Segment, State};
-pub use segment_decision::{Fate, Stay, fates};
+pub use segment_decision::{Fate, Stay};
+pub use standalone::{expired, fates, plan};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};

@@ -2,7 +2,7 @@
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
-use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
+use super::roll::{Roll, StampAhead, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use super::segment_decision::Rules;
 use super::segment_decision::{Fate, fates_under};
@@ -173,8 +173,8 @@ pub struct Plan {
     pub turn: Turn,
 }
 
-/// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments, rolls and future seal
-/// times to `plan`.
+/// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments and future seal times
+/// to `plan`.
 pub(super) fn judge(rules: Rules, log: &KeptLog, mut start: Offset, now: &Now, plan: &mut Plan) -> VecDeque<Deletion> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = VecDeque::new();
@@ -200,10 +200,6 @@ pub(super) fn judge(rules: Rules, log: &KeptLog, mut start: Offset, now: &Now, p
             && let Some(ahead) = segment.known_sealed_at_ms().and_then(|ms| stamp_ahead(ms, now))
         {
             plan.stamps_ahead.push((id(segment), ahead));
-        }
-        let roll = rolls_at(roll_age_ms(&log.effective), segment, now, &log.effective);
-        if matches!(roll, Roll::Due { .. }) {
-            plan.roll.push((id(segment), roll));
         }
     }
     due

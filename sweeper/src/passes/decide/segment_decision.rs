@@ -87,12 +87,6 @@ impl fmt::Display for Stay {
     }
 }
 
-/// The decision for each segment of a log, oldest first, before the per-pass limits.
-#[must_use]
-pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
-    fates_under(Rules::default(), log, now)
-}
-
 /// What retention knows about a log beyond [`KeptLog`], which cannot grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rules {
@@ -103,6 +97,7 @@ pub(crate) struct Rules {
     pub shortened: Option<Seq>,
 }
 
+/// The decision for each segment, oldest first. A log's plan and `explain` are both built from it.
 pub(super) fn fates_under<'a>(rules: Rules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
     outlined::sort_by_key(&mut segments, |segment| segment.seq);
