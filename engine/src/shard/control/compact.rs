@@ -71,6 +71,8 @@ impl<D: Disk> Runner<'_, D> {
         }
         let old: Vec<Closed> = seqs.iter().filter_map(|seq| log.segments.get(*seq)).cloned().collect();
         let Some(next) = merged(&old, &written).filter(|_| unchanged) else { return answer.give(Ok(None)) };
+        let offsets = written.footer.base..written.footer.end;
+        assert_eq!(offsets, next.base..next.end, "the new file of {} spans the segments that it replaces", next.id);
         let mut edits = vec![Edit::Gone { uid: next.uid }, replaced(&next, &written.footer)];
         edits.extend(first_gap(&log.id, log.meta.cleaned()));
         edits.extend(old.iter().map(|old| Edit::released(&old.id, old.uid, old.generation, ReleaseReason::Superseded)));

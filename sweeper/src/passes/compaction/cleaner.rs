@@ -107,8 +107,16 @@ pub(crate) fn clean_keeping(
 ) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
-    let mut cleaner =
-        Cleaner { storage, tombstones, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
+    let mut cleaner = Cleaner {
+        storage,
+        tombstones,
+        task,
+        stopping,
+        begun: Instant::now(),
+        groups: task.groups,
+        start: Offset(0),
+        outcome,
+    };
     let ended = cleaner.map().and_then(|survivors| cleaner.write(survivors));
     Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaner.outcome }
 }
@@ -121,6 +129,8 @@ struct Cleaner<'a, G> {
     begun: Instant,
     /// The task's limits, reduced to single segments after running out of space.
     groups: GroupLimits,
+    /// Retention is known to have deleted the records below this offset.
+    start: Offset,
     outcome: Outcome,
 }
 
@@ -224,6 +234,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
         };
         let shared: SharedFilter = filter.clone();
         lock(filter).survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
+        self.assert_replaceable(inputs, &lock(filter).survivors);
         let rewritten = self.storage.rewrite(&seqs, &shared, merge);
         let tally = lock(filter).take_tally();
         let outcome = &mut self.outcome;
@@ -257,9 +268,24 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
         Ok(())
     }
 
+    /// Panics unless corrupt segments stay unchanged, and the tombstones after them are kept. A dropped tombstone would
+    /// let a repair resurrect a value.
+    fn assert_replaceable(&self, inputs: &[Segment], survivors: &Survivors) {
+        for seq in &self.outcome.damaged {
+            assert!(inputs.iter().all(|input| input.seq != *seq), "corrupt segment {seq} is not rewritten");
+            let Some(damaged) = self.task.segments.iter().find(|segment| segment.seq == *seq) else { continue };
+            let has_records = damaged.end > damaged.base.max(self.start);
+            if has_records && inputs.first().is_some_and(|first| first.seq > *seq) {
+                let is_marked = survivors.skipped_from().is_some_and(|from| from <= damaged.base);
+                assert!(is_marked, "the tombstones after corrupt segment {seq} are kept");
+            }
+        }
+    }
+
     /// Drops the segments that retention has deleted in the meantime.
     fn skip_expired(&mut self, left: &mut &[Segment]) -> Result<(), Ended> {
         let start = self.storage.start().ok_or(Ended::Changed)?;
+        self.start = self.start.max(start);
         let count = left.len();
         *left = &left[left.partition_point(|segment| segment.end <= start)..];
         if left.len() == count { Err(Ended::Changed) } else { Ok(()) }

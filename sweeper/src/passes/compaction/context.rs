@@ -106,6 +106,10 @@ impl<'a> PassContext<'a> {
             crate::passes::inputs::timestamps::apply(self.store, self.now().0.ms, [&mut dated])?;
         }
         let Some(mut reach) = reach(&dated) else { return Ok(None) };
+        // A preview ignores the policy's cleanup and lag.
+        if !self.is_dry() {
+            reach.assert_allowed(&dated, &self.now().0);
+        }
         // Merging uses the real seal times, not the record timestamps in `dated`.
         reach.segments = log.segments[..reach.segments.len()].to_vec();
         let compacting = compacting.up_to(reach.end());

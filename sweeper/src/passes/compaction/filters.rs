@@ -1,6 +1,6 @@
 //! The two compaction filters: one builds the key map, the other selects the records to keep.
 
-use crate::passes::decide::{BatchSpan, Mapping, Survivors, Verdict};
+use crate::passes::decide::{BatchSpan, Mapping, Survivors, Terms, Verdict};
 use crate::passes::runtime::stopping::Stopping;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -110,6 +110,32 @@ impl RetainFilter {
     pub(crate) fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.tally)
     }
+
+    fn is_transient(&self, key: Option<&[u8]>) -> bool {
+        key.zip(self.tombstones.transient_prefix).is_some_and(|(key, prefix)| key.starts_with(prefix))
+    }
+
+    /// Panics unless the rules let this record be dropped. The engine then abandons the rewrite.
+    ///
+    /// It relies on the batch's offsets, since an application's layout can report any offset for a record.
+    fn assert_removable(&self, record: &StoredRecord<'_>, verdict: Verdict) {
+        let StoredRecord { offset, key, value, .. } = *record;
+        let BatchSpan { first, end, horizon_ms } = self.batch;
+        assert!(key.is_some(), "the dropped record at {offset} has a key");
+        assert!(first <= self.survivors.end(), "the dropped record at {offset} is covered by the key map");
+        if verdict == Verdict::Superseded {
+            return;
+        }
+        assert!(value.is_none(), "the latest record of its key, dropped at {offset}, is a tombstone");
+        let skipped_from = self.survivors.skipped_from();
+        assert!(skipped_from.is_none_or(|from| end <= from), "the tombstone at {offset} follows no skipped data");
+        if !self.is_transient(key) {
+            let Terms { now, delete_retention_ms } = self.survivors.terms();
+            assert!(now.held.is_none(), "the tombstone at {offset} expires by a trusted clock");
+            let is_over = delete_retention_ms.is_some_and(|ms| horizon_ms.saturating_add(ms) < now.ms);
+            assert!(horizon_ms != 0 && is_over, "the tombstone at {offset} was kept for delete_retention_ms");
+        }
+    }
 }
 
 impl CompactionFilter for RetainFilter {
@@ -137,7 +163,7 @@ impl CompactionFilter for RetainFilter {
         let mut verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
         if verdict == Verdict::Stays
             && value.is_none()
-            && key.zip(self.tombstones.transient_prefix).is_some_and(|(key, prefix)| key.starts_with(prefix))
+            && self.is_transient(key)
             && self.survivors.is_clean_below(&self.batch)
         {
             verdict = Verdict::TombstoneExpired;
@@ -158,7 +184,10 @@ impl CompactionFilter for RetainFilter {
         self.tally.keyless += u64::from(key.is_none());
         match verdict {
             Verdict::Stays => self.has_tombstones |= key.is_some() && value.is_none(),
-            Verdict::Superseded | Verdict::TombstoneExpired => self.tally.bytes_gone += bytes_of(record),
+            Verdict::Superseded | Verdict::TombstoneExpired => {
+                self.assert_removable(record, verdict);
+                self.tally.bytes_gone += bytes_of(record);
+            }
         }
         verdict == Verdict::Stays
     }
@@ -177,4 +206,34 @@ fn bytes_of(record: &StoredRecord<'_>) -> u64 {
     let length = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let headers = record.headers().map(|header| header.name.len() + length(header.value));
     (length(record.key) + length(record.value) + headers.sum::<usize>()) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::passes::decide::Now;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    /// Whether the record at offset 5 passes the assertions as an expired tombstone, at 100 ms with a retention of 10.
+    fn may_expire(key: Option<&[u8]>, value: Option<&[u8]>, horizon_ms: u64, skipped_from: u64) -> bool {
+        let terms = Terms { now: Now::trusted(100), delete_retention_ms: Some(10) };
+        let mut survivors = Mapping::default().end(Offset(10), terms);
+        survivors.pass_over(Offset(skipped_from));
+        let tombstones = Tombstones { transient_prefix: Some(b"link"), ..Tombstones::default() };
+        let mut filter = RetainFilter::new(survivors, tombstones, Stopping::default());
+        filter.batch = BatchSpan { first: Offset(5), end: Offset(6), horizon_ms };
+        let record = StoredRecord::of_a_host(5, None, key, value);
+        catch_unwind(AssertUnwindSafe(|| filter.assert_removable(&record, Verdict::TombstoneExpired))).is_ok()
+    }
+
+    #[test]
+    fn dropping_a_record_against_the_rules_panics() {
+        assert!(may_expire(Some(b"a"), None, 89, 6));
+        assert!(may_expire(Some(b"link"), None, 0, 6), "a transient tombstone has no retention");
+        assert!(!may_expire(None, None, 89, 6), "it has no key");
+        assert!(!may_expire(Some(b"a"), Some(b""), 89, 6), "it has a value");
+        assert!(!may_expire(Some(b"a"), None, 90, 6), "it is too young");
+        assert!(!may_expire(Some(b"a"), None, 0, 6), "it has no stamp");
+        assert!(!may_expire(Some(b"link"), None, 89, 5), "skipped data may hold an older value");
+    }
 }

@@ -113,6 +113,28 @@ impl CleanablePrefix {
         self.clean_bytes.saturating_add(self.dirty_bytes)
     }
 
+    /// Panics unless the log's policy and pins let these segments be rewritten.
+    pub(crate) fn assert_allowed(&self, log: &KeptLog, now: &Now) {
+        let id = &log.id;
+        assert!(log.effective.cleanup.value.compacts(), "{id} has a policy that compacts");
+        let lag_ms = log.effective.min_compaction_lag_ms.value.unwrap_or_default();
+        let log_bytes: u128 = log.segments.iter().map(|segment| u128::from(segment.byte_size)).sum();
+        // Damaged segments are skipped.
+        for segment in self.segments.iter().filter(|segment| segment.state != State::Damaged) {
+            let Segment { seq, state, end, .. } = *segment;
+            assert_eq!(state, State::Sealed, "segment {seq} of {id} is sealed");
+            assert!(log.held_from.is_none_or(|from| end <= from), "segment {seq} of {id} is not held by Log::pin");
+            // A named pin gives way only beyond its byte limit.
+            for pin in log.pins.iter().filter(|pin| u128::from(pin.bytes_max) >= log_bytes) {
+                assert!(end <= pin.from, "segment {seq} of {id} is not held by {}", pin.holder);
+            }
+            if lag_ms > 0 && end > log.cleaned.to {
+                let age_ms = segment.known_sealed_at_ms().and_then(|ms| now.age_ms(ms));
+                assert!(age_ms >= Some(lag_ms), "segment {seq} of {id} has reached min_compaction_lag_ms");
+            }
+        }
+    }
+
     fn add(&mut self, segment: &Segment, is_dirty: bool) {
         if segment.state == State::Damaged {
             return self.segments.push(segment.clone()); // It is skipped, so it counts as neither clean nor dirty.

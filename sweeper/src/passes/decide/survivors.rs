@@ -138,6 +138,15 @@ impl Survivors {
         Cleaned { to, map_from, tombstones_ms: known.min().unwrap_or_default() }
     }
 
+    pub(crate) fn terms(&self) -> Terms {
+        self.terms
+    }
+
+    /// The first offset of skipped data, if there is any.
+    pub(crate) fn skipped_from(&self) -> Option<Offset> {
+        self.skipped_from
+    }
+
     fn has_expired(&self, batch: &BatchSpan) -> bool {
         let Terms { now, delete_retention_ms: Some(retention_ms) } = self.terms else { return false };
         let is_over = now.age_ms(batch.horizon_ms).is_some_and(|age_ms| age_ms > retention_ms);
