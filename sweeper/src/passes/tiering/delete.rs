@@ -1,6 +1,7 @@
 //! Deletes segment objects and catalog pages once the catalog has not referenced them for `delete_delay`.
 
 use super::input::{AT_ONCE, PassInput};
+use super::objects::assert_deletable;
 use super::owner::Owner;
 use super::publisher::CatalogPublisher;
 use super::report::{TierError, TierReport};
@@ -41,8 +42,12 @@ impl Deleter {
             Garbage::Page(key) => vec![key.clone()],
             Garbage::Segment(uid) => state.remote.deletions[uid].objects.keys().collect(),
         };
+        let all_keys = Vec::from_iter(due.iter().flat_map(keys));
+        assert!(publisher.is_owner() || publisher.is_full(), "a catalog precedes deletions, unless the bucket is full");
+        // The catalog cannot be asserted on: a full or rolled-back bucket still lists removed segments.
+        assert_deletable(&all_keys, state.records().filter(|(_, record)| record.is_remote()));
         let mut deleted = Vec::new();
-        if input.bucket.delete(due.iter().flat_map(keys).collect()).await.is_ok() {
+        if input.bucket.delete(all_keys).await.is_ok() {
             deleted = due;
         } else {
             // One refused key fails a whole batch.

@@ -11,7 +11,7 @@ use strandline::OperationError;
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::outlined;
-use strandline::remote::RemoteErrorKind;
+use strandline::remote::{Location, RemoteErrorKind};
 use strandline::shard::protocol::Uploaded;
 
 const HOLD_RETRY_MS: u64 = 500;
@@ -66,7 +66,7 @@ impl Evictor {
         Ok(due)
     }
 
-    pub async fn evict(&mut self, input: PassInput<'_>, due: Vec<Due<'_>>, report: &mut TierReport) {
+    pub async fn evict(&mut self, input: PassInput<'_>, due: Vec<Due<'_>>, catalog: &State, report: &mut TierReport) {
         let at_once = match &due[..] {
             [first, ..] if self.failed_ms.contains_key(&first.record.uid) => 1, // The link may be slow.
             all if all.iter().all(|due| due.is_fresh) => AT_ONCE,
@@ -82,11 +82,11 @@ impl Evictor {
         let mut damaged = Vec::new();
         while let Some((segment, record, result)) = checks.next().await {
             match result {
-                Ok(true) => logs.entry(segment.log).or_default().push(Uploaded {
-                    seq: segment.seq,
-                    uid: record.uid,
-                    tier: record.tier,
-                }),
+                Ok(true) => {
+                    assert_evictable(input, &segment, record, catalog);
+                    let uploaded = Uploaded { seq: segment.seq, uid: record.uid, tier: record.tier };
+                    logs.entry(segment.log).or_default().push(uploaded);
+                }
                 Ok(false) => damaged.push((segment, record)),
                 Err(error) => {
                     let is_outage = error.kind == RemoteErrorKind::Unavailable;
@@ -109,4 +109,14 @@ impl Evictor {
             }
         }
     }
+}
+
+/// Panics unless the bucket may hold the only copy of a segment.
+fn assert_evictable(input: PassInput<'_>, segment: &SegmentId, record: &SegmentRecord, catalog: &State) {
+    assert_eq!(record.tier.location, Location::Both, "the upload of {segment} is complete");
+    let listed = catalog.record(segment).map(|listed| listed.uid);
+    assert_eq!(listed, Some(record.uid), "a restore would find this file of {segment}");
+    let topic = &segment.log.topic;
+    assert!(!input.policies.cleanup(topic).compacts(), "{segment} is not compacted");
+    assert!(input.policies.tiering(topic, input.defaults).is_enabled, "{segment} has a policy that tiers it");
 }

@@ -1,8 +1,9 @@
 //! Compares the bucket's objects with the segments that they should hold.
 
+use super::owner::is_page_key;
 use crate::passes::decide::Leftover;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use strandline::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX, verify_payload};
 use strandline::format::object::{PART_BYTES, SEGMENTS_DIRECTORY, parse_key};
 use strandline::format::segment::DATA_START;
@@ -58,6 +59,22 @@ impl Listing {
     }
 }
 
+/// Panics unless every key is named like Strandline's, and none belongs to a `needed` segment.
+pub(super) fn assert_deletable<'a>(keys: &[String], needed: impl Iterator<Item = (SegmentId, &'a SegmentRecord)>) {
+    let mut deleted = HashSet::new();
+    for key in keys {
+        match parse_key(key) {
+            Some(file) => _ = deleted.insert(file),
+            None => assert!(is_page_key(key), "{key} is one of Strandline's objects"),
+        }
+    }
+    for (segment, record) in needed {
+        if let Some(objects) = record.objects() {
+            assert!(!deleted.contains(&(objects.uid, objects.term)), "the objects of {segment} stay");
+        }
+    }
+}
+
 /// Whether the bucket has all of a segment's objects, at their sizes.
 pub(super) async fn is_present(bucket: &dyn Bucket, record: &SegmentRecord) -> Result<bool, RemoteError> {
     let Some(objects) = record.objects() else { return Ok(false) };
@@ -101,4 +118,42 @@ pub(super) async fn is_intact(bucket: &dyn Bucket, record: &SegmentRecord) -> Re
         bytes.drain(..bytes.len() - rest.len());
     }
     is_present(bucket, record).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline::LogId;
+    use strandline::format::object::{OWNER_KEY, Objects};
+    use strandline::format::remote_entry::UploadState;
+    use strandline::id::{Generation, Seq};
+    use strandline::manifest::state::{Closing, Opening, Stage};
+    use strandline::remote::Location;
+
+    #[test]
+    fn the_deletion_of_a_needed_or_foreign_object_panics() {
+        let log = LogId { topic: crate::internal::topic("t"), range: Default::default() };
+        let segment = SegmentId { log, seq: Seq::new(0).expect("a small number") };
+        let record = SegmentRecord {
+            uid: Uid(1),
+            generation: Generation(0),
+            size: 0,
+            look_ahead: 0,
+            written: false,
+            stage: Stage::Sealed { opening: Opening::default(), closing: Closing::default() },
+            tier: UploadState { location: Location::Remote, term: 1, client_time_max_ms: 0 },
+        };
+        let objects = record.objects().expect("it is uploaded");
+        for (key, is_allowed) in [
+            (objects.key(0), false),
+            (Objects { uid: Uid(2), ..objects }.key(0), true),
+            (Objects { term: 0, ..objects }.key(0), true),
+            (format!("catalog/{0:032x}.{0:032x}", 7), true),
+            (OWNER_KEY.to_owned(), false),
+            ("segments/notes.txt".to_owned(), false),
+        ] {
+            let check = || assert_deletable(std::slice::from_ref(&key), [(segment.clone(), &record)].into_iter());
+            assert_eq!(std::panic::catch_unwind(check).is_ok(), is_allowed, "{key}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use super::delete::Deleter;
 use super::evict::Evictor;
 use super::heal::{Healer, scrub_objects};
 use super::input::{AT_ONCE, PassInput};
-use super::objects::Listing;
+use super::objects::{Listing, assert_deletable};
 use super::owner::{Owner, invalid};
 use super::publisher::CatalogPublisher;
 use super::report::{SharedStatus, TierError, TierReport, TierStatus};
@@ -128,7 +128,7 @@ impl TierSweep {
             let due = self.evictor.choose(input, &state, catalog, &self.uploader, report).await?;
             if !due.is_empty() {
                 Owner::verify(input.bucket, store, &state).await?;
-                self.evictor.evict(input, due, report).await;
+                self.evictor.evict(input, due, catalog, report).await;
             }
         }
         self.deleter.delete(input, store, &state, &mut self.publisher, report).await?;
@@ -287,6 +287,8 @@ impl TierSweep {
         if !keys.is_empty() {
             // Check ownership after the listing, so that a new owner's uploads cannot be among them.
             Owner::verify(input.bucket, store, state).await?;
+            assert_eq!(limits.review.mode, Mode::Delete, "leftovers are only reported in other modes");
+            assert_deletable(&keys, state.records().chain(self.publisher.catalog().records()));
             let count = keys.len() as u64;
             input.bucket.delete(keys).await?;
             report.leftovers_deleted = count;
