@@ -220,3 +220,26 @@ fn a_frame_waits_for_other_flushes_only_if_it_may_have_been_in_the_cache() {
     assert!(overtakes_a_flush(nvme(), WriteCache::Auto, 1));
     assert!(overtakes_a_flush(world_with(false), WriteCache::Off, 0));
 }
+
+#[test]
+fn on_ext4_without_a_journal_a_new_file_does_not_wait_for_the_checkpoint() {
+    for lacks_journal in [true, false] {
+        let world = world_with(false);
+        if lacks_journal {
+            world.report_no_journal();
+        }
+        let mut sim = Sim::open(world, options(), vec![History::default(); 4]);
+        sim.world.keep_trace(true);
+        assert!(paths(&sim.world, "t0-r0-s1/").is_empty());
+        // Enough to prepare the next segment, but not to need it.
+        for _ in 0..RECORDS * 2 / 3 {
+            sim.append(0, 8_000).expect("an append");
+        }
+        for _ in 0..10 {
+            sim.append(BUSY, 10).expect("an append");
+        }
+        assert_eq!(paths(&sim.world, "t0-r0-s1/").len(), 1);
+        let syncs = traced(&sim.world, &["land", "Sync", "t0-r0-s1"]);
+        assert_eq!(syncs, if lacks_journal { 2 } else { 0 }, "{:#?}", sim.world.trace());
+    }
+}

@@ -9,7 +9,7 @@ use super::random::Random;
 use super::schedule::Completion;
 use super::world::{Options, World};
 use crate::buffer::{BLOCK, Pool};
-use crate::capabilities::{Barrier, Capabilities, Direct, Drive, Filesystem, Limits, Ring, WRITE_ZEROES};
+use crate::capabilities::{Barrier, Capabilities, Direct, Drive, Filesystem, Journal, Limits, Ring, WRITE_ZEROES};
 use crate::clock::Now;
 use crate::disk::{Disk, Entry, EntryKind, Operation, Space, Stat, Success, Wait};
 use crate::doorbell::Doorbell;
@@ -311,7 +311,11 @@ fn report(arena_bytes: usize, options: &Options) -> Capabilities {
         fallback: None,
         kernel: "sim".into(),
         ring: Ring { entries: 256, arena_bytes: arena_bytes as u64, ..Ring::default() },
-        filesystem: Filesystem { kind: "sim".into(), ..Filesystem::default() },
+        filesystem: Filesystem {
+            kind: "sim".into(),
+            journal: options.lacks_journal.then_some(Journal::Absent),
+            ..Filesystem::default()
+        },
         drive: Drive {
             name: Some(if options.nvme { "nvme0n1" } else { "sim" }.into()),
             write_cache: Some(if options.write_through { "write through" } else { "write back" }.into()),

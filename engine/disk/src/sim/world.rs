@@ -40,6 +40,7 @@ pub(super) struct Options {
     pub(super) barrier_works: bool,
     pub(super) write_through: bool,
     pub(super) nvme: bool,
+    pub(super) lacks_journal: bool,
     has_ordered_log: bool,
     pub(super) write_zeroes: bool,
     pub(super) allow_overlap: bool,
@@ -99,6 +100,7 @@ impl SimWorld {
             barrier_works: true,
             write_through: false,
             nvme: false,
+            lacks_journal: false,
             has_ordered_log: false,
             allow_overlap: false,
             block_bytes: BLOCK,
@@ -273,6 +275,12 @@ impl SimWorld {
     #[doc(hidden)]
     pub fn commit_in_order(&self) {
         self.0.borrow_mut().options.has_ordered_log = true;
+    }
+
+    /// Makes disks opened from now on report ext4 without a journal. They behave as before.
+    #[doc(hidden)]
+    pub fn report_no_journal(&self) {
+        self.0.borrow_mut().options.lacks_journal = true;
     }
 
     /// Makes disks opened from now on report an NVMe drive, whose Force Unit Access is trusted.

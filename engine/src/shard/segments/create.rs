@@ -178,14 +178,27 @@ impl<D: Disk> Creator<D> {
         drop(permit);
         let seen = self.env.common.failures.count();
         self.write_header(&file, &header).await?;
-        // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
-        let contents = boxed(self.env.sync_in_background(&file, Turn::Full));
-        let (contents, names) = join(contents, boxed(self.sync_names(&directory))).await;
-        contents.and(names)?;
+        self.sync_new(&file, &directory).await?;
         if self.env.failure_since(seen).await.is_some() {
             self.env.write_in_background(&file, Turn::Any, async || self.write_header(&file, &header).await).await?;
         }
         Ok(Some((header, file, Some(allocated))))
+    }
+
+    /// Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
+    async fn sync_new(&self, file: &File, directory: &Directory) -> Result<(), DiskError> {
+        let disk = &self.env.disk;
+        if disk.capabilities().filesystem.is_ext4_without_journal() {
+            // Syncing a neighbour writes these inodes too. Until their own blocks follow, e2fsck would read stale ones,
+            // which may claim the blocks of live files.
+            let contents = boxed(transfer::sync(disk, file));
+            let (contents, entries) = join(contents, boxed(transfer::sync_directory(disk, directory))).await;
+            contents.and(entries)?;
+            return self.sync_names(&disk.root()).await;
+        }
+        let contents = boxed(self.env.sync_in_background(file, Turn::Full));
+        let (contents, names) = join(contents, boxed(self.sync_names(directory))).await;
+        contents.and(names)
     }
 
     /// Durably gives a file from the pool its new name and header.

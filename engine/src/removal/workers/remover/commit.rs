@@ -56,7 +56,9 @@ impl<D: Disk> Remover<D> {
         let disk = &self.disk;
         // The orphan sweep waits for its directories.
         let has_orphans = batch.iter().any(|done| done.job.file.orphan.is_some());
-        if self.services.scheduler.await_filesystem_commit(disk, || has_orphans || self.is_hurried()).await {
+        // Without a journal, a stale entry would refer to whatever reuses its inode.
+        let is_urgent = has_orphans || disk.capabilities().filesystem.is_ext4_without_journal();
+        if self.services.scheduler.await_filesystem_commit(disk, || is_urgent || self.is_hurried()).await {
             return Ok(());
         }
         if batch.iter().any(|done| done.spare.is_some()) {
