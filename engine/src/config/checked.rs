@@ -22,7 +22,7 @@ pub(crate) const SPILL_BELOW_BYTES: usize = 32 << 10;
 const SPILL_FROM_MIN: usize = 256;
 const WRITE_BACK_BYTES_PER_LOG: usize = 18 << 10;
 /// It grows faster at first, since logs that are too few to be spilled need larger writes on a drive that limits requests.
-const UNSPILLED_BYTES_PER_LOG: usize = 60 << 10;
+const UNSPILLED_BYTES_PER_LOG: usize = 104 << 10;
 
 pub(crate) const UPLOAD_PARTS_MIN: usize = 5;
 
