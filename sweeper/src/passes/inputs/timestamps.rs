@@ -50,7 +50,12 @@ pub(crate) fn apply<'a>(
         let is_unknown =
             |segment: &&Segment| segment.holds_data() && latest(&known, &log.id, segment).client_ms.is_none();
         let unknown = Vec::from_iter(log.segments.iter().filter(is_unknown).cloned());
-        if unknown.iter().any(|segment| segment.state == State::Sealed) {
+        // An active segment has no footer, so after a restart it is scanned only once it is as old as the limit.
+        let is_old = |segment: &Segment| {
+            let due_ms = segment.opened_at_ms.zip(log.effective.max_age_ms.value);
+            due_ms.is_some_and(|(opened_ms, limit_ms)| opened_ms.saturating_add(limit_ms) < store.now().wall_ms)
+        };
+        if unknown.iter().any(|segment| segment.state == State::Sealed || is_old(segment)) {
             footers.push(read_footers(store, log.id.clone(), unknown));
         }
     }
