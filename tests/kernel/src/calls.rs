@@ -2,7 +2,7 @@
 
 use crate::descriptors::{self, Object};
 use crate::scheduler::{self, Event};
-use crate::{Result, file_calls};
+use crate::{Global, Result, file_calls};
 use std::ffi::CStr;
 use std::time::Duration;
 
@@ -77,8 +77,19 @@ fn duration(time: libc::timespec) -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
+static CLOCK_AHEAD: Global<Duration> = Global::new(Duration::ZERO);
+
+/// Sets how far the wall clock is ahead of the true time. The other clocks are unaffected.
+pub fn set_clock_ahead(time: Duration) {
+    CLOCK_AHEAD.with(|ahead| *ahead = time);
+}
+
+fn wall_origin() -> Duration {
+    BOOTED_AT + CLOCK_AHEAD.with(|ahead| *ahead)
+}
+
 pub fn wall_time() -> Duration {
-    BOOTED_AT + scheduler::now()
+    wall_origin() + scheduler::now()
 }
 
 /// Whether Linux serves the call: memory, printing, and the end of the program.
@@ -96,7 +107,7 @@ pub fn simulate(number: i64, args: [Argument; 6]) -> Result {
     let [a, b, c, d, ..] = args;
     match number {
         libc::SYS_clock_gettime => {
-            let origin = if a.int() == libc::CLOCK_REALTIME { BOOTED_AT } else { Duration::ZERO };
+            let origin = if a.int() == libc::CLOCK_REALTIME { wall_origin() } else { Duration::ZERO };
             let time = origin + scheduler::read_clock();
             *b.output() = libc::timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
         }

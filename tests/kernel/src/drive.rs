@@ -1,10 +1,11 @@
-//! A drive with a journalled file system. Changes to names become durable in order, when any directory is synced.
+//! A drive whose file system promises little. A change to names is atomic, and is durable once all its directories are
+//! synced. A power cut keeps any of the others, in the order of each name.
 
 use crate::calls::wall_time;
 use crate::file::{BLOCK, File};
 use crate::scheduler::{self, Event, random};
 use crate::{Global, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -46,6 +47,14 @@ pub(crate) type Name = (usize, String);
 /// What some names refer to. `None` removes one.
 type Edit = Vec<(Name, Option<usize>)>;
 
+/// A change to names that may not be durable.
+#[derive(Clone)]
+struct Unsynced {
+    undo: Edit,
+    /// The directories that still need a sync.
+    directories: BTreeSet<usize>,
+}
+
 /// A simulated drive. A clone is an image of it.
 #[derive(Clone, Default)]
 pub struct Drive {
@@ -61,8 +70,8 @@ pub struct Drive {
     inodes: BTreeMap<usize, Inode>,
     last_inode: usize,
     names: BTreeMap<Name, usize>,
-    /// Undoes each change to the names that is not durable.
-    undo: Vec<Edit>,
+    /// Oldest first.
+    unsynced: Vec<Unsynced>,
 }
 
 static DRIVES: Global<Vec<Drive>> = Global::new(Vec::new());
@@ -136,15 +145,20 @@ impl Drive {
 
     /// Keeps what is durable and a random part of the rest. Descriptors that are open fail from then on.
     pub fn cut_power(&mut self) {
-        let kept = random(self.undo.len() as u64 + 1) as usize;
-        for edit in self.undo.split_off(kept).into_iter().rev() {
-            self.edit(edit);
+        let kept_of_4 = random(5);
+        self.make_durable(|_| random(4) < kept_of_4);
+        for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
+            self.edit(change.undo);
+        }
+        // A directory that is lost takes its entries along.
+        while let Some(name) = self.names.keys().find(|(parent, _)| self.inodes[parent].links == 0) {
+            self.edit(vec![(name.clone(), None)]);
         }
         for inode in self.inodes.values_mut() {
             inode.file.cut_power();
             inode.opens = 0;
         }
-        self.sync_names();
+        self.make_durable(|_| true);
         self.mount += 1;
     }
 
@@ -158,7 +172,7 @@ impl Drive {
     pub fn restore(&mut self, image: &Drive) {
         self.inodes.clone_from(&image.inodes);
         self.names.clone_from(&image.names);
-        self.undo.clone_from(&image.undo);
+        self.unsynced.clone_from(&image.unsynced);
         self.cut_power();
     }
 
@@ -214,7 +228,8 @@ impl Drive {
             *target = old;
         }
         edit.reverse();
-        self.undo.push(edit);
+        let directories = edit.iter().map(|((directory, _), _)| *directory).collect();
+        self.unsynced.push(Unsynced { undo: edit, directories });
     }
 
     pub(crate) fn allocate(&mut self, number: usize, range: Range<usize>) -> Result<()> {
@@ -228,13 +243,33 @@ impl Drive {
         Ok(())
     }
 
-    pub(crate) fn sync_names(&mut self) {
-        self.undo.clear();
-        self.inodes.retain(|_, inode| inode.links + inode.opens > 0);
+    pub(crate) fn sync_directory(&mut self, directory: usize) {
+        for change in &mut self.unsynced {
+            change.directories.remove(&directory);
+        }
+        self.make_durable(|change| change.directories.is_empty());
     }
 
-    pub(crate) fn sync_all(&mut self) {
-        self.sync_names();
+    /// Makes the chosen changes durable, with the earlier changes to their names.
+    fn make_durable(&mut self, mut is_chosen: impl FnMut(&Unsynced) -> bool) {
+        let mut fixed = BTreeSet::new();
+        let mut needed = BTreeSet::new();
+        for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
+            if is_chosen(&change) || change.undo.iter().any(|(name, _)| fixed.contains(name)) {
+                fixed.extend(change.undo.into_iter().map(|(name, _)| name));
+            } else {
+                needed.extend(change.undo.iter().flat_map(|((directory, _), inode)| [Some(*directory), *inode]));
+                self.unsynced.push(change);
+            }
+        }
+        self.unsynced.reverse();
+        needed.extend(self.names.keys().map(|(directory, _)| Some(*directory)));
+        self.inodes.retain(|number, inode| inode.links + inode.opens > 0 || needed.contains(&Some(*number)));
+    }
+
+    /// Makes everything durable, like `syncfs`.
+    pub fn sync_all(&mut self) {
+        self.make_durable(|_| true);
         for inode in self.inodes.values_mut() {
             inode.file.sync(0..usize::MAX);
         }

@@ -93,7 +93,6 @@ fn open((from, path): Path, flags: i32) -> Result {
         found.opens += 1;
         if has(libc::O_TRUNC) && found.file.length() > 0 {
             found.file.resize(0);
-            drive.sync_names();
         }
         Ok(Place { inode, ..from })
     };
@@ -162,7 +161,7 @@ fn sync(place: Place, is_whole_drive: bool) -> Result<()> {
         if is_whole_drive {
             drive.sync_all();
         } else if drive.inode(place.inode).is_directory {
-            drive.sync_names();
+            drive.sync_directory(place.inode);
         } else {
             drive.inode(place.inode).file.sync(0..usize::MAX);
         }
@@ -176,8 +175,6 @@ fn allocate(file: Place, range: Range<usize>) -> Result<()> {
 
 fn truncate(file: Place, length: usize) -> Result<()> {
     file.change(|drive| {
-        // The journal has the earlier changes to names before this one.
-        drive.sync_names();
         drive.inode(file.inode).file.resize(length);
         Ok(())
     })

@@ -17,6 +17,7 @@ mod heap;
 mod scheduler;
 mod thread_locals;
 
+pub use calls::set_clock_ahead;
 pub use drive::{Drive, Health, mount, with_drive};
 pub use heap::disable_aslr;
 pub use scheduler::{Process, Task, fingerprint, leap, now, run, sleep};
