@@ -21,7 +21,7 @@ fn simulate(arguments: &str) -> Option<String> {
 #[test]
 fn histories_are_clean_and_every_feature_meets_every_fault() {
     let Some(text) = simulate("run --histories 160") else { return };
-    assert!(text.contains(": 0 failed, 0 pairs never met"), "{text}");
+    assert!(text.contains(": 0 failed, 0 pairs never met, 0 checks too rare"), "{text}");
 }
 
 #[test]

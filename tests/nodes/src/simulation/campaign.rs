@@ -1,6 +1,7 @@
 //! Runs many histories, each in a child process, and shrinks one that fails.
 
 use super::Case;
+use super::coverage::CHECKS;
 use super::oracle::Rule;
 use super::plan::{self, FAULTS, FEATURES, STEPS};
 use std::collections::{BTreeMap, VecDeque};
@@ -25,6 +26,8 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
 ];
 /// From this many histories on, every feature must have met every fault.
 const COVERING_HISTORIES: u64 = 160;
+/// From there on, each check must also have had one chance to fail in this many histories.
+const HISTORIES_PER_CHANCE: u64 = 25;
 /// Only a thread that never waits makes a history take this long.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -38,6 +41,9 @@ impl Case {
         let mut all = vec!["replay".to_owned(), self.seed.to_string()];
         if let Some(defect) = self.defect {
             all.push(format!("--defect={defect:?}"));
+        }
+        if let Some(drill) = self.drill {
+            all.push(format!("--drill={drill}"));
         }
         if let Some(steps) = &self.steps {
             all.push("--steps".to_owned());
@@ -129,12 +135,12 @@ fn broken_rule(outcome: &Outcome) -> Option<&str> {
 }
 
 /// Returns whether all histories are clean.
-pub fn run(seeds: Range<u64>, keep_going: bool) -> io::Result<bool> {
+pub fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> io::Result<bool> {
     let started = Instant::now();
     let count = seeds.end - seeds.start;
     let mut failures = 0;
     let mut counts = BTreeMap::<String, u64>::new();
-    let failed = find(seeds.map(|seed| Case { seed, steps: None, defect: None }), |case, outcome| {
+    let failed = find(seeds.map(|seed| Case { seed, steps: None, defect: None, drill }), |case, outcome| {
         match outcome {
             Ok(text) => {
                 for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
@@ -159,10 +165,19 @@ pub fn run(seeds: Range<u64>, keep_going: bool) -> io::Result<bool> {
         unmet += row.iter().filter(|count| **count == 0).count();
         println!("{:14}{}", format!("{fault:?}"), row.map(|count| format!("{count:>11}")).concat());
     }
+    let mut rare = 0;
+    println!("\n{:16}{:>9}  {}", "Check", "Chances", "It could fail when");
+    for (check, situation) in CHECKS {
+        let name = format!("{check:?}");
+        rare += usize::from(count_of(&name) * HISTORIES_PER_CHANCE < count);
+        println!("{name:16}{:>9}  {situation}", count_of(&name));
+    }
     let rate = count as f64 * 60.0 / started.elapsed().as_secs_f64();
     println!("{} calls succeeded, and {} returned an error", count_of("successes"), count_of("errors"));
-    println!("{count} histories of {STEPS} steps at {rate:.0} a minute: {failures} failed, {unmet} pairs never met");
-    Ok(failures == 0 && (unmet == 0 || count < COVERING_HISTORIES))
+    println!(
+        "{count} histories of {STEPS} steps at {rate:.0} a minute: {failures} failed, {unmet} pairs never met, {rare} checks too rare"
+    );
+    Ok(failures == 0 && (unmet + rare == 0 || count < COVERING_HISTORIES || drill.is_some()))
 }
 
 /// Whether a seed draws the smallest cluster that has the defect's code. Its steps do not matter.
@@ -180,6 +195,7 @@ pub fn run_controls(histories: usize) -> io::Result<bool> {
             seed,
             steps: None,
             defect: Some(defect),
+            drill: None,
         });
         let found = find(cases, |case, outcome| {
             let shows = rules.iter().any(|rule| broken_rule(&outcome) == Some(&format!("{rule:?}")));
@@ -207,6 +223,9 @@ pub fn shrink(mut case: Case) -> io::Result<bool> {
         println!("seed {} is clean", case.seed);
         return Ok(true);
     }
+    // The drills come first, so one that fails needs no step.
+    let without_steps = Case { steps: Some(Vec::new()), ..case.clone() };
+    case = find([without_steps].into_iter(), |_, outcome| outcome == original)?.unwrap_or(case);
     for size in [100, 50, 25, 12, 6, 3, 1] {
         let mut end = STEPS;
         loop {

@@ -2,6 +2,7 @@
 
 use super::application::{Application, HOUR, SEGMENT_BYTES};
 use super::cluster::{Cluster, eventually};
+use super::coverage::Check;
 use super::faults::pass_time;
 use super::oracle::{PROCESSOR, Partition, Records, Rule, Topic};
 use std::collections::BTreeMap;
@@ -75,6 +76,11 @@ impl Application {
             }
         }
         Ok(())
+    }
+
+    fn has_space(&self) -> bool {
+        let stages = self.store().map(|store| store.with_each_drive(|store, _| store.pressure().stage));
+        matches!(stages, Ok(Ok(stages)) if stages.iter().all(|stage| matches!(stage, Ok(strandline::Stage::Calm))))
     }
 
     /// Deletes the groups that were removed, and the one that stands in for lost offsets.
@@ -180,6 +186,8 @@ impl Cluster {
         let mut processed = BTreeMap::new();
         for partition in self.snapshot().partitions.into_keys() {
             let (contents, start) = eventually(Rule::UnequalCopies, || self.compare_copies(partition));
+            Check::Durable.note_if(self.has_crashed.get() && !contents.records.is_empty());
+            Check::Failover.note_if(self.has_failed_over.get() && !contents.records.is_empty());
             self.oracle().check_commits(partition, &contents.commits, start);
             processed.extend(contents.commits.get(PROCESSOR).map(|offset| (partition, offset.unwrap_or(0))));
         }
@@ -188,6 +196,11 @@ impl Cluster {
             self.oracle().may_tear.extend(first..=self.last_id.get());
         }
         self.oracle().check_writes(&processed);
+        self.has_crashed.set(false);
+        self.has_failed_over.set(false);
+        if self.nodes().all(|node| self.run(node, Application::has_space)) {
+            self.restrict().was_full = false;
+        }
     }
 
     fn contents(&self, node: usize, partition: Partition) -> (Contents, u64) {

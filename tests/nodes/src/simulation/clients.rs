@@ -1,6 +1,7 @@
 //! The calls of producers and consumers. Each tells the oracle what it attempts, and what it has seen.
 
 use super::application::{Application, REPLICA_TIMEOUT};
+use super::coverage::Check;
 use super::oracle::{Id, PROCESSOR, Partition, RESULTS, Records, RowWrite, Rule, STATE, Topic};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +14,7 @@ use strandline_testkit::Random;
 pub const KEYS: u8 = 6;
 
 /// The ID and the size, repeated.
-fn value_of(id: Id, bytes: usize) -> Vec<u8> {
+pub fn value_of(id: Id, bytes: usize) -> Vec<u8> {
     (id << 32 | bytes as u64).to_le_bytes().repeat(bytes / 8)
 }
 
@@ -62,6 +63,7 @@ impl Application {
     pub fn append(&self, partition: Partition, bytes: usize, random: &mut Random) -> Result<(), String> {
         let log = self.log(partition)?;
         let ids = Vec::from_iter((0..=random.below(3)).map(|_| self.cluster.next_id()));
+        let version = self.version.get();
         let result =
             impatiently(random, log.append_replicated_async(self.batch(partition, &log, &ids, bytes), REPLICA_TIMEOUT));
         if matches!(result, Err(Error::NotLeader(_) | Error::BacklogFull(_))) {
@@ -69,12 +71,31 @@ impl Application {
                 self.cluster.oracle().note_refused(partition, *id);
             }
         }
-        for (offset, id) in
-            self.report(format_args!("{partition:?}.append_replicated({ids:?} of {bytes} B)"), result)?.zip(&ids)
-        {
+        let offsets = self.report(format_args!("{partition:?}.append_replicated({ids:?} of {bytes} B)"), result)?;
+        for (offset, id) in offsets.clone().zip(&ids) {
             self.cluster.oracle().note_record(partition, offset, *id);
         }
+        self.check_replicas(partition, version, offsets.end);
         Ok(())
+    }
+
+    /// Checks that the replicas have made an acknowledged append durable, unless the metadata has changed.
+    fn check_replicas(&self, partition: Partition, version: u64, end: u64) {
+        let metadata = self.cluster.snapshot();
+        let Some(assignment) = metadata.partitions.get(&partition).filter(|_| metadata.version == version) else {
+            return;
+        };
+        for node in &assignment.in_sync {
+            let replica = self.cluster.machines[*node].application.get();
+            if let Some(log) = replica.and_then(|replica| replica.log(partition).ok()) {
+                Check::ReplicaDurable.note();
+                let durable = log.engine().bounds().end.0;
+                if durable < end {
+                    Rule::LostRecord
+                        .fail(format!("{partition:?} is acknowledged to {end}, and node {node} has {durable}"));
+                }
+            }
+        }
     }
 
     pub fn write(&self, id: Id, write: AtomicWrite, what: &str, random: &mut Random) -> Result<(), String> {
@@ -108,6 +129,7 @@ impl Application {
                 self.cluster.oracle().note_refused(partition, id);
             }
         }
+        Check::AtomicWrite.note_if(result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed));
         self.note_row(id, &result);
         let offsets = self.report(format_args!("write(append({id}), {what})"), result)?;
         for (partition, offsets) in RESULTS.into_iter().zip(offsets) {

@@ -63,12 +63,13 @@ pub struct Cluster {
     /// The last write before the cluster last settled, and whether the later ones may tear.
     pub settled_id: Cell<Id>,
     pub may_tear: Cell<bool>,
+    /// Whether a node has crashed, and whether a leader was replaced, since the cluster last settled.
+    pub has_crashed: Cell<bool>,
+    pub has_failed_over: Cell<bool>,
 }
 
 impl Cluster {
-    /// Drive 0 holds the settings, the key and the backups.
     pub fn new(configuration: Configuration, random: &mut Random) -> &'static Cluster {
-        mount(1 << 40, Duration::from_micros(10));
         let machine = |_| Machine {
             drives: (0..configuration.drives)
                 .map(|_| mount(DRIVE_BYTES, Duration::from_micros(random.pick(&[20, 100, 500]))))
@@ -90,6 +91,8 @@ impl Cluster {
             last_id: Cell::default(),
             settled_id: Cell::default(),
             may_tear: Cell::default(),
+            has_crashed: Cell::default(),
+            has_failed_over: Cell::default(),
         }))
     }
 
@@ -167,6 +170,7 @@ impl Cluster {
         let Some(application) = self.machines[node].application.take() else { return };
         trace!("node {node} ends");
         application.process.kill();
+        self.has_crashed.update(|has_crashed| has_crashed || !application.is_closed.get());
         if self.is_replicated() {
             for history in self.restrict().partitions.values_mut() {
                 history.leaders.remove(&node);

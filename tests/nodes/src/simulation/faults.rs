@@ -30,10 +30,14 @@ impl Cluster {
         match fault {
             Fault::Restart => self.stop(node),
             Fault::Kill => self.kill(node),
-            Fault::PowerCut if random.one_in(4) => {
+            Fault::PowerCut if random.one_in(3) => {
                 for node in self.nodes() {
                     self.cut_power(node);
                     self.start(node);
+                }
+                // What only the old leader has made durable is then lost.
+                if self.is_replicated() && random.one_in(2) {
+                    self.elect(node, random);
                 }
             }
             Fault::PowerCut => self.cut_power(node),
@@ -152,6 +156,7 @@ impl Cluster {
         let node =
             candidates.max_by_key(|node| (self.machines[*node].is_healthy(), *node != old, *node == preferred))?;
         self.move_leaders(moved.into_keys(), node);
+        self.has_failed_over.update(|has_failed_over| has_failed_over || node != old);
         // The old leader is often the last to learn of an election.
         if node != old && random.one_in(3) {
             self.machines[old].is_uninformed.set(true);

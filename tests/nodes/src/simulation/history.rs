@@ -3,6 +3,8 @@
 use super::Case;
 use super::application::{ENGINE_DEFECT, HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS, SETTINGS_FILE};
 use super::cluster::{Cluster, eventually};
+use super::coverage::CHECKS;
+use super::drills;
 use super::faults::pass_time;
 use super::oracle::{Limits, PROCESSOR, Partition, Rule, Topic};
 use super::plan::{self, Action};
@@ -12,7 +14,7 @@ use std::time::Duration;
 use strandline::PolicyChange;
 use strandline::policy::Gate;
 use strandline_embed::AtomicWrite;
-use strandline_kernel::{fingerprint, sleep};
+use strandline_kernel::{fingerprint, mount, sleep};
 use strandline_sweeper::node::Defect;
 use strandline_testkit::Random;
 
@@ -27,6 +29,17 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         ENGINE_DEFECT.get_or_init(|| strandline::config::Defect::ExpireWithoutLeading);
     }
     let counts = strandline_kernel::run(case.seed, move || {
+        // Drive 0 holds the settings, the key and the backups.
+        mount(1 << 40, Duration::from_micros(10));
+        let key = format!("{:016x}", Random::salted(case.seed, 3).bits()).repeat(4);
+        std::fs::write(KEY_FILE, key).expect("the drive works");
+        // A defect's control is about the cluster.
+        if case.defect.is_none() {
+            drills::run(case.seed, case.drill);
+        }
+        if case.drill.is_some() {
+            return Default::default();
+        }
         let (configuration, steps) = plan::draw(case.seed);
         trace!("{configuration:?}");
         let random = &mut Random::salted(case.seed, 2);
@@ -44,6 +57,7 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     })?;
     if is_quiet {
         eprint!("{}", String::from_iter(counts.iter().map(|(name, count)| format!("{name}: {count}\n"))));
+        eprint!("{}", String::from_iter(CHECKS.iter().map(|(check, _)| format!("{check:?}: {}\n", check.count()))));
     }
     eprintln!("clean, with fingerprint {:016x}", fingerprint());
     Ok(())
@@ -54,7 +68,6 @@ impl Cluster {
         let configuration = &self.configuration;
         let mut settings = format!("{SETTINGS}segment_bytes = {SEGMENT_BYTES}\nshards = {}\n", configuration.shards);
         if configuration.is_encrypted {
-            std::fs::write(KEY_FILE, format!("{:016x}", random.bits()).repeat(4)).expect("the drive works");
             settings += &format!("encryption.key_file = {KEY_FILE:?}\n");
         }
         std::fs::write(SETTINGS_FILE, settings).expect("the drive works");

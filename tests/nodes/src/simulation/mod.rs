@@ -2,6 +2,7 @@
 //!
 //! A `plan` lists a history's steps. They act on a `cluster`, whose nodes each run the `application` with its `clients`
 //! and `network`, and suffer `faults` and `disasters`. The `oracle` judges what the clients and the `checks` see.
+//! Before that, a history runs `drills` on nodes of their own. `coverage` counts what could have failed.
 
 #[macro_use]
 mod trace;
@@ -12,7 +13,9 @@ mod checks;
 mod clients;
 mod cluster;
 mod consumers;
+mod coverage;
 mod disasters;
+mod drills;
 mod faults;
 mod flood;
 mod history;
@@ -41,6 +44,9 @@ enum Command {
         /// List every seed that fails, instead of shrinking the first.
         #[arg(long)]
         keep_going: bool,
+        /// Run only this drill of each seed.
+        #[arg(long, value_parser = drills::parse_name)]
+        drill: Option<&'static str>,
     },
     /// Inject each defect, and run ordinary histories until one shows it.
     Controls {
@@ -79,6 +85,9 @@ struct Case {
     /// Inject this defect.
     #[arg(long, value_parser = campaign::parse_defect)]
     defect: Option<Defect>,
+    /// Run only this drill.
+    #[arg(long, value_parser = drills::parse_name)]
+    drill: Option<&'static str>,
 }
 
 /// Starts the program again with the same addresses as in every other run, since a node hashes and compares some.
@@ -94,8 +103,8 @@ fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
 
 pub fn main() -> ExitCode {
     let result = match Command::parse() {
-        Command::Run { histories, first, keep_going } => {
-            campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going)
+        Command::Run { histories, first, keep_going, drill } => {
+            campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going, drill)
         }
         Command::Controls { histories } => campaign::run_controls(histories as usize),
         Command::Replay { case, quiet } => replay(case, quiet).map(|()| true),

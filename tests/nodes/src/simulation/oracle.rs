@@ -37,6 +37,24 @@ pub enum Rule {
     NoProgress,
     /// Files, rows and memory follow the live data.
     Leak,
+    /// A call fails although no fault affects it.
+    UnexpectedError,
+    /// A sealed file has its footer, even after a power cut.
+    LostFooter,
+    /// A segment is sealed by age when its policy requires that, and not before.
+    WrongRoll,
+    /// A pass deletes no more than its cap.
+    ExceededCap,
+    /// The bucket has the segments that belong there, and in time nothing else of ours.
+    WrongObjects,
+    /// A partition refuses appends at its backlog limit, and only there.
+    WrongBacklog,
+    /// Only a leader with enough copies acknowledges, and only a whole copy leads.
+    WrongRole,
+    /// A topic is whole or absent.
+    PartialTopic,
+    /// Deleted records leave the files within `erase_within`.
+    Unerased,
     Panic,
 }
 
@@ -177,13 +195,13 @@ impl History {
         self.release(holding.map(|group| group.attempted).min().or(furthest).unwrap_or(0));
     }
 
-    /// A size limit deletes whole segments, so it may leave little. On a full disk it may leave nothing.
+    /// A size limit leaves at least half of itself, except on a full disk. The drills check it exactly.
     fn expire(&mut self, limits: Limits, now: Duration, was_full: bool) {
         let total: u64 = self.sent.values().map(|sent| sent.bytes + OVERHEAD_BYTES).sum();
         let mut newer = 0;
         for sent in self.sent.values_mut().rev() {
             sent.may_expire |= limits.age.is_some_and(|age| now >= sent.at + age);
-            sent.may_expire |= limits.bytes.is_some_and(|limit| total > limit && (newer >= limit / 4 || was_full));
+            sent.may_expire |= limits.bytes.is_some_and(|limit| total > limit && (newer >= limit / 2 || was_full));
             newer += sent.bytes + OVERHEAD_BYTES;
         }
     }
@@ -207,6 +225,7 @@ pub struct Oracle {
     inputs: BTreeMap<Id, (Partition, Range<u64>)>,
     /// The writes of which the replication guide promises only that no input is skipped.
     pub may_tear: BTreeSet<Id>,
+    /// Whether a drive was full since the cluster last settled.
     pub was_full: bool,
     pub was_damaged: bool,
     pub commit_losses: u64,
