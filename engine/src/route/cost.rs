@@ -14,6 +14,8 @@ const NOISE_MIN: f64 = 0.1;
 const NEGLIGIBLE_BYTES: f64 = 8.0 * 1024.0;
 /// By how much the cost may change in a window. It is in doubt again after about half a minute of congestion.
 const DRIFT: f64 = 0.03;
+/// The same while the cost narrowly keeps appends in an overloaded journal. It is then in doubt after about a second.
+const DRIFT_IF_NEAR: f64 = 0.2;
 /// A window's weight in the mean.
 const WEIGHT: f64 = 0.15;
 /// A cost of fewer standard deviations may be chance.
@@ -103,6 +105,14 @@ impl RequestCost {
             route: towards(mean.route, sample.route),
         };
         self.mean = Some(mean);
+    }
+
+    /// Takes a window in which the journal could not carry appends of this size. Only direct writes can correct a cost
+    /// that a stall or new files have inflated, and trying them loses little if it is below twice that size.
+    pub fn doubt_if_near(&mut self, append_bytes: u64) {
+        if self.proven() > 0 && self.bytes < 2.0 * append_bytes as f64 {
+            self.variance += (DRIFT_IF_NEAR * self.bytes).powi(2);
+        }
     }
 
     /// Moves the cost towards the one at which both samples have the same bandwidth.

@@ -195,6 +195,7 @@ impl Model {
             };
             self.timer.note(&mut self.traffic.time, request.started_ns, self.now_ns, true);
             self.outstanding -= arrivals.len();
+            self.traffic.appends += arrivals.len() as u64;
             self.traffic.appended_bytes += (arrivals.len() * load.batch) as u64;
             self.latencies_ns.extend(arrivals.iter().map(|arrival| self.now_ns - arrival));
         }

@@ -23,6 +23,8 @@ const STEP_DOWN: f64 = 0.003;
 const SPILL_PROBE_WINDOWS: u64 = 3;
 /// About how many bytes pass through the journal for each request.
 const JOURNALLED_PER_REQUEST: usize = 192 << 10;
+/// A stall or new files can inflate the cost by this much. Only direct writes correct that, so they are preferred.
+const COST_ERROR_BYTES: usize = 12 << 10;
 /// A shard's thread is the limit if it is awake for this share of the time.
 const CPU_BOUND_SHARE: f64 = 0.75;
 /// If appends wait for new segments more often than this fraction (1/n) of the writes, creating files is the limit.
@@ -54,7 +56,8 @@ impl Policy {
         }
         // The journal and write-back need requests too.
         let cost = self.cost.proven();
-        Plan::new(self.direct_share, cost * JOURNALLED_PER_REQUEST / (JOURNALLED_PER_REQUEST + cost), spill_below)
+        let cost = cost * JOURNALLED_PER_REQUEST / (JOURNALLED_PER_REQUEST + cost);
+        Plan::new(self.direct_share, cost - (cost / 2).min(COST_ERROR_BYTES), spill_below)
     }
 
     pub(super) fn request_cost(&self) -> Option<usize> {
@@ -109,6 +112,9 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
     } else {
         policy.cost.observe_if_faster(sample);
     }
+    if load >= Load::Behind && window.journalled_bytes > window.direct_bytes {
+        policy.cost.doubt_if_near(window.appended_bytes / window.appends.max(1));
+    }
     let debt = window.backlog_growth as f64 / payload;
     policy.congested_windows = if load == Load::Light { 0 } else { policy.congested_windows + 1 };
 
@@ -126,4 +132,53 @@ pub(super) fn decide(mut policy: Policy, window: &Traffic, elapsed_ns: u64) -> P
         policy.direct_share = 0.0;
     }
     policy
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::ShardTime;
+    use crate::route::model::{KIB, candidate};
+
+    /// A policy that has measured this cost on a drive that writes about 12 MiB in a window, and diverts all that it can.
+    fn with_cost(bytes: usize) -> Policy {
+        let mut cost = RequestCost::default();
+        for _ in 0..20 {
+            for (route, request_bytes) in [(0.0, 192 * KIB), (1.0, 16 * KIB)] {
+                let requests = 1.0 / request_bytes as f64;
+                cost.observe(Sample { ns: 6.6 * (1.0 + bytes as f64 * requests), requests, route });
+            }
+        }
+        assert!(cost.proven().abs_diff(bytes) < bytes / 10, "{cost:?}");
+        Policy { cost, direct_share: 1.0, ..Policy::default() }
+    }
+
+    #[test]
+    fn only_a_cost_well_above_a_write_keeps_it_in_the_journal() {
+        let write = candidate(24 * KIB);
+        assert!(with_cost(26 * KIB).plan().break_even(write) <= write.bytes);
+        assert!(with_cost(48 * KIB).plan().break_even(write) > write.bytes);
+    }
+
+    #[test]
+    fn a_cost_that_narrowly_keeps_appends_in_an_overloaded_journal_is_measured_again() {
+        for (append_bytes, is_measured_again) in [(24 << 10, true), (4 << 10, false)] {
+            let window = Traffic {
+                appends: (6 << 20) / append_bytes,
+                appended_bytes: 6 << 20,
+                journalled_bytes: 6 << 20,
+                written_bytes: 12 << 20,
+                requests: 64,
+                time: ShardTime { queued_ns: WINDOW_NS, ..ShardTime::default() },
+                ..Traffic::default()
+            };
+            let mut policy = with_cost(40 * KIB);
+            let mut is_in_doubt = false;
+            for _ in 0..20 {
+                policy = decide(policy, &window, WINDOW_NS);
+                is_in_doubt |= policy.cost.proven() == 0;
+            }
+            assert_eq!(is_in_doubt, is_measured_again, "{policy:?}");
+        }
+    }
 }
