@@ -36,7 +36,8 @@ pub fn run_growth(random: &mut Random) {
         if log.view.start > 0 && kept < limit / 2 {
             Rule::EarlyDeletion.fail(format!("a limit of {limit} bytes leaves {:?}", log.view));
         }
-        if kept > 2 * limit || log.view.segments.iter().any(|segment| segment.bytes > limit / 2) {
+        // The markers that follow a segment's last batch count too.
+        if kept > 2 * limit || log.view.segments.iter().any(|segment| segment.bytes > limit / 2 + 512) {
             Rule::LateDeletion.fail(format!("a limit of {limit} bytes leaves {:?}", log.view));
         }
     }

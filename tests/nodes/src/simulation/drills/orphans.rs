@@ -192,13 +192,12 @@ fn pad(rig: &Rig, model: &Model, count: usize) {
 /// A live segment that only the metadata service lacks stays, if it is not its log's oldest or is pinned.
 fn unlist_live_segment(rig: &mut Rig, live: &Watched, random: &mut Random) {
     let Some(registry) = rig.registry.clone() else { return };
-    let id = live.id(rig);
-    let seq = if rig.is_steady { random.below(3) } else { 1 };
+    let index = if rig.is_steady { random.below(3) } else { 1 };
     let name = live.name;
-    if seq == 0 {
+    if index == 0 {
         rig.call(move |store| Ok(std::mem::forget(name.log(store)?.engine().pin(strandline::Offset(0))?)));
     }
-    registry.lock().segments.retain(|segment| segment.log != id || segment.seq.0 as usize != seq);
+    registry.lock().segments.retain(|segment| !live.view.segments[index].file.starts_with(segment.to_string()));
     for _ in 0..12 {
         rig.advance(STEP);
     }
