@@ -1,7 +1,7 @@
 //! Retention beside appends: how segments follow a size limit, and which time they get under a wrong clock.
 
 use super::rig::{DAY, MINUTE, Rig};
-use super::watched::{Draft, Name, Watched};
+use super::watched::{Draft, MARKER_BYTES, Name, Watched};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
@@ -36,8 +36,7 @@ pub fn run_growth(random: &mut Random) {
         if log.view.start > 0 && kept < limit / 2 {
             Rule::EarlyDeletion.fail(format!("a limit of {limit} bytes leaves {:?}", log.view));
         }
-        // The markers that follow a segment's last batch count too.
-        if kept > 2 * limit || log.view.segments.iter().any(|segment| segment.bytes > limit / 2 + 512) {
+        if kept > 2 * limit || log.view.segments.iter().any(|segment| segment.bytes > limit / 2 + MARKER_BYTES) {
             Rule::LateDeletion.fail(format!("a limit of {limit} bytes leaves {:?}", log.view));
         }
     }

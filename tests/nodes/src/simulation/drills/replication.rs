@@ -14,6 +14,8 @@ use strandline_testkit::Random;
 
 const NAME: Name = Name("copied", 0);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for the leader to read from its drive.
+const FETCH_WAIT: Duration = Duration::from_millis(30);
 
 struct Trio {
     nodes: [Rig; 3],
@@ -84,7 +86,7 @@ impl Trio {
     fn fetch(&self, node: usize) -> Option<Error> {
         let leader = self.leader as u64;
         let request = self.nodes[node].call(move |store| store.fetch_request(node as u64, leader));
-        let response = self.nodes[self.leader].call(move |store| store.serve_fetch(&request, 1 << 20, Duration::ZERO));
+        let response = self.nodes[self.leader].call(move |store| store.serve_fetch(&request, 1 << 20, FETCH_WAIT));
         let error = self.nodes[node].call(move |store| Ok(store.apply_fetch(response)?.pop().map(|(_, error)| error)));
         sleep(Duration::from_millis(2));
         error
@@ -98,7 +100,11 @@ impl Trio {
         }
     }
 
+    /// Until all replicas have everything, and know that.
     fn fetch_all(&self) {
+        self.fetch_by(&self.replicas());
+        let confirm = |store: &Strandline| NAME.log(store).and_then(|log| log.append_replicated(log.batch(), TIMEOUT));
+        succeed(self.call(&self.replicas(), confirm));
         self.fetch_by(&self.replicas());
     }
 

@@ -2,7 +2,7 @@
 
 use super::registry::{FORGET_OUTAGES, LOOKUP_OUTAGES};
 use super::rig::{DAY, MINUTE, Rig};
-use super::watched::{Draft, Name, Segment, View, Watched};
+use super::watched::{Draft, MARKER_BYTES, Name, Segment, View, Watched};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
@@ -197,7 +197,11 @@ impl Subject {
         let must = if matches!(obstacle, Obstacle::ClockAhead(_)) { Side::MustBySize } else { Side::Must(since) };
         let may = Side::May(now());
         let mut least = rules.start(log, &before, must);
-        let mut most = rules.start(log, &before, may);
+        let mut grown = before.clone();
+        if let Some(active) = grown.segments.last_mut().filter(|segment| !segment.is_sealed) {
+            active.bytes += MARKER_BYTES;
+        }
+        let mut most = rules.start(log, &grown, may);
         let is_due = least > before.start;
         match obstacle {
             Obstacle::None => self.note_checks(&rules, &before, must),

@@ -16,6 +16,9 @@ use strandline::layout::{data_file_name, directory_name};
 use strandline_embed::{Log, Record, Result, Strandline};
 use strandline_kernel::now;
 
+/// An upper bound of the markers that idleness and recovery add to an active segment.
+pub const MARKER_BYTES: u64 = 512;
+
 /// A topic and a partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Name(pub &'static str, pub u32);
