@@ -166,7 +166,7 @@ pub fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> 
         println!("{:14}{}", format!("{fault:?}"), row.map(|count| format!("{count:>11}")).concat());
     }
     let mut rare = 0;
-    println!("\n{:16}{:>9}  {}", "Check", "Chances", "It could fail when");
+    println!("\n{:16}{:>9}  It could fail when", "Check", "Chances");
     for (check, situation) in CHECKS {
         let name = format!("{check:?}");
         rare += usize::from(count_of(&name) * HISTORIES_PER_CHANCE < count);

@@ -220,7 +220,7 @@ fn pin(rig: &mut Rig, model: &mut Model, random: &mut Random) {
     let id = model.log.id(rig);
     model.rules.pinned_from = Some(from);
     if rig.is_steady && from == model.log.end() {
-        rig.call(move |store| Ok(std::mem::forget(NAME.log(store)?.engine().pin(Offset(from))?)));
+        model.log.pin(rig, from);
         return;
     }
     let pin = Pin { holder: "export".to_owned(), from: Offset(from), bytes_max: 1 << 30 };

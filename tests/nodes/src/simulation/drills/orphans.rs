@@ -193,9 +193,8 @@ fn pad(rig: &Rig, model: &Model, count: usize) {
 fn unlist_live_segment(rig: &mut Rig, live: &Watched, random: &mut Random) {
     let Some(registry) = rig.registry.clone() else { return };
     let index = if rig.is_steady { random.below(3) } else { 1 };
-    let name = live.name;
     if index == 0 {
-        rig.call(move |store| Ok(std::mem::forget(name.log(store)?.engine().pin(strandline::Offset(0))?)));
+        live.pin(rig, 0);
     }
     registry.lock().segments.retain(|segment| !live.view.segments[index].file.starts_with(segment.to_string()));
     for _ in 0..12 {

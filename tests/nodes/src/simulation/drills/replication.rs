@@ -110,7 +110,7 @@ impl Trio {
 
     /// Runs a call on the leader while these replicas fetch.
     fn call<T: 'static>(&self, nodes: &[usize], call: impl FnOnce(&Strandline) -> Result<T> + 'static) -> Result<T> {
-        let task = self.nodes[self.leader].spawn(|store| call(store));
+        let task = self.nodes[self.leader].spawn(call);
         for node in nodes.iter().cycle().take(40) {
             if !task.has_ended() {
                 self.fetch(*node);

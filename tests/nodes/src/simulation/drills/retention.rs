@@ -356,7 +356,7 @@ fn draw_pins(rig: &mut Rig, log: &Watched, named_max: u64, random: &mut Random) 
         let from = random.below_u64(log.end());
         // The engine's pins do not outlast a restart.
         if rig.is_steady && pins.is_empty() && random.one_in(2) {
-            rig.call(move |store| Ok(std::mem::forget(name.log(store)?.engine().pin(Offset(from))?)));
+            log.pin(rig, from);
             pins.push((from, u64::MAX));
             continue;
         }

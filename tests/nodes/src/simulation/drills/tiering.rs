@@ -54,6 +54,7 @@ impl Rules {
     /// Checks which segments are local. Uploads have been possible since this time, if at all.
     fn check_evicted(self, log: &Watched, since: Option<Duration>) {
         let mut bytes = 0;
+        let mut newer_local = 0;
         for segment in log.view.segments.iter().rev() {
             let Some(sealed) = log.sealed(segment) else {
                 let opened = log.records[segment.offsets.start as usize].at;
@@ -68,10 +69,13 @@ impl Rules {
             let may_go = is_large || self.local_age.is_some_and(|age| now() > sealed.start + age);
             let is_old = self.local_age.is_some_and(|age| since > Some(sealed.end + age));
             let is_allowed = self.kind == Kind::Tiered && since.is_some();
-            let must_go = is_allowed && (is_old || (is_large && since > Some(sealed.end)));
+            // A segment whose object had to be replaced can outlast newer ones, and then fit the limit.
+            let is_over = self.local_bytes.is_some_and(|limit| newer_local + segment.bytes > limit);
+            newer_local += if segment.is_local { segment.bytes } else { 0 };
+            let must_go = is_allowed && (is_old || (is_over && since > Some(sealed.end)));
             Check::Eviction.note_if(must_go);
             Check::OnlyCopy.note_if(may_go && !is_allowed);
-            if !segment.is_local && !(may_go && is_allowed) {
+            if !(segment.is_local || (may_go && is_allowed)) {
                 Rule::EarlyDeletion
                     .fail(format!("{segment:?} is evicted under {self:?}, with uploads since {since:?}"));
             }

@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use strandline::LogId;
 use strandline::format::segment::SegmentFooter;
 use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
+use strandline::{LogId, Offset};
 use strandline_embed::{Log, Record, Result, Strandline};
 use strandline_kernel::now;
 
@@ -89,6 +89,12 @@ impl Watched {
     pub fn id(&self, rig: &Rig) -> LogId {
         let name = self.name;
         rig.call(move |store| Ok(name.log(store)?.engine().id().clone()))
+    }
+
+    /// Takes one of the engine's pins, which lasts until the node ends.
+    pub fn pin(&self, rig: &Rig, from: u64) {
+        let name = self.name;
+        rig.call(move |store| Ok(name.log(store)?.engine().pin(Offset(from)).map(std::mem::forget)?));
     }
 
     pub fn end(&self) -> u64 {
