@@ -118,6 +118,7 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// The write fails.
     pub async fn delete(&self, number: u64) -> io::Result<()> {
         self.0.note(number, Note::Deleted).await?;
+        self.0.inner().deferred_purges.remove(&number);
         self.0.schedule_trim();
         Ok(())
     }
@@ -133,13 +134,30 @@ fn write_error<N: NodeId>(error: io::Error) -> StorageError<N> {
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    async fn read(&self, range: (u64, u64), max_bytes: usize) -> StorageResult<C, Vec<C::Entry>> {
-        let entries = self.shared.read(self.number, range, max_bytes).await.map_err(read_error)?;
+    /// Restores the entries that were purged for a received snapshot which was never saved. A crash could leave a log of
+    /// release 0.1.7 or earlier like that, and openraft then fails to start. For any other log, this does nothing.
+    ///
+    /// Call it before `Raft::new`, with the last log ID that the state machine's `applied_state` returns.
+    ///
+    /// # Errors
+    /// The store fails, or the entries are gone. In that case the node must rejoin under a new ID.
+    pub async fn recover(&self, applied: Option<LogId<C::NodeId>>) -> io::Result<()> {
+        self.shared.undo_purge(self.number, applied.map(|id| id.index)).await
+    }
+
+    async fn read(&self, (from, to): (u64, u64), max_bytes: usize) -> StorageResult<C, Vec<C::Entry>> {
+        let first = self.shared.deferred_purge(self.number).map_or(0, |purged| purged.index.saturating_add(1));
+        let entries = self.shared.read(self.number, (from.max(first), to), max_bytes).await.map_err(read_error)?;
         entries.iter().map(|(_, entry)| decoded(entry)).collect::<io::Result<_>>().map_err(read_error)
     }
 
     async fn note(&self, note: Note<C::NodeId>) -> StorageResult<C, ()> {
+        self.begin_write().await?;
         self.shared.note(self.number, note).await.map_err(write_error)
+    }
+
+    async fn begin_write(&self) -> StorageResult<C, ()> {
+        self.shared.store_deferred_purge(self.number).await.map_err(write_error)
     }
 }
 
@@ -174,6 +192,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         let known =
             self.shared.inner().group_index.with_state(self.number, |state| (state.purged.clone(), state.last()));
         let (last_purged_log_id, last_log_id) = known.unwrap_or_default();
+        if let Some(purged) = self.shared.deferred_purge(self.number) {
+            let last = last_log_id.filter(|last| last.index > purged.index).unwrap_or_else(|| purged.clone());
+            return Ok(LogState { last_purged_log_id: Some(purged), last_log_id: Some(last) });
+        }
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -192,6 +214,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
 
     /// Does not wait for a flush: the value becomes durable with the next write or after `flush_interval`.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> StorageResult<C, ()> {
+        self.begin_write().await?;
         self.shared
             .submit_note(self.number, Note::Committed(committed), Level::Accepted, |_| true)
             .await
@@ -208,6 +231,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         I: IntoIterator<Item = C::Entry> + Send,
         I::IntoIter: Send,
     {
+        self.begin_write().await?;
         let written = |entry: C::Entry| {
             let value: Encoded = encoded(&entry)?.into();
             Ok((entry.get_log_id().clone(), value))
@@ -231,9 +255,6 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     }
 
     async fn purge(&mut self, through: LogId<C::NodeId>) -> StorageResult<C, ()> {
-        let summary = self.shared.inner().group_index.state_of(self.number).summary(Some(through));
-        self.note(summary).await?;
-        self.shared.schedule_trim();
-        Ok(())
+        self.shared.purge(self.number, through).await.map_err(write_error)
     }
 }

@@ -11,6 +11,7 @@ use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub(crate) type Encoded = Arc<[u8]>;
 /// The shared log and its in-memory index.
 #[derive(Debug)]
 pub(crate) struct SharedLog<C: RaftTypeConfig> {
-    log: Log,
+    pub(crate) log: Log,
     /// A handle to the same log that ignores the batch limits, for rewriting entries stored under a higher limit.
     stored: Log,
     pin: Option<Arc<LogPin>>,
@@ -47,6 +48,8 @@ pub(crate) struct SharedLog<C: RaftTypeConfig> {
 #[derive(Debug)]
 pub(crate) struct Inner<N: NodeId> {
     pub(crate) group_index: GroupIndex<N>,
+    /// The purges that are not stored yet, by group.
+    pub(crate) deferred_purges: BTreeMap<u64, LogId<N>>,
     /// The log's end after the last trim attempt.
     end_at_last_trim: Offset,
     is_trimming: bool,
@@ -138,6 +141,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         let inner = Mutex::new(Inner {
             end_at_last_trim: group_index.start(),
             group_index,
+            deferred_purges: BTreeMap::new(),
             is_trimming: false,
             expected_start: start,
             is_reloaded: false,
@@ -201,7 +205,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
 
     /// Packs already stored entries into new batches, for a rewrite. If one exceeds the current limit, each gets a
     /// batch of its own.
-    async fn prepare_stored(
+    pub(crate) async fn prepare_stored(
         &self,
         group: u64,
         entries: &[(LogId<C::NodeId>, Encoded)],
@@ -479,7 +483,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
 }
 
 /// Reads from the log, waiting while the store is overloaded or being reopened.
-async fn read_with_retry<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
+pub(crate) async fn read_with_retry<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
     let mut waited = Duration::ZERO;
     loop {
         match log.read(from, bytes).await {
