@@ -94,6 +94,13 @@ impl ReplicaUpdate {
         self.batches.first().map_or(from, |first| first.first().min(from))
     }
 
+    /// When the leader stored the first batch, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_store_time_ms(&self) -> Option<u64> {
+        self.batches.first().map(|first| first.store_time_ms())
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub fn leader_start(&self) -> Offset {

@@ -1,14 +1,14 @@
 //! The engine's part of leader and replica roles: whether a log accepts appends, and watching it for changes.
 
 use super::Log;
-use crate::error::{AppendError, ReplicationError};
+use crate::error::{AppendError, OperationError, ReplicationError};
 use crate::format::provenance::{Provenance, ProvenanceChange};
 use crate::id::Offset;
 use crate::log::SharedLog;
 use crate::log::waiters::{Waiter, WaiterKey};
 use crate::policy::FORMAT_6_LEVEL;
 use crate::role::StoredRole;
-use crate::shard::protocol::ReplicaChange;
+use crate::shard::protocol::{Class, Command, LogInfo, Operation, ReplicaChange, SealAge};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::Waker;
@@ -39,6 +39,28 @@ impl Log {
         if old.changed(change, self.latest()) != old && self.has_format_6() {
             self.change_replica(ReplicaChange::Provenance(change)).await?;
         }
+        Ok(())
+    }
+
+    /// Like [`Log::stats`], without waiting for appends or other operations.
+    pub async fn inspect(&self) -> Result<LogInfo, OperationError> {
+        let logs = Arc::from([self.id().clone()]);
+        let command = |answer, admitted| Command::InventoryOf { logs, answer, admitted };
+        let listed = self.queue.request(Class::Control, command);
+        listed.await?.pop().ok_or_else(|| OperationError::NoSuchLog { log: self.id().clone() })
+    }
+
+    /// On a replica: makes its segments as old as its leader's, whose `ages` are in the order of their offsets. If the
+    /// log ends where one of those does, it is sealed there, so that younger records get a segment of their own.
+    pub async fn backdate(&self, ages: &[SealAge]) -> Result<(), OperationError> {
+        assert!(self.stored_role().is_some_and(|role| role.is_replica), "only a copy of {} is backdated", self.id());
+        if ages.is_empty() || !self.has_format_6() {
+            return Ok(());
+        }
+        if ages.iter().any(|age| age.end == self.latest() && age.age_ms > SealAge::TOLERANCE_MS) {
+            self.seal().await?;
+        }
+        while self.request(|answer| Operation::Backdate { ages: ages.to_vec(), answer }).await? {}
         Ok(())
     }
 

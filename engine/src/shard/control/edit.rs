@@ -8,10 +8,12 @@ use crate::id::{Cleaned, Offset, SegmentId, Seq};
 use crate::log::STAMP_AHEAD_MAX_MS;
 use crate::manifest::ManifestError;
 use crate::shard::context::timers::Timer;
-use crate::shard::protocol::{Restamped, Sealed, Truncated};
+use crate::shard::protocol::{Restamped, SealAge, Sealed, Truncated};
 use crate::shard::segments::release::schedule_erasure;
 use std::time::Duration;
 use strandline_disk::Disk;
+
+const BACKDATES_PER_COMMIT: usize = 64;
 
 pub enum Change {
     Fence(Offset, Reply<Offset>),
@@ -21,6 +23,7 @@ pub enum Change {
     Trim(Offset, Reply<Offset>),
     Shorten(Offset, Reply<Offset>),
     Restamp(Seq, Restamped, Reply<Restamped>),
+    Backdate(Vec<(Seq, u64)>, Reply<bool>),
     Cleaned(Cleaned, Reply<()>),
     Quarantine(Box<Quarantine>),
     Delete(Reply<()>),
@@ -39,6 +42,13 @@ impl<D: Disk> Runner<'_, D> {
             }
             &Change::Restamp(seq, Restamped { sealed_at_ms, .. }, _) => {
                 vec![Edit::SealRestamped { segment: SegmentId { log, seq }, sealed_at_ms }]
+            }
+            Change::Backdate(times, _) => {
+                let restamp = |&(seq, sealed_at_ms): &(Seq, u64)| Edit::SealRestamped {
+                    segment: SegmentId { log: log.clone(), seq },
+                    sealed_at_ms,
+                };
+                times.iter().map(restamp).collect()
             }
             Change::Cleaned(cleaned, _) => vec![Edit::Cleaned { log, cleaned: *cleaned }],
             Change::Quarantine(quarantine) => quarantine.edits(meta),
@@ -91,6 +101,14 @@ impl<D: Disk> Runner<'_, D> {
                 }
                 answer.give(Ok(restamped));
             }
+            Change::Backdate(times, answer) => {
+                for &(seq, sealed_at_ms) in &times {
+                    if let Some(closed) = self.log_mut().segments.get_mut(seq) {
+                        closed.sealed_at_ms = sealed_at_ms;
+                    }
+                }
+                answer.give(Ok(times.len() == BACKDATES_PER_COMMIT));
+            }
             Change::Cleaned(cleaned, answer) => {
                 self.log_mut().meta.set_cleaned(cleaned);
                 answer.give(Ok(()));
@@ -117,6 +135,7 @@ impl<D: Disk> Runner<'_, D> {
                 answer.give(Err(error));
             }
             Change::Restamp(.., answer) => answer.give(Err(error)),
+            Change::Backdate(_, answer) => answer.give(Err(error)),
             Change::Quarantine(quarantine) => quarantine.refuse(error),
             Change::Delete(answer) => {
                 self.log_mut().meta.is_being_deleted = false;
@@ -137,6 +156,29 @@ impl<D: Disk> Runner<'_, D> {
             log.appends.queued().iter().take_while(|queued| queued.repairs && queued.receipt.end <= until).count();
         let error = AppendError::Fenced { log: log.id.clone(), until };
         self.core.logs.reject_queued(&self.core.cx, self.number, kept, &error);
+    }
+
+    /// Gives each sealed segment the age of the leader's segment that holds its last record, if that is older.
+    pub fn backdate(&mut self, ages: &[SealAge], answer: Reply<bool>) {
+        let now_ms = self.core.cx.seal_time_ms();
+        let log = self.log();
+        let mut times = Vec::new();
+        for closed in log.segments.closed().iter() {
+            let Some(age) = ages.iter().find(|age| age.end >= closed.end) else { break };
+            // A time of 0 means unknown.
+            let sealed_at_ms = now_ms.saturating_sub(age.age_ms).max(1);
+            let is_late = closed.sealed_at_ms > sealed_at_ms.saturating_add(SealAge::TOLERANCE_MS);
+            if closed.sealed && closed.end > log.meta.start() && is_late {
+                times.push((closed.id.seq, sealed_at_ms));
+            }
+            if times.len() == BACKDATES_PER_COMMIT {
+                break;
+            }
+        }
+        if times.is_empty() {
+            return answer.give(Ok(false));
+        }
+        self.edit(Change::Backdate(times, answer));
     }
 
     /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest's value

@@ -141,6 +141,7 @@ impl<'a, D: Disk> Runner<'a, D> {
                 self.quarantine(seq, uid, hold_until_ms.max(1), answer)
             }
             Operation::RestampSeal { seq, answer } => self.restamp(seq, answer),
+            Operation::Backdate { ages, answer } => self.backdate(&ages, answer),
             Operation::KeepCleaned { cleaned, answer } => {
                 self.edit(Change::Cleaned(clamp_progress(log, cleaned), answer))
             }

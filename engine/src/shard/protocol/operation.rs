@@ -222,6 +222,18 @@ pub enum ReplicaChange {
     Provenance(crate::format::provenance::ProvenanceChange),
 }
 
+/// A leader sealed the segment that ends at `end` this long ago. Unlike a time, an age means the same on every clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SealAge {
+    pub end: Offset,
+    pub age_ms: u64,
+}
+
+impl SealAge {
+    /// A copy that is no later than this keeps its own seal time.
+    pub const TOLERANCE_MS: u64 = 1_000;
+}
+
 /// A segment that the manifest records as uploaded.
 #[derive(Clone, Copy, Debug)]
 pub struct Uploaded {
@@ -290,6 +302,11 @@ pub enum Operation {
         answer: Answer<OperationResult<Restamped>>,
     },
     /// Persists the compaction checkpoint.
+    /// Responds with whether more segments may be left to change.
+    Backdate {
+        ages: Vec<SealAge>,
+        answer: Answer<OperationResult<bool>>,
+    },
     KeepCleaned {
         cleaned: Cleaned,
         answer: Answer<OperationResult<()>>,
@@ -365,6 +382,7 @@ impl Operation {
             | Operation::RebuildIndex { answer, .. } => answer.give(Err(error)),
             Operation::Quarantine { answer, .. } => answer.give(Err(error.into())),
             Operation::RestampSeal { answer, .. } => answer.give(Err(error)),
+            Operation::Backdate { answer, .. } => answer.give(Err(error)),
             Operation::Seal { answer, .. } => answer.give(Err(error)),
             Operation::Replica { answer, .. } => answer.give(Err(error.into())),
             Operation::Reset { answer, .. } | Operation::Truncate { answer, .. } => answer.give(Err(error)),

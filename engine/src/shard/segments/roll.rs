@@ -52,8 +52,8 @@ impl Segments {
         let Some(first) = log.appends.queued().front() else { return Ok(()) };
         let length = total_length(first.batch.payload().len());
         let rolls = first.rolls();
-        // A late copy has old times, and would otherwise roll by age with every write.
-        let opened_at_ms = first.receipt.store_time_ms.max(if first.repairs { cx.now().wall_ms } else { 0 });
+        let store_time_ms = first.receipt.store_time_ms;
+        let is_copy = first.repairs;
         if !size_limit::is_reached(cx, log, length, logs)
             && let Some(active) = log.segments.active()
         {
@@ -95,7 +95,7 @@ impl Segments {
             segment: prepared.id.clone(),
             generation,
             base: log.appends.staged_end(),
-            opened_at_ms,
+            opened_at_ms: if is_copy { copy_opened_at_ms(cx, log, store_time_ms) } else { store_time_ms },
             epoch: log.meta.epoch(),
             size,
             look_ahead,
@@ -240,6 +240,18 @@ pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let soonest =
         if cx.common.clock.believes(cx.now()) && !log.health.is_failed() { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
     cx.set_timer(number, Timer::Age, left.clamp(soonest, AGE_CHECK_MAX));
+}
+
+/// The open time of a segment that starts with a copied batch. It counts from the original append, so that the segment
+/// rolls when the leader's does. But copies with old times must not roll with every write: the segment gets at least a
+/// sixteenth of the roll age, and all of it if its first batch is overdue.
+fn copy_opened_at_ms<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, store_time_ms: u64) -> u64 {
+    let now_ms = cx.now().wall_ms;
+    let roll_ms = roll_age(cx, log).map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+    if now_ms.saturating_sub(store_time_ms) >= roll_ms {
+        return store_time_ms.max(now_ms);
+    }
+    store_time_ms.max(now_ms.saturating_sub(roll_ms - roll_ms / 16))
 }
 
 /// When the active or idle segment took its first record.

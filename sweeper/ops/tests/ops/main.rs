@@ -48,6 +48,7 @@ mod record_views;
 mod reexports;
 mod repair;
 mod replication;
+mod replication_ages;
 mod replication_bucket;
 mod replication_copies;
 mod replication_rules;

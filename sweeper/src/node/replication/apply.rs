@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use strandline::format::provenance::ProvenanceChange;
 use strandline::outlined::boxed_send;
+use strandline::shard::protocol::SealAge;
 use strandline::{EncodedUpdates, Offset, ReplicaUpdate, ReplicationError, Reservation};
 
 /// One entry of a response.
@@ -183,7 +184,14 @@ impl Member {
             return Ok(Next::Rejoin);
         }
         let cuts = log.cuts();
+        // The leader's segment may end where the copy does, and the new records must not join it.
+        if records.end() > log.latest() && update.ages.iter().any(|age| age.end == log.latest()) {
+            boxed_send(self.backdate(&update.ages)).await;
+        }
         let stored = self.store(replication, &records, leader, offsets).await;
+        if stored.is_ok() && !update.ages.is_empty() {
+            boxed_send(self.backdate(&update.ages)).await;
+        }
         let position = log.replica_position().into();
         if let Some(trimming) = log.trim_for(&records)
             && (awaits_trim || stored.is_err())
@@ -215,6 +223,14 @@ impl Member {
                 }
                 Ok(Next::Report { position, has_offsets })
             }
+        }
+    }
+
+    /// A failure only delays expiry, so it does not stop the copying. The next session sends the latest ages again.
+    async fn backdate(&self, ages: &[SealAge]) {
+        let log = &self.partition.log;
+        if let Err(error) = log.backdate(ages).await {
+            tracing::warn!(log = %log.id(), %error, "cannot give copied segments the age of the leader's");
         }
     }
 

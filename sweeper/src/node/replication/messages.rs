@@ -10,8 +10,10 @@ use super::rules::copy::LeaderState;
 use super::rules::history::Version;
 use crate::node::error::{NodeError, Reason, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::ops::Range;
 use strandline::format::checksum::crc32c;
+use strandline::shard::protocol::SealAge;
 use strandline::{Offset, ReplicaPosition};
 
 const REQUEST: [u8; 8] = *b"SLFETCH1";
@@ -135,7 +137,13 @@ pub(super) struct Update {
     pub offsets: Option<Vec<GroupOffset>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<UpdateExtension>,
+    /// Those of all updates follow the response's confirmed versions, where release 0.1.7 ignores them.
+    #[serde(skip)]
+    pub ages: Vec<SealAge>,
 }
+
+/// A slot, and the end offsets and ages of its segments.
+type SentAges = (Slot, Vec<(u64, u64)>);
 
 impl Update {
     pub fn take_offsets(&mut self) -> Option<OffsetChanges> {
@@ -228,6 +236,15 @@ impl Response {
             if !fields.is_empty() {
                 response.confirmed = rmp_serde::from_read(&mut fields).ok()?;
             }
+            if !fields.is_empty() {
+                let sent: Vec<SentAges> = rmp_serde::from_read(&mut fields).ok()?;
+                let mut sent = HashMap::<_, _>::from_iter(sent);
+                for update in &mut response.updates {
+                    for (end, age_ms) in sent.remove(&update.slot).unwrap_or_default() {
+                        update.ages.push(SealAge { end: Offset(end), age_ms });
+                    }
+                }
+            }
             Some(response)
         };
         fields_of(bytes, RESPONSE).and_then(decode).ok_or_else(|| malformed("response"))
@@ -238,11 +255,20 @@ impl Response {
 pub(super) fn finish(mut bytes: Vec<u8>, fields: &Response) -> Vec<u8> {
     let start = bytes.len();
     rmp_serde::encode::write(&mut bytes, fields).expect("plain data");
-    if !fields.policies.is_empty() || !fields.confirmed.is_empty() {
+    let mut ages = Vec::<SentAges>::new();
+    for update in &fields.updates {
+        if !update.ages.is_empty() {
+            ages.push((update.slot, update.ages.iter().map(|age| (age.end.0, age.age_ms)).collect()));
+        }
+    }
+    if !fields.policies.is_empty() || !fields.confirmed.is_empty() || !ages.is_empty() {
         rmp_serde::encode::write(&mut bytes, &fields.policies).expect("plain data");
     }
-    if !fields.confirmed.is_empty() {
+    if !fields.confirmed.is_empty() || !ages.is_empty() {
         rmp_serde::encode::write(&mut bytes, &fields.confirmed).expect("plain data");
+    }
+    if !ages.is_empty() {
+        rmp_serde::encode::write(&mut bytes, &ages).expect("plain data");
     }
     with_trailer(bytes, start, RESPONSE)
 }

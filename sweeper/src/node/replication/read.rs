@@ -2,14 +2,17 @@
 
 use super::messages::{GroupOffset, OffsetChanges};
 use super::partition::{assign_id, check_whole};
+use super::rules::ages;
 use super::rules::copy::LeaderState;
 use super::term::Offer;
-use super::{Term, is_reserved_group, unless_offline, versions};
+use super::{Replication, Term, is_reserved_group, unless_offline, versions};
 use crate::node::drive::{Drive, GroupCursor};
 use crate::node::error::{Reason, Result};
 use std::pin::pin;
 use std::sync::Arc;
-use strandline::{ReplicaPosition, ReplicaUpdate};
+use strandline::format::provenance::Provenance;
+use strandline::shard::protocol::SealAge;
+use strandline::{Log, Offset, ReplicaPosition, ReplicaUpdate};
 
 pub(super) struct Read {
     pub term: Arc<Term>,
@@ -19,6 +22,8 @@ pub(super) struct Read {
     /// Whether the replica has no space for records.
     pub is_paused: bool,
     pub bytes: usize,
+    /// The leader's time. Without it, the update has no ages.
+    pub now_ms: Option<u64>,
     /// The log's drive, if the replica lacks changes to the offsets, and which of them it has.
     pub drive: Option<Result<Drive>>,
     pub cursor: Option<GroupCursor>,
@@ -29,6 +34,14 @@ pub(super) struct Contents {
     pub leader: LeaderState,
     pub offsets: Option<OffsetChanges>,
     pub cursor: Option<GroupCursor>,
+    pub ages: Vec<SealAge>,
+}
+
+/// The wall time of a log's drive, unless its clock is in doubt.
+pub(super) fn trusted_time_ms(replication: &Replication, log: &Log) -> Option<u64> {
+    let store = replication.drive_of(log.id()).ok()?.store;
+    let now = store.now();
+    store.clock().believes(now).then_some(now.wall_ms)
 }
 
 impl Read {
@@ -48,16 +61,21 @@ impl Read {
         }
         let end = self.offer.progress.end;
         let limit = if self.is_paused { end.min(self.position.end) } else { end };
-        // The floor must cover each tombstone that the records lack, and none whose value they still have.
-        let (records, provenance) = loop {
-            let floor = log.provenance().tombstone_floor;
-            let records = log.fetch_update(self.position, self.bytes, limit, self.is_verified).await?;
-            let provenance = log.provenance();
-            check_whole(log)?;
-            if provenance.tombstone_floor == floor {
-                break (records, provenance);
+        let (mut records, mut provenance) = self.fetch(limit).await?;
+        let mut ages = Vec::new();
+        if let Some(now_ms) = self.now_ms
+            && self.needs_ages(&records, now_ms)
+        {
+            let all = self.seal_ages(now_ms).await?;
+            let from = self.position.end.max(records.leader_start());
+            let update_end = ages::update_end(&all, from..records.end());
+            if update_end < records.end() {
+                (records, provenance) = Box::pin(self.fetch(update_end)).await?;
             }
-        };
+            if records.matched().is_some() {
+                ages = ages::to_send(&all, from..records.end(), !self.is_verified);
+            }
+        }
         let leader = LeaderState {
             end: log.latest().0,
             watermark: self.offer.watermark.0,
@@ -67,7 +85,7 @@ impl Read {
             is_in_sync: self.offer.is_in_sync,
         };
         let Some(drive) = drive.filter(|_| records.matched().is_some()) else {
-            return Ok(Contents { records, leader, offsets: None, cursor: None });
+            return Ok(Contents { records, leader, offsets: None, cursor: None, ages });
         };
         // The replica drops the groups that were lost, so it gets the hold with them. The loss may be recorded, or
         // replaced by its rows, while the groups are read.
@@ -95,6 +113,41 @@ impl Read {
                 None => offsets.removed.push(group),
             }
         }
-        Ok(Contents { records, leader, offsets: Some(offsets), cursor: changed.cursor })
+        Ok(Contents { records, leader, offsets: Some(offsets), cursor: changed.cursor, ages })
+    }
+
+    async fn fetch(&self, limit: Offset) -> Result<(ReplicaUpdate, Provenance)> {
+        let log = &self.term.log;
+        // The floor must cover each tombstone that the records lack, and none whose value they still have.
+        loop {
+            let floor = log.provenance().tombstone_floor;
+            let records = log.fetch_update(self.position, self.bytes, limit, self.is_verified).await?;
+            let provenance = log.provenance();
+            check_whole(log)?;
+            if provenance.tombstone_floor == floor {
+                return Ok((records, provenance));
+            }
+        }
+    }
+
+    /// A replica that keeps up seals its segments in time by itself.
+    fn needs_ages(&self, records: &ReplicaUpdate, now_ms: u64) -> bool {
+        let is_late = records.first_store_time_ms().is_some_and(|time_ms| ages::is_late(time_ms, now_ms));
+        let has_records = records.end() > records.leader_start();
+        records.matched().is_some() && has_records && (is_late || !self.is_verified)
+    }
+
+    async fn seal_ages(&self, now_ms: u64) -> Result<Vec<SealAge>> {
+        let info = self.term.log.inspect().await?;
+        let mut ages = Vec::new();
+        for segment in &info.segments {
+            // A time of 0 means unknown.
+            if let Some(sealed_at_ms @ 1..) = segment.sealed_at_ms
+                && segment.end > info.bounds.start
+            {
+                ages.push(SealAge { end: segment.end, age_ms: now_ms.saturating_sub(sealed_at_ms) });
+            }
+        }
+        Ok(ages)
     }
 }

@@ -3,7 +3,7 @@
 //! A partition has at most one update on its way, so several responses can be in flight and be applied in any order.
 
 use super::messages::{Added, Applied, LANES, Refusal, Request, Response, SentPolicy, Slot, Update, UpdateExtension};
-use super::read::{Contents, Read};
+use super::read::{Contents, Read, trusted_time_ms};
 use super::rules::history::Version;
 use super::term::{Offer, Progress};
 use super::turns::{CLASSES, Class, Turns};
@@ -482,6 +482,7 @@ impl Session {
             is_verified: member.is_verified,
             is_paused: member.is_paused,
             bytes,
+            now_ms: if self.is_extended { trusted_time_ms(replication, log) } else { None },
             drive: (member.commits != offer.progress.commits).then(|| replication.drive_of(log.id())),
             cursor: if self.is_extended { member.cursor } else { None },
         })
@@ -494,7 +495,7 @@ impl Session {
             _ if member.term.has_ended() => Refusal::NotLeader,
             Err(NodeError::Refused(Reason::NotLeader, _)) => Refusal::NotLeader,
             Err(error) => Refusal::Failed { is_retryable: is_retryable(&error), cause: error.to_string() },
-            Ok(Contents { records, leader, mut offsets, cursor }) => {
+            Ok(Contents { records, leader, mut offsets, cursor, ages }) => {
                 let log = &member.term.log;
                 if let Some(offsets) = &mut offsets {
                     replication.add_declared(log, offsets);
@@ -506,8 +507,14 @@ impl Session {
                 let start = response.bytes.len();
                 records.encode(&mut response.bytes);
                 let incarnation = (!member.is_verified).then(|| log.identity().1);
-                let mut update =
-                    Update { slot, bytes: start..response.bytes.len(), incarnation, offsets: None, extension: None };
+                let mut update = Update {
+                    slot,
+                    bytes: start..response.bytes.len(),
+                    incarnation,
+                    offsets: None,
+                    extension: None,
+                    ages,
+                };
                 if self.is_extended {
                     update.extension = Some(UpdateExtension { leader, offsets });
                 } else if let Some(mut offsets) = offsets.filter(|offsets| !offsets.has_only_links) {

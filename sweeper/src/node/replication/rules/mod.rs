@@ -1,5 +1,6 @@
 //! The decisions of replication, as pure functions.
 
+pub mod ages;
 pub mod copy;
 pub mod history;
 #[cfg(test)]

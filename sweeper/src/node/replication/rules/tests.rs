@@ -1,5 +1,6 @@
 //! Examples of each decision.
 
+use super::ages;
 use super::copy::{LeaderState, ReplicaState, Verdict, verdict};
 use super::history::History;
 use super::writes::{Action, Gap, Link, Share, Stage, plan, rolled_back};
@@ -7,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
 use strandline::Offset;
 use strandline::format::provenance::{PartitionId, Provenance, ProvenanceChange};
+use strandline::shard::protocol::SealAge;
 
 fn id(number: u64, epoch: u64, is_original: bool) -> Option<PartitionId> {
     Some(PartitionId { number: NonZeroU64::new(number)?, epoch, is_original })
@@ -149,4 +151,20 @@ fn a_link_commits_the_last_offset_that_it_has_for_a_group() {
     let groups = [("a", Some(5)), ("a", Some(7)), ("b", Some(9)), ("c", None)];
     let link = Link { groups: groups.map(|(group, offset)| (group.to_owned(), offset)).into(), ..Link::default() };
     assert_eq!(["a", "b", "c"].map(|group| link.commit_of(group)), [Some(7), Some(9), None]);
+}
+
+#[test]
+fn an_update_ends_at_an_old_seal_and_has_the_ages_up_to_its_end() {
+    let mut all = Vec::from_iter((1..=100).map(|number| SealAge { end: Offset(10 * number), age_ms: 5_000 }));
+    all[99].age_ms = 10;
+    for (from, to, end) in [(0, 5, 5), (5, 25, 10), (10, 25, 20), (990, 1_005, 1_005), (1_000, 1_005, 1_005)] {
+        assert_eq!(ages::update_end(&all, Offset(from)..Offset(to)), Offset(end));
+    }
+    let ends = |from, to, is_joining| {
+        Vec::from_iter(ages::to_send(&all, Offset(from)..Offset(to), is_joining).iter().map(|age| age.end.0))
+    };
+    assert_eq!(ends(21, 29, false), [0; 0]);
+    assert_eq!(ends(20, 30, false), [20, 30]);
+    assert_eq!(ends(25, 25, true), [10, 20]);
+    assert_eq!(ends(1_000, 1_000, true), Vec::from_iter((37..=100).map(|number| 10 * number)));
 }
