@@ -52,6 +52,7 @@ mod replication_ages;
 mod replication_bucket;
 mod replication_copies;
 mod replication_rules;
+mod replication_seeds;
 mod retention_plan;
 mod serve;
 mod snapshots;

@@ -3,6 +3,7 @@
 use super::rules::history::Version;
 use super::{Replication, Term, engine_error};
 use crate::node::error::{Reason, Result};
+use crate::passes::compaction::floor::initial_floor;
 use crate::sync::lock;
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -164,4 +165,18 @@ pub(super) async fn assign_id(log: &Log, epoch: u64, is_original: bool) -> Resul
     let (store, incarnation) = log.identity();
     let number = NonZeroU64::new(store as u64 ^ incarnation).unwrap_or(NonZeroU64::MIN);
     log.change_provenance(ProvenanceChange::Id(PartitionId { number, epoch, is_original })).await.map_err(engine_error)
+}
+
+/// Gives a leader's log a tombstone floor, if it was compacted without one. Call it before a replica is compared with it.
+pub(super) async fn assign_floor(log: &Log) -> Result<()> {
+    if log.provenance().tombstone_floor > Offset(0) || log.earliest() == log.latest() {
+        return Ok(());
+    }
+    let info = log.inspect().await?;
+    if info.cleaned.is_some()
+        && let Some(floor) = initial_floor(log, &info)
+    {
+        log.change_provenance(ProvenanceChange::RaiseTombstoneFloor(floor)).await.map_err(engine_error)?;
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Reads the update of one partition for one replica.
 
 use super::messages::{GroupOffset, OffsetChanges};
-use super::partition::{assign_id, check_whole};
+use super::partition::{assign_floor, assign_id, check_whole};
 use super::rules::ages;
 use super::rules::copy::LeaderState;
 use super::term::Offer;
@@ -58,6 +58,7 @@ impl Read {
         let log = &self.term.log;
         if !self.is_verified {
             Box::pin(assign_id(log, self.term.epoch, false)).await?;
+            Box::pin(assign_floor(log)).await?;
         }
         let end = self.offer.progress.end;
         let limit = if self.is_paused { end.min(self.position.end) } else { end };

@@ -2,6 +2,7 @@
 
 use super::cleaner::{Ended, Outcome, Task, clean_keeping};
 use super::filters::Tombstones;
+use super::floor::initial_floor;
 use super::storage::LogStorage;
 use crate::internal::{LINK_KEY_PREFIX, OFFSETS_TOPIC};
 use crate::passes::decide::{
@@ -127,6 +128,7 @@ impl<'a> PassContext<'a> {
             store: self.store,
             log: &handle,
             dropped_end: tombstones.dropped_end.clone(),
+            initial_floor: initial_floor(&handle, &info),
             compacting: &compacting,
             stopping: self.stopping,
             dry,

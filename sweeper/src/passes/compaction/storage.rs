@@ -1,6 +1,7 @@
 //! Connects the cleaner to a log in a store.
 
 use super::cleaner::CleanerStorage;
+use crate::internal::OFFSETS_TOPIC;
 use crate::passes::inputs::approval::Approval;
 use crate::passes::inputs::deregistration::Deregistration;
 use crate::passes::inputs::reply::Refused;
@@ -20,6 +21,8 @@ pub(crate) struct LogStorage<'a> {
     pub(crate) log: &'a Log,
     /// The offset after the last tombstone that a rewrite has dropped.
     pub(crate) dropped_end: Arc<AtomicU64>,
+    /// The lowest floor to record, if the log has none yet.
+    pub(crate) initial_floor: Option<Offset>,
     pub(crate) compacting: &'a Compacting<'a>,
     pub(crate) stopping: &'a Stopping,
     /// Nothing is written.
@@ -37,12 +40,14 @@ impl LogStorage<'_> {
         check_all(&ids, |segment| approval.check(segment))
     }
 
-    /// Precedes the swap, so that no replica can copy the log without a tombstone and not be told.
+    /// Precedes the swap, so that no replica can copy the log without a tombstone and not be told. A log without a role
+    /// records them too, since it may get one later, and a replica that starts from an older backup of it.
     fn record_dropped_tombstones(&self) -> Result<(), OperationError> {
-        if self.log.stored_role().is_none() {
+        // Consumer offsets are replicated with their partitions, and whole at the start of each session.
+        if self.log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
             return Ok(());
         }
-        let floor = Offset(self.dropped_end.load(Ordering::Relaxed));
+        let floor = Offset(self.dropped_end.load(Ordering::Relaxed)).max(self.initial_floor.unwrap_or_default());
         block_on(self.log.change_provenance(ProvenanceChange::RaiseTombstoneFloor(floor))).map_err(
             |error| match error {
                 ReplicationError::Operation(error) => error,
