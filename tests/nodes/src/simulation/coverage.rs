@@ -36,6 +36,7 @@ checks! {
     KafkaRules: "a segment is due by Kafka's rules",
     Roll: "an active segment is due to roll",
     Pin: "a pin holds data that is due",
+    Hold: "data is due while retention is on hold",
     PassCap: "more segments are due than one pass may delete",
     DryRun: "data is due in a dry run or in report mode",
     Orphan: "an orphan is due for quarantine",

@@ -15,6 +15,7 @@ mod replication;
 mod retention;
 mod rig;
 mod tiering;
+mod triggers;
 mod watched;
 
 use rig::DAY;
@@ -24,7 +25,7 @@ use strandline_testkit::Random;
 type Drill = fn(&mut Random);
 
 /// Each drill, and the share of the histories (1/n) that run it.
-const DRILLS: [(&str, Drill, u64); 14] = [
+const DRILLS: [(&str, Drill, u64); 16] = [
     ("retention", retention::run, 1),
     ("growth", limits::run_growth, 10),
     ("clock", limits::run_clock, 6),
@@ -39,6 +40,8 @@ const DRILLS: [(&str, Drill, u64); 14] = [
     ("drives", crashes::run_drives, 8),
     ("corruption", crashes::run_corruption, 8),
     ("leftovers", tiering::run_leftovers, 8),
+    ("triggers", triggers::run, 4),
+    ("new-backlog", queues::run_new_backlog, 10),
 ];
 
 pub fn parse_name(name: &str) -> Result<&'static str, String> {

@@ -4,6 +4,7 @@ use super::registry::LOOKUP_OUTAGES;
 use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
 use crate::simulation::application::HOUR;
+use crate::simulation::cluster::DRIVE_BYTES;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,9 +183,19 @@ fn plant(rig: &mut Rig, live: &Watched, rules: Rules, count: usize, random: &mut
 }
 
 /// Adds segment directories that are no orphans, and so lower their share.
-fn pad(rig: &Rig, model: &Model, count: usize) {
+fn pad(rig: &Rig, count: usize, are_live: bool) {
+    let wanted = rig.list("").len() + count;
+    if are_live {
+        let mut bulk = Watched::new(Name("bulk", 0));
+        rig.call(|store| store.create_topic("bulk", 1, &Policy::default()).map(drop));
+        while rig.list("").len() < wanted {
+            bulk.append(rig, &[Draft::of(16)]);
+            rig.call(|store| Ok(store.log("bulk", 0)?.engine().seal().wait().map(drop)?));
+        }
+        return;
+    }
     for number in 0..count {
-        put(&model.root.join(format!("other-r0-s{number}/notes.txt")), &[]);
+        put(&rig.roots()[0].join(format!("other-r0-s{number}/notes.txt")), &[]);
     }
     with_drive(rig.drives[0], Drive::sync_all);
 }
@@ -220,6 +231,10 @@ fn draw_rules(rig: &mut Rig, is_mass: bool, random: &mut Random) -> Rules {
     rig.set_time("orphans.hold", rules.hold);
     rig.set("orphans.mass_confirmed", is_confirmed);
     rig.set("orphans.asked_at_once", random.pick(&[2, 1_000]));
+    // A disk that is short of space shortens no safeguard.
+    if random.one_in(5) {
+        rig.set("free_soft_bytes", DRIVE_BYTES);
+    }
     rules
 }
 
@@ -249,9 +264,9 @@ pub fn run(random: &mut Random) {
         live.append(&rig, &[Draft::of(400)]);
         live.seal(&rig);
     }
+    pad(&rig, others, (1..100).contains(&others) && random.one_in(2));
     rig.advance(HOUR);
     let mut model = plant(&mut rig, &live, rules, count, random);
-    pad(&rig, &model, others);
     disturb_registry(&mut rig, &mut model, random);
     let jump_at = random.below(40);
     let touch_at = random.below(20);

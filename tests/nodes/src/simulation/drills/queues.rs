@@ -24,6 +24,7 @@ struct Queue {
     positions: BTreeMap<(&'static str, usize), u64>,
     logs: Vec<Watched>,
     pinned_from: Vec<u64>,
+    is_held: bool,
     /// The most that was consumed in each partition at any time.
     released: Vec<u64>,
 }
@@ -46,6 +47,7 @@ impl Queue {
             positions: BTreeMap::new(),
             logs: (0..count).map(|partition| Watched::new(Name(topic, partition))).collect(),
             pinned_from: vec![u64::MAX; count as usize],
+            is_held: false,
             released: vec![0; count as usize],
         }
     }
@@ -53,7 +55,7 @@ impl Queue {
     /// A member holds a partition in which it has not committed.
     fn consumed(&self, partition: usize) -> u64 {
         let position = |group: &&'static str| self.positions.get(&(*group, partition)).copied().unwrap_or(0);
-        let lowest = self.members.iter().map(position).min().filter(|_| self.is_queue);
+        let lowest = self.members.iter().map(position).min().filter(|_| self.is_queue && !self.is_held);
         lowest.unwrap_or(0).min(self.pinned_from[partition])
     }
 
@@ -178,6 +180,13 @@ fn take_step(rig: &mut Rig, queues: &mut [Queue; 2], random: &mut Random) {
             rig.call(move |store| store.report_consumer_offset("observer", &name.log(store)?, 0));
         }
         31 if random.one_in(8) => rig.advance(DAY * 8),
+        31 if queue.is_held || random.one_in(2) => {
+            let is_held = !queue.is_held;
+            rig.hold(is_held.then(Policy::default));
+            for queue in queues.iter_mut() {
+                queue.is_held = is_held;
+            }
+        }
         _ => {}
     }
     for queue in queues {
@@ -238,7 +247,42 @@ fn check_admission(rig: &Rig, log: &mut Watched, committed: u64) {
     }
 }
 
-/// A partition refuses appends while its backlog is at the limit, and only then.
+/// Appends until the partition refuses, which it has to while its backlog is at the limit, and only then.
+fn fill(rig: &Rig, log: &mut Watched, committed: u64, jobs_max: u64) {
+    loop {
+        let backlog = log.end() - committed;
+        // The share of a partly consumed segment is estimated.
+        match log.try_append(rig, &[Draft::of(JOB_BYTES as usize)]) {
+            Ok(()) if backlog <= jobs_max => {}
+            Err(error) if error.kind() == ErrorKind::BacklogFull && backlog + 1 + jobs_max / 8 >= jobs_max => break,
+            other => Rule::WrongBacklog.fail(format!("with {backlog} of {jobs_max} jobs, an append gets {other:?}")),
+        }
+    }
+    Check::Backlog.note();
+}
+
+/// A limit that is set, changed or removed applies to the next append.
+pub fn run_new_backlog(random: &mut Random) {
+    let mut rig = Rig::draw(random);
+    rig.open();
+    rig.call(|store| store.create_queue("jobs", 1, &Policy::default(), &["workers"]).map(drop));
+    let mut log = Watched::new(JOBS);
+    for _ in 0..4 {
+        let jobs_max = random.pick(&[None, None, Some(2), Some(log.end() + 3), Some(log.end() + 100)]);
+        let change = move |policy: Policy| match jobs_max {
+            Some(jobs) => policy.with_backlog_max_bytes(jobs * JOB_BYTES),
+            None => policy.without_backlog_max_bytes(),
+        };
+        rig.call(move |store| store.update_policy("jobs", change));
+        match jobs_max {
+            Some(jobs) if jobs < log.end() + 100 => fill(&rig, &mut log, 0, jobs),
+            _ => log.append(&rig, &[Draft::of(JOB_BYTES as usize); 2]),
+        }
+    }
+    rig.close();
+}
+
+/// Commits free a full partition, which does not hold up the others.
 pub fn run_backlog(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
@@ -252,18 +296,7 @@ pub fn run_backlog(random: &mut Random) {
         if !rig.is_steady && random.one_in(2) {
             rig.interrupt();
         }
-        loop {
-            let backlog = log.end() - committed;
-            // The share of a partly consumed segment is estimated.
-            match log.try_append(&rig, &[Draft::of(JOB_BYTES as usize)]) {
-                Ok(()) if backlog <= jobs_max => {}
-                Err(error) if error.kind() == ErrorKind::BacklogFull && backlog + 1 + jobs_max / 8 >= jobs_max => break,
-                other => {
-                    Rule::WrongBacklog.fail(format!("with {backlog} of {jobs_max} jobs, an append gets {other:?}"))
-                }
-            }
-        }
-        Check::Backlog.note();
+        fill(&rig, &mut log, committed, jobs_max);
         other.append(&rig, &[Draft::of(16)]);
         if round == 0 {
             check_admission(&rig, &mut log, committed);

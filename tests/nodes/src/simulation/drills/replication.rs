@@ -1,6 +1,6 @@
 //! Three nodes whose fetches the drill carries one by one, so that it knows what each copy has.
 
-use super::rig::{MINUTE, Rig};
+use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
 use crate::simulation::clients::value_of;
 use crate::simulation::cluster::PATIENCE;
@@ -210,8 +210,17 @@ fn only_the_leader_deletes(mut trio: Trio, random: &mut Random) {
     trio.nodes[0].call(move |store| NAME.log(store)?.trim(start));
     trio.rest(&trio.replicas());
     trio.check(replica, start..start, end, "after the leader's trim");
-    match random.below(3) {
+    match random.below(4) {
         0 => trio.nodes[0].interrupt(),
+        3 => {
+            // The successor still fetches, as it would for other partitions.
+            let successor = 3 - replica;
+            trio.nodes[0].interrupt();
+            trio.nodes[successor].call(|store| NAME.log(store)?.become_leader(2, &[0]));
+            trio.lead(&trio.replicas());
+            trio.set_policy(0, Policy::default().with_max_bytes(0));
+            trio.rest(&trio.replicas());
+        }
         1 => {
             trio.nodes[0].interrupt();
             trio.lead(&trio.replicas());
@@ -234,6 +243,10 @@ fn compaction(mut trio: Trio, random: &mut Random) {
     let compact = Policy::default().with_cleanup(Cleanup::Compact);
     let replica = random.pick(&trio.replicas());
     let copied = trio.log.end();
+    if random.one_in(2) {
+        trio.set_policy(0, compact.clone().with_min_compaction_lag(DAY));
+    }
+    trio.nodes[replica].call(|store| Ok(NAME.log(store)?.engine().seal().wait().map(drop)?));
     trio.set_policy(replica, compact.clone());
     trio.rest(&trio.replicas());
     trio.check(replica, 0..0, copied, "under a policy of its own");
@@ -246,6 +259,15 @@ fn compaction(mut trio: Trio, random: &mut Random) {
         let found = trio.log.try_read(&trio.nodes[node], 0, usize::MAX);
         if !found.as_ref().is_ok_and(|found| found.contains(&(copied - 1))) {
             Rule::EarlyDeletion.fail(format!("node {node} has {found:?}, without the last confirmed value"));
+        }
+    }
+    trio.rest(&trio.replicas());
+    trio.rest(&trio.replicas());
+    Check::Superseded.note();
+    for node in [0, replica] {
+        let found = trio.log.try_read(&trio.nodes[node], 0, usize::MAX);
+        if !found.as_ref().is_ok_and(|found| found.first() >= Some(&(copied - 1))) {
+            Rule::LateDeletion.fail(format!("node {node} has {found:?}, under its leader's policy"));
         }
     }
 }

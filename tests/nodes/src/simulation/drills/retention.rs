@@ -183,6 +183,7 @@ struct Subject {
 enum Obstacle {
     None,
     DryRun,
+    Hold,
     Registry,
     ClockAhead(Duration),
 }
@@ -208,8 +209,8 @@ impl Subject {
             Obstacle::ClockAhead(jump) => {
                 Check::ClockJump.note_if(rules.start(log, &before, Side::Must(since + jump)) > most)
             }
-            Obstacle::DryRun => {
-                Check::DryRun.note_if(is_due);
+            Obstacle::DryRun | Obstacle::Hold => {
+                if obstacle == Obstacle::Hold { Check::Hold } else { Check::DryRun }.note_if(is_due);
                 least = before.start;
                 most = before.start;
             }
@@ -255,11 +256,6 @@ impl Subject {
             }
         }
     }
-}
-
-fn change_policy(rig: &Rig, change: PolicyChange) {
-    trace!("  {change:?}");
-    rig.call(move |store| Ok(store.node()?.change_policy(change, "operator").map(drop)?));
 }
 
 fn draw_age(random: &mut Random) -> Duration {
@@ -324,9 +320,9 @@ fn fill(rig: &mut Rig, random: &mut Random) -> Vec<Watched> {
     for topic in ["first", "second", "third"] {
         let policy = keep.clone();
         rig.call(move |store| store.create_topic(topic, 1, &policy).map(drop));
-        change_policy(rig, PolicyChange::Define { name: topic.to_owned(), fields: (&keep).into() });
+        rig.change_policy(PolicyChange::Define { name: topic.to_owned(), fields: (&keep).into() });
         let name = topic.to_owned();
-        change_policy(rig, PolicyChange::Bind { topic: Topic::new(topic).expect("a name"), name });
+        rig.change_policy(PolicyChange::Bind { topic: Topic::new(topic).expect("a name"), name });
         logs.push(Watched::new(Name(topic, 0)));
     }
     let rounds = 2 + random.below(5);
@@ -377,7 +373,7 @@ fn release(rig: &Rig, subject: &Subject) {
         Binding::Global => PolicyChange::Unbind { topic: Topic::new(name).expect("a name") },
         Binding::Undefined => PolicyChange::Delete { name, forced: true },
     };
-    change_policy(rig, change);
+    rig.change_policy(change);
 }
 
 fn rest_and_check(rig: &mut Rig, subjects: &mut [Subject], obstacle: Obstacle) {
@@ -417,7 +413,7 @@ pub fn run(random: &mut Random) {
     rig.open();
     let logs = fill(&mut rig, random);
     let global = draw_policy(&logs[0].view, random);
-    change_policy(&rig, PolicyChange::SetGlobal { fields: (&global).into() });
+    rig.change_policy(PolicyChange::SetGlobal { fields: (&global).into() });
     let mut subjects = Vec::new();
     for log in logs {
         let binding = random.pick(&[Binding::Own, Binding::Own, Binding::Own, Binding::Global, Binding::Undefined]);
@@ -432,8 +428,16 @@ pub fn run(random: &mut Random) {
         registry.lock().caps = Some(caps);
         registry.lock().outage = Some(random.pick(&[&LOOKUP_OUTAGES[..], &FORGET_OUTAGES[..]].concat()));
     }
+    let is_held = registry.is_none() && random.one_in(4);
+    if is_held {
+        rig.hold(Some(Policy::default()));
+    }
     for subject in &subjects {
         release(&rig, subject);
+    }
+    if is_held {
+        rest_and_check(&mut rig, &mut subjects, Obstacle::Hold);
+        rig.hold(None);
     }
     if let Some(registry) = &registry {
         rest_and_check(&mut rig, &mut subjects, if is_dry_run { usual } else { Obstacle::Registry });

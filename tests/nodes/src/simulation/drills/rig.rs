@@ -10,9 +10,10 @@ use std::panic::Location;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::LogId;
 use strandline::host::SharedHost;
-use strandline_embed::{Result, Strandline};
+use strandline::policy::RETENTION_HOLD;
+use strandline::{LogId, PolicyChange};
+use strandline_embed::{Policy, Result, Strandline};
 use strandline_harness::bucket::SimBucket;
 use strandline_kernel::{Drive, Process, Task, leap, mount, sleep, with_drive};
 use strandline_sweeper::decide::Pin;
@@ -142,6 +143,20 @@ impl Rig {
             Ok(value) => value,
             Err(error) => Rule::UnexpectedError.fail(format!("the call at {} fails: {error}", Location::caller())),
         }
+    }
+
+    pub fn change_policy(&self, change: PolicyChange) {
+        trace!("  {change:?}");
+        self.call(move |store| Ok(store.node()?.change_policy(change, "operator").map(drop)?));
+    }
+
+    /// Puts retention on hold, or ends that.
+    pub fn hold(&self, hold: Option<Policy>) {
+        let name = RETENTION_HOLD.to_owned();
+        self.change_policy(match hold {
+            Some(policy) => PolicyChange::Define { name, fields: policy.into() },
+            None => PolicyChange::Delete { name, forced: false },
+        });
     }
 
     pub fn kill(&mut self) {
