@@ -6,7 +6,7 @@ use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Observer;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use strandline_disk::DiskError;
+use strandline_disk::{DiskError, Errno};
 
 /// The most failed reads that a shard remembers.
 const READS_MAX: usize = 256;
@@ -22,6 +22,8 @@ struct FailedAppend {
 #[derive(Debug, Default)]
 pub struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
+    /// The segments in which a read or a scrub has found corruption, each with the offset after it.
+    corruptions: Mutex<BTreeMap<SegmentId, Offset>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
     logs: Mutex<BTreeMap<LogId, (Weak<SharedLog>, DiskError)>>,
     /// Replicas that were accepted without comparing their contents, and up to which offset.
@@ -104,11 +106,37 @@ impl Faults {
     pub fn forget_read(&self, segment: &SegmentId) {
         lock(&self.reads).remove(segment);
     }
+
+    #[cold]
+    pub fn note_corruption(&self, segment: &SegmentId, end: Offset) {
+        let mut corruptions = lock(&self.corruptions);
+        if corruptions.len() >= READS_MAX {
+            corruptions.pop_first();
+        }
+        let known = corruptions.entry(segment.clone()).or_insert(end);
+        *known = end.max(*known);
+    }
+
+    pub fn corruptions(&self) -> BTreeMap<SegmentId, Offset> {
+        lock(&self.corruptions).clone()
+    }
+
+    pub fn forget_corruption(&self, segment: &SegmentId) {
+        lock(&self.corruptions).remove(segment);
+        self.forget_read(segment);
+    }
 }
 
 impl<T> Observer<Result<T, ReadError>> for Faults {
     fn observe(&self, offset: u64, result: &Result<T, ReadError>) {
         if let Err(error @ (ReadError::Corrupt { segment, .. } | ReadError::Disk { segment, .. })) = result {
+            match error {
+                ReadError::Corrupt { to, .. } => self.note_corruption(segment, *to),
+                ReadError::Disk { source, .. } if source.errno == Errno::IO => {
+                    self.note_corruption(segment, Offset(offset.saturating_add(1)));
+                }
+                _ => {}
+            }
             let mut reads = lock(&self.reads);
             if reads.len() < READS_MAX || reads.contains_key(segment) {
                 reads.insert(segment.clone(), (Offset(offset), error.clone()));

@@ -156,6 +156,15 @@ impl Store {
         self.queues().flat_map(|queue| queue.faults.reads()).collect()
     }
 
+    /// The segments in which a read or a scrub has found corruption since the opening, each with the offset after it.
+    pub fn corrupt_segments(&self) -> BTreeMap<SegmentId, Offset> {
+        self.queues().flat_map(|queue| queue.faults.corruptions()).collect()
+    }
+
+    pub fn forget_corruption(&self, segment: &SegmentId) {
+        self.queue_of(&segment.log).faults.forget_corruption(segment);
+    }
+
     pub fn forget_failed_read(&self, segment: &SegmentId) {
         self.queue_of(&segment.log).faults.forget_read(segment);
     }

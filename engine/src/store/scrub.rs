@@ -51,6 +51,9 @@ impl Store {
         let found = found.inspect_err(|_| self.common().services.scrubbed.note_failure())?;
         self.common().services.scrubbed.note(&found);
         let ScrubResult { bytes, batches, damage, index } = found;
+        for damage in damage.iter().filter(|damage| damage.from < damage.to) {
+            self.queue_of(&segment.log).faults.note_corruption(segment, damage.to);
+        }
         let rot = damage.into_iter().map(|damage| Rot::of(segment, damage)).collect();
         Ok(Some(Scrubbed { bytes, batches, rot, index }))
     }
