@@ -1,7 +1,7 @@
 //! Takes snapshots that hold each atomic write whole or not at all, and pauses those writes only briefly.
 //!
 //! All logs are linked while writes and topic changes go on. The logs that atomic writes have used meanwhile are then
-//! linked again, the last time during a pause.
+//! linked again, the last time during a pause. That pause also covers the replicas, and links those that have changed.
 
 use super::saved::write_text;
 use super::{Controller, files};
@@ -72,12 +72,12 @@ impl Part {
 }
 
 /// The logs that atomic writes have used since the last call. The writes must be paused.
-fn take_used(tracker: &Tracker, parts: &mut [Part]) -> Arc<HashSet<LogId>> {
+fn take_used(tracker: &Tracker, parts: &mut [Part]) -> HashSet<LogId> {
     // Recovery would append the missing parts untracked.
     for part in parts.iter_mut().filter(|part| part.drive.intents().has_missing_parts()) {
         part.refuse("a snapshot before an atomic write is complete (see `strandline doctor`)");
     }
-    Arc::new(tracker.take())
+    tracker.take()
 }
 
 fn drive_failure(error: &NodeError) -> SnapshotError {
@@ -90,11 +90,14 @@ impl Controller {
     pub(super) fn snapshot_directly(&self, drive: &Drive, name: &str, actor: &str) -> Taken {
         let tracker = self.atomic.track();
         let link = |mut parts: Vec<Part>, used: Arc<HashSet<LogId>>| vec![parts.remove(0).link(name, &used)];
+        let ends = self.replication.replica_ends();
         let mut parts = self.link_unpaused(vec![Part::new(drive)], &tracker, &link);
-        let _paused = self.atomic.pause(&self.own);
-        let _links = self.replication.keep_links();
-        let used = take_used(&tracker, &mut parts);
-        parts.remove(0).finish(name, &used, actor)
+        self.replication.with_replicas_paused(&ends, |mut used| {
+            let _paused = self.atomic.pause(&self.own);
+            let _links = self.replication.keep_links();
+            used.extend(take_used(&tracker, &mut parts));
+            parts.remove(0).finish(name, &used, actor)
+        })
     }
 
     /// Takes a snapshot of each of `drives` concurrently. They have the same topics, and the same atomic writes.
@@ -107,19 +110,24 @@ impl Controller {
         let link = |parts: Vec<Part>, used: Arc<HashSet<LogId>>| {
             block_on(join_all(parts.into_iter().map(|part| link_on_drive(part, name.to_owned(), used.clone()))))
         };
+        let ends = self.replication.replica_ends();
         let mut parts = self.link_unpaused(drives.iter().map(Part::new).collect(), &tracker, &link);
-
-        let mut session = self.session();
-        session.sync();
-        let _paused = self.atomic.pause(&self.own);
-        let _links = self.replication.keep_links();
-        let used = take_used(&tracker, &mut parts);
-        if self.layout().drives.len() != drive_count {
-            parts.iter_mut().for_each(|part| part.refuse("a snapshot of a node that has gained a drive meanwhile"));
-        }
-        let Ok(layout) = files::encode(&self.layout()) else { return vec![Err(OperationError::ShardGone.into())] };
-        let shared = Arc::new((name.to_owned(), actor.to_owned(), layout.text));
-        block_on(join_all(parts.into_iter().map(|part| finish_on_drive(part, used.clone(), shared.clone()))))
+        self.replication.with_replicas_paused(&ends, |mut used| {
+            let mut session = self.session();
+            session.sync();
+            let _paused = self.atomic.pause(&self.own);
+            let _links = self.replication.keep_links();
+            used.extend(take_used(&tracker, &mut parts));
+            if self.layout().drives.len() != drive_count {
+                for part in &mut parts {
+                    part.refuse("a snapshot of a node that has gained a drive meanwhile");
+                }
+            }
+            let Ok(layout) = files::encode(&self.layout()) else { return vec![Err(OperationError::ShardGone.into())] };
+            let used = Arc::new(used);
+            let shared = Arc::new((name.to_owned(), actor.to_owned(), layout.text));
+            block_on(join_all(parts.into_iter().map(|part| finish_on_drive(part, used.clone(), shared.clone()))))
+        })
     }
 
     fn link_unpaused(
@@ -133,7 +141,7 @@ impl Controller {
             let used = take_used(tracker, &mut parts);
             drop(paused);
             let is_last = round > 0 && used.is_empty();
-            parts = link(parts, used);
+            parts = link(parts, Arc::new(used));
             if is_last {
                 break;
             }

@@ -23,6 +23,7 @@ mod roles;
 mod rules;
 mod serve;
 mod session;
+mod snapshot;
 mod status;
 mod term;
 mod timers;
@@ -87,7 +88,7 @@ pub struct Replication {
     /// How long tables, commits and atomic writes wait for replicas.
     timeout: OnceLock<Duration>,
     /// How many copies have to be in sync for a write of records that waits for replicas.
-    copies_min: OnceLock<usize>,
+    copies_min: Mutex<Option<usize>>,
     partitions: Mutex<HashMap<LogId, Arc<Partition>>>,
     /// On a leader: the latest session of each replica, by node ID.
     sessions: Mutex<HashMap<u64, serve::Latest>>,
@@ -120,13 +121,13 @@ impl Replication {
         self.timeout.get().copied().unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    /// Only the first call counts.
+    /// Applies to the writes that begin afterwards.
     pub fn set_copies_min(&self, copies: usize) {
-        self.copies_min.get_or_init(|| copies);
+        *lock(&self.copies_min) = Some(copies);
     }
 
     fn copies_min(&self) -> usize {
-        self.copies_min.get().copied().unwrap_or(1)
+        lock(&self.copies_min).unwrap_or(1)
     }
 
     fn open_partitions(&self) -> Vec<Arc<Partition>> {

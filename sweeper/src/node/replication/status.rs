@@ -156,7 +156,7 @@ impl Replication {
         problems.add("copy_damaged", names_of(&partitions, |own| own.log.provenance().is_damaged()).map(|names| {
             format!("A repair has dropped records of {names}, which can neither lead nor count until copied again. Elect another replica of the in-sync set. If none is left, run `strandline replication accept-loss`.")
         }));
-        let min = self.copies_min.get().copied().unwrap_or(2);
+        let min = lock(&self.copies_min).unwrap_or(2);
         let is_short = |own: &Partition| own.state().term.as_ref().is_some_and(|term| term.copies() < min);
         let effect = if self.copies_min() > 1 { "Writes are refused" } else { "New records exist only on this node" };
         problems.add("too_few_copies", names_of(&partitions, is_short).map(|names| {
