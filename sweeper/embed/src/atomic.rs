@@ -3,7 +3,7 @@
 use crate::{Batch, Log, Result, Strandline, Table};
 use std::ops::Range;
 use strandline::pending::block_on;
-use strandline_sweeper::node::{self, AtomicChanges};
+use strandline_sweeper::node::{self, AtomicChanges, Receipt};
 
 /// A table's key, with a value or `None` if it is absent.
 type Row = (node::Table, (Vec<u8>, Option<Vec<u8>>));
@@ -37,6 +37,7 @@ pub struct AtomicWrite {
     expected_ends: Vec<(strandline::Log, u64)>,
     expected_rows: Vec<Row>,
     expected_commits: Vec<(String, strandline::Log, Option<u64>)>,
+    receipt: Option<Receipt>,
 }
 
 impl AtomicWrite {
@@ -49,6 +50,13 @@ impl AtomicWrite {
     /// Sets a key. All changes to one table must fit a batch together.
     pub fn put(&mut self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
         self.rows.push((table.inner.clone(), (key.as_ref().to_vec(), Some(value.as_ref().to_vec()))));
+        self
+    }
+
+    /// Sets one key to `prefix`, followed by the first offset of each append as 8 big-endian bytes.
+    #[doc(hidden)]
+    pub fn put_receipt(&mut self, table: &Table, key: &[u8], prefix: &[u8]) -> &mut Self {
+        self.receipt = Some(Receipt { table: table.inner.clone(), key: key.to_vec(), prefix: prefix.to_vec() });
         self
     }
 
@@ -120,9 +128,9 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::write`]. Concurrent calls share their disk writes.
     pub async fn write_async(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
-        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits } = write;
+        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = write;
         let mut changes =
-            AtomicChanges { rows, expected_ends, expected_rows, expected_commits, ..AtomicChanges::default() };
+            AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };
         for (log, batch) in appends {
             changes.appends.push((log, batch.build()?));
         }

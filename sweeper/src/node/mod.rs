@@ -28,7 +28,7 @@ pub use crate::defect::Defect;
 pub use crate::internal::{ATOMIC_TOPIC, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 #[doc(hidden)]
-pub use api::{AtomicChanges, NameGuard, QueuedCreation, QueuedDeletion};
+pub use api::{AtomicChanges, ClusterState, NameGuard, QueuedCreation, QueuedDeletion, Receipt};
 pub use api::{Deleted, DriveInfo, DriveStatus, GroupOffset, Node, PolicyPreview, Table, TopicLimits};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 #[doc(hidden)]

@@ -27,6 +27,7 @@ impl Problem {
                 | "worker_unhealthy"
                 | "encryption_unavailable"
                 | "certificate_expired"
+                | "cluster_no_quorum"
         )
     }
 }

@@ -17,7 +17,12 @@ const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Series that a healthy store without backups, consumers or replication does not publish.
-const SILENT: [&str; 13] = [
+const SILENT: [&str; 18] = [
+    "strandline_cluster_quorum",
+    "strandline_cluster_members",
+    "strandline_cluster_members_down",
+    "strandline_cluster_copies_missing",
+    "strandline_cluster_groups_unavailable",
     "strandline_queue_backlog_percent",
     "strandline_queue_held_bytes",
     "strandline_certificate_remaining_seconds",

@@ -33,6 +33,38 @@ pub struct AtomicChanges {
     pub expected_ends: Vec<(Log, u64)>,
     pub expected_rows: Vec<(Table, Row)>,
     pub expected_commits: Vec<ExpectedCommit>,
+    pub receipt: Option<Receipt>,
+}
+
+/// A row whose value is `prefix`, followed by the first offset of each of the write's appends as 8 big-endian bytes.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    pub table: Table,
+    pub key: Vec<u8>,
+    pub prefix: Vec<u8>,
+}
+
+/// A receipt with the index of its table's log.
+struct PlannedReceipt {
+    receipt: Receipt,
+    index: usize,
+    /// For each append: the index of its log, and how many of the write's records precede it there.
+    appends: Vec<(usize, u64)>,
+}
+
+impl PlannedReceipt {
+    /// Returns its part of the write, and adds that to the `spans`.
+    fn part(&self, spans: &mut [Range<u64>]) -> Result<(usize, Batch)> {
+        let Receipt { table, key, prefix } = &self.receipt;
+        let mut value = prefix.clone();
+        for (index, preceding) in &self.appends {
+            value.extend((spans[*index].start + preceding).to_be_bytes());
+        }
+        let batch = table.log().prepare_reserved(batch_of(table.log(), [&(key.clone(), Some(value))])?)?;
+        spans[self.index].end += 1;
+        Ok((self.index, batch))
+    }
 }
 
 impl AtomicChanges {
@@ -41,6 +73,7 @@ impl AtomicChanges {
         let tables = self.rows.iter().chain(&self.expected_rows).map(|(table, _)| table.log());
         let committed = self.commits.iter().map(|(_, log, _)| log);
         let ends = self.expected_ends.iter().map(|(log, _)| log);
+        let tables = tables.chain(self.receipt.iter().map(|receipt| receipt.table.log()));
         appended.chain(tables).chain(committed).chain(ends).chain(self.expected_commits.iter().map(|(_, log, _)| log))
     }
 }
@@ -77,6 +110,7 @@ struct Plan {
     /// One for each replicated partition, if the write needs links.
     members: Vec<Member>,
     only_deletes: bool,
+    receipt: Option<PlannedReceipt>,
 }
 
 /// What is checked while nothing else can change the tables or the offsets.
@@ -204,7 +238,7 @@ impl Node {
     ) -> Result<Vec<Range<u64>>> {
         let expected_ends =
             changes.expected_ends.iter().map(|(log, end)| (plan.logs.index(log), Offset(*end))).collect();
-        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, only_deletes, .. } = plan;
+        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, only_deletes, receipt, .. } = plan;
         self.open_intent_logs(&logs.all).await?;
         let mut commits = Vec::new();
         for expected in changes.expected_commits {
@@ -222,10 +256,18 @@ impl Node {
             if !own.check()? {
                 return Ok(None);
             }
-            Ok(linker
-                .as_ref()
-                .zip(spans)
-                .map_or(Ok(Some(Addition::default())), |(linker, spans)| linker.link(spans))?)
+            let Some(spans) = spans else { return Ok(Some(Addition::default())) };
+            let mut spans = spans.to_vec();
+            // Nothing may fail after the links are made.
+            let receipt = receipt.as_ref().map(|receipt| receipt.part(&mut spans)).transpose()?;
+            let mut addition = match &linker {
+                Some(linker) => linker.link(&spans)?,
+                None => Some(Addition::default()),
+            };
+            if let Some(addition) = &mut addition {
+                addition.parts.splice(..0, receipt);
+            }
+            Ok(addition)
         };
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
@@ -323,6 +365,9 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
     for (log, batch) in changes.appends.drain(..) {
         plan.parts.push((plan.logs.index(&log), log.prepare_reserved(batch)?));
     }
+    if let Some(receipt) = changes.receipt.take() {
+        plan.add_receipt(receipt);
+    }
     let mut rows = HashMap::<usize, Vec<Row>>::new();
     for (table, row) in changes.rows.drain(..) {
         let index = plan.logs.index(table.log());
@@ -349,11 +394,28 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
 }
 
 impl Plan {
+    /// Call it while the parts are only the appends.
+    fn add_receipt(&mut self, receipt: Receipt) {
+        let mut counts = HashMap::<usize, u64>::new();
+        let mut appends = Vec::new();
+        for (index, batch) in &self.parts {
+            let count = counts.entry(*index).or_default();
+            appends.push((*index, *count));
+            *count += u64::from(batch.record_count());
+        }
+        let index = self.logs.index(receipt.table.log());
+        self.changed_keys.push((index, receipt.key.clone()));
+        self.receipt = Some(PlannedReceipt { receipt, index, appends });
+    }
+
     /// Whether the replicas get a single batch of it, which is whole or absent by itself.
     fn has_one_replicated_part(&self, changes: &AtomicChanges) -> bool {
         let [only] = &self.replicated.all[..] else { return false };
         let parts = self.parts.iter().filter(|(index, _)| self.logs.all[*index].is_same(only));
-        parts.count() == 1 && changes.commits.is_empty() && changes.expected_commits.is_empty()
+        parts.count() == 1
+            && self.receipt.is_none()
+            && changes.commits.is_empty()
+            && changes.expected_commits.is_empty()
     }
 
     /// Returns the index of the log that holds a partition's offsets.

@@ -19,6 +19,8 @@ const LISTING_TICKS: u64 = 300;
 /// Within these intervals, checking queues and replicas' policies takes 1% of the time.
 const HOLD_CHECK_MIN: Duration = Duration::from_secs(5);
 const HOLD_CHECK_MAX: Duration = Duration::from_secs(120);
+/// A partition that lacks its role for this long is a problem.
+const UNASSIGNED_MAX: Duration = Duration::from_secs(10);
 /// A shortage of threads stays a problem for this long, so that monitoring sees a short one.
 const THREAD_SHORTAGE_SHOWN: Duration = Duration::from_secs(60);
 
@@ -27,7 +29,17 @@ impl Node {
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
         let drives = self.controller.problems(Drive::failures);
-        [drives, self.replication().problems(), self.certificate_problems(), thread_problems()].concat()
+        let replication = self.replication().problems();
+        let roles = self.role_problems();
+        [drives, self.cluster_problems(), replication, roles, self.certificate_problems(), thread_problems()].concat()
+    }
+
+    fn role_problems(&self) -> Vec<Problem> {
+        let mut all = Problems::default();
+        all.add("roles_missing", lock(&self.common.unassigned).iter().map(|names| {
+            format!("These partitions have not been given their roles again, so they neither take writes nor replicate: {names}. Call become_leader or become_replica, or check that the node can reach its cluster.")
+        }));
+        all.0
     }
 
     /// Sets when the broker's TLS certificate expires, in Unix milliseconds. That is a problem from two weeks before.
@@ -77,7 +89,9 @@ impl Node {
     fn merge_problems(&self, known: impl Fn(&Drive) -> Option<Vec<Problem>>) -> Vec<Problem> {
         let list = |drive: &Drive| drive.call(|drive| Ok(drive.problems())).unwrap_or_else(|_| drive.failures());
         let mut all = Problems(self.controller.problems(|drive| known(drive).unwrap_or_else(|| list(drive))));
+        all.0.extend(self.cluster_problems());
         all.0.extend(self.replication().problems());
+        all.0.extend(self.role_problems());
         all.0.extend(self.certificate_problems());
         all.0.extend(thread_problems());
         all.add("consumers", self.consumer_warnings());
@@ -109,6 +123,8 @@ pub(super) struct Monitor {
     /// The problems of queues and of replicas' policies, and when they are checked again.
     held: Vec<Problem>,
     next_check: Instant,
+    /// Since when every check has found a partition without its role.
+    unassigned_since: Option<Instant>,
 }
 
 impl Monitor {
@@ -120,7 +136,18 @@ impl Monitor {
             others: BTreeSet::new(),
             held: Vec::new(),
             next_check: clock::now(),
+            unassigned_since: None,
         }
+    }
+
+    fn check_roles(&mut self, now: Instant) {
+        let mut names = self.node.unassigned_partitions();
+        if names.is_none() {
+            self.unassigned_since = None;
+        } else if now - *self.unassigned_since.get_or_insert(now) < UNASSIGNED_MAX {
+            names = None;
+        }
+        *lock(&self.node.common.unassigned) = names;
     }
 }
 
@@ -129,6 +156,9 @@ impl Worker for Monitor {
     const FIRST_PAUSE: Duration = TICK;
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
+        if now >= self.next_check || self.unassigned_since.is_some() {
+            self.check_roles(now);
+        }
         let node = &self.node;
         self.ticks += 1;
         if now >= self.next_check {

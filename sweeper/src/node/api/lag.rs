@@ -218,6 +218,7 @@ impl Node {
         self.count_all_expired();
         series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
         self.publish_replication();
+        self.publish_cluster();
         self.publish_queues();
         if let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) {
             series::CERTIFICATE_LEFT.set(at_ms.saturating_sub(self.store().now().wall_ms) / 1_000, &[]);

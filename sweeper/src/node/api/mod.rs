@@ -1,6 +1,7 @@
 //! The handle of a node: opening, starting and closing it.
 
 mod atomic;
+mod cluster;
 mod drives;
 mod grouped;
 mod groups;
@@ -16,7 +17,8 @@ mod settings;
 mod table;
 mod topics;
 
-pub use atomic::AtomicChanges;
+pub use atomic::{AtomicChanges, Receipt};
+pub use cluster::ClusterState;
 pub use drives::{DriveInfo, DriveStatus};
 pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use names::NameGuard;
@@ -60,6 +62,9 @@ struct Common {
     tables: table::Tables,
     names: names::Names,
     certificate_expiry_ms: Mutex<Option<u64>>,
+    cluster: Mutex<Option<ClusterState>>,
+    /// The partitions that have long been waiting for their roles, as the monitor has last listed them.
+    unassigned: Mutex<Option<String>>,
     queues: grouped::Queues,
     reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,
     preview_lock: Mutex<()>,

@@ -3,7 +3,8 @@
 use super::Node;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::node::replication::{Afterwards, Promotion, Replication, ReplicationStatus};
+use crate::node::problem::listed;
+use crate::node::replication::{Afterwards, PartitionRole, Promotion, Replication, ReplicationStatus};
 use crate::node::topic::audit_event;
 use crate::passes::series;
 use crate::topic_text::{label, read_bytes};
@@ -30,6 +31,13 @@ impl Node {
             Reverse((status.in_conflict, status.stalled, lag))
         });
         Ok(all)
+    }
+
+    /// Names the partitions that have had a role, and have none now. A copy that was dropped needs none.
+    pub(super) fn unassigned_partitions(&self) -> Option<String> {
+        let mut all = self.replication_status().ok()?;
+        all.retain(|status| status.role == PartitionRole::Unassigned && !status.recopying);
+        listed(all.iter().map(|status| format!("{}-r{}", status.topic, status.partition)))
     }
 
     pub(super) fn publish_replication(&self) {

@@ -189,6 +189,11 @@ series! {
     DAMAGED: Counter "strandline_scrub_damaged_total" [] "Corrupt regions found, counted again in each scrub.";
     SCRUB_NEXT: Gauge "strandline_scrub_next_round_timestamp_seconds" [] "Unix time at which the next scrub is due.";
     CERTIFICATE_LEFT: Gauge "strandline_certificate_remaining_seconds" [] "Time until the broker's TLS certificate expires, or 0 after that. Absent without TLS.";
+    CLUSTER_QUORUM: Gauge "strandline_cluster_quorum" [] "1 if this member has joined its cluster and reaches a majority of it. Absent outside a cluster, as are the next four.";
+    CLUSTER_MEMBERS: Gauge "strandline_cluster_members" [] "Members of the cluster.";
+    CLUSTER_MEMBERS_DOWN: Gauge "strandline_cluster_members_down" [] "Members that do not respond to this one.";
+    CLUSTER_COPIES_MISSING: Gauge "strandline_cluster_copies_missing" [] "Copies of placement groups that are not in sync on a running member.";
+    CLUSTER_UNAVAILABLE: Gauge "strandline_cluster_groups_unavailable" [] "Placement groups that take no writes.";
     BACKUP_AGE: Gauge "strandline_backup_age_seconds" [] "Age of the last complete `strandline backup`, or of the first attempt if there is none. Absent before that.";
     REMOTE_BYTES: Gauge "strandline_remote_bytes" [] "Logical size of the segments in the bucket.";
     REMOTE_ONLY: Gauge "strandline_remote_only_bytes" [] "Logical size of the segments that have no local copy.";
