@@ -1,22 +1,23 @@
 //! The command line of members and clients.
 
 use crate::client::Client;
-use crate::metadata::{Limits, TopicSpec};
-use crate::network::Address;
 use crate::protocol::{Commit, Partition};
-use crate::tls::{Tls, generate_certificates, parse_name};
-use crate::{demo, member};
+use crate::{Status, demo, serve};
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use strandline_cluster::cli::{Operation, Wait};
+use strandline_cluster::{Address, ClusterStatus, Limits, Tls, TopicConfig, TopicSpec};
+use strandline_cluster::{add_certificates, generate_certificates, parse_name};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An example broker on several nodes. Without a command, it demonstrates a cluster of three processes.
 #[derive(Parser)]
@@ -32,13 +33,16 @@ enum Command {
         directory: PathBuf,
         #[arg(required = true, value_parser = parse_name)]
         names: Vec<String>,
+        /// Add them to an existing directory. Every member and client then needs its new ca.pem.
+        #[arg(long)]
+        add: bool,
     },
     /// Run a member.
     Serve {
         #[command(flatten)]
         cluster: Cluster,
         #[command(flatten)]
-        options: member::Options,
+        options: serve::Options,
     },
     /// Send a request to the cluster.
     Client {
@@ -69,6 +73,10 @@ enum Request {
         topic: String,
         #[command(flatten)]
         spec: TopicSpec,
+        /// The copies of a new placement group. The default is the number of members that formed the cluster, or three
+        /// if it has grown from fewer.
+        #[arg(long)]
+        copies: Option<usize>,
     },
     /// Replace all limits of a topic.
     SetLimits {
@@ -93,8 +101,8 @@ enum Request {
         #[arg(long)]
         group: Option<String>,
     },
-    /// Print the members, topics and placement groups as JSON.
-    Status,
+    #[command(flatten)]
+    Operate(Operation),
 }
 
 #[derive(Args)]
@@ -109,18 +117,22 @@ struct Target {
 pub async fn run() -> Result<()> {
     match Cli::parse().command {
         None => demo::run().await,
-        Some(Command::Certificates { directory, names }) => generate_certificates(&directory, &names),
+        Some(Command::Certificates { directory, names, add: false }) => generate_certificates(&directory, &names),
+        Some(Command::Certificates { directory, names, add: true }) => add_certificates(&directory, &names),
         Some(Command::Serve { cluster, options }) => {
             // openraft logs each failed heartbeat as an error. The pings report the same outage once.
             let targets =
-                Targets::new().with_target("replicated_broker", Level::INFO).with_target("strandline", Level::WARN);
+                Targets::new().with_target("strandline_cluster", Level::INFO).with_target("strandline", Level::WARN);
             tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(targets).init();
             let tls = Tls::load(&cluster.certificates, &cluster.name)?;
-            member::serve(cluster.name, cluster.members, tls, options).await
+            serve::run(&cluster.name, &cluster.members, &tls, options).await
         }
         Some(Command::Client { cluster, request }) => {
             let tls = Tls::load(&cluster.certificates, &cluster.name)?;
-            send(&mut Client::new(&cluster.members, &tls, PATIENCE), request).await
+            match request {
+                Request::Operate(Operation::Status(wait)) => print_status(&cluster.members, &tls, wait).await,
+                request => send(&mut Client::new(&cluster.members, &tls, PATIENCE), request).await,
+            }
         }
     }
 }
@@ -128,7 +140,10 @@ pub async fn run() -> Result<()> {
 async fn send(client: &mut Client, request: Request) -> Result<()> {
     let mut output = std::io::stdout();
     match request {
-        Request::Create { topic, spec } => client.create_topic(&topic, spec).await?,
+        Request::Create { topic, spec, copies: None } => client.create_topic(&topic, spec).await?,
+        Request::Create { topic, spec, copies: Some(copies) } => {
+            client.cluster().create_topic(&topic, &TopicConfig::from(spec).with_copies(copies)).await?
+        }
         Request::SetLimits { topic, limits } => client.set_limits(&topic, limits).await?,
         Request::Delete { topic } => client.delete_topic(&topic).await?,
         Request::Produce { target, values } => {
@@ -139,9 +154,39 @@ async fn send(client: &mut Client, request: Request) -> Result<()> {
         Request::Read { target, group } => {
             print_records(client, Partition(target.topic, target.partition), group).await?
         }
-        Request::Status => writeln!(output, "{}", serde_json::to_string_pretty(&client.status().await?)?)?,
+        Request::Operate(operation) => operation.run(client.cluster()).await?,
     }
     Ok(())
+}
+
+/// Prints the metadata by node ID, with the cluster's state in the field `cluster`. A member that is starting has only
+/// the latter, and one of release 0.1.6 only the former.
+async fn print_status(members: &[Address], tls: &Tls, wait: Wait) -> Result<()> {
+    let mut client = Client::new(members, tls, Duration::ZERO);
+    let started = Instant::now();
+    let (state, metadata) = loop {
+        let state = wait.status(client.cluster()).await;
+        let metadata = client.status().await;
+        if state.is_ok() || metadata.is_ok() || wait.is_set() || started.elapsed() >= PATIENCE {
+            break (state, metadata);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    let report = Report { metadata: metadata.ok(), cluster: state.as_ref().ok() };
+    if report.metadata.is_some() || report.cluster.is_some() {
+        writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&report)?)?;
+    }
+    if report.cluster.is_none() && report.metadata.is_some() && !wait.is_set() {
+        return Ok(());
+    }
+    wait.check(&state?)
+}
+
+#[derive(serde::Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    metadata: Option<Status>,
+    cluster: Option<&'a ClusterStatus>,
 }
 
 async fn print_records(client: &mut Client, partition: Partition, group: Option<String>) -> Result<()> {

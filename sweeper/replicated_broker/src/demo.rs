@@ -61,7 +61,7 @@ pub async fn run() -> Result<()> {
     await_three_copies(&mut client).await?;
     let orders = client.read(&Partition("orders".to_owned(), 0), None, None, 1).await?.end;
     let invoices = client.read(&Partition("invoices".to_owned(), 0), None, None, 1).await?.end;
-    ensure!(orders >= 300 && invoices == orders, "{orders} orders have {invoices} invoices");
+    ensure!(orders == 300 && invoices == orders, "{orders} orders have {invoices} invoices");
     println!("all three members are in sync again, with one invoice for each of {orders} orders");
     Ok(())
 }

@@ -1,6 +1,11 @@
 //! Clusters of real processes. A seed chooses the faults, but not the timing.
 
 mod harness;
+mod members;
+mod recovery;
+mod upgrade;
+mod visibility;
+mod writes;
 
 use harness::cluster::{Cluster, NAMES, PROGRAM, WAIT_MAX};
 use harness::faults::{FAULTS, Fault, clear, copy, inject};
@@ -8,7 +13,7 @@ use harness::hosts;
 use harness::workload::{PLACEMENTS, Pace, Workload};
 use replicated_broker::{Client, Failure, Limits, Partition, Tls, TopicSpec, generate_certificates};
 use std::num::NonZeroU64;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 use strandline_testkit::{Random, skipped};
 
@@ -26,24 +31,70 @@ async fn append(client: &mut Client, topic: &str, value: &str) -> Result<Vec<u64
     client.write(vec![(partition(topic), vec![value.into()])], None).await
 }
 
+/// The values of partition 0, from its leader.
+async fn values(client: &mut Client, topic: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut from = None;
+    loop {
+        let records = client.read(&partition(topic), None, from, 10_000).await.expect("read");
+        let Some((last, _)) = records.values.last() else { return all };
+        from = Some(last + 1);
+        all.extend(records.values.iter().map(|(_, value)| String::from_utf8_lossy(value).into_owned()));
+    }
+}
+
+/// Appends `count` records of about `bytes` each, and returns their values.
+async fn fill(client: &mut Client, topic: &str, count: usize, bytes: usize) -> Vec<String> {
+    let values = Vec::from_iter((0..count).map(|number| format!("record {number} {}", "x".repeat(bytes))));
+    for batch in values.chunks((100_000 / (bytes + 20)).max(1)) {
+        let batch = batch.iter().map(|value| value.clone().into_bytes()).collect();
+        client.write(vec![(partition(topic), batch)], None).await.expect("acknowledged");
+    }
+    values
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Runs a command of the program's client, and returns what it prints.
+#[track_caller]
+fn succeed(cluster: &Cluster, line: &str) -> String {
+    let output = cluster.command(line);
+    assert!(output.status.success(), "{line}: {}", text(&output));
+    text(&output)
+}
+
+#[track_caller]
+fn fail(cluster: &Cluster, line: &str) -> String {
+    let output = cluster.command(line);
+    assert_eq!(output.status.code(), Some(1), "{line}: {}", text(&output));
+    text(&output)
+}
+
+fn wipe(cluster: &mut Cluster, index: usize) {
+    cluster.kill(index);
+    clear(&cluster.directory(index));
+}
+
 async fn survive(mut cluster: Cluster, faults: &[(Fault, bool)]) {
-    let workload = Workload::start(&mut cluster, PACE).await;
+    let workload = Workload::start(&mut cluster, &PLACEMENTS[..2], PACE).await;
     let mut random = Random::new(faults.len() as u64);
     for &(fault, hits_leader) in faults {
         let mut leaders = Vec::new();
-        for placement in PLACEMENTS {
+        for placement in &PLACEMENTS[..2] {
             leaders.push(cluster.leader(placement).await);
         }
-        let follower = (0..NAMES.len()).find(|index| !leaders.contains(index)).expect("there are fewer groups");
+        let follower = (0..3).find(|index| !leaders.contains(index)).expect("there are fewer groups");
         let index = if hits_leader { random.pick(&leaders) } else { follower };
         let gap = inject(&mut cluster, &workload, fault, index, Duration::from_millis(random.below_u64(2_000))).await;
         eprintln!("{fault:?} of member {}: writes paused for {gap:.1?}", NAMES[index]);
     }
     // The whole cluster loses power.
-    for index in 0..NAMES.len() {
+    for index in 0..3 {
         cluster.kill(index);
     }
-    for index in 0..NAMES.len() {
+    for index in 0..3 {
         cluster.start(index);
     }
     workload.await_progress(&mut cluster).await;
@@ -66,7 +117,7 @@ async fn a_queue_survives_partitions_and_full_disks() {
     let arguments = ["--exact", "--nocapture", "a_queue_survives_partitions_and_full_disks"].map(str::to_owned);
     let Some(place) = hosts::enter(&arguments) else { return };
     let faults = [(Fault::FullDisk, false), (Fault::Isolate, true), (Fault::CutLink, true), (Fault::FullDisk, true)];
-    survive(Cluster::on_hosts(place), &faults).await;
+    survive(Cluster::on_hosts(place, 3), &faults).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

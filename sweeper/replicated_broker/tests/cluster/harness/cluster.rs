@@ -6,13 +6,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
+use strandline_cluster::{ClusterStatus, Health};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_replicated_broker");
-pub const NAMES: [&str; 3] = ["a", "b", "c"];
+pub const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 pub const WAIT_MAX: Duration = Duration::from_secs(120);
 const SETTINGS: &str = r#"
 shards = 1
@@ -23,8 +24,12 @@ retention.interval = "1s"
 "#;
 
 pub struct Cluster {
-    /// Each as `NAME=HOST:PORT`.
+    /// Each as `NAME=HOST:PORT`, including those that were removed.
     pub members: Vec<String>,
+    /// Those that were not removed.
+    pub active: BTreeSet<usize>,
+    /// The program and the further flags with which each member is started.
+    pub commands: Vec<(PathBuf, Vec<String>)>,
     processes: Vec<Option<Child>>,
     has_hosts: bool,
     /// While these are bound, no other socket gets a member's port.
@@ -34,53 +39,117 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn on_loopback(count: usize) -> Cluster {
+        Cluster::stopped(count).started()
+    }
+
+    /// A cluster on the loopback interface whose members have not been started.
+    pub fn stopped(count: usize) -> Cluster {
         Cluster::new(tempfile::tempdir().expect("a directory"), count, false)
     }
 
     /// `place` is from [`hosts::enter`].
-    pub fn on_hosts(place: TempDir) -> Cluster {
-        Cluster::new(place, NAMES.len(), true)
+    pub fn on_hosts(place: TempDir, count: usize) -> Cluster {
+        Cluster::new(place, count, true).started()
     }
 
     fn new(place: TempDir, count: usize, has_hosts: bool) -> Cluster {
-        let names = ["a", "b", "c", "client"].map(str::to_owned);
+        let names = Vec::from_iter(NAMES.into_iter().chain(["client"]).map(str::to_owned));
         generate_certificates(&place.path().join("tls"), &names).expect("generated");
         std::fs::write(place.path().join("settings.toml"), SETTINGS).expect("written");
-        let mut cluster =
-            Cluster { members: Vec::new(), processes: Vec::new(), has_hosts, reserved: Vec::new(), place };
-        for (index, name) in NAMES[..count].iter().enumerate() {
-            std::fs::create_dir(cluster.directory(index)).expect("created");
-            if has_hosts {
-                hosts::create(index, name, &cluster.directory(index));
-                cluster.members.push(format!("{name}={}:7000", hosts::address(index)));
-            } else {
-                let socket = TcpSocket::new_v4().expect("a socket");
-                socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("bound");
-                cluster.members.push(format!("{name}={}", socket.local_addr().expect("bound")));
-                cluster.reserved.push(socket);
-            }
-            cluster.processes.push(None);
-        }
-        for index in 0..count {
-            cluster.start(index);
+        let mut cluster = Cluster {
+            members: Vec::new(),
+            active: BTreeSet::new(),
+            commands: Vec::new(),
+            processes: Vec::new(),
+            has_hosts,
+            reserved: Vec::new(),
+            place,
+        };
+        for _ in 0..count {
+            cluster.prepare_member();
         }
         cluster
+    }
+
+    pub fn started(mut self) -> Cluster {
+        for index in self.active.clone() {
+            self.start(index);
+        }
+        self
+    }
+
+    /// An address on the loopback interface that no other test gets.
+    pub fn reserve_port(&mut self) -> String {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("bound");
+        let address = socket.local_addr().expect("bound").to_string();
+        self.reserved.push(socket);
+        address
+    }
+
+    fn prepare_member(&mut self) -> usize {
+        let index = self.members.len();
+        let name = NAMES[index];
+        std::fs::create_dir(self.directory(index)).expect("created");
+        let endpoint = if self.has_hosts {
+            hosts::create(index, name, &self.directory(index));
+            format!("{}:7000", hosts::address(index))
+        } else {
+            self.reserve_port()
+        };
+        self.members.push(format!("{name}={endpoint}"));
+        self.active.insert(index);
+        self.commands.push((PROGRAM.into(), Vec::new()));
+        self.processes.push(None);
+        index
+    }
+
+    /// Returns once the new member is started.
+    pub async fn add(&mut self) -> usize {
+        let mut client = self.client(None, WAIT_MAX);
+        let index = self.prepare_member();
+        client.cluster().add_member(&self.members[index].parse().expect("valid")).await.expect("added");
+        self.start(index);
+        index
+    }
+
+    /// Returns once the removal has begun. The member keeps running until it ends.
+    pub async fn remove(&mut self, index: usize) {
+        self.client(None, WAIT_MAX).cluster().remove_member(NAMES[index]).await.expect("it is leaving");
+        self.active.remove(&index);
     }
 
     pub fn directory(&self, index: usize) -> PathBuf {
         self.place.path().join(NAMES[index])
     }
 
-    pub fn start(&mut self, index: usize) {
+    /// What a member has logged in all its runs.
+    pub fn log(&self, index: usize) -> String {
+        std::fs::read_to_string(self.directory(index).with_extension("log")).unwrap_or_default()
+    }
+
+    /// The value of `--members`.
+    pub fn list(&self) -> String {
+        Vec::from_iter(self.active.iter().map(|index| &self.members[*index][..])).join(",")
+    }
+
+    pub fn serve_command(&self, index: usize, list: &str) -> Command {
         let name = NAMES[index];
-        let mut command = Command::new(if self.has_hosts { "ip" } else { PROGRAM });
+        let (program, flags) = &self.commands[index];
+        let mut command = Command::new(if self.has_hosts { "ip".as_ref() } else { program.as_os_str() });
         if self.has_hosts {
-            command.args(["netns", "exec", name, PROGRAM]);
+            command.args(["netns", "exec", name]).arg(program);
         }
-        command.args(["serve", "--name", name, "--directory", name, "--members", &self.members.join(",")]);
-        command.args(["--certificates", "tls", "--config", "settings.toml"]);
+        command.args(["serve", "--name", name, "--directory", name, "--members", list]);
+        command.args(["--certificates", "tls", "--config", "settings.toml"]).args(flags);
+        command.current_dir(self.place.path());
+        command
+    }
+
+    pub fn start(&mut self, index: usize) {
+        let mut command = self.serve_command(index, &self.list());
         let log = File::options().append(true).create(true).open(self.directory(index).with_extension("log"));
-        command.current_dir(self.place.path()).stderr(log.expect("opened"));
+        command.stderr(log.expect("opened"));
         assert!(self.processes[index].replace(command.spawn().expect("it starts")).is_none(), "it runs once");
     }
 
@@ -96,20 +165,30 @@ impl Cluster {
 
     /// A client of all members, or of one.
     pub fn client(&self, only: Option<usize>, patience: Duration) -> Client {
-        let members = only.map_or(&self.members[..], |index| &self.members[index..=index]);
-        let addresses = Vec::from_iter(members.iter().map(|member| member.parse::<Address>().expect("valid")));
+        let list = only.map_or_else(|| self.list(), |index| self.members[index].clone());
+        let addresses = Vec::from_iter(list.split(',').map(|member| member.parse::<Address>().expect("valid")));
         Client::new(&addresses, &Tls::load(&self.place.path().join("tls"), "client").expect("loaded"), patience)
+    }
+
+    /// Runs a command of the program's client.
+    pub fn command(&self, line: &str) -> Output {
+        let mut command = Command::new(PROGRAM);
+        command.args(["client", "--name", "client", "--certificates", "tls", "--members", &self.list()]);
+        command.args(line.split(' ')).current_dir(self.place.path()).output().expect("it starts")
     }
 
     /// Meanwhile, it starts the members again that have exited, as a service manager would.
     pub async fn until(&mut self, what: &str, mut is_done: impl AsyncFnMut(&Cluster) -> bool) {
         let started = Instant::now();
         while !is_done(self).await {
-            assert!(started.elapsed() < WAIT_MAX, "timed out waiting until {what}");
-            for (index, name) in NAMES.iter().enumerate().take(self.processes.len()) {
+            if started.elapsed() >= WAIT_MAX {
+                let status = self.client(None, Duration::ZERO).cluster().status().await;
+                panic!("timed out waiting until {what}: {:?}", status.map(|own| (own.problems, own.placements)));
+            }
+            for index in self.active.clone() {
                 if self.processes[index].take_if(|process| process.try_wait().expect("it is ours").is_some()).is_some()
                 {
-                    eprintln!("member {name} has exited, and is started again");
+                    eprintln!("member {} has exited, and is started again", NAMES[index]);
                     self.start(index);
                 }
             }
@@ -117,21 +196,24 @@ impl Cluster {
         }
     }
 
-    /// Waits until every member is a voter, and in sync for every placement group.
+    /// Waits until the cluster is whole, and all members agree.
     pub async fn settle(&mut self) -> Status {
         let mut settled = None;
         self.until("all members are in sync", async |cluster| {
+            let state = cluster.client(None, Duration::ZERO).cluster().status().await;
             let mut statuses = Vec::new();
-            for index in 0..cluster.members.len() {
-                statuses.extend(cluster.client(Some(index), Duration::ZERO).status().await);
+            for index in &cluster.active {
+                let status = cluster.client(Some(*index), Duration::ZERO).status().await;
+                statuses.extend(status.into_iter().filter(|own| own.members.get(NAMES[*index]) == Some(&own.node)));
             }
-            let nodes = BTreeSet::from_iter(statuses.iter().map(|status| status.node));
-            let is_whole = |status: &Status| {
-                BTreeSet::from_iter(status.members.values().copied()) == nodes
-                    && (&status.placements, &status.topics) == (&statuses[0].placements, &statuses[0].topics)
-                    && status.placements.values().all(|own| own.is_confirmed && own.in_sync == nodes)
+            let agrees = |status: &Status| {
+                let first = &statuses[0];
+                (&status.members, &status.placements, &status.topics)
+                    == (&first.members, &first.placements, &first.topics)
             };
-            let is_settled = nodes.len() == cluster.members.len() && statuses.iter().all(is_whole);
+            let is_settled = state.is_ok_and(|state| state.health == Health::Whole)
+                && statuses.len() == cluster.active.len()
+                && statuses.iter().all(agrees);
             settled = statuses.pop();
             is_settled
         })
@@ -139,10 +221,22 @@ impl Cluster {
         settled.expect("a member has responded")
     }
 
+    /// Waits until the cluster is whole, and nothing has yet to move.
+    pub async fn balance(&mut self) -> ClusterStatus {
+        let mut last = None;
+        self.until("the cluster is balanced", async |cluster| {
+            last = cluster.client(None, Duration::ZERO).cluster().status().await.ok();
+            last.as_ref().is_some_and(|state| state.health == Health::Whole && state.is_balanced)
+        })
+        .await;
+        last.expect("a member has responded")
+    }
+
     /// The member that leads a placement group, once all are in sync.
     pub async fn leader(&mut self, placement: &str) -> usize {
         let status = self.settle().await;
-        NAMES.iter().position(|name| status.members[*name] == status.placements[placement].leader).expect("a member")
+        let leader = status.placements[placement].leader;
+        NAMES.iter().position(|name| status.members.get(*name) == Some(&leader)).expect("a member")
     }
 }
 
@@ -151,7 +245,7 @@ impl Drop for Cluster {
         for (index, name) in NAMES.iter().enumerate().take(self.processes.len()) {
             self.kill(index);
             if std::thread::panicking() {
-                let log = std::fs::read_to_string(self.directory(index).with_extension("log")).unwrap_or_default();
+                let log = self.log(index);
                 let lines = Vec::from_iter(log.lines());
                 eprintln!("member {name}:\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
             }

@@ -68,7 +68,7 @@ pub async fn inject(
 ) -> Duration {
     let node = cluster.settle().await.members[NAMES[index]];
     let directory = cluster.directory(index);
-    let other = (index + 1) % NAMES.len();
+    let other = *cluster.active.range(index + 1..).chain(&cluster.active).next().expect("another member");
     if matches!(fault, Fault::Restore | Fault::RestoreRecords) {
         let part = if fault == Fault::Restore { directory.clone() } else { directory.join("data") };
         restore(cluster, workload, index, &part).await;

@@ -6,11 +6,12 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use strandline_cluster::TopicConfig;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// The placement groups. Each has one queue of jobs and one of results.
-pub const PLACEMENTS: [&str; 2] = ["east", "west"];
+/// The placement groups. Each has one queue of jobs and one of results, in up to three copies.
+pub const PLACEMENTS: [&str; 5] = ["east", "west", "north", "south", "middle"];
 const GROUP: &str = "readers";
 const JOB_BYTES: usize = 100;
 const IDLE_DELAY: Duration = Duration::from_millis(10);
@@ -128,18 +129,25 @@ pub struct Workload {
     producers: Vec<JoinHandle<()>>,
     consumers: Vec<JoinHandle<()>>,
     pace: Pace,
+    may_repeat_jobs: bool,
 }
 
 impl Workload {
-    pub async fn start(cluster: &mut Cluster, pace: Pace) -> Workload {
-        let mut workload = Workload { queues: Vec::new(), producers: Vec::new(), consumers: Vec::new(), pace };
-        for placement in PLACEMENTS {
+    pub async fn start(cluster: &mut Cluster, placements: &[&str], pace: Pace) -> Workload {
+        let mut workload =
+            Workload { queues: Vec::new(), producers: Vec::new(), consumers: Vec::new(), pace, may_repeat_jobs: false };
+        for &placement in placements {
             let [jobs, results] = ["jobs", "results"].map(|kind| Partition(format!("{placement}-{kind}"), 0));
             let limits = Limits { backlog_bytes: NonZeroU64::new(16 << 20), ..Limits::default() };
             let spec =
                 TopicSpec { partitions: 1, placement: placement.to_owned(), groups: vec![GROUP.to_owned()], limits };
             for Partition(topic, _) in [&jobs, &results] {
-                cluster.client(None, WAIT_MAX).create_topic(topic, spec.clone()).await.expect("created");
+                let mut client = cluster.client(None, WAIT_MAX);
+                if cluster.active.len() > 3 {
+                    let config = TopicConfig::from(spec.clone()).with_copies(3);
+                    client.cluster().create_topic(topic, &config).await.expect("created");
+                }
+                client.create_topic(topic, spec.clone()).await.expect("created");
             }
             let writes = [Acknowledgements { count: 0, last_at: Instant::now(), longest_gap: Duration::ZERO }; 2];
             let ledger = Mutex::new(Ledger { batches: Vec::new(), results: Vec::new(), writes });
@@ -152,6 +160,12 @@ impl Workload {
         }
         workload.await_progress(cluster).await;
         workload
+    }
+
+    /// Release 0.1.6 stores an append again if the client repeats it.
+    pub fn may_repeat_jobs(mut self) -> Workload {
+        self.may_repeat_jobs = true;
+        self
     }
 
     fn counts(&self) -> Vec<u64> {
@@ -182,7 +196,7 @@ impl Workload {
         self.queues.iter().map(|queue| queue.ledger().results.len()).sum()
     }
 
-    /// Checks that every acknowledged job has its result, and that all members have the same offsets.
+    /// Checks that every job was stored once and has its result, and that all copies have the same offsets.
     pub async fn finish(mut self, cluster: &mut Cluster) -> usize {
         for (queue, producer) in self.queues.iter().zip(self.producers.drain(..)) {
             queue.is_over.store(true, SeqCst);
@@ -191,20 +205,21 @@ impl Workload {
         for queue in &self.queues {
             let is_drained = async |cluster: &Cluster| {
                 let end = queue.ledger().results.len() as u64;
-                let mut is_equal = !self.counts().is_empty();
-                for index in 0..cluster.members.len() {
+                self.counts();
+                let mut copies = Vec::new();
+                for index in &cluster.active {
                     for partition in [&queue.jobs, &queue.results] {
-                        let copy = cluster
-                            .client(Some(index), Duration::ZERO)
-                            .read_copy(partition, Some(GROUP), None, 1)
-                            .await;
-                        is_equal &= copy.is_ok_and(|copy| copy.committed == Some(end) && copy.end == end);
+                        let mut client = cluster.client(Some(*index), Duration::ZERO);
+                        copies.extend(client.read_copy(partition, Some(GROUP), None, 1).await);
                     }
                 }
-                is_equal
+                copies.len() == 2 * cluster.active.len().min(3)
+                    && copies.iter().all(|copy| copy.committed == Some(end) && copy.end == end)
             };
             cluster.until("all copies are drained and equal", is_drained).await;
             let ledger = queue.ledger();
+            let repeated = ledger.results.len() as u64 - ledger.batches.len() as u64 * self.pace.batch;
+            assert!(repeated == 0 || self.may_repeat_jobs, "{repeated} jobs are stored twice");
             for &(offset, first) in &ledger.batches {
                 let results = ledger.results.iter().skip(offset as usize).take(self.pace.batch as usize);
                 assert!(results.copied().eq(first..first + self.pace.batch), "the jobs at offset {offset} are lost");

@@ -1,14 +1,15 @@
 //! openraft's state machine. It is kept in memory, and rebuilt from the last snapshot and the log.
 
+use super::raft::Types;
+use super::unblock;
 use crate::metadata::Metadata;
-use crate::protocol::encode;
-use crate::raft::Types;
+use crate::net::protocol::encode;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
-use openraft::{StorageError, StorageIOError, StoredMembership};
+use openraft::{Membership, StorageError, StorageIOError, StoredMembership};
 use std::io::{self, Cursor};
-use std::path::Path;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use strandline_openraft::Snapshots;
 use tokio::sync::watch;
 
@@ -19,28 +20,64 @@ pub struct Machine {
     pub metadata: watch::Sender<Arc<Metadata>>,
     /// The last entry and the last membership that were applied.
     meta: Meta,
-    snapshots: Snapshots,
+    snapshots: SnapshotFile,
 }
 
 /// The state at one entry.
 pub struct Builder {
     meta: Meta,
     metadata: Arc<Metadata>,
-    snapshots: Snapshots,
+    snapshots: SnapshotFile,
 }
 
 fn failed(error: impl std::error::Error + 'static) -> StorageError<u64> {
     StorageIOError::write_snapshot(None, AnyError::new(&error)).into()
 }
 
-fn keep(snapshots: &Snapshots, meta: &Meta, data: &[u8]) -> io::Result<()> {
-    tokio::task::block_in_place(|| snapshots.keep(meta.last_log_id.map_or(0, |last| last.index), meta, data))
+/// The last snapshot. openraft may still be building one after it has shut down, so closing this rejects later writes.
+#[derive(Clone)]
+pub struct SnapshotFile(Arc<Mutex<Option<Snapshots>>>);
+
+impl SnapshotFile {
+    pub async fn open(directory: PathBuf) -> io::Result<SnapshotFile> {
+        let snapshots = unblock(move || Snapshots::open(&directory)).await?;
+        Ok(SnapshotFile(Arc::new(Mutex::new(Some(snapshots)))))
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Snapshots) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shared = self.0.clone();
+        unblock(move || {
+            let snapshots = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            call(snapshots.as_ref().ok_or_else(|| io::Error::other("the node has stopped"))?)
+        })
+        .await
+    }
+
+    pub async fn keep(&self, meta: Meta, data: Vec<u8>) -> io::Result<()> {
+        self.with(move |snapshots| snapshots.keep(meta.last_log_id.map_or(0, |last| last.index), &meta, &data)).await
+    }
+
+    async fn last(&self) -> io::Result<Option<(Meta, Vec<u8>)>> {
+        self.with(Snapshots::last).await
+    }
+
+    pub async fn close(&self) {
+        let shared = self.0.clone();
+        unblock(move || *shared.lock().unwrap_or_else(PoisonError::into_inner) = None).await;
+    }
+}
+
+pub fn set_membership(metadata: &mut Metadata, members: &Membership<u64, BasicNode>) {
+    let nodes = members.nodes().map(|(node, own)| (*node, own.addr.clone()));
+    metadata.set_membership(nodes.collect(), members.voter_ids().collect());
 }
 
 impl Machine {
-    pub fn open(directory: &Path) -> anyhow::Result<Machine> {
-        let snapshots = Snapshots::open(directory)?;
-        let (meta, metadata) = match snapshots.last()? {
+    pub async fn open(snapshots: SnapshotFile) -> anyhow::Result<Machine> {
+        let (meta, metadata) = match snapshots.last().await? {
             Some((meta, data)) => (meta, rmp_serde::from_slice(&data)?),
             None => Default::default(),
         };
@@ -51,7 +88,7 @@ impl Machine {
 impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
         let data = encode(&*self.metadata);
-        keep(&self.snapshots, &self.meta, &data).map_err(failed)?;
+        self.snapshots.keep(self.meta.clone(), data.clone()).await.map_err(failed)?;
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(data)) })
     }
 }
@@ -76,8 +113,7 @@ impl RaftStateMachine<Types> for Machine {
                 EntryPayload::Blank => Ok(()),
                 EntryPayload::Normal(command) => metadata.apply(command),
                 EntryPayload::Membership(members) => {
-                    let named = |node| Some((node, members.get_node(&node)?.addr.clone()));
-                    metadata.set_voters(members.voter_ids().filter_map(named).collect());
+                    set_membership(&mut metadata, &members);
                     self.meta.last_membership = StoredMembership::new(Some(log_id), members);
                     Ok(())
                 }
@@ -98,14 +134,14 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Stored<()> {
         let metadata = rmp_serde::from_slice(snapshot.get_ref()).map_err(failed)?;
-        keep(&self.snapshots, meta, snapshot.get_ref()).map_err(failed)?;
+        self.snapshots.keep(meta.clone(), snapshot.into_inner()).await.map_err(failed)?;
         self.meta = meta.clone();
         self.metadata.send_replace(Arc::new(metadata));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
-        let last = self.snapshots.last().map_err(failed)?;
+        let last = self.snapshots.last().await.map_err(failed)?;
         Ok(last.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
     }
 }

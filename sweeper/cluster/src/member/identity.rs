@@ -4,7 +4,7 @@
 //! recognised by a counter, which rises on the disk several times a second, and which the other members remember. The
 //! records' directory has a copy of the counter, which shows if only they or only the Raft state were restored.
 
-use crate::protocol::{Ping, Verdict, encode};
+use crate::net::protocol::{Ping, Verdict};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FILE: &str = "identity";
-/// One sector, which is overwritten in place. That is atomic, and works on a full disk.
-const FILE_BYTES: usize = 512;
+/// The directories of the Raft state, beside the file.
+pub const LOG: &str = "log";
+pub const SNAPSHOTS: &str = "snapshots";
+/// A sector is overwritten in place, which is atomic and works on a full disk. The first has the record. In a large
+/// cluster, further ones have the rest of `seen`, and each is valid by itself.
+const SECTOR_BYTES: usize = 512;
+const SEEN_PER_SECTOR: usize = 6;
 /// A member that has missed more of another's counts has not seen it stop.
 const COUNTS_MISSED_MAX: u64 = 10;
 
@@ -29,12 +34,20 @@ struct Record {
     node: u64,
     count: u64,
     /// The node, process and count that each other member has last sent.
-    seen: BTreeMap<String, (u64, u64, u64)>,
+    seen: Seen,
+    /// Set once the cluster's members can change, to whether it had only this one until then. Release 0.1.6 cannot
+    /// read a record with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    began_alone: Option<bool>,
 }
+
+type Seen = BTreeMap<String, (u64, u64, u64)>;
 
 struct State {
     record: Record,
     first_count: u64,
+    /// Whether this process has created the ID, which then cannot have been restored.
+    is_fresh: bool,
 }
 
 pub struct Identity {
@@ -42,8 +55,10 @@ pub struct Identity {
     pub directory: PathBuf,
     /// The records' directory.
     data: PathBuf,
-    process: u64,
+    pub process: u64,
     state: Mutex<State>,
+    /// Held while the files are written.
+    disk: Mutex<()>,
 }
 
 /// Fits a JSON number.
@@ -54,16 +69,37 @@ fn random() -> u64 {
 fn load(directory: &Path) -> Result<Option<Record>> {
     let path = directory.join(FILE);
     match std::fs::read(&path) {
-        Ok(bytes) => Ok(rmp_serde::from_slice(&bytes).ok()),
+        Ok(bytes) => Ok(decode(&bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
 }
 
+fn decode(bytes: &[u8]) -> Option<Record> {
+    let mut sectors = bytes.chunks(SECTOR_BYTES);
+    let mut record: Record = rmp_serde::from_slice(sectors.next()?).ok()?;
+    for sector in sectors {
+        for (name, seen) in rmp_serde::from_slice::<Seen>(sector).unwrap_or_default() {
+            record.seen.entry(name).or_insert(seen);
+        }
+    }
+    Some(record)
+}
+
+fn sector(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = rmp_serde::to_vec(value).expect("plain data");
+    assert!(bytes.len() <= SECTOR_BYTES, "the names are limited");
+    bytes.resize(SECTOR_BYTES, 0);
+    bytes
+}
+
 fn save(directory: &Path, record: &Record) -> io::Result<()> {
-    let mut bytes = encode(record);
-    assert!(bytes.len() <= FILE_BYTES, "the members and their names are limited");
-    bytes.resize(FILE_BYTES, 0);
+    let seen = Vec::from_iter(record.seen.clone());
+    let mut parts = seen.chunks(SEEN_PER_SECTOR).map(|part| Seen::from_iter(part.iter().cloned()));
+    let mut bytes = sector(&Record { seen: parts.next().unwrap_or_default(), ..record.clone() });
+    for part in parts {
+        bytes.extend(sector(&part));
+    }
     let file = File::options().write(true).open(directory.join(FILE))?;
     file.write_all_at(&bytes, 0)?;
     file.sync_data()
@@ -71,15 +107,18 @@ fn save(directory: &Path, record: &Record) -> io::Result<()> {
 
 /// Deletes the Raft state, and durably takes a new ID.
 fn create(directory: &Path, data: &Path, previous: Record) -> io::Result<Record> {
-    if directory.exists() {
-        // The ID goes first, so that no crash leaves it with a part of its Raft state.
-        remove(directory)?;
-        std::fs::remove_dir_all(directory)?;
+    std::fs::create_dir_all(directory)?;
+    // The ID goes first, so that no crash leaves it with a part of its Raft state.
+    ignore_missing(std::fs::remove_file(directory.join(FILE)))?;
+    File::open(directory)?.sync_all()?;
+    for part in [LOG, SNAPSHOTS] {
+        ignore_missing(std::fs::remove_dir_all(directory.join(part)))?;
     }
-    std::fs::create_dir(directory)?;
+    // Nor may a crash bring that state back beside the new ID.
+    File::open(directory)?.sync_all()?;
     let record = Record { node: random(), count: 0, ..previous };
     for directory in [data, directory] {
-        File::options().append(true).create(true).open(directory.join(FILE))?;
+        File::create(directory.join(FILE))?;
         save(directory, &record)?;
         File::open(directory)?.sync_all()?;
     }
@@ -87,10 +126,10 @@ fn create(directory: &Path, data: &Path, previous: Record) -> io::Result<Record>
     Ok(record)
 }
 
-fn remove(directory: &Path) -> io::Result<()> {
-    match std::fs::remove_file(directory.join(FILE)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => File::open(directory)?.sync_all(),
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
@@ -99,7 +138,11 @@ impl Identity {
     pub fn open(directory: PathBuf, data: PathBuf, name: &str, others: &BTreeSet<&str>) -> Result<Identity> {
         let stored = load(&directory)?;
         let copy = load(&data)?;
-        let is_own = |record: &Record| record.name == name && record.seen.keys().eq(others.iter());
+        let has_members = |record: &Record| match record.began_alone {
+            Some(began_alone) => began_alone || !others.is_empty(),
+            None => record.seen.keys().eq(others.iter()),
+        };
+        let is_own = |record: &Record| record.name == name && has_members(record);
         for record in stored.iter().chain(&copy).filter(|record| record.cluster.is_some()) {
             ensure!(
                 is_own(record),
@@ -112,17 +155,18 @@ impl Identity {
         let is_whole = |record: &Record| {
             copy.as_ref().is_some_and(|copy| copy.node == record.node && copy.count.wrapping_sub(record.count) <= 1)
         };
-        let record = match stored.filter(is_own) {
-            Some(record) if is_whole(&record) => record,
+        let (record, is_fresh) = match stored.filter(is_own) {
+            Some(record) if is_whole(&record) => (record, false),
             stored => {
                 let seen = others.iter().map(|other| ((*other).to_owned(), (0, 0, 0))).collect();
-                let new = Record { name: name.to_owned(), cluster: None, node: 0, count: 0, seen };
+                let new = Record { name: name.to_owned(), cluster: None, node: 0, count: 0, seen, began_alone: None };
                 let previous = stored.or(copy.filter(is_own)).unwrap_or(new);
-                create(&directory, &data, previous).with_context(|| format!("cannot create {}", directory.display()))?
+                let created = create(&directory, &data, previous);
+                (created.with_context(|| format!("cannot create {}", directory.display()))?, true)
             }
         };
-        let state = Mutex::new(State { first_count: record.count, record });
-        let identity = Identity { directory, data, process: random(), state };
+        let state = Mutex::new(State { first_count: record.count, record, is_fresh });
+        let identity = Identity { directory, data, process: random(), state, disk: Mutex::default() };
         identity.tick().with_context(|| format!("cannot write {}", identity.directory.join(FILE).display()))?;
         Ok(identity)
     }
@@ -135,28 +179,45 @@ impl Identity {
         self.state().record.node
     }
 
+    pub fn is_fresh(&self) -> bool {
+        self.state().is_fresh
+    }
+
+    pub fn cluster(&self) -> Option<u64> {
+        self.state().record.cluster
+    }
+
+    /// Follows a cluster whose members can change. The next tick stores it.
+    pub fn set_others(&self, others: &BTreeSet<&String>) {
+        let record = &mut self.state().record;
+        record.began_alone.get_or_insert(record.seen.is_empty());
+        record.seen.retain(|name, _| others.contains(name));
+        for name in others {
+            record.seen.entry((*name).clone()).or_default();
+        }
+    }
+
     /// The next tick stores it.
     pub fn join(&self, cluster: u64) {
         self.state().record.cluster = Some(cluster);
     }
 
-    /// Call it only before Raft and the ticks start. Blocks.
+    /// Deletes the Raft state, which has to be closed, and takes a new ID. Blocks.
     pub fn renew(&self) -> io::Result<()> {
+        let _disk = self.disk.lock();
         let previous = self.state().record.clone();
-        let record = create(&self.directory, &self.data, previous)?;
+        let node = create(&self.directory, &self.data, previous)?.node;
         let mut state = self.state();
-        state.record = Record { seen: std::mem::take(&mut state.record.seen), ..record };
+        state.record.node = node;
+        state.record.count = 0;
         state.first_count = 0;
+        state.is_fresh = true;
         Ok(())
-    }
-
-    /// Durably deletes the ID, so that the next start takes a new one. Blocks.
-    pub fn forget(&self) -> io::Result<()> {
-        remove(&self.directory)
     }
 
     /// Raises the counter. No member learns of a count before it is durable. Blocks.
     pub fn tick(&self) -> io::Result<()> {
+        let _disk = self.disk.lock();
         let mut record = self.state().record.clone();
         record.count += 1;
         save(&self.data, &record)?;
@@ -166,7 +227,7 @@ impl Identity {
     }
 
     pub fn ping(&self) -> Ping {
-        let State { record, first_count } = &*self.state();
+        let State { record, first_count, .. } = &*self.state();
         Ping {
             name: record.name.clone(),
             cluster: record.cluster,
@@ -199,5 +260,39 @@ impl Identity {
         }
         *seen = (ping.node, ping.process, ping.count);
         Verdict::Accepted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_counts_of_a_large_cluster_survive_a_restart_and_a_new_id_keeps_foreign_files() {
+        let place = tempfile::tempdir().expect("a directory");
+        let directory = place.path().join("raft");
+        let names = Vec::from_iter((0..31).map(|index| format!("m{index:019}")));
+        let others = BTreeSet::from_iter(names.iter().map(String::as_str));
+        let open = || Identity::open(directory.clone(), place.path().to_owned(), "own", &others).expect("opened");
+        let ping = |name: &String, process, count| Ping {
+            name: name.clone(),
+            cluster: None,
+            node: u64::MAX,
+            process,
+            first_count: count,
+            count: count + 2,
+        };
+        let first = open();
+        for name in &names {
+            assert_eq!(first.observe(&ping(name, u64::MAX, u64::MAX - 2)), Verdict::Accepted);
+        }
+        first.tick().expect("written");
+        std::fs::write(directory.join("notes"), "").expect("written");
+
+        let second = open();
+        assert!(second.node() == first.node() && !second.is_fresh());
+        assert!(names.iter().all(|name| second.observe(&ping(name, 1, 5)) == Verdict::Rejected));
+        second.renew().expect("renewed");
+        assert!(second.node() != first.node() && directory.join("notes").exists());
     }
 }

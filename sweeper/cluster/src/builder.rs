@@ -1,0 +1,149 @@
+//! Configures and starts a member.
+
+use crate::cluster::Cluster;
+use crate::member::host::Host;
+use crate::member::identity::Identity;
+use crate::member::peers::Peers;
+use crate::member::saved::Saved;
+use crate::member::unblock;
+use crate::metadata::{COPIES_MIN, MEMBERS_MAX};
+use crate::net::connection::Address;
+use crate::net::server::Server;
+use crate::net::tls::Tls;
+use crate::service::{Handler, Service, handler};
+use anyhow::{Context, Result, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_embed::Strandline;
+use tokio::net::TcpListener;
+
+const LAG_MIN: Duration = Duration::from_secs(1);
+
+/// Settings for [`Cluster::builder`].
+#[must_use]
+pub struct Builder {
+    store: Strandline,
+    members: Vec<Address>,
+    tls: Tls,
+    directory: Option<PathBuf>,
+    endpoint: Option<String>,
+    lag_max: Duration,
+    handler: Option<Handler>,
+}
+
+impl Cluster {
+    /// Starts to configure a member. Its name is the one that `tls` was loaded with, and has to be one of `members`.
+    ///
+    /// The members of a new cluster all need the same names in their lists.
+    pub fn builder(store: &Strandline, members: &[Address], tls: &Tls) -> Builder {
+        Builder {
+            store: store.clone(),
+            members: members.to_vec(),
+            tls: tls.clone(),
+            directory: None,
+            endpoint: None,
+            lag_max: Duration::from_secs(3),
+            handler: None,
+        }
+    }
+}
+
+/// Checks a list of members before anything is created for it.
+///
+/// # Errors
+///
+/// It is too long, has a name twice, or lacks `name`.
+pub fn check_members(name: &str, members: &[Address]) -> Result<()> {
+    let names = BTreeSet::from_iter(members.iter().map(Address::name));
+    ensure!(names.len() == members.len(), "the list of members has a name twice");
+    ensure!(members.len() <= MEMBERS_MAX, "a cluster has at most {MEMBERS_MAX} members");
+    ensure!(names.contains(name), "the name {name} is not one of the members");
+    Ok(())
+}
+
+impl Builder {
+    /// Sets the directory for its Raft state, which must be outside the store's. For a store in `/srv/data`, the
+    /// default is `/srv/data.raft`.
+    pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
+        self.directory = Some(directory.into());
+        self
+    }
+
+    /// Listens on this `HOST:PORT`, instead of on its address in the list of members.
+    pub fn listen(mut self, endpoint: &str) -> Builder {
+        self.endpoint = Some(endpoint.to_owned());
+        self
+    }
+
+    /// Evicts a replica that has been behind for this long. The default is 3 s, and the minimum 1 s.
+    pub fn lag_max(mut self, lag: Duration) -> Builder {
+        self.lag_max = lag;
+        self
+    }
+
+    /// Serves the application's clients on the cluster's port.
+    pub fn service(mut self, service: impl Service) -> Builder {
+        self.handler = Some(handler(service));
+        self
+    }
+
+    /// Starts the member on the current tokio runtime, where it runs until [`Cluster::stop`]. It joins in the
+    /// background: see [`Cluster::ready`].
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, the address is in use, or the directory is that of another member.
+    pub async fn start(self) -> Result<Cluster> {
+        let Builder { store, members, tls, directory, endpoint, lag_max, handler } = self;
+        let name = tls.name().to_owned();
+        check_members(&name, &members)?;
+        ensure!(lag_max >= LAG_MIN, "the maximum lag is at least {LAG_MIN:?}");
+        let node = store.node()?;
+        let data = std::path::absolute(&node.store().config().root)?;
+        let directory = directory.unwrap_or_else(|| data.with_added_extension("raft"));
+        ensure!(!std::path::absolute(&directory)?.starts_with(&data), "the Raft directory must be outside the store's");
+        let listed = BTreeMap::from_iter(members.into_iter().map(|address| (address.name, address.endpoint)));
+        let endpoint = endpoint.as_ref().unwrap_or(&listed[&name]);
+        let listener = TcpListener::bind(endpoint).await.with_context(|| format!("cannot listen on {endpoint}"))?;
+
+        node.replication().set_copies_min(COPIES_MIN.min(listed.len()));
+        let names = Vec::from_iter(listed.keys().cloned());
+        let identity = unblock(move || {
+            let others = names.iter().map(String::as_str).filter(|other| *other != name).collect();
+            Identity::open(directory, data, &name, &others)
+        });
+        let peers = Peers::new(identity.await?, listed, tls);
+        let saved = Saved::open(&store).await;
+        let metadata = saved.metadata();
+        if metadata.cluster != 0 && peers.identity.cluster().is_none() {
+            peers.identity.join(metadata.cluster);
+        }
+        if let Some(layout) = &metadata.layout {
+            peers.adopt(&layout.roster);
+        }
+        let host = Arc::new(Host::new(store, peers, saved, lag_max.as_millis().try_into().unwrap_or(u64::MAX)));
+        tokio::spawn(supervise(Server { host: host.clone(), handler }, listener));
+        Ok(Cluster::new(host))
+    }
+}
+
+/// Reports the end of a member, even by a panic.
+async fn supervise(server: Server, listener: TcpListener) {
+    let host = server.host.clone();
+    let running = tokio::spawn(async move {
+        tokio::select! {
+            result = server.host.run() => result,
+            never = server.clone().run(listener) => match never {},
+        }
+    });
+    let result = running.await.map_err(Into::into).flatten();
+    host.finish(result.map_err(|error| format!("{error:#}")));
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Builder").field("members", &self.members).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,174 @@
+//! A client that finds the right member by trying them in turn.
+
+use crate::failure::Failure;
+use crate::metadata::{Command, Roster, TopicConfig};
+use crate::net::connection::{Address, CALL_TIMEOUT, Connection};
+use crate::net::protocol::{AdminRequest, Request};
+use crate::net::tls::Tls;
+use crate::rules::recovery::Loss;
+use crate::rules::status::ClusterStatus;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Operates a cluster, and sends requests to its [`Service`](crate::Service). Any certificate of the cluster's
+/// authority may do both.
+///
+/// It repeats each request until a member accepts it, and learns of new members from those that it was given.
+pub struct Client {
+    /// The first is the one that has last responded.
+    connections: Vec<Connection>,
+    given: Vec<String>,
+    tls: Tls,
+    patience: Duration,
+    discovered_at: Option<Instant>,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "`Failure` describes them")]
+impl Client {
+    /// After `patience`, a request fails with the last error of each member.
+    #[must_use]
+    pub fn new(members: &[Address], tls: &Tls, patience: Duration) -> Client {
+        Client {
+            connections: members.iter().map(|address| Connection::new(address.clone(), tls.clone())).collect(),
+            given: members.iter().map(|address| address.name.clone()).collect(),
+            tls: tls.clone(),
+            patience,
+            discovered_at: None,
+        }
+    }
+
+    /// Sends a request of the application's protocol. A member has 3 s to respond, and a request whose response was
+    /// lost is repeated, so give each write a [`WriteId`](crate::WriteId) or a condition.
+    pub async fn call<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T, Failure> {
+        self.send(&Request::Client(self.given.clone(), request), CALL_TIMEOUT, true).await
+    }
+
+    /// Like [`Client::call`], but only to the members that this client was given.
+    pub async fn call_given<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T, Failure> {
+        self.send(&Request::Client(self.given.clone(), request), CALL_TIMEOUT, false).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &mut self,
+        request: &Request<impl Serialize>,
+        limit: Duration,
+        may_discover: bool,
+    ) -> Result<T, Failure> {
+        let started = Instant::now();
+        loop {
+            let mut causes = Vec::new();
+            for _ in 0..self.connections.len() {
+                let connection = &mut self.connections[0];
+                if may_discover || self.given.contains(&connection.address.name) {
+                    match connection.call_with(request, limit).await {
+                        Err(Failure::Unavailable(cause)) => {
+                            causes.push(format!("{}: {cause}", connection.address.name))
+                        }
+                        result => return result,
+                    }
+                }
+                self.connections.rotate_left(1);
+            }
+            if started.elapsed() >= self.patience {
+                return Err(Failure::Unavailable(causes.join("; ")));
+            }
+            if may_discover {
+                self.discover().await;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Takes the roster of a member that has just responded.
+    async fn discover(&mut self) {
+        if self.discovered_at.is_some_and(|at| at.elapsed() < DISCOVERY_INTERVAL) {
+            return;
+        }
+        self.discovered_at = Some(Instant::now());
+        let Some(connection) = self.connections.iter_mut().find(|connection| connection.is_open()) else { return };
+        let Ok(roster) = connection.call::<Roster>(&Request::Admin(AdminRequest::Roster), CALL_TIMEOUT).await else {
+            return;
+        };
+        let is_kept = |address: &Address| match roster.members.get(&address.name) {
+            Some(entry) => entry.endpoint == address.endpoint || self.given.contains(&address.name),
+            None => !roster.former.contains(&address.name),
+        };
+        self.connections.retain(|connection| is_kept(&connection.address));
+        for (name, entry) in roster.members {
+            if self.connections.iter().all(|connection| connection.address.name != name) {
+                self.connections.push(Connection::new(Address { name, endpoint: entry.endpoint }, self.tls.clone()));
+            }
+        }
+    }
+
+    async fn decide(&mut self, command: Command) -> Result<(), Failure> {
+        command.check().map_err(Failure::Refused)?;
+        let request = Request::<()>::Admin(AdminRequest::Decide(command));
+        self.send::<u64>(&request, CALL_TIMEOUT, true).await.map(drop)
+    }
+
+    /// Like [`Cluster::create_topic`](crate::Cluster::create_topic).
+    pub async fn create_topic(&mut self, name: &str, config: &TopicConfig) -> Result<(), Failure> {
+        self.decide(Command::create_topic(name, config)).await
+    }
+
+    /// Like [`Cluster::set_copies`](crate::Cluster::set_copies).
+    pub async fn set_copies(&mut self, placement: &str, copies: usize) -> Result<(), Failure> {
+        self.decide(Command::SetCopies(placement.to_owned(), copies)).await
+    }
+
+    /// Lets a member join, after which it gets its share of the copies. For an existing member, this changes its
+    /// address, and cancels its removal.
+    pub async fn add_member(&mut self, address: &Address) -> Result<(), Failure> {
+        self.decide(Command::AddMember { name: address.name.clone(), endpoint: address.endpoint.clone() }).await
+    }
+
+    /// Begins to move a member's copies to the others. It then leaves the cluster, and stops if it is running.
+    pub async fn remove_member(&mut self, name: &str) -> Result<(), Failure> {
+        self.decide(Command::RemoveMember(name.to_owned())).await
+    }
+
+    /// The view of a member with a quorum, or else that of any member that responds.
+    pub async fn status(&mut self) -> Result<ClusterStatus, Failure> {
+        let request = Request::Admin(AdminRequest::Status);
+        let mut status: ClusterStatus = self.send(&request, STATUS_TIMEOUT, true).await?;
+        for _ in 1..self.connections.len() {
+            if status.has_quorum {
+                break;
+            }
+            self.connections.rotate_left(1);
+            if let Ok(other) = self.connections[0].call::<ClusterStatus>(&request, STATUS_TIMEOUT).await
+                && other.has_quorum
+            {
+                status = other;
+            }
+        }
+        Ok(status)
+    }
+
+    /// What [`Client::accept_loss`] would give up. This changes nothing.
+    pub async fn preview_loss(&mut self) -> Result<Loss, Failure> {
+        self.send(&Request::<()>::Admin(AdminRequest::AcceptLoss { is_confirmed: false }), RECOVERY_TIMEOUT, true).await
+    }
+
+    /// Continues from the best copies on the running members, after a majority of the disks or all in-sync copies of a
+    /// placement group were lost or restored. **Whatever only the other members have is lost, even if they return.**
+    ///
+    /// It does nothing to a cluster that can continue by itself.
+    pub async fn accept_loss(&mut self) -> Result<Loss, Failure> {
+        self.send(&Request::<()>::Admin(AdminRequest::AcceptLoss { is_confirmed: true }), RECOVERY_TIMEOUT, true).await
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").field("members", &self.given).finish_non_exhaustive()
+    }
+}

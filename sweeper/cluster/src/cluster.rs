@@ -1,0 +1,311 @@
+//! The handle of a running member.
+
+use crate::failure::Failure;
+use crate::member::Member;
+use crate::member::host::{Host, Order};
+use crate::member::receipts::{self, WriteId};
+use crate::metadata::{Assignments, Command, Limits, Topic, TopicChange, TopicConfig, parse_stored_name};
+use crate::net::connection::Address;
+use crate::rules::status::ClusterStatus;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline_embed::{Batch, Consumer, Log, Policy, Strandline, Table};
+use tokio::sync::watch;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// One member of a cluster. Cheap to clone.
+///
+/// A call that needs the other members waits up to 20 s for them, and then fails with [`Failure::Unavailable`]. A change
+/// may still take effect after that, and can be repeated. Invalid input gives [`Failure::Refused`], and changes nothing.
+#[derive(Clone)]
+pub struct Cluster {
+    host: Arc<Host>,
+    patience: Duration,
+}
+
+/// Waits for changes to the topics, leaders and members.
+#[derive(Clone, Debug)]
+pub struct Changes {
+    cluster: Cluster,
+    changes: watch::Receiver<()>,
+}
+
+impl Changes {
+    /// Returns once this member has acted on a change since the last call, or with `false` once it has stopped. Several
+    /// changes can be reported as one. Cancel-safe.
+    pub async fn changed(&mut self) -> bool {
+        let is_running = || self.cluster.host.outcome.borrow().is_none();
+        is_running() && self.changes.changed().await.is_ok() && is_running()
+    }
+}
+
+/// Running a member.
+impl Cluster {
+    pub(crate) fn new(host: Arc<Host>) -> Cluster {
+        Cluster { host, patience: PATIENCE }
+    }
+
+    /// The client has its own patience. A change that this member kept retrying could overtake the client's next one.
+    pub(crate) fn for_request(host: Arc<Host>) -> Cluster {
+        Cluster { host, patience: Duration::ZERO }
+    }
+
+    /// This member's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.host.peers.name
+    }
+
+    /// This member's store, as for [atomic writes](Strandline::write).
+    #[must_use]
+    pub fn store(&self) -> &Strandline {
+        &self.host.store
+    }
+
+    /// Waits until this member has joined, and its partitions have their roles. They may still be catching up.
+    ///
+    /// # Errors
+    ///
+    /// The member has stopped.
+    pub async fn ready(&self) -> anyhow::Result<()> {
+        let mut changes = self.changes();
+        while !self.host.member().is_ok_and(|member| member.is_ready()) {
+            if !changes.changed().await {
+                self.stopped().await?;
+                anyhow::bail!("the member has stopped");
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the member has stopped.
+    ///
+    /// # Errors
+    ///
+    /// It has stopped by itself: it was removed, its list of members is wrong, or Raft's storage has failed.
+    pub async fn stopped(&self) -> anyhow::Result<()> {
+        let outcome = self.host.outcome.subscribe().wait_for(Option::is_some).await?.clone();
+        outcome.expect("it was awaited").map_err(anyhow::Error::msg)
+    }
+
+    /// Stops the member, but leaves its store open. The others take over as after a failure.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Cluster::stopped`].
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        self.host.order(Order::Stop);
+        self.stopped().await
+    }
+
+    /// Watches for the changes from now on.
+    #[must_use]
+    pub fn changes(&self) -> Changes {
+        Changes { cluster: self.clone(), changes: self.host.changes.subscribe() }
+    }
+
+    /// The state of the cluster, as this member sees it after a new round of pings.
+    pub async fn status(&self) -> ClusterStatus {
+        self.host.status().await
+    }
+
+    /// The raw metadata, for debugging.
+    ///
+    /// # Errors
+    ///
+    /// The member is starting, or has stopped.
+    pub fn assignments(&self) -> Result<Assignments, Failure> {
+        let member = self.host.member()?;
+        let metadata = member.metadata();
+        Ok(Assignments {
+            node: member.node,
+            members: metadata.nodes.iter().map(|(node, name)| (name.clone(), *node)).collect(),
+            topics: metadata.topics.iter().map(|(name, topic)| (name.clone(), topic.spec.clone())).collect(),
+            placements: metadata.placements.clone(),
+        })
+    }
+
+    async fn retry<T, F>(&self, attempt: impl Fn(Arc<Member>) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let started = Instant::now();
+        loop {
+            let result = match self.host.member() {
+                Ok(member) => attempt(member).await,
+                Err(failure) => Err(failure),
+            };
+            let is_over = started.elapsed() >= self.patience || self.host.outcome.borrow().is_some();
+            if is_over || !matches!(result, Err(Failure::Unavailable(_))) {
+                return result;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Changing topics, on any member. Each call returns once this member has applied the change.
+#[allow(clippy::missing_errors_doc, reason = "the type describes them")]
+impl Cluster {
+    async fn decide(&self, command: Command) -> Result<(), Failure> {
+        let command = &command;
+        self.retry(|member| async move {
+            let index = member.propose(command.clone()).await?;
+            member.await_applied(index).await;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Creates a topic or a queue. It also succeeds if the topic exists with the same settings, so every member can
+    /// call it at every start.
+    pub async fn create_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Failure> {
+        self.decide(Command::create_topic(name, config)).await
+    }
+
+    /// Replaces a topic's policy.
+    pub async fn set_policy(&self, topic: &str, policy: &Policy) -> Result<(), Failure> {
+        self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Policy(policy.clone()))).await
+    }
+
+    /// Replaces the three limits of a topic's policy, and keeps the rest.
+    pub async fn set_limits(&self, topic: &str, limits: Limits) -> Result<(), Failure> {
+        self.decide(Command::SetLimits(topic.to_owned(), limits)).await
+    }
+
+    /// Replaces a queue's consumer groups. **The queue then deletes the records that only a removed group had not read.**
+    pub async fn set_groups(&self, topic: &str, groups: &[&str]) -> Result<(), Failure> {
+        let groups = groups.iter().copied().map(str::to_owned).collect();
+        self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Groups(groups))).await
+    }
+
+    /// Raises a topic's number of partitions.
+    pub async fn set_partitions(&self, topic: &str, partitions: u32) -> Result<(), Failure> {
+        self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Partitions(partitions))).await
+    }
+
+    /// Changes a placement group's number of copies. They are then made or deleted in the background.
+    pub async fn set_copies(&self, placement: &str, copies: usize) -> Result<(), Failure> {
+        self.decide(Command::SetCopies(placement.to_owned(), copies)).await
+    }
+
+    /// Deletes a topic on every member, if it exists.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Failure> {
+        self.decide(Command::DeleteTopic(name.to_owned())).await
+    }
+}
+
+/// Using topics.
+#[allow(clippy::missing_errors_doc, reason = "the type describes them")]
+impl Cluster {
+    /// The topics that this member knows of, by name.
+    #[must_use]
+    pub fn topics(&self) -> BTreeMap<String, TopicConfig> {
+        let metadata = self.host.metadata();
+        metadata.topics.iter().map(|(name, topic)| (name.clone(), metadata.config(topic))).collect()
+    }
+
+    /// One of the [`topics`](Cluster::topics).
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<TopicConfig> {
+        let metadata = self.host.metadata();
+        metadata.topics.get(name).map(|topic| metadata.config(topic))
+    }
+
+    /// The member that was last elected to lead a partition, as far as this one knows. It may have failed since.
+    #[must_use]
+    pub fn leader(&self, topic: &str, partition: u32) -> Option<Address> {
+        let metadata = self.host.member().ok()?.metadata();
+        let topic = metadata.topics.get(topic).filter(|topic| partition < topic.spec.partitions)?;
+        self.host.peers.address(metadata.nodes.get(&metadata.placements[&topic.spec.placement].leader)?)
+    }
+
+    /// A partition in this member's store. Every member has a handle, which stays valid across failovers. Only the
+    /// leader's takes writes, and that of a member without a [copy](Cluster::has_copy) is empty.
+    ///
+    /// Write with [`Log::append_replicated`], [`Strandline::write`] or [`Cluster::append_once`]. A plain
+    /// [`Log::append`] does not wait for the replicas, so a failover can lose it.
+    pub async fn log(&self, topic: &str, partition: u32) -> Result<Log, Failure> {
+        Ok(self.find(topic, partition).await?.1)
+    }
+
+    /// Whether this member has or is getting a copy of a topic.
+    #[must_use]
+    pub fn has_copy(&self, topic: &str) -> bool {
+        let metadata = self.host.metadata();
+        metadata.topics.get(topic).map(|topic| &topic.spec.placement).is_some_and(|placement| {
+            metadata.holders(placement).contains(self.name()) || metadata.in_sync(placement).contains(self.name())
+        })
+    }
+
+    /// A consumer of the partitions that this member leads, whenever it leads them. Run one on every member.
+    ///
+    /// For a queue, `group` has to be one of its groups.
+    pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Failure> {
+        let (own, log) = self.find(topic, 0).await?;
+        // A mistyped group would hold the queue's records for ever.
+        if !own.spec.groups.is_empty() && !own.spec.groups.iter().any(|declared| declared == group) {
+            return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
+        }
+        Ok(self.store().consumer_async(group, &log.topic()).await?)
+    }
+
+    /// Opens a topic as a table. It needs one partition, and a policy that compacts.
+    pub async fn table(&self, topic: &str) -> Result<Table, Failure> {
+        let log = self.log(topic, 0).await?;
+        Ok(self.store().table_async(&log.topic()).await?)
+    }
+
+    /// On their leader: atomically appends to [partitions](Cluster::log) of one placement group, and returns the first
+    /// offset of each append.
+    ///
+    /// After [`Failure::Unavailable`], repeat the call with the same `id` on whichever member leads by then. For a day,
+    /// the write is stored at most once, and every attempt that succeeds returns the same offsets.
+    pub async fn append_once(&self, id: WriteId, appends: Vec<(Log, Batch)>) -> Result<Vec<u64>, Failure> {
+        let member = self.host.member()?;
+        let metadata = member.metadata();
+        let mut placements = BTreeSet::new();
+        for (log, batch) in &appends {
+            let stored = log.topic();
+            let found =
+                parse_stored_name(&stored).and_then(|(name, id)| metadata.topics.get(name).filter(|own| own.id == id));
+            let topic = found.ok_or_else(|| Failure::Unavailable(format!("it does not know topic {stored:?}")))?;
+            placements.insert(&topic.spec.placement);
+            if batch.is_empty() {
+                return Err(Failure::refused("an append needs at least one record"));
+            }
+        }
+        match Vec::from_iter(placements)[..] {
+            [] => Ok(Vec::new()),
+            [placement] => receipts::append_once(&member, placement, id, appends).await,
+            _ => Err(Failure::refused("the topics of one write must be in one placement group")),
+        }
+    }
+
+    async fn find(&self, name: &str, partition: u32) -> Result<(Topic, Log), Failure> {
+        self.retry(|member| async move { find(&member, name, partition).await }).await
+    }
+}
+
+/// Fails until the partition has a role, since earlier writes would never be replicated.
+async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log), Failure> {
+    let known = || member.metadata().topics.get(name).filter(|topic| partition < topic.spec.partitions).cloned();
+    if known().is_none() {
+        // That may be due to outdated metadata.
+        let current = member.current_metadata().await;
+        current.map_err(|_| Failure::Unavailable(format!("it does not know topic {name:?}")))?;
+    }
+    let topic =
+        known().ok_or_else(|| Failure::Refused(format!("partition {partition} of topic {name:?} does not exist")))?;
+    let log = member.logs.borrow().partition(&topic, partition).filter(|log| log.role().is_some()).cloned();
+    Ok((topic, log.ok_or_else(|| Failure::unavailable("it is starting"))?))
+}
+
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cluster").field("name", &self.name()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,223 @@
+//! Runs one member: `host` lasts as long as the process, and starts a [`Member`] for each node ID that it has.
+
+mod controller;
+mod copy;
+pub mod fetch;
+pub mod host;
+pub mod identity;
+mod machine;
+pub mod membership;
+mod monitor;
+pub mod peers;
+mod placement;
+mod planner;
+pub mod raft;
+pub mod receipts;
+pub mod recovery;
+pub mod repair;
+pub mod saved;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+use crate::failure::Failure;
+use crate::metadata::{Command, Metadata};
+use crate::net::connection::CALL_TIMEOUT;
+use crate::net::protocol::{PeerRequest, Request};
+use crate::rules::Flaw;
+use anyhow::{Context, Result};
+use controller::Controller;
+use peers::{PING_INTERVAL, Peers};
+use raft::Consensus;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline_embed::Strandline;
+use strandline_embed::engine::Fields;
+use strandline_embed::engine::policy::Levels;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use topics::Logs;
+
+/// A member whose controller or disk has not completed a step for this long is unhealthy.
+const STALL_TIME: Duration = Duration::from_secs(4);
+
+/// One node of a member, while its Raft runs.
+pub struct Member {
+    pub node: u64,
+    pub store: Strandline,
+    pub consensus: Consensus,
+    pub peers: Arc<Peers>,
+    pub lag_max_ms: u64,
+    /// The partitions that the store has, from the controller.
+    pub logs: watch::Sender<Logs>,
+    /// `None` until the controller's first step.
+    pub progress: watch::Sender<Option<Progress>>,
+    /// Held while Raft's nodes are changed.
+    changing_nodes: tokio::sync::Mutex<()>,
+    ticked_at: watch::Sender<Instant>,
+}
+
+/// The result of the controller's last step.
+#[derive(Clone, Default)]
+pub struct Progress {
+    /// The index of the last metadata that it has applied without an error.
+    pub applied: u64,
+    /// By placement group.
+    pub flaws: BTreeMap<String, Flaw>,
+    /// When it ended, if it has found nothing wrong with this member.
+    healthy_at: Option<Instant>,
+}
+
+/// Runs a call that blocks on a thread for such calls.
+pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(call).await.map_err(|error| error.try_into_panic()) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// Whether release 0.1.6 can no longer open the store.
+pub fn is_finalized(store: &Strandline) -> bool {
+    store.node().and_then(|node| Ok(node.policies()?)).is_ok_and(|policies| policies.levels == Levels::CURRENT)
+}
+
+impl Member {
+    fn new(store: Strandline, consensus: Consensus, peers: Arc<Peers>, lag_max_ms: u64) -> Member {
+        Member {
+            node: peers.identity.node(),
+            store,
+            consensus,
+            peers,
+            lag_max_ms,
+            logs: Default::default(),
+            progress: Default::default(),
+            changing_nodes: Default::default(),
+            ticked_at: watch::Sender::new(Instant::now()),
+        }
+    }
+
+    /// Returns only if Raft has failed. `changes` is notified after the controller has acted on new metadata.
+    async fn run(self: &Arc<Self>, changes: &watch::Sender<()>) -> Result<Infallible> {
+        let work = async {
+            membership::join(self).await?;
+            tokio::select! {
+                result = Controller::new(self).run(changes) => result,
+                never = fetch::run(self) => Ok(never),
+                never = planner::run(self) => Ok(never),
+                never = receipts::expire(self) => Ok(never),
+                never = membership::announce(self) => Ok(never),
+            }
+        };
+        let mut metrics = self.consensus.raft.metrics();
+        tokio::select! {
+            result = work => result,
+            never = self.tick() => Ok(never),
+            stopped = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {
+                let state = stopped.context("Raft has stopped")?.running_state.clone();
+                Err(state.expect_err("it has failed")).context("Raft has stopped")
+            }
+        }
+    }
+
+    async fn tick(&self) -> Infallible {
+        loop {
+            let peers = self.peers.clone();
+            match unblock(move || peers.identity.tick()).await {
+                Ok(()) => _ = self.ticked_at.send_replace(Instant::now()),
+                Err(error) => tracing::warn!(%error, "cannot write the member's identity"),
+            }
+            tokio::time::sleep(PING_INTERVAL).await;
+        }
+    }
+
+    pub fn metadata(&self) -> Arc<Metadata> {
+        self.consensus.metadata.borrow().clone()
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.progress.borrow().is_some()
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        let ticked_at = *self.ticked_at.borrow();
+        let healthy_at = self.progress.borrow().as_ref().and_then(|progress| progress.healthy_at);
+        healthy_at.is_some_and(|at| at.min(ticked_at).elapsed() < STALL_TIME)
+    }
+
+    pub fn raft_leader(&self) -> Option<u64> {
+        self.consensus.raft.metrics().borrow().current_leader
+    }
+
+    /// Only Raft's leader succeeds. Returns the index of the entry.
+    pub async fn commit(&self, command: Command) -> Result<u64, Failure> {
+        command.check().map_err(Failure::Refused)?;
+        if let Some(policy) = command.policy() {
+            self.store.node()?.store().policies().check(&Fields::from(policy)).map_err(Failure::refused)?;
+        }
+        if let Some(upgrade) = planner::upgrade(self) {
+            self.write(upgrade).await?;
+        }
+        if command.needs_layout() && self.metadata().layout.is_none() {
+            // Such an entry would stop the members of release 0.1.6.
+            self.read_index().await?;
+            self.metadata().require_layout().map_err(Failure::Refused)?;
+        }
+        self.write(command).await
+    }
+
+    async fn write(&self, command: Command) -> Result<u64, Failure> {
+        let written = timeout(CALL_TIMEOUT, self.consensus.raft.client_write(command)).await;
+        let written = written.map_err(|_| Failure::unavailable("Raft has no quorum"))?;
+        let response = written.map_err(|_| Failure::unavailable("it does not lead Raft"))?;
+        response.data.map_err(Failure::Refused)?;
+        Ok(response.log_id.index)
+    }
+
+    /// Only Raft's leader succeeds. Its metadata then has every decision so far, and this returns its index.
+    pub async fn read_index(&self) -> Result<u64, Failure> {
+        match timeout(CALL_TIMEOUT, self.consensus.raft.ensure_linearizable()).await {
+            Ok(Ok(_)) => Ok(self.metadata().index),
+            _ => Err(Failure::unavailable("it does not lead a majority in Raft")),
+        }
+    }
+
+    async fn call_raft_leader(&self, request: PeerRequest) -> Result<u64, Failure> {
+        let leader = self.raft_leader();
+        let found = self.peers.alive().into_iter().find(|(_, pong)| Some(pong.node) == leader);
+        let (name, pong) = found.ok_or_else(|| Failure::unavailable("Raft has no leader"))?;
+        self.peers.link(&name).call(&Request::Peer(pong.node, request), CALL_TIMEOUT).await
+    }
+
+    /// Commits through Raft's leader. The command may take effect even after an error.
+    pub async fn propose(&self, command: Command) -> Result<u64, Failure> {
+        command.check().map_err(Failure::Refused)?;
+        if self.raft_leader() == Some(self.node) {
+            return self.commit(command).await;
+        }
+        self.call_raft_leader(PeerRequest::Propose(command)).await
+    }
+
+    /// Metadata with every decision so far. This needs a quorum.
+    pub async fn current_metadata(&self) -> Result<Arc<Metadata>, Failure> {
+        let index = if self.raft_leader() == Some(self.node) {
+            self.read_index().await?
+        } else {
+            self.call_raft_leader(PeerRequest::ReadIndex).await?
+        };
+        let mut changes = self.consensus.metadata.clone();
+        match timeout(CALL_TIMEOUT, changes.wait_for(|metadata| metadata.index >= index)).await {
+            Ok(Ok(metadata)) => Ok(metadata.clone()),
+            _ => Err(Failure::unavailable("its metadata is behind")),
+        }
+    }
+
+    /// Waits a while for the controller to act on the entry at `index`.
+    pub async fn await_applied(&self, index: u64) {
+        let is_applied = |progress: &Option<Progress>| progress.as_ref().is_some_and(|own| own.applied >= index);
+        _ = timeout(CALL_TIMEOUT, self.progress.subscribe().wait_for(is_applied)).await;
+    }
+}

@@ -1,0 +1,174 @@
+//! Stores a write at most once, however often its client repeats it.
+//!
+//! Each placement group has a table with one row for each producer: the receipt of its last write. A write and its
+//! receipt are one atomic write, so a failover keeps both or neither.
+
+use super::Member;
+use crate::failure::Failure;
+use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, SystemTime};
+use strandline_embed::{AtomicWrite, Batch, Log, Role, Strandline, Table};
+
+/// Longer than an eviction takes, so that a write outlasts the failure of a replica.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a producer can repeat its last write.
+const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+const EXPIRED_PER_WRITE: usize = 1_000;
+
+/// Names one write of one producer, for [`Cluster::append_once`](crate::Cluster::append_once).
+///
+/// A producer starts with [`WriteId::first`], repeats a write with the same ID, and takes the [`next`](WriteId::next)
+/// one for its next write. It has one write in flight at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteId {
+    producer: [u64; 2],
+    sequence: u64,
+}
+
+impl WriteId {
+    /// The first write of a new producer.
+    #[must_use]
+    pub fn first() -> WriteId {
+        WriteId { producer: [0, 1].map(|part| RandomState::new().hash_one(part)), sequence: 0 }
+    }
+
+    /// The following write of the same producer.
+    #[must_use]
+    pub fn next(self) -> WriteId {
+        WriteId { sequence: self.sequence + 1, ..self }
+    }
+}
+
+/// A row's value has these fields as big-endian numbers.
+struct Receipt {
+    sequence: u64,
+    written_ms: u64,
+    offsets: Vec<u64>,
+}
+
+impl Receipt {
+    fn decode(value: &[u8]) -> Option<Receipt> {
+        let mut numbers = value.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        Some(Receipt { sequence: numbers.next()?, written_ms: numbers.next()?, offsets: numbers.collect() })
+    }
+}
+
+pub fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}
+
+/// Returns the first offset of each append.
+pub async fn append_once(
+    member: &Member,
+    placement: &str,
+    id: WriteId,
+    appends: Vec<(Log, Batch)>,
+) -> Result<Vec<u64>, Failure> {
+    let metadata = member.metadata();
+    let mut write = AtomicWrite::default();
+    for (log, batch) in appends {
+        write.append(&log, batch);
+    }
+    if metadata.layout.is_none() {
+        // Release 0.1.6 would not replicate the receipt.
+        return Ok(member.store.write_async(write).await?.into_iter().map(|offsets| offsets.start).collect());
+    }
+    let table = member.logs.borrow().receipts(&metadata, placement).cloned();
+    let table = table.filter(is_led).ok_or_else(|| Failure::unavailable("it does not lead the partition"))?;
+    let key = id.producer.map(u64::to_be_bytes).concat();
+    let row = table.get_async(&key).await?;
+    match row.as_deref().and_then(Receipt::decode) {
+        Some(receipt) if receipt.sequence > id.sequence => {
+            return Err(Failure::refused("the producer has made a later write"));
+        }
+        Some(receipt) if receipt.sequence == id.sequence => {
+            confirm(member, placement, &table).await?;
+            return Ok(receipt.offsets);
+        }
+        _ => {}
+    }
+    write.expect_row(&table, &key, row.as_deref());
+    write.put_receipt(&table, &key, &[id.sequence, now_ms()].map(u64::to_be_bytes).concat());
+    match member.store.write_async(write).await {
+        Ok(appended) => Ok(appended.into_iter().map(|offsets| offsets.start).collect()),
+        Err(error) if error.is_conflict() => Err(Failure::unavailable("an earlier attempt was still in flight")),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn is_led(table: &Table) -> bool {
+    matches!(table.log().role(), Some(Role::Leader(_)))
+}
+
+/// The attempt that wrote a receipt may have failed because it had too few copies.
+async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), Failure> {
+    let metadata = member.metadata();
+    let copies = metadata.placements.get(placement).map_or(0, |assignment| assignment.in_sync.len());
+    if copies < metadata.copies_min() {
+        return Err(Failure::unavailable("too few copies are in sync"));
+    }
+    let log = table.log();
+    log.append_replicated_async(log.batch(), REPLICA_TIMEOUT).await?;
+    Ok(())
+}
+
+pub async fn expire(member: &Member) -> Infallible {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        let metadata = member.metadata();
+        for placement in metadata.placements.keys() {
+            let table = member.logs.borrow().receipts(&metadata, placement).cloned();
+            if let Some(table) = table.filter(is_led) {
+                // The next round tries again.
+                _ = delete_before(&member.store, &table, now_ms().saturating_sub(LIFETIME.as_millis() as u64)).await;
+            }
+        }
+    }
+}
+
+async fn delete_before(store: &Strandline, table: &Table, time_ms: u64) -> strandline_embed::Result<()> {
+    let mut rows = Vec::from_iter(table.rows_async().await?);
+    rows.retain(|(_, value)| Receipt::decode(value).is_some_and(|receipt| receipt.written_ms < time_ms));
+    for expired in rows.chunks(EXPIRED_PER_WRITE) {
+        let mut write = AtomicWrite::default();
+        for (key, value) in expired {
+            write.expect_row(table, key, Some(value)).delete(table, key);
+        }
+        store.write_async(write).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_receipt_has_the_offsets_of_its_appends_and_expires_by_its_time() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = Strandline::builder(directory.path().join("data")).open_async().await.expect("opened");
+        let table = store.table_async("receipts").await.expect("opened");
+        let logs = store.create_topic_async("t", 2, &Default::default()).await.expect("created");
+        for (key, time_ms, offsets) in [(b"old", 10, [0, 0, 2]), (b"new", 20, [4, 2, 6])] {
+            let mut write = AtomicWrite::default();
+            for log in [&logs[0], &logs[1], &logs[0]] {
+                let mut batch = log.batch();
+                for value in ["a", "b"] {
+                    batch.push(&strandline_embed::Record::new(value)).expect("it fits");
+                }
+                write.append(log, batch);
+            }
+            write.put_receipt(&table, key, &[7, time_ms].map(u64::to_be_bytes).concat());
+            let appended = store.write_async(write).await.expect("written");
+            assert_eq!(Vec::from_iter(appended.iter().map(|range| range.start)), offsets);
+            let row = table.get_async(key).await.expect("read").expect("a row");
+            let receipt = Receipt::decode(&row).expect("valid");
+            assert_eq!((receipt.sequence, receipt.offsets), (7, offsets.to_vec()));
+        }
+        delete_before(&store, &table, 20).await.expect("deleted");
+        assert_eq!(Vec::from_iter(table.rows_async().await.expect("read").into_keys()), [b"new"]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Collects what the running members have, and carries out what `rules::recovery` decides from it.
+
+use super::host::{Host, Order};
+use super::is_finalized;
+use super::peers::PING_INTERVAL;
+use super::receipts::now_ms;
+use crate::failure::Failure;
+use crate::metadata::{Command, Metadata, NO_LEADER, RosterEntry, TopicConfig, parse_stored_name};
+use crate::net::protocol::Request;
+use crate::rules::Flaw;
+use crate::rules::recovery::{self, Extent, Inventory, Loss, StoredTopic};
+use futures_util::future::try_join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_embed::Strandline;
+use strandline_embed::engine::Offset;
+use tokio::time::{sleep, timeout};
+
+/// Longer than a start and an election take.
+const QUORUM_TIME: Duration = Duration::from_secs(6);
+const INVENTORY_TIME: Duration = Duration::from_secs(10);
+const TAKEOVER_TIME: Duration = Duration::from_secs(10);
+
+pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
+    let metadata = Metadata::clone(&host.metadata());
+    let progress = host.member().ok().and_then(|member| member.progress.borrow().clone());
+    let mut flaws = progress.unwrap_or_default().flaws;
+    // Without a quorum, no controller has looked at the copies.
+    for status in host.store.replication_status()?.into_iter().filter(|status| status.recopying) {
+        if let Some(topic) = parse_stored_name(&status.topic).and_then(|(name, _)| metadata.topics.get(name)) {
+            flaws.entry(topic.spec.placement.clone()).or_insert(Flaw::Incomplete);
+        }
+    }
+    let identity = &host.peers.identity;
+    Ok(Inventory {
+        name: host.peers.name.clone(),
+        process: identity.process,
+        node: identity.node(),
+        cluster: identity.cluster(),
+        is_finalized: is_finalized(&host.store),
+        metadata,
+        flaws,
+        topics: stored_topics(&host.store).await?,
+    })
+}
+
+pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Failure> {
+    let mut topics = BTreeMap::new();
+    let groups = store.consumer_groups_async().await?;
+    for status in store.replication_status()? {
+        if parse_stored_name(&status.topic).is_none() {
+            continue;
+        }
+        if !topics.contains_key(&status.topic) {
+            let mut config = TopicConfig::new(0).with_policy(store.policy_async(&status.topic).await?);
+            if config.policy.expires_consumed() == Some(true) {
+                let readers = groups.iter().filter(|(_, topics)| topics.contains(&status.topic));
+                config.groups = readers.map(|(group, _)| group.clone()).collect();
+            }
+            topics.insert(status.topic.clone(), StoredTopic { config, partitions: BTreeMap::new() });
+        }
+        let log = store.existing_log_async(&status.topic, status.partition).await?;
+        let extent = Extent {
+            end: status.end,
+            watermark: status.high_watermark,
+            last_epoch: log.engine().epoch_before(Offset(status.end)),
+            epoch: status.epoch,
+            is_damaged: status.damaged,
+        };
+        let topic = topics.get_mut(&status.topic).expect("it was added");
+        topic.config.partitions = topic.config.partitions.max(status.partition + 1);
+        topic.partitions.insert(status.partition, extent);
+    }
+    Ok(topics)
+}
+
+/// Fails if a running member gives none, since its copy might be the best.
+async fn inventories(host: &Host) -> Result<Vec<Inventory>, Failure> {
+    let request = async |name: String| {
+        let response = host.peers.link(&name).call(&Request::Inventory, INVENTORY_TIME).await;
+        response
+            .map_err(|failure| Failure::Refused(format!("member {name} runs, but does not say what it has: {failure}")))
+    };
+    let mut all = try_join_all(host.peers.alive_now().await.into_keys().map(request)).await?;
+    all.push(inventory(host).await?);
+    Ok(all)
+}
+
+/// `None` if no majority responds.
+async fn current_metadata(host: &Host) -> Option<Arc<Metadata>> {
+    let retry = async {
+        loop {
+            if let Ok(member) = host.member()
+                && let Ok(metadata) = member.current_metadata().await
+            {
+                return metadata;
+            }
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    timeout(QUORUM_TIME, retry).await.ok()
+}
+
+/// Whether the cluster works, and only this member is not admitted to it.
+fn has_other_quorum(host: &Host) -> bool {
+    host.peers.alive().values().any(|pong| pong.report.as_ref().is_some_and(|report| report.has_quorum))
+}
+
+/// Says what would be lost. If that `is_confirmed`, the cluster continues without it.
+pub async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Failure> {
+    let _recovering = host.recovering.lock().await;
+    let current = current_metadata(host).await;
+    if current.is_none() && has_other_quorum(host) {
+        return Err(Failure::unavailable("it is not part of the majority that is running"));
+    }
+    let inventories = inventories(host).await?;
+    if let Some(old) = inventories.iter().find(|inventory| !inventory.is_finalized) {
+        return Err(Failure::Refused(format!("run `strandline upgrade --finalize` on member {} first", old.name)));
+    }
+    let loss = match current {
+        Some(metadata) => pass_on_groups(host, &metadata, &inventories, is_confirmed).await?,
+        None => start_anew(host, &inventories, is_confirmed)?,
+    };
+    if is_confirmed {
+        await_heirs(host).await;
+    }
+    Ok(loss)
+}
+
+async fn pass_on_groups(
+    host: &Host,
+    metadata: &Metadata,
+    inventories: &[Inventory],
+    is_confirmed: bool,
+) -> Result<Loss, Failure> {
+    let loss = recovery::assess(metadata, inventories, true);
+    if is_confirmed {
+        for (placement, group) in &loss.placements {
+            let version = metadata.placements[placement].version;
+            let heir = recovery::heir(group, inventories);
+            host.member()?.propose(Command::AcceptLoss { placement: placement.clone(), version, heir }).await?;
+        }
+        host.member()?.current_metadata().await?;
+    }
+    Ok(loss)
+}
+
+fn start_anew(host: &Host, inventories: &[Inventory], is_confirmed: bool) -> Result<Loss, Failure> {
+    if inventories.iter().all(|own| own.cluster.is_none() && own.topics.is_empty()) {
+        return Err(Failure::refused("all running members are empty: start one that has data, or restore a backup"));
+    }
+    let mut metadata = recovery::latest(inventories, host.peers.listed.clone());
+    let roster = &mut metadata.layout.as_mut().expect("it is upgraded").roster;
+    // A backup can be older than a member.
+    for address in inventories.iter().filter_map(|own| host.peers.address(&own.name)) {
+        roster.former.remove(&address.name);
+        roster
+            .members
+            .insert(address.name, RosterEntry { endpoint: address.endpoint, has_joined: true, is_leaving: false });
+    }
+    let loss = recovery::assess(&metadata, inventories, false);
+    if is_confirmed {
+        tracing::warn!("the cluster starts anew from this member, after a loss was accepted");
+        host.order(Order::Seed(Box::new(recovery::seed(metadata, &loss, inventories, now_ms()))));
+    }
+    Ok(loss)
+}
+
+/// Until then, a second request would find the same loss.
+async fn await_heirs(host: &Host) {
+    let wait = async {
+        loop {
+            if let Some(metadata) = current_metadata(host).await
+                && metadata.placements.values().all(|assignment| assignment.leader != NO_LEADER)
+            {
+                return;
+            }
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    _ = timeout(TAKEOVER_TIME, wait).await;
+}

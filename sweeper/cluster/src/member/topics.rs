@@ -1,0 +1,192 @@
+//! Makes the store's topics, policies and groups those of the metadata.
+
+use super::{Member, is_finalized};
+use crate::metadata::{Metadata, Topic, parse_stored_name, stored_name};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline_embed::engine::policy::Policies;
+use strandline_embed::{Bound, Cleanup, Log, Policy, Result, RetentionRules, Table};
+use tokio::time::timeout;
+
+const RECEIPTS_SUFFIX: &str = ".producers";
+const GROUPS_INTERVAL: Duration = Duration::from_secs(1);
+/// Removing a group waits for the replicas, which the controller may have to evict first.
+const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What is open in the store.
+#[derive(Default)]
+pub struct Logs {
+    /// The partitions of each topic, by its ID.
+    topics: BTreeMap<u64, Vec<Log>>,
+    /// The table of each placement group's receipts, by its name in the store.
+    receipts: BTreeMap<String, Table>,
+}
+
+fn receipts_name(metadata: &Metadata, placement: &str) -> Option<String> {
+    Some(stored_name(placement, metadata.group(placement)?.id) + RECEIPTS_SUFFIX)
+}
+
+impl Logs {
+    pub fn partition(&self, topic: &Topic, partition: u32) -> Option<&Log> {
+        self.topics.get(&topic.id)?.get(partition as usize)
+    }
+
+    pub fn receipts(&self, metadata: &Metadata, placement: &str) -> Option<&Table> {
+        self.receipts.get(&receipts_name(metadata, placement)?)
+    }
+
+    /// The partitions of each placement group that has all of them open.
+    pub fn by_placement<'a>(&self, metadata: &'a Metadata) -> BTreeMap<&'a str, Vec<Log>> {
+        let mut all = BTreeMap::<_, Vec<Log>>::new();
+        for topic in metadata.topics.values() {
+            all.entry(topic.spec.placement.as_str())
+                .or_default()
+                .extend(self.topics.get(&topic.id).into_iter().flatten().cloned());
+        }
+        let weights = metadata.weights();
+        all.retain(|placement, logs| logs.len() == weights[placement] as usize);
+        if metadata.layout.is_some() {
+            all.retain(|placement, logs| {
+                self.receipts(metadata, placement).map(|table| logs.push(table.log())).is_some()
+            });
+        }
+        all
+    }
+}
+
+/// A policy that inherits nothing by which a member's own settings could delete or refuse records.
+fn stored_policy(metadata: &Metadata, topic: &Topic, is_finalized: bool) -> Policy {
+    let mut policy = metadata.policy(topic).with_expires_consumed(!topic.spec.groups.is_empty());
+    for bound in [&mut policy.max_age_ms, &mut policy.max_bytes] {
+        if *bound == Bound::Inherit {
+            *bound = Bound::Off;
+        }
+    }
+    if policy.backlog_max_bytes() == Bound::Inherit {
+        policy = policy.without_backlog_max_bytes();
+    }
+    policy.cleanup.get_or_insert(Cleanup::Delete);
+    if is_finalized && policy.rules().is_none() {
+        policy = policy.with_rules(RetentionRules::default());
+    }
+    policy
+}
+
+#[derive(Default)]
+pub struct Topics {
+    /// What the store was given, by topic ID.
+    given: BTreeMap<u64, (Topic, Policy)>,
+    /// The index of the metadata that was last applied without an error.
+    index: u64,
+    /// The store's policies when they were last compared. An operator can change them on one member.
+    policies: Arc<Policies>,
+    groups_checked_at: Option<Instant>,
+}
+
+impl Topics {
+    /// One topic's error does not hold up the others.
+    pub async fn apply(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
+        let policies = member.store.node()?.policies()?;
+        let is_compared = Arc::ptr_eq(&policies, &self.policies);
+        if self.index == metadata.index && is_compared {
+            self.remove_groups(member, metadata).await;
+            return Ok(());
+        }
+        let is_finalized = is_finalized(&member.store);
+        let mut result = self.delete_others(member, metadata).await;
+        for (name, topic) in &metadata.topics {
+            let wanted = (topic.clone(), stored_policy(metadata, topic, is_finalized));
+            if !is_compared || self.given.get(&topic.id) != Some(&wanted) {
+                result = result.and(self.open(member, &stored_name(name, topic.id), wanted).await);
+            }
+        }
+        for name in metadata.placements.keys().filter_map(|placement| receipts_name(metadata, placement)) {
+            if !member.logs.borrow().receipts.contains_key(&name) {
+                let opened = member.store.table_async(&name).await;
+                result = result
+                    .and(opened.map(|table| member.logs.send_modify(|logs| _ = logs.receipts.insert(name, table))));
+            }
+        }
+        result?;
+        self.index = metadata.index;
+        self.policies = policies;
+        Ok(())
+    }
+
+    async fn open(&mut self, member: &Member, name: &str, (topic, policy): (Topic, Policy)) -> Result<()> {
+        let store = &member.store;
+        // An existing queue has to be one before its groups are declared.
+        let is_known = self.given.contains_key(&topic.id) || store.existing_log_async(name, 0).await.is_ok();
+        if is_known && store.policy_async(name).await? != policy {
+            store.set_policy_async(name, &policy).await?;
+        }
+        if self.given.get(&topic.id).is_none_or(|(given, _)| *given != topic) {
+            let groups = Vec::from_iter(topic.spec.groups.iter().map(String::as_str));
+            let logs = if groups.is_empty() {
+                store.create_topic_async(name, topic.spec.partitions, &policy).await?
+            } else {
+                store.create_queue_async(name, topic.spec.partitions, &policy, &groups).await?
+            };
+            member.logs.send_modify(|open| _ = open.topics.insert(topic.id, logs));
+        }
+        self.given.insert(topic.id, (topic, policy));
+        Ok(())
+    }
+
+    /// A failover can bring a removed group back, so this is repeated.
+    async fn remove_groups(&mut self, member: &Member, metadata: &Metadata) {
+        if self.groups_checked_at.is_some_and(|at| at.elapsed() < GROUPS_INTERVAL) {
+            return;
+        }
+        self.groups_checked_at = Some(Instant::now());
+        let mut removed = Vec::new();
+        for (name, topic) in &metadata.topics {
+            for group in metadata.extra(topic).into_iter().flat_map(|extra| &extra.removed_groups) {
+                removed.push((group, stored_name(name, topic.id)));
+            }
+        }
+        if removed.is_empty() {
+            return;
+        }
+        let remove = async {
+            let present = member.store.consumer_groups_async().await?;
+            for (group, topic) in removed {
+                if present.get(group).is_some_and(|topics| topics.contains(&topic)) {
+                    member.store.unregister_consumer_group_async(group, &topic).await?;
+                }
+            }
+            Result::<()>::Ok(())
+        };
+        _ = timeout(GROUPS_TIMEOUT, remove).await;
+    }
+
+    /// The application's own topics stay, since they have no role.
+    async fn delete_others(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
+        let replicated = BTreeSet::from_iter(member.store.replication_status()?.into_iter().map(|status| status.topic));
+        for stored in member.store.topics_async().await?.into_keys() {
+            let placement = stored.strip_suffix(RECEIPTS_SUFFIX);
+            let Some((name, id)) = parse_stored_name(placement.unwrap_or(&stored)) else { continue };
+            let current = match placement {
+                Some(_) => metadata.group(name).map(|group| group.id),
+                None => metadata.topics.get(name).map(|topic| topic.id),
+            };
+            let is_open = match placement {
+                Some(_) => member.logs.borrow().receipts.contains_key(&stored),
+                None => member.logs.borrow().topics.get(&id).is_some_and(|logs| logs[0].topic() == stored),
+            };
+            // Only metadata that has seen a topic's creation can say that it is deleted.
+            if id > metadata.index || current == Some(id) || !(is_open || replicated.contains(&stored)) {
+                continue;
+            }
+            member.store.delete_topic_async(&stored).await?;
+            if placement.is_some() {
+                member.logs.send_modify(|logs| _ = logs.receipts.remove(&stored));
+            } else if is_open {
+                member.logs.send_modify(|logs| _ = logs.topics.remove(&id));
+                self.given.remove(&id);
+            }
+        }
+        Ok(())
+    }
+}

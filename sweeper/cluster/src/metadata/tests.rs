@@ -1,0 +1,99 @@
+use super::*;
+
+/// The members `a`, `b` and so on have the nodes 1, 2 and so on.
+pub fn cluster(members: u8) -> Metadata {
+    let mut metadata = Metadata { index: 1, ..Metadata::default() };
+    let nodes =
+        BTreeMap::from_iter((0..members).map(|index| (u64::from(index) + 1, char::from(b'a' + index).to_string())));
+    metadata.set_membership(nodes.clone(), nodes.into_keys().collect());
+    metadata
+}
+
+pub fn upgraded(members: u8) -> Metadata {
+    let mut metadata = cluster(members);
+    metadata.upgrade(metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
+    metadata
+}
+
+/// Also checks that an error changes nothing.
+pub fn apply(metadata: &mut Metadata, command: Command) -> Result<(), String> {
+    metadata.index += 1;
+    let before = format!("{metadata:?}");
+    let result = command.check().and_then(|()| metadata.apply(command));
+    assert!(result.is_ok() || format!("{metadata:?}") == before, "{result:?} has changed the metadata");
+    result
+}
+
+#[test]
+fn only_a_current_proposal_elects_and_only_a_node_in_sync() {
+    let mut metadata = cluster(3);
+    metadata.apply(Command::create_topic("p", &TopicConfig::new(1))).expect("created");
+    let assign = |version, change| Command::Assign { placement: "p".to_owned(), version, change };
+    let elect = |leader| Change::Elect { leader, keeps_predecessor: false };
+    for (command, applies) in [
+        (assign(1, Change::Evict([1, 3].into())), true),
+        (assign(2, elect(3)), false),
+        (assign(1, elect(2)), false),
+        (Command::Started(1), true),
+        // The proposal of the leader's earlier process arrives late.
+        (assign(2, Change::Confirm([3].into())), false),
+        (assign(5, elect(2)), true),
+    ] {
+        assert_eq!(apply(&mut metadata, command.clone()).is_ok(), applies, "{command:?}");
+    }
+    let wanted = Assignment { version: 7, epoch: 7, leader: 2, in_sync: [2].into(), is_confirmed: false };
+    assert_eq!(metadata.placements["p"], wanted);
+}
+
+#[test]
+fn an_existing_cluster_keeps_a_copy_on_every_member() {
+    let mut metadata = cluster(5);
+    apply(&mut metadata, Command::create_topic("old", &TopicConfig::new(1))).expect("created");
+    let three = Command::create_topic("three", &TopicConfig::new(1).with_copies(3));
+    assert!(apply(&mut metadata, three.clone()).is_err_and(|error| error.contains("upgrade --finalize")));
+    let endpoints = metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect();
+    apply(&mut metadata, Command::Upgrade(endpoints)).expect("upgraded");
+    apply(&mut metadata, three).expect("created");
+    apply(&mut metadata, Command::create_topic("new", &TopicConfig::new(1))).expect("created");
+    assert_eq!(["old", "three", "new"].map(|name| metadata.holders(name).len()), [5, 3, 5]);
+}
+
+#[test]
+fn invalid_changes_are_refused() {
+    let mut metadata = upgraded(3);
+    let queue = TopicConfig::new(2).with_groups(["workers"]);
+    apply(&mut metadata, Command::create_topic("jobs", &queue)).expect("created");
+    let change = |change| Command::ChangeTopic("jobs".to_owned(), change);
+    let compacted = Policy::default().with_cleanup(strandline_embed::Cleanup::Compact);
+    for (command, cause) in [
+        (Command::create_topic("jobs", &queue.clone().with_copies(2)), "has 3 copies"),
+        (Command::create_topic("other", &TopicConfig::new(1).with_copies(4)), "2 to 3 copies"),
+        (Command::SetCopies("jobs".to_owned(), 1), "2 to 3 copies"),
+        (Command::SetCopies("missing".to_owned(), 2), "does not exist"),
+        (Command::RemoveMember("a".to_owned()), "only 2 members would remain"),
+        (Command::RemoveMember("z".to_owned()), "no member z"),
+        (Command::ForgetMember("a".to_owned()), "still in use"),
+        (Command::AddMember { name: "d".to_owned(), endpoint: "a:1".to_owned() }, "member a has that address"),
+        (Command::AddMember { name: "d".to_owned(), endpoint: "d:1 e=e:1".to_owned() }, "only commas"),
+        (change(TopicChange::Partitions(1)), "cannot be removed"),
+        (change(TopicChange::Groups(Vec::new())), "at least one"),
+        (change(TopicChange::Policy(compacted)), "cannot be compacted"),
+    ] {
+        let error = apply(&mut metadata, command.clone()).expect_err("it is invalid");
+        assert!(error.contains(cause), "{command:?}: {error}");
+    }
+}
+
+#[test]
+fn a_cluster_of_one_needs_two_copies_only_once_every_group_has_them() {
+    let mut metadata = upgraded(1);
+    apply(&mut metadata, Command::create_topic("p", &TopicConfig::new(1))).expect("created");
+    apply(&mut metadata, Command::AddMember { name: "b".to_owned(), endpoint: "b:1".to_owned() }).expect("added");
+    metadata.set_membership([(1, "a".to_owned()), (2, "b".to_owned())].into(), [1].into());
+    apply(&mut metadata, Command::Started(2)).expect("noted");
+    assert_eq!((metadata.holders("p").len(), metadata.copies_min()), (2, 1));
+    let version = metadata.placements["p"].version;
+    let confirm = Command::Assign { placement: "p".to_owned(), version, change: Change::Confirm([2].into()) };
+    apply(&mut metadata, confirm).expect("confirmed");
+    assert_eq!(metadata.copies_min(), 2);
+}

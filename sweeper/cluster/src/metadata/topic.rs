@@ -1,0 +1,217 @@
+//! What describes a topic.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::num::{NonZeroU32, NonZeroU64};
+use strandline_embed::{Bound, Policy};
+
+pub const PARTITIONS_MAX: u32 = 10_000;
+pub const GROUPS_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 100;
+
+/// The settings of a topic in a cluster.
+///
+/// ```
+/// # use strandline_cluster::TopicConfig;
+/// # use strandline_embed::Policy;
+/// let limit = Policy::default().with_backlog_max_bytes(1 << 30);
+/// let jobs = TopicConfig::new(4).with_groups(["workers"]).with_policy(limit).with_copies(3);
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopicConfig {
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The placement group, by default one with the topic's name. A group's partitions have one leader, and so can
+    /// share atomic writes.
+    pub placement: Option<String>,
+    /// The placement group's number of copies. By default, a new group gets as many as the cluster had members when
+    /// it formed, but at most seven, and at least three if it has that many now.
+    pub copies: Option<usize>,
+    /// With any, the topic is a queue, which keeps each record until these consumer groups have read it.
+    pub groups: Vec<String>,
+    /// Its retention and compaction. A limit that is not set does not apply, whatever a member's settings say.
+    pub policy: Policy,
+}
+
+impl TopicConfig {
+    /// A topic that keeps its records for ever.
+    #[must_use]
+    pub fn new(partitions: u32) -> TopicConfig {
+        TopicConfig { partitions, placement: None, copies: None, groups: Vec::new(), policy: Policy::default() }
+    }
+
+    /// Sets the [placement group](TopicConfig::placement).
+    #[must_use]
+    pub fn with_placement(self, placement: &str) -> TopicConfig {
+        TopicConfig { placement: Some(placement.to_owned()), ..self }
+    }
+
+    /// Sets the number of [copies](TopicConfig::copies).
+    #[must_use]
+    pub fn with_copies(self, copies: usize) -> TopicConfig {
+        TopicConfig { copies: Some(copies), ..self }
+    }
+
+    /// Makes it a queue for these [groups](TopicConfig::groups).
+    #[must_use]
+    pub fn with_groups<'a>(self, groups: impl IntoIterator<Item = &'a str>) -> TopicConfig {
+        TopicConfig { groups: groups.into_iter().map(str::to_owned).collect(), ..self }
+    }
+
+    /// Sets the [policy](TopicConfig::policy).
+    #[must_use]
+    pub fn with_policy(self, policy: Policy) -> TopicConfig {
+        TopicConfig { policy, ..self }
+    }
+
+    /// Without the copies, and with only the [`Limits`] of the policy.
+    pub(super) fn spec(&self, name: &str) -> TopicSpec {
+        TopicSpec {
+            partitions: self.partitions,
+            placement: self.placement.clone().unwrap_or_else(|| name.to_owned()),
+            groups: self.groups.clone(),
+            limits: Limits::of(&self.policy),
+        }
+    }
+}
+
+impl From<TopicSpec> for TopicConfig {
+    fn from(TopicSpec { partitions, placement, groups, limits }: TopicSpec) -> TopicConfig {
+        let policy = limits.apply_to(Policy::default());
+        TopicConfig { partitions, placement: Some(placement), copies: None, groups, policy }
+    }
+}
+
+/// The usual fields of a policy, as flags of a command line. A limit that is not set does not apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+pub struct Limits {
+    /// Delete records after this many seconds.
+    #[arg(long, value_name = "SECONDS")]
+    pub max_age: Option<NonZeroU32>,
+    /// Delete the oldest records of a partition beyond this size.
+    #[arg(long, value_name = "BYTES")]
+    pub max_bytes: Option<NonZeroU64>,
+    /// Refuse appends while a partition has this size.
+    #[arg(long, value_name = "BYTES")]
+    pub backlog_bytes: Option<NonZeroU64>,
+}
+
+/// The usual fields of a [`TopicConfig`], as flags of a command line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+pub struct TopicSpec {
+    /// The number of partitions.
+    #[arg(long, default_value_t = 1)]
+    pub partitions: u32,
+    /// The placement group. Its topics have one leader, and so can share atomic writes.
+    #[arg(long, default_value = "default")]
+    pub placement: String,
+    /// Make it a queue, which keeps each record until these consumer groups have read it.
+    #[arg(long = "group", value_name = "GROUP")]
+    pub groups: Vec<String>,
+    /// Its policy.
+    #[command(flatten)]
+    pub limits: Limits,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topic {
+    /// The index of the Raft entry that has created it.
+    pub id: u64,
+    pub spec: TopicSpec,
+}
+
+/// What a topic has besides its [`TopicSpec`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicExtra {
+    /// The whole policy, of which the specification has the limits.
+    pub policy: Option<Policy>,
+    /// The groups that every member has to remove from its store.
+    pub removed_groups: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum TopicChange {
+    Policy(Policy),
+    Groups(Vec<String>),
+    Partitions(u32),
+}
+
+/// A recreated topic gets another name in the store, so a member that has missed the deletion cannot confuse the two.
+pub fn stored_name(name: &str, id: u64) -> String {
+    format!("{name}.{id}")
+}
+
+pub fn parse_stored_name(stored: &str) -> Option<(&str, u64)> {
+    let (name, id) = stored.split_once('.')?;
+    Some((name, id.parse().ok()?))
+}
+
+pub fn check_name(kind: &str, name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!("the name of a {kind} has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores"))
+}
+
+pub fn check_size(partitions: u32, groups: &[String]) -> Result<(), String> {
+    if !(1..=PARTITIONS_MAX).contains(&partitions) || groups.len() > GROUPS_MAX {
+        return Err(format!("a topic has 1 to {PARTITIONS_MAX} partitions, and up to {GROUPS_MAX} groups"));
+    }
+    groups.iter().try_for_each(|group| check_name("consumer group", group))
+}
+
+/// The checks that need no store.
+pub fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), String> {
+    if is_queue && policy.cleanup.is_some_and(|cleanup| cleanup.compacts()) {
+        return Err("a queue cannot be compacted".to_owned());
+    }
+    if policy.expires_consumed().is_some_and(|expires| expires != is_queue) {
+        return Err("a topic is a queue if it was created with groups, so leave retention.consumed unset".to_owned());
+    }
+    Limits::of(policy).check()
+}
+
+impl TopicSpec {
+    pub(super) fn check(&self, name: &str) -> Result<(), String> {
+        check_name("topic", name)?;
+        check_name("placement group", &self.placement)?;
+        check_size(self.partitions, &self.groups)?;
+        self.limits.check()
+    }
+}
+
+impl Limits {
+    /// An age is rounded up to seconds.
+    pub(super) fn of(policy: &Policy) -> Limits {
+        let value = |bound| if let Bound::Is(value) = bound { value } else { 0 };
+        let seconds = value(policy.max_age_ms).div_ceil(1_000).try_into().unwrap_or(u32::MAX);
+        Limits {
+            max_age: NonZeroU32::new(seconds),
+            max_bytes: NonZeroU64::new(value(policy.max_bytes)),
+            backlog_bytes: NonZeroU64::new(value(policy.backlog_max_bytes())),
+        }
+    }
+
+    /// Replaces a policy's limits.
+    pub(super) fn apply_to(&self, policy: Policy) -> Policy {
+        let policy = Policy {
+            max_age_ms: self.max_age.map_or(Bound::Inherit, |seconds| Bound::Is(u64::from(seconds.get()) * 1_000)),
+            max_bytes: self.max_bytes.map_or(Bound::Inherit, |bytes| Bound::Is(bytes.get())),
+            ..policy
+        };
+        match self.backlog_bytes {
+            Some(bytes) => policy.with_backlog_max_bytes(bytes.get()),
+            None if policy.backlog_max_bytes() == Bound::Inherit => policy,
+            None => policy.without_backlog_max_bytes(),
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.max_bytes.max(self.backlog_bytes).is_some_and(|bytes| bytes.get() > 1 << 60) {
+            return Err("a size limit is at most 2^60 bytes".to_owned());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! The requests of clients and members. Each response is a `Result` with a [`Failure`].
+//!
+//! Structs are encoded with their field names, so a release ignores the fields that a later one has added.
+
+use crate::failure::Failure;
+use crate::member::raft::Types;
+use crate::metadata::{Command, Roster};
+use crate::rules::Flaw;
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use std::collections::BTreeMap;
+
+#[derive(Serialize, Deserialize)]
+pub enum Request<T = ()> {
+    /// A request of the application's protocol, with the names of the members that the client was given.
+    Client(Vec<String>, T),
+    Admin(AdminRequest),
+    Ping(Ping),
+    /// What a member has stored. It needs no Raft.
+    Inventory,
+    /// Only the node with this ID responds. A member that has lost its disk must not act as the node that it was.
+    Peer(u64, PeerRequest),
+}
+
+/// A request whose part for the application is not decoded yet.
+pub type Envelope = Request<IgnoredAny>;
+
+#[derive(Serialize, Deserialize)]
+pub enum AdminRequest {
+    Status,
+    Roster,
+    Decide(Command),
+    AcceptLoss { is_confirmed: bool },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum PeerRequest {
+    Fetch(ByteBuf),
+    /// Makes a node the sender's only one, and records that its process has started.
+    Join(u64),
+    Propose(Command),
+    /// The index up to which a node has to apply the Raft log to know every decision so far.
+    ReadIndex,
+    /// Reads a part of a partition, and responds with the offset after it, or `None` at the end.
+    Verify {
+        topic: String,
+        partition: u32,
+        from: u64,
+    },
+    AppendEntries(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<u64>),
+    InstallSnapshot(InstallSnapshotRequest<Types>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Ping {
+    pub name: String,
+    pub cluster: Option<u64>,
+    pub node: u64,
+    pub process: u64,
+    /// The counter on its disk when this process started, and now.
+    pub first_count: u64,
+    pub count: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pong {
+    pub node: u64,
+    /// It has never been part of a cluster.
+    pub is_new: bool,
+    /// It follows the metadata, and its disk takes appends.
+    pub is_healthy: bool,
+    pub verdict: Verdict,
+    /// Release 0.1.6 sends none.
+    #[serde(default)]
+    pub report: Option<Report>,
+}
+
+/// What a member says about itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub roster: Roster,
+    /// The generation of its Raft state, which its roster can be ahead of.
+    pub generation: u64,
+    pub is_finalized: bool,
+    pub is_ready: bool,
+    pub has_quorum: bool,
+    /// The index of the last metadata on which it has acted.
+    pub applied: u64,
+    /// By placement group.
+    pub flaws: BTreeMap<String, Flaw>,
+    pub problems: Vec<String>,
+}
+
+/// What a member says about the disk of a ping's sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    Accepted,
+    /// The disk has gone back in time, or its node was replaced.
+    Rejected,
+    /// This member was away when the sender stopped.
+    Unknown,
+}
+
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec_named(value).expect("plain data")
+}
+
+/// A successful response.
+pub fn reply(value: impl Serialize) -> Result<Vec<u8>, Failure> {
+    rmp_serde::to_vec_named(&Ok::<_, Failure>(value)).map_err(Failure::refused)
+}

@@ -1,0 +1,137 @@
+//! Accepts connections, and lets only members make the requests of members.
+
+use super::connection::{CALL_TIMEOUT, read_frame, write_frame};
+use super::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode, reply};
+use super::tls::is_for;
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::member::host::Host;
+use crate::member::{Member, fetch, membership, recovery, repair};
+use crate::service::Handler;
+use anyhow::{Context, Result};
+use rustls::pki_types::CertificateDer;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// This also ends the connections that a network partition has left half open.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+const ACCEPT_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Clone)]
+pub struct Server {
+    pub host: Arc<Host>,
+    pub handler: Option<Handler>,
+}
+
+/// The other end of a connection.
+struct Sender {
+    certificate: CertificateDer<'static>,
+    /// The name that the certificate was last found to have.
+    name: Option<String>,
+}
+
+impl Sender {
+    fn is(&mut self, name: &str) -> bool {
+        if self.name.as_deref() != Some(name) && is_for(&self.certificate, name) {
+            self.name = Some(name.to_owned());
+        }
+        self.name.as_deref() == Some(name)
+    }
+
+    fn member(&mut self, host: &Host) -> Result<String, Failure> {
+        if let Some(name) = self.name.as_ref().filter(|name| host.peers.is_member(name)) {
+            return Ok(name.clone());
+        }
+        host.peers.others().into_iter().find(|name| self.is(name)).ok_or_else(wrong_certificate)
+    }
+}
+
+fn wrong_certificate() -> Failure {
+    Failure::refused("the certificate is not that of the member")
+}
+
+impl Server {
+    /// Dropping the future closes all connections.
+    pub async fn run(self, listener: TcpListener) -> Infallible {
+        let mut connections = JoinSet::new();
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(connections.spawn(self.clone().serve(stream))),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_DELAY).await;
+                }
+            }
+            while connections.try_join_next().is_some() {}
+        }
+    }
+
+    async fn serve(self, stream: TcpStream) -> Result<()> {
+        stream.set_nodelay(true)?;
+        let mut stream = timeout(CALL_TIMEOUT, self.host.peers.tls.acceptor().accept(stream)).await??;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let mut sender = Sender { certificate: certificate.context("it has no certificate")?.clone(), name: None };
+        loop {
+            let frame = timeout(IDLE_TIME, read_frame(&mut stream)).await??;
+            let response = self.respond(&mut sender, frame).await;
+            let response = response.unwrap_or_else(|failure| encode(&Err::<(), _>(failure)));
+            timeout(IDLE_TIME, write_frame(&mut stream, &response)).await??;
+        }
+    }
+
+    async fn respond(&self, sender: &mut Sender, frame: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let host = &self.host;
+        match rmp_serde::from_slice::<Envelope>(&frame).map_err(Failure::unknown_request)? {
+            Request::Client(names, _) => {
+                if let Some(name) = names.iter().find(|name| !host.peers.is_known(name)) {
+                    return Err(Failure::Unavailable(format!("its cluster has no member {name:?}")));
+                }
+                let handler = self.handler.as_ref().ok_or_else(|| Failure::refused("this cluster has no service"))?;
+                handler(Cluster::for_request(host.clone()), frame).await
+            }
+            Request::Admin(request) => respond_to_operator(host, request).await,
+            Request::Ping(ping) if sender.is(&ping.name) => reply(host.pong(&ping).await?),
+            Request::Ping(_) => Err(wrong_certificate()),
+            Request::Inventory => {
+                sender.member(host)?;
+                reply(recovery::inventory(host).await?)
+            }
+            Request::Peer(node, request) => {
+                let sender = sender.member(host)?;
+                let member = host.member()?;
+                if node != member.node {
+                    return Err(Failure::Unavailable(format!("it is not node {node}")));
+                }
+                respond_to_peer(&member, &sender, request).await
+            }
+        }
+    }
+}
+
+async fn respond_to_operator(host: &Host, request: AdminRequest) -> Result<Vec<u8>, Failure> {
+    match request {
+        AdminRequest::Status => reply(host.status().await),
+        AdminRequest::Roster => reply(host.peers.roster()),
+        AdminRequest::Decide(command) if command.is_for_clients() => reply(host.member()?.propose(command).await?),
+        AdminRequest::Decide(_) => Err(Failure::refused("only the cluster itself may decide that")),
+        AdminRequest::AcceptLoss { is_confirmed } => reply(recovery::accept_loss(host, is_confirmed).await?),
+    }
+}
+
+async fn respond_to_peer(member: &Member, sender: &str, request: PeerRequest) -> Result<Vec<u8>, Failure> {
+    let raft = &member.consensus.raft;
+    match request {
+        PeerRequest::Fetch(request) => reply(fetch::serve(member, &request).await?),
+        PeerRequest::Join(node) => reply(membership::admit(member, sender, node).await?),
+        PeerRequest::Propose(command) => reply(member.commit(command).await?),
+        PeerRequest::ReadIndex => reply(member.read_index().await?),
+        PeerRequest::Verify { topic, partition, from } => reply(repair::verify(member, &topic, partition, from).await?),
+        PeerRequest::AppendEntries(request) => reply(raft.append_entries(request).await.map_err(Failure::unavailable)?),
+        PeerRequest::Vote(request) => reply(raft.vote(request).await.map_err(Failure::unavailable)?),
+        PeerRequest::InstallSnapshot(request) => reply(raft.install_snapshot(request).await),
+    }
+}

@@ -1,0 +1,22 @@
+//! Every decision of a cluster, as pure functions of the metadata and of what the members report.
+
+pub mod balance;
+pub mod recovery;
+pub mod roles;
+pub mod status;
+#[cfg(test)]
+mod tests;
+pub mod voters;
+
+use serde::{Deserialize, Serialize};
+
+/// What is wrong with a member's copy of a placement group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Flaw {
+    /// A read has found corruption. It can still lead, but cannot serve those records.
+    Corrupt,
+    /// It was emptied, or has lost records in a repair. The store refuses to lead it.
+    Incomplete,
+    /// It refuses to follow the leader, which lacks some of its acknowledged writes.
+    InConflict,
+}

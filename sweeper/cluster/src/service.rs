@@ -1,0 +1,53 @@
+//! The application's own protocol, served on the cluster's port.
+
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::net::protocol::{Request, reply};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+/// Responds to [`Client::call`](crate::Client::call). An application with a listener of its own needs none.
+pub trait Service: Send + Sync + 'static {
+    /// What its clients send.
+    type Request: DeserializeOwned + Send;
+
+    /// After [`Failure::Unavailable`], the client tries the next member. So the calls of this `cluster` handle fail at
+    /// once, instead of waiting for an election.
+    fn respond(
+        &self,
+        cluster: &Cluster,
+        request: Self::Request,
+    ) -> impl Future<Output = Result<Response, Failure>> + Send;
+}
+
+/// The encoded result of a request.
+#[derive(Debug)]
+pub struct Response(Vec<u8>);
+
+impl Response {
+    /// Encodes the value that [`Client::call`](crate::Client::call) returns.
+    ///
+    /// # Errors
+    ///
+    /// The value fails to serialize.
+    pub fn new(value: impl Serialize) -> Result<Response, Failure> {
+        reply(value).map(Response)
+    }
+}
+
+/// Takes a whole request, and returns its response.
+pub type Handler = Arc<dyn Fn(Cluster, Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, Failure>> + Send + Sync>;
+
+pub fn handler<S: Service>(service: S) -> Handler {
+    let service = Arc::new(service);
+    Arc::new(move |cluster, frame| {
+        let service = service.clone();
+        Box::pin(async move {
+            let decoded = rmp_serde::from_slice(&frame).map_err(Failure::unknown_request)?;
+            let Request::Client(_, request) = decoded else { unreachable!("the server has checked its kind") };
+            Ok(service.respond(&cluster, request).await?.0)
+        })
+    })
+}

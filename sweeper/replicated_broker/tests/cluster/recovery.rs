@@ -1,0 +1,200 @@
+//! The ways back after a loss.
+
+use crate::harness::cluster::{Cluster, NAMES, WAIT_MAX};
+use crate::{append, fail, fill, partition, spec, succeed, values, wipe};
+use clap::Parser;
+use replicated_broker::{Commit, TopicSpec};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use strandline_embed::ops;
+
+/// Runs the `strandline` command.
+pub fn strandline(root: &Path, arguments: &[&str]) {
+    let root = root.to_str().expect("UTF-8");
+    let cli = ops::cli::Cli::parse_from([&["strandline", "--root", root], arguments].concat());
+    let exit = std::thread::spawn(move || ops::commands::run(&cli)).join().expect("no panic").expect("it runs");
+    assert_eq!(exit, ops::error::Exit::Well, "{arguments:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_disk_continues_once_the_loss_of_two_is_accepted() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("t", spec("p")).await.expect("created");
+    let mut written = fill(&mut client, "t", 100, 100).await;
+    cluster.settle().await;
+    assert!(succeed(&cluster, "accept-loss --yes").contains("no loss to accept"));
+    for index in [0, 1] {
+        wipe(&mut cluster, index);
+    }
+    cluster.start(0);
+    let preview = fail(&cluster, "accept-loss");
+    assert!(preview.contains("member c, which was in sync") && preview.contains("from offset 100 on"), "{preview}");
+    fail(&cluster, "status");
+    assert!(succeed(&cluster, "accept-loss --yes").contains("do not respond, and what only they have is lost: b."));
+    append(&mut client, "t", "later").await.expect("acknowledged");
+    written.push("later".to_owned());
+    cluster.start(1);
+    cluster.balance().await;
+
+    // The new Raft group survives a restart, and the loss of the member that it came from.
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    wipe(&mut cluster, 2);
+    let mut cluster = cluster.started();
+    cluster.settle().await;
+    assert_eq!(values(&mut client, "t").await, written);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_return_after_an_accepted_loss_give_way() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("t", spec("p")).await.expect("created");
+    append(&mut client, "t", "kept").await.expect("acknowledged");
+    cluster.settle().await;
+    cluster.kill(2);
+    append(&mut client, "t", "lost").await.expect("acknowledged");
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.start(2);
+    assert!(succeed(&cluster, "accept-loss --yes").contains("from offset 1 on are lost"));
+    cluster.start(0);
+    cluster.start(1);
+    cluster.settle().await;
+    append(&mut client, "t", "new").await.expect("acknowledged");
+    for index in 0..3 {
+        let has_both = async |cluster: &Cluster| {
+            let copy =
+                cluster.client(Some(index), WAIT_MAX).read_copy(&partition("t"), None, None, 9).await.expect("read");
+            copy.values.iter().map(|(_, value)| &value[..]).eq([&b"kept"[..], b"new"])
+        };
+        cluster.until("it has the new history", has_both).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_without_an_in_sync_copy_continues_from_an_outdated_one() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    succeed(&cluster, "create t --placement p");
+    append(&mut client, "t", "kept").await.expect("acknowledged");
+    let outdated = (cluster.leader("p").await + 1) % 3;
+    cluster.kill(outdated);
+    append(&mut client, "t", "lost").await.expect("acknowledged");
+    // The other two lose this topic's records, but Raft keeps its majority.
+    let others = Vec::from_iter((0..3).filter(|index| *index != outdated));
+    for index in &others {
+        cluster.kill(*index);
+    }
+    for index in &others {
+        let data = cluster.directory(*index).join("data");
+        let identity = std::fs::read(data.join("identity")).expect("read");
+        crate::clear(&data);
+        std::fs::write(data.join("identity"), identity).expect("written");
+    }
+    let mut cluster = cluster.started();
+    let is_stuck = async |cluster: &Cluster| {
+        let loss = cluster.client(None, WAIT_MAX).cluster().preview_loss().await;
+        loss.is_ok_and(|loss| !loss.is_empty())
+    };
+    cluster.until("the loss is known", is_stuck).await;
+    let report = succeed(&cluster, "accept-loss --yes");
+    assert!(report.contains(&format!("member {}, which may lack", NAMES[outdated])), "{report}");
+    cluster.settle().await;
+    assert_eq!(values(&mut client, "t").await, ["kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_restored_from_the_backups_of_its_members() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("jobs", TopicSpec { groups: vec!["workers".to_owned()], ..spec("p") }).await.expect("created");
+    let before = cluster.settle().await.topics;
+    let backups = NAMES.map(|name| cluster.place.path().join(format!("backup-{name}")));
+    // The backups are of different times, and the second is the latest.
+    for index in [2, 0, 1] {
+        append(&mut client, "jobs", NAMES[index]).await.expect("acknowledged");
+        if index == 1 {
+            let commit = Commit { group: "workers".to_owned(), partition: partition("jobs"), expected: None, next: 1 };
+            client.write(Vec::new(), Some(commit)).await.expect("acknowledged");
+        }
+        std::fs::create_dir(&backups[index]).expect("created");
+        strandline(&cluster.directory(index).join("data"), &["backup", backups[index].to_str().expect("UTF-8")]);
+    }
+    append(&mut client, "jobs", "lost").await.expect("acknowledged");
+    for (index, backups) in backups.iter().enumerate().take(3) {
+        wipe(&mut cluster, index);
+        let mut entries = std::fs::read_dir(backups).expect("listed").flatten().map(|entry| entry.path());
+        let backup = entries.find(|path| path.is_dir()).expect("a backup");
+        let data = cluster.directory(index).join("data");
+        strandline(&data, &["restore", backup.to_str().expect("UTF-8"), "--to", data.to_str().expect("UTF-8")]);
+    }
+    let mut cluster = cluster.started();
+    assert!(fail(&cluster, "status").contains("accept-loss"));
+    let report = succeed(&cluster, "accept-loss --yes");
+    assert!(report.contains("copy of member b") && report.contains("from offset 3 on"), "{report}");
+    assert_eq!(cluster.settle().await.topics, before);
+    let records = client.read(&partition("jobs"), Some("workers"), None, 9).await.expect("read");
+    assert_eq!((records.committed, records.values.len()), (Some(1), 2));
+    assert_eq!(append(&mut client, "jobs", "new").await.expect("acknowledged"), [3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_lost_only_its_raft_log_joins_as_a_new_node() {
+    let mut cluster = Cluster::on_loopback(3);
+    succeed(&cluster, "create t");
+    let before = cluster.settle().await.members;
+    cluster.until("it has joined", async |cluster| cluster.log(1).contains("has joined")).await;
+    cluster.kill(1);
+    std::fs::remove_dir_all(cluster.directory(1).join("raft/log")).expect("removed");
+    cluster.start(1);
+    let after = cluster.settle().await.members;
+    assert!(after["b"] != before["b"] && after["a"] == before["a"], "{before:?}, {after:?}");
+}
+
+/// Flips a bit in the record that starts with `text`, once that is in a segment's file.
+fn corrupt(data: &Path, text: &[u8]) -> bool {
+    let list = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let segments =
+        list(data).filter(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"t.")));
+    for path in Vec::from_iter(segments).iter().flat_map(|segment| list(segment)) {
+        let bytes = std::fs::read(&path).unwrap_or_default();
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+            let file = std::fs::File::options().write(true).open(path).expect("opened");
+            file.write_all_at(&[bytes[at] ^ 1], at as u64).and_then(|()| file.sync_all()).expect("written");
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_copy_is_replaced_once_a_read_or_a_scrub_finds_it() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    client.create_topic("t", spec("p")).await.expect("created");
+    let written = fill(&mut client, "t", 1_500, 10_000).await;
+    let leader = cluster.leader("p").await;
+    let data = |cluster: &Cluster, index| cluster.directory(index).join("data");
+    for (index, is_scrubbed) in [(leader, false), ((leader + 1) % 3, true)] {
+        cluster
+            .until("the record is written back", async |cluster| corrupt(&data(cluster, index), b"record 7 x"))
+            .await;
+        if is_scrubbed {
+            let path = cluster.place.path().join("settings.toml");
+            let settings = std::fs::read_to_string(&path).expect("read");
+            std::fs::write(path, settings + "scrub.interval = \"1s\"\nscrub.round = \"2s\"\n").expect("written");
+            cluster.kill(index);
+            cluster.start(index);
+        } else {
+            assert!(values(&mut client, "t").await == written);
+        }
+        cluster.until("it is repaired", async |cluster| cluster.log(index).contains("is corrupt, and is copied")).await;
+        cluster.settle().await;
+        let copy =
+            cluster.client(Some(index), WAIT_MAX).read_copy(&partition("t"), None, Some(7), 1).await.expect("read");
+        assert_eq!(copy.values[0].1[..], *written[7].as_bytes());
+    }
+}
