@@ -120,7 +120,7 @@ impl Model {
     }
 }
 
-fn put(path: &Path, bytes: &[u8]) {
+pub fn put(path: &Path, bytes: &[u8]) {
     std::fs::create_dir_all(path.parent().expect("a directory")).expect("the drive works");
     std::fs::write(path, bytes).expect("the drive works");
 }
@@ -161,6 +161,12 @@ fn plant(rig: &mut Rig, live: &Watched, rules: Rules, count: usize, random: &mut
         foreign_rig.open();
         strays.push((file.to_str().expect("a name"), make_deleted_file(&mut foreign_rig).1));
         foreign_rig.close();
+        names.push("gone-r1-s0".to_owned());
+    } else if random.one_in(4) {
+        // A foreign file protects its whole directory, and a file of zeros does not.
+        put(&root.join(file.with_file_name("notes.txt")), b"keep");
+        strays.push((file.to_str().expect("a name"), deleted));
+        put(&root.join("gone-r1-s0/data.0"), &[0; 8_192]);
         names.push("gone-r1-s0".to_owned());
     } else {
         put(&root.join(&file), &deleted);
