@@ -51,8 +51,13 @@ checks! {
     OnlyCopy: "a segment is due for eviction without a good object",
     Restore: "evicted records are restored from the bucket",
     Leftover: "the bucket has objects that the manifest does not list",
+    Repair: "an object, a catalog page or the file of an uploaded segment is damaged",
+    ObjectDeletion: "objects are no longer needed",
+    Fencing: "a node has a bucket that it does not own",
     Consumed: "every group has consumed a record",
     IdleMember: "a group holds a partition in which it has no offset",
+    Admission: "a worker writes to a full queue or disk",
+    TrimmedSpace: "a segment is partly or wholly trimmed",
     Backlog: "a producer meets a backlog limit",
 }
 

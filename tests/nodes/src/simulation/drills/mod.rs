@@ -14,8 +14,9 @@ mod registry;
 mod replication;
 mod retention;
 mod rig;
+mod scripts;
 mod tiering;
-mod triggers;
+mod trio;
 mod watched;
 
 use rig::DAY;
@@ -25,7 +26,7 @@ use strandline_testkit::Random;
 type Drill = fn(&mut Random);
 
 /// Each drill, and the share of the histories (1/n) that run it.
-const DRILLS: [(&str, Drill, u64); 16] = [
+const DRILLS: [(&str, Drill, u64); 15] = [
     ("retention", retention::run, 1),
     ("growth", limits::run_growth, 10),
     ("clock", limits::run_clock, 6),
@@ -40,13 +41,13 @@ const DRILLS: [(&str, Drill, u64); 16] = [
     ("drives", crashes::run_drives, 8),
     ("corruption", crashes::run_corruption, 8),
     ("leftovers", tiering::run_leftovers, 8),
-    ("triggers", triggers::run, 4),
     ("new-backlog", queues::run_new_backlog, 10),
 ];
 
 pub fn parse_name(name: &str) -> Result<&'static str, String> {
-    let names = DRILLS.map(|(name, ..)| name);
-    names.into_iter().find(|own| *own == name).ok_or_else(|| format!("use one of {names:?}"))
+    let mut names = DRILLS.map(|(name, ..)| name).to_vec();
+    names.extend(scripts::SERIES.map(|(name, _)| name));
+    names.iter().copied().find(|own| *own == name).ok_or_else(|| format!("use one of {names:?}"))
 }
 
 /// Runs the drills that the seed draws, or `only` one.
@@ -61,4 +62,5 @@ pub fn run(seed: u64, only: Option<&str>) {
             drill(random);
         }
     }
+    scripts::run(seed, only);
 }

@@ -39,6 +39,8 @@ pub struct State {
     pub outage: Option<Outage>,
     /// Whether listed segments stay known during [`Outage::Undecided`].
     pub knows_listed: bool,
+    /// While this is set, it collects the lookups instead of responding.
+    pub paused: Option<Vec<(Vec<SegmentId>, Answer<HostStandings>)>>,
     /// The most segments that one pass may expire, in total and of one log.
     pub caps: Option<(usize, usize)>,
 }
@@ -49,6 +51,16 @@ pub struct Registry(Mutex<State>);
 impl Registry {
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no panic")
+    }
+
+    /// Ends a pause, and returns the number of lookups that have waited.
+    pub fn resume(&self) -> usize {
+        let waiting = self.lock().paused.take().unwrap_or_default();
+        let count = waiting.len();
+        for (segments, answer) in waiting {
+            self.lookup(&segments, answer);
+        }
+        count
     }
 }
 
@@ -98,6 +110,12 @@ impl Host for Registry {
     }
 
     fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
+        if !segments.is_empty()
+            && let Some(waiting) = &mut self.lock().paused
+        {
+            waiting.push((segments.to_vec(), answer));
+            return;
+        }
         if self.lock().outage != Some(Outage::LookupIsDropped) {
             let standings = self.lock().standings(segments);
             answer.give(standings);

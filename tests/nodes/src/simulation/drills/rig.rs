@@ -216,6 +216,18 @@ impl Rig {
         }
     }
 
+    /// Restarts on a first drive that has this much free space, with thresholds of 32 and 16 MiB.
+    pub fn leave_free(&mut self, mebibytes: usize) {
+        self.close();
+        self.set("free_soft_bytes", "32MiB");
+        self.set("free_hard_bytes", "16MiB");
+        with_drive(self.drives[0], |drive| {
+            drive.foreign_bytes = drive.foreign_bytes + drive.free_bytes() - (mebibytes << 20);
+        });
+        self.open();
+        sleep(Duration::from_secs(2));
+    }
+
     /// The names in this directory of each store.
     pub fn list(&self, directory: &str) -> Vec<String> {
         let mut names = Vec::new();

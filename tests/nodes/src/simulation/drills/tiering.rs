@@ -86,7 +86,7 @@ impl Rules {
     }
 }
 
-fn open(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>) {
+pub fn open(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>) {
     let mut rig = Rig::new(1, random);
     let bucket = Arc::new(SimBucket::new(random.bits(), BTreeMap::new()));
     rig.bucket = Some(bucket.clone());
@@ -106,7 +106,7 @@ fn add_segment(rig: &Rig, log: &mut Watched, random: &mut Random) {
 }
 
 /// The segments that have objects.
-fn uploaded(bucket: &SimBucket) -> BTreeSet<String> {
+pub fn uploaded(bucket: &SimBucket) -> BTreeSet<String> {
     bucket.keys("segments/").iter().filter_map(|key| Some(key.rsplit_once('/')?.0.to_owned())).collect()
 }
 
@@ -120,15 +120,18 @@ fn check_uploaded(bucket: &SimBucket, log: &Watched, kind: Kind) {
 }
 
 /// Opens another node on what this bucket has.
-fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) -> Rig {
-    let mut rig = Rig::new(1, random);
+pub fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) -> Rig {
+    restore_to(Rig::new(1, random), bucket, is_encrypted, RestoreMode::TakeOver)
+}
+
+pub fn restore_to(mut rig: Rig, bucket: Arc<SimBucket>, is_encrypted: bool, mode: RestoreMode) -> Rig {
     let config = Config { manifest_bytes: 256 << 10, logs_max: 64, ..Config::new(&rig.roots()[0]) };
     let mut options = Options::new(config).remote(bucket.clone());
     if is_encrypted {
         options = options.encryption(Arc::new(KeyFile::new(KEY_FILE)));
         rig.set("encryption.key_file", KEY_FILE);
     }
-    if let Err(error) = finish(Process::create(), || tiering::restore(options, RestoreMode::TakeOver).map(drop)) {
+    if let Err(error) = finish(Process::create(), move || tiering::restore(options, mode).map(drop)) {
         Rule::LostRecord.fail(format!("the restore from the bucket fails: {error}"));
     }
     rig.bucket = Some(bucket);
@@ -137,9 +140,10 @@ fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) -> R
 }
 
 /// Checks that a restored node has every record from the log's start to `end`.
-fn check_restored(restored: &Rig, log: &Watched, end: u64) {
+pub fn check_restored(restored: &Rig, log: &Watched, end: u64) {
     Check::Restore.note();
-    let start = restored.call(|store| Ok(NAME.log(store)?.offsets().start));
+    let name = log.name;
+    let start = restored.call(move |store| Ok(name.log(store)?.offsets().start));
     match log.try_read(restored, start, usize::MAX) {
         Ok(found) if (log.view.start..end).all(|offset| found.contains(&offset)) => {}
         other => Rule::LostRecord.fail(format!("a restore has {other:?} of {:?}, instead of up to {end}", log.view)),
