@@ -110,7 +110,7 @@ impl Client {
 
     async fn decide(&mut self, command: Command) -> Result<(), Failure> {
         command.check().map_err(Failure::Refused)?;
-        let request = Request::<()>::Admin(AdminRequest::Decide(command));
+        let request = Request::<()>::Admin(AdminRequest::Decide(Box::new(command)));
         self.send::<u64>(&request, CALL_TIMEOUT, true).await.map(drop)
     }
 

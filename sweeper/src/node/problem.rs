@@ -27,6 +27,7 @@ impl Problem {
                 | "worker_unhealthy"
                 | "encryption_unavailable"
                 | "certificate_expired"
+                | "cluster_joining"
                 | "cluster_no_quorum"
         )
     }

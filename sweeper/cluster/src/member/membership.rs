@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::metadata::{Command, Metadata};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Pong, Request};
+use crate::rules::voters;
 use anyhow::Result;
 use openraft::{BasicNode, ChangeMembers, Membership};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,9 @@ pub async fn announce(member: &Member) -> Infallible {
 fn is_whole(member: &Member, metadata: &Metadata) -> bool {
     let progress = member.progress.borrow();
     let Some(progress) = progress.as_ref().filter(|progress| progress.applied >= metadata.index) else { return false };
+    if !metadata.voters().contains(&member.node) && !voters::are_complete(metadata) {
+        return false;
+    }
     metadata.placements.iter().all(|(placement, assignment)| {
         let has_copy = assignment.in_sync.contains(&member.node) && !progress.flaws.contains_key(placement);
         has_copy || !metadata.holders(placement).contains(&member.peers.name)

@@ -3,13 +3,15 @@
 use super::host::Host;
 use super::unblock;
 use crate::rules::status::{ClusterStatus, Health};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline_embed::sweeper::node::ClusterState;
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Every start, election and move looks like a problem for a moment.
+const PROBLEM_DELAY: Duration = Duration::from_secs(5);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of the last check.
@@ -25,7 +27,18 @@ pub fn is_of_cluster(code: &str) -> bool {
     code.starts_with("cluster_")
 }
 
-fn state_of(status: &ClusterStatus) -> ClusterState {
+/// The problems that have lasted for a while. `since` has the time at which each was first seen.
+fn lasting_problems(
+    status: &ClusterStatus,
+    since: &mut BTreeMap<&'static str, Instant>,
+) -> Vec<(&'static str, String)> {
+    let mut problems = status.coded_problems();
+    since.retain(|code, _| problems.iter().any(|(other, _)| other == code));
+    problems.retain(|(code, _)| since.entry(code).or_insert_with(Instant::now).elapsed() >= PROBLEM_DELAY);
+    problems
+}
+
+fn state_of(status: &ClusterStatus, problems: Vec<(&'static str, String)>) -> ClusterState {
     let groups = || status.placements.values();
     ClusterState {
         has_quorum: status.has_quorum,
@@ -33,15 +46,22 @@ fn state_of(status: &ClusterStatus) -> ClusterState {
         members_down: status.members.values().filter(|member| !member.is_running).count() as u64,
         copies_missing: groups().map(|group| group.missing.len() as u64).sum(),
         groups_unavailable: groups().filter(|group| group.health == Health::Outage).count() as u64,
-        problems: status.coded_problems(),
+        problems,
     }
 }
 
 pub async fn run(host: &Host) -> Infallible {
+    let mut since = BTreeMap::new();
+    let mut has_had_quorum = false;
     loop {
         if let Ok(node) = host.store.node() {
             let status = host.observe(host.peers.alive(), |observation| observation.summary());
-            node.set_cluster_state(Some(state_of(&status)));
+            let mut problems = lasting_problems(&status, &mut since);
+            has_had_quorum |= status.has_quorum;
+            if !has_had_quorum && problems.is_empty() {
+                problems.push(("cluster_joining", format!("Member {} is joining its cluster.", status.reporter)));
+            }
+            node.set_cluster_state(Some(state_of(&status, problems)));
             let codes = BTreeSet::from_iter(node.failures().into_iter().map(|problem| problem.code));
             let problems = codes.into_iter().filter(|code| !is_of_cluster(code)).map(str::to_owned).collect();
             host.findings.send_replace(Findings { has_quorum: status.has_quorum, problems });

@@ -31,7 +31,7 @@ pub type Envelope = Request<IgnoredAny>;
 pub enum AdminRequest {
     Status,
     Roster,
-    Decide(Command),
+    Decide(Box<Command>),
     AcceptLoss { is_confirmed: bool },
 }
 

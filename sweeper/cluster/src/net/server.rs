@@ -116,7 +116,7 @@ async fn respond_to_operator(host: &Host, request: AdminRequest) -> Result<Vec<u
     match request {
         AdminRequest::Status => reply(host.status().await),
         AdminRequest::Roster => reply(host.peers.roster()),
-        AdminRequest::Decide(command) if command.is_for_clients() => reply(host.member()?.propose(command).await?),
+        AdminRequest::Decide(command) if command.is_for_clients() => reply(host.member()?.propose(*command).await?),
         AdminRequest::Decide(_) => Err(Failure::refused("only the cluster itself may decide that")),
         AdminRequest::AcceptLoss { is_confirmed } => reply(recovery::accept_loss(host, is_confirmed).await?),
     }

@@ -1,6 +1,6 @@
 //! What an operator sees of a cluster.
 
-use super::{Flaw, balance};
+use super::{Flaw, balance, voters};
 use crate::metadata::{Metadata, Roster, TopicConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,6 +146,8 @@ impl Observation<'_> {
                     status.missing.remove(name);
                 }
                 Some(Flaw::Corrupt) => {}
+                // A replica is incomplete for a moment whenever its group gets a topic.
+                Some(Flaw::Incomplete) if *node != assignment.leader => {}
                 Some(Flaw::Incomplete | Flaw::InConflict) => continue,
             }
             writable += usize::from(presence.is_healthy);
@@ -186,6 +188,7 @@ impl Observation<'_> {
         let everyone = BTreeSet::from_iter(self.roster.members.keys().cloned());
         let has_arrived = |placement: &String| self.metadata.in_sync(placement) == self.metadata.holders(placement);
         self.roster.staying().count() == everyone.len()
+            && voters::are_complete(self.metadata)
             && self.metadata.placements.keys().all(has_arrived)
             && balance::next(self.metadata, &everyone).is_none()
     }

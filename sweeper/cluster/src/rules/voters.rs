@@ -13,6 +13,11 @@ pub enum Step {
     Forget(String),
 }
 
+/// Whether no learner has yet to become a voter. Until then, the cluster survives fewer failures than its size suggests.
+pub fn are_complete(metadata: &Metadata) -> bool {
+    metadata.voters().len() >= metadata.nodes.len().min(VOTERS_MAX)
+}
+
 /// The next step of Raft's `leader`. `running` has the nodes that have joined and respond, including the leader.
 pub fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) -> Option<Step> {
     let layout = metadata.layout.as_ref()?;

@@ -7,7 +7,7 @@ use crate::replication::{LONG, SHORT, assign, catch_up, compact, exchange, poll,
 use crate::replication_rules::Pair;
 use std::os::unix::fs::FileExt;
 use std::pin::pin;
-use strandline_embed::{AtomicWrite, Error, ErrorKind, PartitionRole, Policy, Strandline};
+use strandline_embed::{AtomicWrite, Error, ErrorKind, Log, PartitionRole, Policy, Strandline};
 
 /// Seven replicated records, of which a repair then drops one on a node.
 fn repaired(node: usize, lost: usize, is_running: bool) -> Pair {
@@ -370,4 +370,28 @@ fn a_copy_on_a_new_disk_leads_only_once_it_has_caught_up() {
     pair.converge(0);
     pair.logs[1][0].become_leader(2, &[]).expect("it is whole");
     assert_eq!(pair.logs[1][0].append("next").expect("stored"), 5);
+}
+
+#[test]
+fn a_snapshot_of_a_replica_has_all_its_partitions_from_one_time() {
+    let pair = Pair::new(40);
+    let first = &pair.logs[0][0];
+    let last = &pair.logs[0][39];
+    for attempt in 0..4 {
+        pair.fill(0, 1);
+        let name = format!("busy{attempt}");
+        std::thread::scope(|scope| {
+            let taking = scope.spawn(|| pair.nodes[1].snapshot(&name).expect("taken"));
+            while !taking.is_finished() {
+                for log in [first, last] {
+                    replicating(&pair.nodes, 0, log.append_replicated_async(batch(log, "v"), LONG));
+                }
+            }
+        });
+        let state = pair.hosts[1].state(&format!("a/snapshots/{name}"));
+        let end = |wanted: &Log| {
+            state.logs.iter().find(|(id, _)| *id == wanted.engine().id()).expect("it is there").1.sealed_end().0
+        };
+        assert!((end(last)..=end(last) + 1).contains(&end(first)), "{} and {}", end(first), end(last));
+    }
 }

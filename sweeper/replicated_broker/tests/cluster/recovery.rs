@@ -2,7 +2,6 @@
 
 use crate::harness::cluster::{Cluster, NAMES, WAIT_MAX};
 use crate::{append, fail, fill, partition, spec, succeed, values, wipe};
-use clap::Parser;
 use replicated_broker::{Commit, TopicSpec};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -11,8 +10,10 @@ use strandline_embed::ops;
 /// Runs the `strandline` command.
 pub fn strandline(root: &Path, arguments: &[&str]) {
     let root = root.to_str().expect("UTF-8");
-    let cli = ops::cli::Cli::parse_from([&["strandline", "--root", root], arguments].concat());
-    let exit = std::thread::spawn(move || ops::commands::run(&cli)).join().expect("no panic").expect("it runs");
+    let line = [&["strandline", "--root", root], arguments].concat();
+    let matches = ops::commands::syntax().try_get_matches_from(line).expect("valid");
+    let exit =
+        std::thread::spawn(move || ops::commands::run_matches(&matches)).join().expect("no panic").expect("it runs");
     assert_eq!(exit, ops::error::Exit::Well, "{arguments:?}");
 }
 
@@ -76,32 +77,30 @@ async fn members_that_return_after_an_accepted_loss_give_way() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_without_an_in_sync_copy_continues_from_an_outdated_one() {
-    let mut cluster = Cluster::on_loopback(3);
+    let mut cluster = Cluster::on_loopback(5);
     let mut client = cluster.client(None, WAIT_MAX);
-    succeed(&cluster, "create t --placement p");
+    succeed(&cluster, "create t --placement p --copies 3");
     append(&mut client, "t", "kept").await.expect("acknowledged");
-    let outdated = (cluster.leader("p").await + 1) % 3;
+    let in_sync = cluster.balance().await.placements["p"].in_sync.clone();
+    let mut holders = Vec::from_iter((0..5).filter(|index| in_sync.contains(NAMES[*index])));
+    let outdated = holders.remove(1);
     cluster.kill(outdated);
     append(&mut client, "t", "lost").await.expect("acknowledged");
-    // The other two lose this topic's records, but Raft keeps its majority.
-    let others = Vec::from_iter((0..3).filter(|index| *index != outdated));
-    for index in &others {
-        cluster.kill(*index);
+    for index in &holders {
+        wipe(&mut cluster, *index);
     }
-    for index in &others {
-        let data = cluster.directory(*index).join("data");
-        let identity = std::fs::read(data.join("identity")).expect("read");
-        crate::clear(&data);
-        std::fs::write(data.join("identity"), identity).expect("written");
+    for index in holders.into_iter().chain([outdated]) {
+        cluster.start(index);
     }
-    let mut cluster = cluster.started();
-    let is_stuck = async |cluster: &Cluster| {
-        let loss = cluster.client(None, WAIT_MAX).cluster().preview_loss().await;
-        loss.is_ok_and(|loss| !loss.is_empty())
+    let has_quorum = async |cluster: &Cluster| {
+        let status = cluster.client(None, WAIT_MAX).cluster().status().await.expect("a status");
+        status.members.values().all(|member| member.is_ready)
     };
-    cluster.until("the loss is known", is_stuck).await;
+    cluster.until("Raft works again", has_quorum).await;
+    assert!(fail(&cluster, "status").contains("take no writes: p."));
     let report = succeed(&cluster, "accept-loss --yes");
     assert!(report.contains(&format!("member {}, which may lack", NAMES[outdated])), "{report}");
+    assert!(!report.contains("starts anew"), "{report}");
     cluster.settle().await;
     assert_eq!(values(&mut client, "t").await, ["kept"]);
 }
@@ -176,6 +175,11 @@ async fn a_corrupt_copy_is_replaced_once_a_read_or_a_scrub_finds_it() {
     let mut client = cluster.client(None, WAIT_MAX);
     client.create_topic("t", spec("p")).await.expect("created");
     let written = fill(&mut client, "t", 1_500, 10_000).await;
+    // A restart empties the caches.
+    for index in 0..3 {
+        cluster.kill(index);
+    }
+    let mut cluster = cluster.started();
     let leader = cluster.leader("p").await;
     let data = |cluster: &Cluster, index| cluster.directory(index).join("data");
     for (index, is_scrubbed) in [(leader, false), ((leader + 1) % 3, true)] {

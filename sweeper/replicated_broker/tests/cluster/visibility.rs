@@ -50,8 +50,8 @@ async fn status_health_and_metrics_show_each_member_that_is_down() {
     assert!(fail(&cluster, "status").contains(r#""health": "outage""#));
     let outage = ["strandline_cluster_quorum 0", "strandline_cluster_groups_unavailable 1"];
     cluster.until("the metrics show it", async |cluster| shows(get(cluster, &address, "/metrics"), &outage)).await;
-    let health = get(&cluster, &address, "/health");
-    assert!(health.contains(" 503 ") && health.contains("cluster_no_quorum"), "{health}");
+    let is_critical = |health: String| health.contains(" 503 ") && health.contains("cluster_no_quorum");
+    cluster.until("it is unhealthy", async |cluster| is_critical(get(cluster, &address, "/health"))).await;
 
     // Alone, it never gets its roles back.
     cluster.kill(0);
@@ -59,6 +59,7 @@ async fn status_health_and_metrics_show_each_member_that_is_down() {
     cluster.until("it is a problem", async |cluster| get(cluster, &address, "/health").contains("roles_missing")).await;
     cluster.until("it is logged", async |cluster| cluster.log(0).contains("not been given their roles")).await;
     cluster.start(1);
+    cluster.start(2);
     cluster.until("it is over", async |cluster| !get(cluster, &address, "/health").contains("roles_missing")).await;
 }
 

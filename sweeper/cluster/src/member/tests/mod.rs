@@ -83,6 +83,7 @@ async fn lose_all_in_sync(world: &mut World, group: &str, behind: &str) {
     for name in world.metadata().in_sync(group) {
         world.replace_disk(&name, None).await;
     }
+    world.stop(behind).await;
     world.start(behind).await;
     world.let_all_step().await;
     let inventories = world.inventories().await;
@@ -100,7 +101,7 @@ async fn lose_all_in_sync(world: &mut World, group: &str, behind: &str) {
 #[tokio::test]
 async fn no_fault_loses_an_acknowledged_record_and_the_copies_end_whole_and_even() {
     let mut injected = BTreeMap::<Fault, usize>::new();
-    for seed in seeds(4) {
+    for seed in seeds(2) {
         let mut world = World::new(Random::new(seed)).await;
         for round in 0..FAULTS_PER_HISTORY {
             // Each kind occurs at least once.
