@@ -49,6 +49,8 @@ pub struct PassInput<'a> {
     pub tiers: &'a Tiers,
     pub bucket: &'a dyn Bucket,
     pub policies: &'a Policies,
+    /// The store's own, from before `policies` were read. Those may have the application's bindings instead.
+    pub stored_policies: &'a Policies,
     pub defaults: DefaultRetention,
     pub now: Now,
     pub boot_ms: &'a dyn Fn() -> u64,
@@ -61,7 +63,11 @@ impl PassInput<'_> {
         (self.boot_ms)() * 1_000_000
     }
 
+    /// Leaves a topic to the next pass if its policy is later than this pass's, as that of a new topic can be.
     pub(super) fn logs<'a>(&'a self, state: &'a State, catalog: &'a State) -> impl Iterator<Item = ListedLog<'a>> {
-        logs::list(state, catalog, self.policies, self.defaults)
+        let is_unchanged = *state.policies == *self.stored_policies;
+        logs::list(state, catalog, self.policies, self.defaults).filter(move |listed| {
+            is_unchanged || state.policies.get(&listed.id.topic) == self.stored_policies.get(&listed.id.topic)
+        })
     }
 }

@@ -85,10 +85,12 @@ fn with_input<T>(
     run: impl FnOnce(PassInput<'_>) -> T,
 ) -> Result<T, TierError> {
     let erase_delay = store.config().erase_within().map_or(Duration::MAX, |within| within / 8);
+    let stored_policies = store.policies().stored();
     Ok(run(PassInput {
         tiers: &store.tiers(),
         bucket: &**store.config().bucket().ok_or(TierError::NoBucket)?,
         policies: &*store.policies().list()?,
+        stored_policies: &stored_policies,
         defaults: store.policies().default_retention(),
         now,
         boot_ms: &|| store.now().boot_ns / 1_000_000,

@@ -84,6 +84,7 @@ impl Tiered {
             tiers: &self.sim.machine.running().tiers(),
             bucket: &self.bucket,
             policies: &policies,
+            stored_policies: &policies,
             defaults: self.defaults,
             now: Now::trusted(now.wall_ms),
             boot_ms: &|| now.boot_ns / 1_000_000,
