@@ -19,6 +19,7 @@ CLONE = [
     "bench/broker/Cargo.toml",
     "bench/broker/strandline-broker.service",
     "sweeper/ops/Cargo.toml",
+    "sweeper/replicated_broker/Cargo.toml",
     "sweeper/ops/packaging",
     "sweeper/ops/assets/alerts.yml",
     "tests/golden/store-2-closed.tar.gz",

@@ -392,6 +392,29 @@ def container(sh: Terminal) -> None:
 
 
 @scenario
+def cluster(sh: Terminal) -> None:
+    installed(sh, "replicated-broker")
+    sh.block("cargo install")
+    assert "0 first\n1 second" in sh.block("$client create")
+    sh.run("$client create orders --placement shop && $client produce orders kept")
+    sh.page = "cluster"
+    assert '"health": "whole"' in sh.block("$client status  ")
+    sh.block("can-stop a")
+    sh.block("add-member d")
+    sh.block("remove-member a")
+    sh.run("wait %1", 1)
+    sh.run("sudo install -d -o $(id -un) /mnt/backup")
+    sh.block("backup /mnt/backup", a="b")
+    sh.run("kill $(jobs -p); wait; rm -r b c d; mkdir b")
+    sh.inline("strandline restore", BACKUP="/mnt/backup/*Z", a="b")
+    sh.run("members=${members#*,},d=127.0.0.1:7004")
+    for name in "bcd":
+        sh.serve(f"replicated_broker serve --name {name} --directory {name} --certificates tls --members $members")
+    assert "continues from the copy of member b" in sh.block("accept-loss --yes", 1)
+    assert sh.run("$client read orders") == "0 kept"
+
+
+@scenario
 def negative_controls(sh: Terminal) -> None:
     sh.run("false\ntrue", 1)
     sh.run("false | true\ntrue", 1)

@@ -5,7 +5,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-PROGRAMS = ("strandline", "strandline-broker")
+PROGRAMS = ("strandline", "strandline-broker", "replicated_broker")
 
 
 @dataclass

@@ -135,7 +135,7 @@ fn write_error<N: NodeId>(error: io::Error) -> StorageError<N> {
 
 impl<C: RaftTypeConfig> Group<C> {
     /// Restores the entries that were purged for a received snapshot which was never saved. A crash could leave a log of
-    /// release 0.1.7 or earlier like that, and openraft then fails to start. For any other log, this does nothing.
+    /// release 0.1.6 or earlier like that, and openraft then fails to start. For any other log, this does nothing.
     ///
     /// Call it before `Raft::new`, with the last log ID that the state machine's `applied_state` returns.
     ///

@@ -156,6 +156,22 @@ groups:
         annotations:
           summary: 'Consumers are stuck at unreadable segments'
           description: 'Run `strandline doctor` for the segments and the cause.'
+      - alert: StrandlineClusterOutage
+        expr: strandline_cluster_quorum == 0 or strandline_cluster_groups_unavailable > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A member has no majority, or a placement group takes no writes'
+          description: 'The status of the cluster names the members to start.'
+      - alert: StrandlineClusterDegraded
+        expr: strandline_cluster_members_down > 0 or strandline_cluster_copies_missing > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A member or a copy of the cluster is missing'
+          description: 'Start, replace or remove the member. Take no other member away until the cluster is whole.'
       - alert: StrandlineReplicaConflict
         expr: strandline_replication_conflicts > 0
         for: 1m

@@ -18,7 +18,7 @@ use strandline_cluster::TopicConfig;
 use strandline_testkit::Random;
 
 const MEMBERS: usize = 5;
-const ARCHIVE_MIB: usize = 24;
+const ARCHIVE_MIB: usize = 64;
 /// For the files of a copy that has just moved.
 const DELETION_TIME: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(10);

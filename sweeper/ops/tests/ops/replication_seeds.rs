@@ -42,7 +42,7 @@ fn a_row_that_was_deleted_before_the_first_role_does_not_return() {
                 pair.nodes[0].delete_consumer_group("deleted").expect("deleted");
                 compact_to(pair, 2);
                 if is_earlier_release {
-                    // Up to 0.1.7, a log without a role recorded no tombstone floor.
+                    // Up to 0.1.6, a log without a role recorded no tombstone floor.
                     block_on(table.log().engine().change_provenance(ProvenanceChange::Clear)).expect("cleared");
                 }
                 if compacts_again {

@@ -137,7 +137,7 @@ pub(super) struct Update {
     pub offsets: Option<Vec<GroupOffset>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<UpdateExtension>,
-    /// Those of all updates follow the response's confirmed versions, where release 0.1.7 ignores them.
+    /// Those of all updates follow the response's confirmed versions, where release 0.1.6 ignores them.
     #[serde(skip)]
     pub ages: Vec<SealAge>,
 }

@@ -113,7 +113,7 @@ async fn a_follower_that_stops_before_or_after_it_saves_a_received_snapshot_star
     }
 }
 
-/// Leaves what release 0.1.7 left after a crash before the save: the entries `0..end`, and a stored purge past them.
+/// Leaves what release 0.1.6 left after a crash before the save: the entries `0..end`, and a stored purge past them.
 async fn purged_too_far(dir: &Path, end: u64) -> Follower {
     let follower = Follower::open(dir).await;
     let raft = follower.start().await.expect("started");
