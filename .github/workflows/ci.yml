@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       # Changes get the step `run`, which is .ci/run. The weekly run has the checks that take too long for that.
       matrix:
-        step: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["run"]' || '["whole", "semver", "rollback", "advisories"]') }}
+        step: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["run"]' || '["whole", "semver", "rollback", "mixed", "nodes", "deny", "advisories"]') }}
     name: ${{ matrix.step }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ matrix.step == 'run' && 90 || 240 }}
@@ -33,14 +33,14 @@ jobs:
         - /dev:/dev
         - /tmp # Keeps the tests' stores off overlayfs.
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0 # `semver` and `rollback` build earlier releases.
+          fetch-depth: 0 # `semver`, `rollback` and `mixed` build earlier releases.
       # The checkout belongs to the runner's user.
       - run: git config --global --add safe.directory '*'
       # .ci/tools installs MinIO with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
