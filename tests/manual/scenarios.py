@@ -402,7 +402,7 @@ def cluster(sh: Terminal) -> None:
     sh.block("can-stop a")
     sh.block("add-member d")
     sh.block("remove-member a")
-    sh.run("wait %1", 1)
+    sh.run("wait %1")
     sh.run("sudo install -d -o $(id -un) /mnt/backup")
     sh.block("backup /mnt/backup", a="b")
     sh.run("kill $(jobs -p); wait; rm -r b c d; mkdir b")

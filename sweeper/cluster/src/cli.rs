@@ -124,12 +124,26 @@ impl Operation {
                 wait.check(&status)?;
             }
             Operation::AddMember { member } => {
+                let known = client.status().await?.members.remove(member.name());
                 client.add_member(&member).await?;
+                if let Some(known) = known.filter(|known| known.address != member.endpoint()) {
+                    let name = member.name();
+                    writeln!(
+                        output,
+                        "Member {name} is expected at {} now, instead of {}.",
+                        member.endpoint(),
+                        known.address
+                    )?;
+                    return Ok(());
+                }
                 writeln!(output, "Member {} may join. `status --wait` returns once it has its copies.", member.name())?;
             }
             Operation::RemoveMember { member } => {
                 client.remove_member(&member).await?;
-                writeln!(output, "Member {member} is being removed. Keep it running until `status --wait` returns.")?;
+                writeln!(
+                    output,
+                    "Member {member} is being removed. If it runs, leave it running until `status --wait` returns."
+                )?;
             }
             Operation::SetCopies { placement, copies } => client.set_copies(&placement, copies).await?,
             Operation::CanStop { member, wait } => {

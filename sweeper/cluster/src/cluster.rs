@@ -81,11 +81,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the member has stopped.
+    /// Waits until the member was stopped, or was removed from its cluster.
     ///
     /// # Errors
     ///
-    /// It has stopped by itself: it was removed, its list of members is wrong, or Raft's storage has failed.
+    /// It has failed: its list of members is wrong, or Raft's storage has failed.
     pub async fn stopped(&self) -> anyhow::Result<()> {
         let outcome = self.host.outcome.subscribe().wait_for(Option::is_some).await?.clone();
         outcome.expect("it was awaited").map_err(anyhow::Error::msg)

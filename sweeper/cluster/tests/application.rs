@@ -186,10 +186,8 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
     }
     for member in &members.all {
         let topics = async || member.store().topics_async().await.expect("listed");
-        until(async || {
-            topics().await.keys().filter(|name| !name.starts_with("strandline:")).eq(["cluster.metadata", "local.1"])
-        })
-        .await;
+        until(async || topics().await.keys().filter(|name| name.contains('.')).eq(["cluster.metadata", "local.1"]))
+            .await;
         assert!(matches!(member.log("jobs", 0).await, Err(Failure::Refused(_))));
     }
     members.stop().await;

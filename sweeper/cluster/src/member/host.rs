@@ -7,7 +7,7 @@ use super::monitor::Findings;
 use super::peers::Peers;
 use super::raft::Storage;
 use super::saved::Saved;
-use super::{Member, is_finalized, membership, monitor, unblock};
+use super::{Member, has_hold, is_finalized, membership, monitor, unblock};
 use crate::failure::Failure;
 use crate::metadata::Metadata;
 use crate::net::protocol::{Ping, Pong, Report, Verdict};
@@ -164,11 +164,16 @@ impl Host {
     async fn next_order(&self) -> Result<Order> {
         let node = self.peers.identity.node();
         let mut refusals = self.peers.refusal.subscribe();
+        let mut removals = self.peers.is_removed.subscribe();
         let mut orders = self.order.subscribe();
         let mut rejections = self.peers.rejected.subscribe();
         loop {
             if let Some(refusal) = &*refusals.borrow_and_update() {
                 bail!(refusal.clone());
+            }
+            if *removals.borrow_and_update() {
+                tracing::warn!("member {} was removed from its cluster: its directory can be deleted", self.peers.name);
+                return Ok(Order::Stop);
             }
             if orders.borrow_and_update().is_some() {
                 return Ok(self.order.send_replace(None).expect("only this task takes orders"));
@@ -178,6 +183,7 @@ impl Host {
             }
             tokio::select! {
                 _ = refusals.changed() => {}
+                _ = removals.changed() => {}
                 _ = orders.changed() => {}
                 _ = rejections.changed() => {}
             }
@@ -217,6 +223,7 @@ impl Host {
             applied: progress.applied,
             flaws: progress.flaws,
             has_quorum,
+            has_hold: has_hold(&self.store),
             problems,
         }
     }

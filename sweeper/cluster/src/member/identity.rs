@@ -4,6 +4,7 @@
 //! recognised by a counter, which rises on the disk several times a second, and which the other members remember. The
 //! records' directory has a copy of the counter, which shows if only they or only the Raft state were restored.
 
+use crate::metadata::Roster;
 use crate::net::protocol::{Ping, Verdict};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -226,7 +227,7 @@ impl Identity {
         Ok(())
     }
 
-    pub fn ping(&self) -> Ping {
+    pub fn ping(&self, roster: Roster) -> Ping {
         let State { record, first_count, .. } = &*self.state();
         Ping {
             name: record.name.clone(),
@@ -235,6 +236,7 @@ impl Identity {
             process: self.process,
             first_count: *first_count,
             count: record.count,
+            roster,
         }
     }
 
@@ -281,6 +283,7 @@ mod tests {
             process,
             first_count: count,
             count: count + 2,
+            roster: Roster::default(),
         };
         let first = open();
         for name in &names {

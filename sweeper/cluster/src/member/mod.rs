@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline_embed::Strandline;
 use strandline_embed::engine::Fields;
-use strandline_embed::engine::policy::Levels;
+use strandline_embed::engine::policy::{Levels, RETENTION_HOLD};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use topics::Logs;
@@ -83,6 +83,12 @@ pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stati
 /// Whether release 0.1.6 can no longer open the store.
 pub fn is_finalized(store: &Strandline) -> bool {
     store.node().and_then(|node| Ok(node.policies()?)).is_ok_and(|policies| policies.levels == Levels::CURRENT)
+}
+
+/// Whether nothing may expire in the store, as after a restore.
+pub fn has_hold(store: &Strandline) -> bool {
+    let policies = store.node().and_then(|node| Ok(node.policies()?));
+    policies.is_ok_and(|policies| policies.definitions.keys().any(|name| name.as_str() == RETENTION_HOLD))
 }
 
 impl Member {
@@ -166,7 +172,19 @@ impl Member {
             self.read_index().await?;
             self.metadata().require_layout().map_err(Failure::Refused)?;
         }
-        self.write(command).await
+        self.write(self.placed(command)).await
+    }
+
+    /// Adds the members that are down to a command that chooses holders. Applying it must not depend on pings.
+    fn placed(&self, command: Command) -> Command {
+        let alive = self.peers.alive();
+        let mut down = self.peers.others();
+        down.retain(|name| !alive.contains_key(name));
+        let chooses = matches!(command, Command::CreateTopic(..) | Command::DefineTopic(..) | Command::SetCopies(..));
+        if !chooses || down.is_empty() || self.metadata().layout.is_none() {
+            return command;
+        }
+        Command::Avoiding(down, Box::new(command))
     }
 
     async fn write(&self, command: Command) -> Result<u64, Failure> {

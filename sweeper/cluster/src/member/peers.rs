@@ -39,6 +39,7 @@ pub struct Peers {
     pub rejected: watch::Sender<Option<u64>>,
     /// Why this process must not be a member.
     pub refusal: watch::Sender<Option<String>>,
+    pub is_removed: watch::Sender<bool>,
     /// The endpoints that this process was started with, by name.
     pub listed: BTreeMap<String, String>,
     roster: watch::Sender<Roster>,
@@ -78,6 +79,7 @@ impl Peers {
             tls,
             rejected: Default::default(),
             refusal: Default::default(),
+            is_removed: Default::default(),
             roster: watch::Sender::new(Roster::of(listed.clone())),
             listed,
             contacts: Default::default(),
@@ -187,7 +189,7 @@ impl Peers {
 
     /// Returns the other's node ID.
     async fn ping_once(&self, link: &mut Link, endpoint: &str) -> Result<u64, Failure> {
-        let ping = self.identity.ping();
+        let ping = self.identity.ping(self.roster());
         let node = ping.node;
         let sent_at = Instant::now();
         let address = Address { name: link.name.clone(), endpoint: endpoint.to_owned() };
@@ -239,7 +241,7 @@ impl Peers {
             self.adopt(&report.roster);
         }
         if report.roster.former.contains(&self.name) && *self.roster.borrow() == report.roster {
-            return Err(format!("member {} was removed from its cluster: its directory can be deleted", self.name));
+            self.is_removed.send_replace(true);
         }
         Ok(())
     }
@@ -251,6 +253,9 @@ impl Peers {
         }
         if ping.cluster.is_some() && self.has_only_list() {
             self.check_listed(&ping.name).map_err(|refusal| self.refuse(refusal))?;
+        }
+        if ping.cluster.is_some() && ping.cluster == self.identity.cluster() {
+            self.adopt(&ping.roster);
         }
         Ok(())
     }
@@ -270,6 +275,12 @@ impl Peers {
     /// The last response of each member that has not failed.
     pub fn alive(&self) -> BTreeMap<String, Arc<Pong>> {
         self.responses(|_, at| at.elapsed() < SILENCE)
+    }
+
+    /// Whether the last response of any member, however long ago, says that it holds back retention.
+    pub fn has_hold(&self) -> bool {
+        let holds = |pong: &Pong| pong.report.as_ref().is_some_and(|report| report.has_hold);
+        self.responses(|_, _| true).iter().any(|(name, pong)| holds(pong) && self.is_member(name))
     }
 
     /// Like `alive`, but only with responses to pings that are sent from now on.

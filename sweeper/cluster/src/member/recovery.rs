@@ -10,11 +10,11 @@ use crate::net::protocol::Request;
 use crate::rules::Flaw;
 use crate::rules::recovery::{self, Extent, Inventory, Loss, StoredTopic};
 use futures_util::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::Strandline;
-use strandline_embed::engine::Offset;
+use strandline_embed::engine::{LogId, Offset};
 use tokio::time::{sleep, timeout};
 
 /// Longer than a start and an election take.
@@ -48,6 +48,12 @@ pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
 pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Failure> {
     let mut topics = BTreeMap::new();
     let groups = store.consumer_groups_async().await?;
+    let mut commits = HashMap::<LogId, Vec<u64>>::new();
+    for group in groups.keys() {
+        for (log, committed) in store.node()?.committed_by(group) {
+            commits.entry(log.id().clone()).or_default().extend(u64::try_from(committed.offset));
+        }
+    }
     for status in store.replication_status()? {
         if parse_stored_name(&status.topic).is_none() {
             continue;
@@ -67,6 +73,7 @@ pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, Stored
             last_epoch: log.engine().epoch_before(Offset(status.end)),
             epoch: status.epoch,
             is_damaged: status.damaged,
+            consumed: commits.get(log.engine().id()).into_iter().flatten().map(|offset| status.end.min(*offset)).sum(),
         };
         let topic = topics.get_mut(&status.topic).expect("it was added");
         topic.config.partitions = topic.config.partitions.max(status.partition + 1);

@@ -55,11 +55,12 @@ impl Logs {
     }
 }
 
-/// A policy that inherits nothing by which a member's own settings could delete or refuse records.
-fn stored_policy(metadata: &Metadata, topic: &Topic, is_finalized: bool) -> Policy {
+/// A policy that inherits nothing by which a member's own settings could delete or refuse records. While
+/// another member holds back retention, it has no age or size limit, since a leader's deletions reach every copy.
+fn stored_policy(metadata: &Metadata, topic: &Topic, is_finalized: bool, is_held: bool) -> Policy {
     let mut policy = metadata.policy(topic).with_expires_consumed(!topic.spec.groups.is_empty());
     for bound in [&mut policy.max_age_ms, &mut policy.max_bytes] {
-        if *bound == Bound::Inherit {
+        if *bound == Bound::Inherit || is_held {
             *bound = Bound::Off;
         }
     }
@@ -81,6 +82,7 @@ pub struct Topics {
     index: u64,
     /// The store's policies when they were last compared. An operator can change them on one member.
     policies: Arc<Policies>,
+    is_held: bool,
     groups_checked_at: Option<Instant>,
 }
 
@@ -89,14 +91,15 @@ impl Topics {
     pub async fn apply(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
         let policies = member.store.node()?.policies()?;
         let is_compared = Arc::ptr_eq(&policies, &self.policies);
-        if self.index == metadata.index && is_compared {
+        let is_held = member.peers.has_hold();
+        if self.index == metadata.index && is_compared && self.is_held == is_held {
             self.remove_groups(member, metadata).await;
             return Ok(());
         }
         let is_finalized = is_finalized(&member.store);
         let mut result = self.delete_others(member, metadata).await;
         for (name, topic) in &metadata.topics {
-            let wanted = (topic.clone(), stored_policy(metadata, topic, is_finalized));
+            let wanted = (topic.clone(), stored_policy(metadata, topic, is_finalized, is_held));
             if !is_compared || self.given.get(&topic.id) != Some(&wanted) {
                 result = result.and(self.open(member, &stored_name(name, topic.id), wanted).await);
             }
@@ -111,6 +114,7 @@ impl Topics {
         result?;
         self.index = metadata.index;
         self.policies = policies;
+        self.is_held = is_held;
         Ok(())
     }
 

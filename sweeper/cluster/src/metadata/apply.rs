@@ -21,13 +21,18 @@ impl Metadata {
 
     /// Applies the command of the entry at `self.index`. After an error, nothing has changed.
     pub fn apply(&mut self, command: Command) -> Result<(), String> {
+        self.apply_avoiding(command, &BTreeSet::new())
+    }
+
+    fn apply_avoiding(&mut self, command: Command, down: &BTreeSet<String>) -> Result<(), String> {
         if command.needs_layout() {
             self.require_layout()?;
         }
         let index = self.index;
         match command {
-            Command::CreateTopic(name, spec) => self.create_topic(name, spec.into())?,
-            Command::DefineTopic(name, config) => self.create_topic(name, config)?,
+            Command::CreateTopic(name, spec) => self.create_topic(name, spec.into(), down)?,
+            Command::DefineTopic(name, config) => self.create_topic(name, config, down)?,
+            Command::Avoiding(down, command) => self.apply_avoiding(*command, &down)?,
             Command::SetLimits(name, limits) => {
                 let policy = limits.apply_to(self.policy(self.topic(&name)?));
                 self.set_policy(&name, policy);
@@ -39,7 +44,7 @@ impl Metadata {
                 self.assignment(&placement, version)?.apply(change, index)?
             }
             Command::Upgrade(endpoints) => self.upgrade(endpoints),
-            Command::SetCopies(placement, copies) => self.set_copies(&placement, copies)?,
+            Command::SetCopies(placement, copies) => self.set_copies(&placement, copies, down)?,
             Command::AddMember { name, endpoint } => self.layout_mut().add_member(name, endpoint, index)?,
             Command::RemoveMember(name) => self.layout_mut().remove_member(&name, index)?,
             Command::ForgetMember(name) => self.forget_member(name)?,
@@ -102,7 +107,7 @@ impl Metadata {
         Ok(())
     }
 
-    fn create_topic(&mut self, name: String, config: TopicConfig) -> Result<(), String> {
+    fn create_topic(&mut self, name: String, config: TopicConfig, down: &BTreeSet<String>) -> Result<(), String> {
         let spec = config.spec(&name);
         let placement = &spec.placement;
         let copies = self.holders(placement).len();
@@ -116,7 +121,7 @@ impl Metadata {
         }
         self.check_partitions(spec.partitions)?;
         if !self.placements.contains_key(placement) {
-            self.create_group(placement, config.copies)?;
+            self.create_group(placement, config.copies, down)?;
         }
         self.insert_topic(name, self.index, config);
         Ok(())
@@ -128,7 +133,7 @@ impl Metadata {
         self.set_policy(&name, config.policy);
     }
 
-    fn create_group(&mut self, placement: &str, copies: Option<usize>) -> Result<(), String> {
+    fn create_group(&mut self, placement: &str, copies: Option<usize>, down: &BTreeSet<String>) -> Result<(), String> {
         let Some(layout) = &self.layout else {
             // Release 0.1.6 applies this command too, and has to choose the same leader.
             let load = |node: &&u64| self.placements.values().filter(|assignment| assignment.leader == **node).count();
@@ -138,18 +143,19 @@ impl Metadata {
         };
         let copies = copies.unwrap_or(layout.default_copies.min(layout.roster.staying().count()));
         layout.check_copies(copies)?;
-        let holders = self.choose_holders(placement, copies);
+        let holders = self.choose_holders(placement, copies, down);
         let in_sync = self.nodes_of(&holders);
         let loads = self.loads();
-        let leader = *in_sync.iter().min_by_key(|node| loads.led(&self.nodes[node])).ok_or("no member has joined")?;
+        let rank = |node: &&u64| (down.contains(&self.nodes[node]), loads.led(&self.nodes[node]));
+        let leader = *in_sync.iter().min_by_key(rank).ok_or("no member has joined")?;
         self.placements.insert(placement.to_owned(), Assignment::first(self.index, leader, in_sync));
         let group = Group { id: self.index, holders, heir: None };
         self.layout_mut().groups.insert(placement.to_owned(), group);
         Ok(())
     }
 
-    /// Prefers the members that have a copy already, and then those with the fewest partitions.
-    pub fn choose_holders(&self, placement: &str, copies: usize) -> BTreeSet<String> {
+    /// Prefers the members that are running, then those that have a copy already, and then those with the fewest partitions.
+    pub fn choose_holders(&self, placement: &str, copies: usize, down: &BTreeSet<String>) -> BTreeSet<String> {
         let loads = self.loads();
         let in_sync = self.in_sync(placement);
         let joined = self.names();
@@ -157,6 +163,7 @@ impl Metadata {
         let mut names = Vec::from_iter(self.layout.iter().flat_map(|layout| layout.roster.staying()));
         names.sort_by_key(|name| {
             (
+                down.contains(*name),
                 !in_sync.contains(*name),
                 !holders.contains(*name),
                 !joined.contains(*name),
@@ -167,11 +174,11 @@ impl Metadata {
         names.into_iter().take(copies).cloned().collect()
     }
 
-    fn set_copies(&mut self, placement: &str, copies: usize) -> Result<(), String> {
+    fn set_copies(&mut self, placement: &str, copies: usize, down: &BTreeSet<String>) -> Result<(), String> {
         let current = self.group(placement).ok_or(format!("placement group {placement} does not exist"))?.holders.len();
         self.layout_mut().check_copies(copies)?;
         if copies != current {
-            self.set_holders(placement, self.choose_holders(placement, copies));
+            self.set_holders(placement, self.choose_holders(placement, copies, down));
         }
         Ok(())
     }

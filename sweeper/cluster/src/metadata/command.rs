@@ -26,6 +26,8 @@ pub enum Command {
     DefineTopic(String, TopicConfig),
     ChangeTopic(String, TopicChange),
     SetCopies(String, usize),
+    /// A command that chooses holders, with the members that were down when it was proposed.
+    Avoiding(BTreeSet<String>, Box<Command>),
     AddMember {
         name: String,
         endpoint: String,

@@ -63,6 +63,9 @@ pub struct Ping {
     /// The counter on its disk when this process started, and now.
     pub first_count: u64,
     pub count: u64,
+    /// The receiver may have been away so long that it knows no member to ask for it.
+    #[serde(default)]
+    pub roster: Roster,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,6 +90,8 @@ pub struct Report {
     pub is_finalized: bool,
     pub is_ready: bool,
     pub has_quorum: bool,
+    /// Whether its store holds back retention, as after a restore.
+    pub has_hold: bool,
     /// The index of the last metadata on which it has acted.
     pub applied: u64,
     /// By placement group.

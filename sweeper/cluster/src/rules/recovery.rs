@@ -3,7 +3,7 @@
 use super::Flaw;
 use crate::metadata::{Group, Metadata, NO_LEADER, TopicConfig, parse_stored_name, stored_name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The placement group of a topic that only the stores know.
@@ -40,6 +40,8 @@ pub struct Extent {
     /// The epoch of its role.
     pub epoch: u64,
     pub is_damaged: bool,
+    /// The sum of its groups' committed offsets.
+    pub consumed: u64,
 }
 
 /// What [`Client::accept_loss`](crate::Client::accept_loss) gives up. It is printed as a report for an operator.
@@ -139,7 +141,7 @@ pub fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, String>) ->
             continue;
         }
         let layout = metadata.layout.as_ref().expect("it is upgraded");
-        let holders = metadata.choose_holders(RECOVERED, layout.default_copies);
+        let holders = metadata.choose_holders(RECOVERED, layout.default_copies, &BTreeSet::new());
         let layout = metadata.layout.as_mut().expect("it is upgraded");
         layout.groups.entry(RECOVERED.to_owned()).or_insert(Group { id, holders, heir: None });
         metadata.insert_topic(name.to_owned(), id, topic.config.clone().with_placement(RECOVERED));
@@ -186,10 +188,11 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
     let holders = metadata.holders(placement);
     let rank = |(index, own): &(usize, &Inventory)| {
         let records: u128 = partitions.iter().map(|(.., all)| u128::from(all[*index].1)).sum();
+        let consumed: u128 = partitions.iter().map(|(.., all)| u128::from(all[*index].0.consumed)).sum();
         let is_damaged = partitions.iter().any(|(.., all)| all[*index].0.is_damaged);
         let is_corrupt = own.flaws.get(placement) == Some(&Flaw::Corrupt);
         let was_leader = assignment.is_some_and(|assignment| assignment.leader == own.node);
-        (records, !is_damaged, !is_corrupt, was_in_sync(own), was_leader, holders.contains(&own.name))
+        (records, !is_damaged, !is_corrupt, consumed, was_in_sync(own), was_leader, holders.contains(&own.name))
     };
     let (index, best) = inventories.iter().enumerate().max_by_key(rank).expect("the caller is running");
     let loss = |(topic, partition, all): (&String, u32, Vec<(Extent, u64)>)| PartitionLoss {

@@ -82,6 +82,8 @@ pub struct GroupStatus {
     pub in_sync: BTreeSet<String>,
     /// The members that should have a whole copy, but are down, behind or damaged.
     pub missing: BTreeSet<String>,
+    /// The members that refuse to follow the leader, because it lacks writes that they have.
+    pub in_conflict: BTreeSet<String>,
 }
 
 /// What a running member reports.
@@ -135,7 +137,13 @@ impl Observation<'_> {
             copies: holders.len(),
             in_sync: BTreeSet::new(),
             missing: holders,
+            in_conflict: BTreeSet::new(),
         };
+        for (name, presence) in &self.running {
+            if presence.flaws.get(placement) == Some(&Flaw::InConflict) {
+                status.in_conflict.insert(name.clone());
+            }
+        }
         let Some(assignment) = self.metadata.placements.get(placement) else { return status };
         let mut writable = 0;
         for node in &assignment.in_sync {
@@ -240,7 +248,12 @@ impl ClusterStatus {
         }
         all.extend(groups(|group| group.health == Health::Outage).map(|names| {
             ("cluster_unavailable", format!(
-                "These placement groups take no writes: {names}. Start the members that hold them. If no in-sync copy is left, run accept-loss."
+                "These placement groups take no writes: {names}. Start or remove the members that they miss. If no in-sync copy is left, run accept-loss."
+            ))
+        }));
+        all.extend(groups(|group| group.health == Health::Outage && !group.in_conflict.is_empty()).map(|names| {
+            ("cluster_conflict", format!(
+                "The copies of these placement groups contradict each other: {names}. Do not reset them. Run accept-loss, which says which copy it would keep."
             ))
         }));
         all.extend(members(|member| !member.is_running).map(|names| {
@@ -249,7 +262,7 @@ impl ClusterStatus {
         all.extend(members(|member| member.is_running && !(member.is_ready && member.is_healthy)).map(|names| {
             ("cluster_member_unhealthy", format!("These members are starting or unhealthy: {names}. See their logs."))
         }));
-        all.extend(groups(|group| !group.missing.is_empty()).map(|names| {
+        all.extend(groups(|group| group.health != Health::Outage && !group.missing.is_empty()).map(|names| {
             ("cluster_copies_missing", format!(
                 "These placement groups lack copies: {names}. Running members catch up by themselves. Take no other member away until they have."
             ))

@@ -88,8 +88,8 @@ fn a_deposed_leader_counts_only_with_its_acknowledged_records() {
     let mut metadata = upgraded(3);
     apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
     let stored = stored_name("t", metadata.topics["t"].id);
-    let deposed = Extent { end: 90, watermark: 10, last_epoch: 2, epoch: 2, is_damaged: false };
-    let later = Extent { end: 20, watermark: 20, last_epoch: 5, epoch: 5, is_damaged: false };
+    let deposed = Extent { end: 90, watermark: 10, last_epoch: 2, epoch: 2, ..Extent::default() };
+    let later = Extent { end: 20, watermark: 20, last_epoch: 5, epoch: 5, ..Extent::default() };
     let inventories = [inventory(&metadata, 1, &stored, deposed), inventory(&metadata, 2, &stored, later)];
     assert!(recovery::assess(&metadata, &inventories, true).is_empty());
     let loss = recovery::assess(&metadata, &inventories, false);

@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, NAMES, WAIT_MAX};
 use crate::harness::workload::{PLACEMENTS, Workload};
 use crate::{PACE, append, fail, fill, spec, succeed, text, values, wipe};
 use std::time::Duration;
+use strandline_testkit::process::ChildGuard;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacing_each_disk_once_the_last_member_has_joined_loses_nothing() {
@@ -95,8 +96,7 @@ async fn a_cluster_grows_from_one_member_and_forgets_a_dead_one() {
     }
     // Its flags are older than the other members.
     cluster.kill(0);
-    let mut restarted =
-        strandline_testkit::process::ChildGuard::spawn(&mut cluster.serve_command(0, &first_list)).expect("it starts");
+    let mut restarted = ChildGuard::spawn(&mut cluster.serve_command(0, &first_list)).expect("it starts");
     assert_eq!(cluster.balance().await.placements["p"].copies, 2);
     restarted.kill_and_wait().expect("it is ours");
 
@@ -105,7 +105,7 @@ async fn a_cluster_grows_from_one_member_and_forgets_a_dead_one() {
     assert_eq!(Vec::from_iter(&status.placements["p"].in_sync), NAMES[1..3]);
     assert_eq!(values(&mut cluster.client(None, WAIT_MAX), "t").await, written);
     let output = cluster.serve_command(0, &cluster.members.join(",")).output().expect("it starts");
-    assert!(text(&output).contains("was removed from its cluster"), "{}", text(&output));
+    assert!(output.status.success() && text(&output).contains("was removed from its cluster"), "{}", text(&output));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,4 +132,38 @@ async fn a_member_without_a_copy_frees_its_space_and_serves_no_reads() {
         cluster.settle().await;
     }
     assert!(values(&mut client, "t").await == written);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_knows_none_of_the_current_ones_rejoins() {
+    let mut cluster = Cluster::on_loopback(3);
+    succeed(&cluster, "create t --copies 2");
+    cluster.settle().await;
+    cluster.kill(2);
+    let first_list = cluster.list();
+    for index in 0..2 {
+        let added = cluster.add().await;
+        cluster.until("it has joined", async |cluster| cluster.log(added).contains("has joined")).await;
+        cluster.remove(index).await;
+        cluster.until("it exits", async |cluster| cluster.log(index).contains("was removed from its cluster")).await;
+    }
+    succeed(&cluster, "produce t kept");
+    let _returned = ChildGuard::spawn(&mut cluster.serve_command(2, &first_list)).expect("it starts");
+    cluster.balance().await;
+    let loss = cluster.client(Some(2), WAIT_MAX).cluster().accept_loss().await.expect("a report");
+    assert!(loss.is_empty() && succeed(&cluster, "read t") == "0 kept\n", "{loss}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_is_placed_on_members_that_run() {
+    let mut cluster = Cluster::on_loopback(3);
+    cluster.settle().await;
+    cluster.kill(0);
+    let is_noticed = async |cluster: &Cluster| {
+        (1..3).all(|index| cluster.log(index).contains("do not respond: a."))
+            && cluster.command("status").status.success()
+    };
+    cluster.until("it counts as down", is_noticed).await;
+    succeed(&cluster, "create t --copies 2");
+    succeed(&cluster, "produce t v");
 }

@@ -17,6 +17,24 @@ pub fn strandline(root: &Path, arguments: &[&str]) {
     assert_eq!(exit, ops::error::Exit::Well, "{arguments:?}");
 }
 
+fn back_up(cluster: &Cluster, index: usize) {
+    let backups = cluster.directory(index).with_extension("backups");
+    std::fs::create_dir(&backups).expect("created");
+    strandline(&cluster.directory(index).join("data"), &["backup", backups.to_str().expect("UTF-8")]);
+}
+
+/// Leaves the member stopped.
+fn restore(cluster: &mut Cluster, index: usize, flags: &[&str]) {
+    wipe(cluster, index);
+    let entries = std::fs::read_dir(cluster.directory(index).with_extension("backups")).expect("listed");
+    let backup = entries.flatten().map(|entry| entry.path()).find(|path| path.is_dir()).expect("a backup");
+    let data = cluster.directory(index).join("data");
+    strandline(
+        &data,
+        &[&["restore", backup.to_str().expect("UTF-8"), "--to", data.to_str().expect("UTF-8")], flags].concat(),
+    );
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_disk_continues_once_the_loss_of_two_is_accepted() {
     let mut cluster = Cluster::on_loopback(3);
@@ -111,33 +129,66 @@ async fn a_cluster_is_restored_from_the_backups_of_its_members() {
     let mut client = cluster.client(None, WAIT_MAX);
     client.create_topic("jobs", TopicSpec { groups: vec!["workers".to_owned()], ..spec("p") }).await.expect("created");
     let before = cluster.settle().await.topics;
-    let backups = NAMES.map(|name| cluster.place.path().join(format!("backup-{name}")));
-    // The backups are of different times, and the second is the latest.
-    for index in [2, 0, 1] {
-        append(&mut client, "jobs", NAMES[index]).await.expect("acknowledged");
-        if index == 1 {
+    // The backups are of different times. The latest differs from the one before, which is the leader's, only by a commit.
+    let leader = cluster.leader("p").await;
+    let latest = (leader + 1) % 3;
+    for index in [(leader + 2) % 3, leader, latest] {
+        if index != latest {
+            append(&mut client, "jobs", NAMES[index]).await.expect("acknowledged");
+        } else {
             let commit = Commit { group: "workers".to_owned(), partition: partition("jobs"), expected: None, next: 1 };
             client.write(Vec::new(), Some(commit)).await.expect("acknowledged");
         }
-        std::fs::create_dir(&backups[index]).expect("created");
-        strandline(&cluster.directory(index).join("data"), &["backup", backups[index].to_str().expect("UTF-8")]);
+        back_up(&cluster, index);
     }
     append(&mut client, "jobs", "lost").await.expect("acknowledged");
-    for (index, backups) in backups.iter().enumerate().take(3) {
-        wipe(&mut cluster, index);
-        let mut entries = std::fs::read_dir(backups).expect("listed").flatten().map(|entry| entry.path());
-        let backup = entries.find(|path| path.is_dir()).expect("a backup");
-        let data = cluster.directory(index).join("data");
-        strandline(&data, &["restore", backup.to_str().expect("UTF-8"), "--to", data.to_str().expect("UTF-8")]);
+    for index in 0..3 {
+        restore(&mut cluster, index, &[]);
     }
     let mut cluster = cluster.started();
     assert!(fail(&cluster, "status").contains("accept-loss"));
     let report = succeed(&cluster, "accept-loss --yes");
-    assert!(report.contains("copy of member b") && report.contains("from offset 3 on"), "{report}");
+    assert!(
+        report.contains(&format!("of member {}", NAMES[latest])) && report.contains("from offset 2 on"),
+        "{report}"
+    );
     assert_eq!(cluster.settle().await.topics, before);
     let records = client.read(&partition("jobs"), Some("workers"), None, 9).await.expect("read");
-    assert_eq!((records.committed, records.values.len()), (Some(1), 2));
-    assert_eq!(append(&mut client, "jobs", "new").await.expect("acknowledged"), [3]);
+    assert_eq!((records.committed, records.values.len()), (Some(1), 1));
+    assert_eq!(append(&mut client, "jobs", "new").await.expect("acknowledged"), [2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_hold_of_one_restored_member_stops_retention_on_every_leader() {
+    let mut cluster = Cluster::on_loopback(3);
+    let mut client = cluster.client(None, WAIT_MAX);
+    let mut written = Vec::new();
+    for topic in ["p", "q"] {
+        client.create_topic(topic, spec(topic)).await.expect("created");
+        written = fill(&mut client, topic, 60, 100_000).await;
+    }
+    cluster.settle().await;
+    back_up(&cluster, 0);
+    for index in 1..3 {
+        wipe(&mut cluster, index);
+    }
+    restore(&mut cluster, 0, &["--hold-retention"]);
+    let mut cluster = cluster.started();
+    succeed(&cluster, "accept-loss --yes");
+    assert_eq!(cluster.balance().await.members["a"].leads, 1);
+    for topic in ["p", "q"] {
+        succeed(&cluster, &format!("set-limits {topic} --max-bytes {}", 1 << 20));
+    }
+    // Retention runs every second.
+    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+    for topic in ["p", "q"] {
+        assert!(values(&mut client, topic).await == written, "{topic} has lost records");
+    }
+    strandline(&cluster.directory(0).join("data"), &["policy", "delete", "strandline:hold"]);
+    for topic in ["p", "q"] {
+        let has_expired = async |_: &Cluster| client.read(&partition(topic), None, Some(0), 1).await.is_err();
+        cluster.until("they expire", has_expired).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
