@@ -111,3 +111,13 @@ fn a_topic_that_is_later_than_all_saved_metadata_is_kept() {
     let seed = recovery::seed(latest.clone(), &recovery::assess(&latest, &inventories, false), &inventories, 0);
     assert_eq!(seed.placements.len(), 1);
 }
+
+#[test]
+fn of_copies_with_the_same_records_the_one_with_the_later_commits_is_kept() {
+    let mut metadata = upgraded(3);
+    apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
+    let stored = stored_name("t", metadata.topics["t"].id);
+    let copy = |node, consumed| inventory(&metadata, node, &stored, Extent { end: 5, consumed, ..Extent::default() });
+    let loss = recovery::assess(&metadata, &[copy(1, 0), copy(2, 5), copy(3, 0)], false);
+    assert_eq!(loss.placements["t"].member, "b");
+}

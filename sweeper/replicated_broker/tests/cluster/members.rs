@@ -18,6 +18,8 @@ async fn replacing_each_disk_once_the_last_member_has_joined_loses_nothing() {
         let logged = cluster.log(index).len();
         cluster.start(index);
         cluster.until("it has joined", async |cluster| cluster.log(index)[logged..].contains("has joined")).await;
+        let own = cluster.client(Some(index), Duration::ZERO).status().await.expect("it responds");
+        assert!(own.placements["p"].in_sync.contains(&own.node), "it is not in sync yet");
     }
     assert!(values(&mut client, "t").await == written);
 }
