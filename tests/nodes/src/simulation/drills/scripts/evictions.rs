@@ -46,9 +46,9 @@ fn local_age(random: &mut Random) {
 }
 
 /// Whether uploads, the size limit and the age limit are on. `None` inherits.
-type Layer = [Option<bool>; 3];
+pub type Layer = [Option<bool>; 3];
 
-fn policy_of([uploads, by_size, by_age]: Layer) -> Policy {
+pub fn policy_of([uploads, by_size, by_age]: Layer) -> Policy {
     let mut policy = Policy::default();
     if let Some(is_on) = uploads {
         policy = policy.with_remote(is_on);

@@ -2,12 +2,20 @@
 //!
 //! The seeds take the scripts in turn, so that any few hundred consecutive histories run each of them several times.
 
+mod admission;
+mod copies;
+mod edges;
 mod evictions;
 mod groups;
+mod guards;
+mod inheritance;
 mod objects;
+mod offline;
 mod quarantine;
 mod replicas;
 mod rounds;
+mod scopes;
+mod settings;
 mod space;
 mod steps;
 mod takeovers;
@@ -17,7 +25,7 @@ use super::Drill;
 use strandline_testkit::Random;
 
 /// The scripts, by the name that selects them as a drill.
-pub const SERIES: [(&str, &[Drill]); 9] = [
+pub const SERIES: [(&str, &[Drill]); 17] = [
     ("triggers", triggers::SCRIPTS),
     ("space", space::SCRIPTS),
     ("rounds", rounds::SCRIPTS),
@@ -27,6 +35,14 @@ pub const SERIES: [(&str, &[Drill]); 9] = [
     ("groups", groups::SCRIPTS),
     ("replicas", replicas::SCRIPTS),
     ("takeovers", takeovers::SCRIPTS),
+    ("inheritance", inheritance::SCRIPTS),
+    ("settings", settings::SCRIPTS),
+    ("edges", edges::SCRIPTS),
+    ("admission", admission::SCRIPTS),
+    ("offline", offline::SCRIPTS),
+    ("guards", guards::SCRIPTS),
+    ("copies", copies::SCRIPTS),
+    ("scopes", scopes::SCRIPTS),
 ];
 /// Each script runs in one of this many histories.
 const PERIOD: u64 = 32;

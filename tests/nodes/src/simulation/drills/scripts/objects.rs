@@ -30,10 +30,10 @@ pub const SCRIPTS: &[Drill] = &[
     rewritten_segment,
 ];
 /// Each has one listing of the bucket.
-const LISTING: Duration = HOUR.saturating_add(MINUTE);
+pub const LISTING: Duration = HOUR.saturating_add(MINUTE);
 
 /// A steady node with three segments that have both copies.
-fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>, Watched) {
+pub fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>, Watched) {
     let (mut rig, bucket) = open(random, configure);
     rig.is_steady = true;
     let mut log = create(&rig, Policy::default());
@@ -43,7 +43,7 @@ fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<Si
     (rig, bucket, log)
 }
 
-fn expect_objects(bucket: &SimBucket, count: usize, why: &str) {
+pub fn expect_objects(bucket: &SimBucket, count: usize, why: &str) {
     let found = uploaded(bucket);
     if found.len() != count {
         Rule::WrongObjects.fail(format!("the bucket has {found:?}, instead of {count} segments, {why}"));
@@ -171,7 +171,7 @@ fn failing_deletions(random: &mut Random) {
     expect_objects(&bucket, 0, "of a deleted topic");
 }
 
-fn put_leftover(bucket: &SimBucket, uid: usize, part: usize) {
+pub fn put_leftover(bucket: &SimBucket, uid: usize, part: usize) {
     bucket.lock().objects.insert(format!("segments/{uid:032x}.0.0/{part:04}"), (Arc::from([7; 64]), 1));
 }
 

@@ -118,6 +118,10 @@ pub fn expect_start(rig: &mut Rig, log: &mut Watched, start: u64, why: &str) {
 /// The same for the offsets that are left.
 pub fn expect_offsets(rig: &mut Rig, log: &mut Watched, offsets: &[u64], why: &str) {
     rig.rest();
+    check_offsets(rig, log, offsets, why);
+}
+
+pub fn check_offsets(rig: &Rig, log: &mut Watched, offsets: &[u64], why: &str) {
     log.observe(rig);
     let found = log.read(rig);
     if offsets.iter().any(|offset| !found.contains(offset)) {
