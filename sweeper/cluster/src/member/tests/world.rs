@@ -15,6 +15,7 @@ use strandline_testkit::Random;
 use tempfile::TempDir;
 
 pub const GROUPS: [&str; 3] = ["p", "q", "r"];
+const FETCH_BYTES: usize = 1 << 20;
 const STEPS_MAX: usize = 6_000;
 
 /// A record that its leader has, and that waits for the replicas.
@@ -38,9 +39,9 @@ pub struct World {
     counter: u64,
 }
 
-async fn exchange(replica: &(u64, Strandline), leader: &(u64, Strandline)) {
+async fn exchange(replica: &(u64, Strandline), leader: &(u64, Strandline), bytes: usize) {
     let request = replica.1.fetch_request(replica.0, leader.0).expect("a request");
-    let response = leader.1.serve_fetch_async(&request, 1 << 20, Duration::ZERO).await.expect("a response");
+    let response = leader.1.serve_fetch_async(&request, bytes, Duration::ZERO).await.expect("a response");
     replica.1.apply_fetch_async(response).await.expect("applied");
 }
 
@@ -230,7 +231,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(3)).await;
                 for (replica, leader) in stores.iter().zip(own.into_iter().cycle()).filter(|(one, own)| one.0 != own.0)
                 {
-                    exchange(replica, leader).await;
+                    exchange(replica, leader, FETCH_BYTES).await;
                 }
             }
         };
@@ -249,7 +250,9 @@ impl World {
         let Some(replica) = stores.iter().find(|(id, _)| *id == self.nodes[name].id) else { return };
         for leader in stores.iter().filter(|(id, _)| *id != replica.0) {
             if !self.random.one_in(4) {
-                exchange(replica, leader).await;
+                // With one batch at a time, a replica stays behind for long.
+                let bytes = if self.random.one_in(8) { FETCH_BYTES } else { 1 };
+                exchange(replica, leader, bytes).await;
             }
         }
     }
@@ -332,7 +335,7 @@ impl World {
                 let stores = self.stores();
                 let replica = stores.iter().find(|(id, _)| *id == self.nodes[&name].id).expect("it runs");
                 for leader in stores.iter().filter(|(id, _)| *id != replica.0) {
-                    exchange(replica, leader).await;
+                    exchange(replica, leader, FETCH_BYTES).await;
                 }
             }
         }
