@@ -78,6 +78,8 @@ pub struct PartitionLoss {
     pub partition: u32,
     /// The end of the copy that is kept. Any later records are lost, and their offsets are used again.
     pub end: u64,
+    /// Up to here, it has the acknowledged records. If it was not in sync, later ones may be those of a deposed leader.
+    pub certain_end: u64,
     /// The highest end on any running member. The records from `end` up to here are deleted.
     pub known_end: u64,
     /// Whether a repair has also dropped records below `end`.
@@ -116,12 +118,15 @@ impl fmt::Display for Loss {
                 "may lack records and commits"
             };
             writeln!(f, "Placement group {placement} continues from the copy of member {member}, which {state}:")?;
-            for PartitionLoss { topic, partition, end, known_end, has_gaps } in partitions {
+            for PartitionLoss { topic, partition, end, certain_end, known_end, has_gaps } in partitions {
                 write!(f, "  partition {partition} of {topic}: any records from offset {end} on are lost")?;
                 if known_end > end {
                     write!(f, ", including {} that another member has", known_end - end)?;
                 }
-                writeln!(f, "{}", if *has_gaps { ", as are those that a repair has dropped" } else { "" })?;
+                if certain_end < end {
+                    write!(f, ", and those from offset {certain_end} on may differ from what was acknowledged")?;
+                }
+                writeln!(f, "{}", if *has_gaps { "; a repair has also dropped earlier ones" } else { "" })?;
             }
         }
         Ok(())
@@ -199,6 +204,7 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
         topic: topic.clone(),
         partition,
         end: all[index].0.end,
+        certain_end: if was_in_sync(best) { all[index].0.end } else { all[index].0.end.min(all[index].0.watermark) },
         known_end: all.iter().map(|(_, end)| *end).max().unwrap_or(0),
         has_gaps: all[index].0.is_damaged,
     };

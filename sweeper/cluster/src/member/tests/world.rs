@@ -341,17 +341,25 @@ impl World {
         }
         let metadata = self.metadata();
         for (group, acknowledged) in &self.acknowledged {
+            let mut copies = BTreeSet::new();
             for (name, node) in &self.nodes {
                 let log = &node.running.as_ref().expect("it runs").logs[group];
                 if !metadata.holders(group).contains(name) {
                     assert_eq!(log.engine().latest().0, 0, "{name} keeps a copy of {group}");
                     continue;
                 }
-                for (offset, value) in acknowledged {
-                    let read = log.read_async(*offset, 1, 1).await.expect("read");
-                    assert_eq!(read[0].value(), Some(&value.to_be_bytes()[..]), "offset {offset} of {group} on {name}");
+                let mut copy = BTreeMap::new();
+                for offset in log.offsets() {
+                    let read = log.read_async(offset, 1, 1).await.expect("read");
+                    let value = read[0].value().and_then(|value| value.try_into().ok()).expect("8 bytes");
+                    copy.insert(offset, u64::from_be_bytes(value));
                 }
+                for (offset, value) in acknowledged {
+                    assert_eq!(copy.get(offset), Some(value), "offset {offset} of {group} on {name}");
+                }
+                copies.insert(copy);
             }
+            assert_eq!(copies.len(), 1, "the copies of {group} differ");
         }
         let loads = metadata.loads();
         let held = BTreeSet::from_iter(self.nodes.keys().map(|name| loads.held(name)));
@@ -401,7 +409,7 @@ impl World {
         for extent in inventories.iter().filter_map(|own| own.topics.get(&stored)?.partitions.get(&0)) {
             assert!(extent.watermark.min(extent.end) <= end, "a better copy of {group} is left: {extent:?}, {loss:?}");
         }
-        self.acknowledged.entry(group.to_owned()).or_default().split_off(&end);
+        self.acknowledged.entry(group.to_owned()).or_default().split_off(&loss.partitions[0].certain_end);
         self.pending.retain(|write| write.group != group);
     }
 }
