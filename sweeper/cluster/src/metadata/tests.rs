@@ -1,3 +1,5 @@
+//! Tests of the commands, and the metadata that other tests start from.
+
 use super::*;
 
 /// The members `a`, `b` and so on have the nodes 1, 2 and so on.

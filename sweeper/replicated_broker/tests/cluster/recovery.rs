@@ -1,20 +1,33 @@
 //! The ways back after a loss.
 
 use crate::harness::cluster::{Cluster, NAMES, WAIT_MAX};
-use crate::{append, fail, fill, partition, spec, succeed, values, wipe};
+use crate::{append, fail, fill, partition, spec, succeed, text, values, wipe};
 use replicated_broker::{Commit, TopicSpec};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use strandline_embed::ops;
 
-/// Runs the `strandline` command.
+/// The arguments of [`strandline_command`], one on each line.
+const COMMAND_LINE: &str = "COMMAND_LINE";
+
+/// Runs the `strandline` command, in a process without this one's `STRANDLINE_*` variables.
 pub fn strandline(root: &Path, arguments: &[&str]) {
-    let root = root.to_str().expect("UTF-8");
-    let line = [&["strandline", "--root", root], arguments].concat();
-    let matches = ops::commands::syntax().try_get_matches_from(line).expect("valid");
-    let exit =
-        std::thread::spawn(move || ops::commands::run_matches(&matches)).join().expect("no panic").expect("it runs");
-    assert_eq!(exit, ops::error::Exit::Well, "{arguments:?}");
+    let line = [&["strandline", "--root", root.to_str().expect("UTF-8")], arguments].concat();
+    let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));
+    command
+        .args(["--exact", "recovery::strandline_command", "--ignored"])
+        .env_clear()
+        .env(COMMAND_LINE, line.join("\n"));
+    let output = command.output().expect("it starts");
+    assert!(output.status.success() && text(&output).contains("1 passed"), "{arguments:?}: {}", text(&output));
+}
+
+#[test]
+#[ignore = "the other tests run it as a child"]
+fn strandline_command() {
+    let line = std::env::var(COMMAND_LINE).expect("the arguments");
+    let matches = ops::commands::syntax().try_get_matches_from(line.lines()).expect("valid");
+    assert_eq!(ops::commands::run_matches(&matches).expect("it runs"), ops::error::Exit::Well);
 }
 
 fn back_up(cluster: &Cluster, index: usize) {
@@ -204,14 +217,14 @@ async fn a_member_that_has_lost_only_its_raft_log_joins_as_a_new_node() {
     assert!(after["b"] != before["b"] && after["a"] == before["a"], "{before:?}, {after:?}");
 }
 
-/// Flips a bit in the record that starts with `text`, once that is in a segment's file.
-fn corrupt(data: &Path, text: &[u8]) -> bool {
+/// Flips a bit in the record that begins with `start`, once that is in a segment's file.
+fn corrupt(data: &Path, start: &[u8]) -> bool {
     let list = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let segments =
         list(data).filter(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"t.")));
     for path in Vec::from_iter(segments).iter().flat_map(|segment| list(segment)) {
         let bytes = std::fs::read(&path).unwrap_or_default();
-        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+        if let Some(at) = bytes.windows(start.len()).position(|window| window == start) {
             let file = std::fs::File::options().write(true).open(path).expect("opened");
             file.write_all_at(&[bytes[at] ^ 1], at as u64).and_then(|()| file.sync_all()).expect("written");
             return true;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use strandline::format::provenance::ProvenanceChange;
 use strandline::outlined::boxed_send;
 use strandline::shard::protocol::SealAge;
-use strandline::{EncodedUpdates, Offset, ReplicaUpdate, ReplicationError, Reservation};
+use strandline::{EncodedUpdates, Log, Offset, ReplicaUpdate, ReplicationError, Reservation};
 
 /// One entry of a response.
 pub(super) enum Step {
@@ -160,16 +160,8 @@ impl Member {
         let offsets = update.take_offsets();
         let leader = update.extension.as_ref().map(|extension| &extension.leader);
         records.complete(leader.map(|leader| Offset(leader.watermark)), leader.map(|leader| leader.prior_epoch));
-        if let Some(incarnation) = update.incarnation
-            && let Some(following) = &mut self.partition.state().following
-            && *following.incarnation.get_or_insert(incarnation) != incarnation
-        {
-            return Err(self.conflict());
-        }
-        // Evicted records are compared only for lack of an ID, since the other partitions would wait for the bucket.
-        let compares = update.incarnation.is_some()
-            && (log.latest() > log.eviction().evicted_end()
-                || log.provenance().id.and(leader.and_then(|own| own.id)).is_none());
+        self.check_incarnation(update.incarnation)?;
+        let compares = update.incarnation.is_some() && is_comparable(log, leader);
         match log.check_update(&records, compares).await {
             Ok(()) => {}
             // An update of the previous session was still being applied when this one was requested.
@@ -224,6 +216,16 @@ impl Member {
                 Ok(Next::Report { position, has_offsets })
             }
         }
+    }
+
+    fn check_incarnation(&self, incarnation: Option<u64>) -> Result<()> {
+        if let Some(incarnation) = incarnation
+            && let Some(following) = &mut self.partition.state().following
+            && *following.incarnation.get_or_insert(incarnation) != incarnation
+        {
+            return Err(self.conflict());
+        }
+        Ok(())
     }
 
     /// A failure only delays expiry, so it does not stop the copying. The next session sends the latest ages again.
@@ -395,4 +397,9 @@ impl Member {
             self.partition.log.id()
         ))
     }
+}
+
+/// Evicted records are compared only for lack of an ID, since the other partitions would wait for the bucket.
+fn is_comparable(log: &Log, leader: Option<&LeaderState>) -> bool {
+    log.latest() > log.eviction().evicted_end() || log.provenance().id.and(leader.and_then(|own| own.id)).is_none()
 }
