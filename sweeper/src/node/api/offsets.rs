@@ -76,7 +76,7 @@ impl Node {
     /// Like [`Node::require_offsets`], for the drive of one partition.
     pub fn require_offsets_of(&self, log: &LogId) -> Result<()> {
         match self.controller.drive_of(log) {
-            Ok(drive) if !drive.has_offsets() || drive.store.has_replicas() => {
+            Ok(drive) if !drive.has_offsets() || drive.may_lack_offsets() => {
                 drive.call(Drive::require_offsets).and_then(|()| drive.check_offsets_final())
             }
             drive => drive.map_or(Ok(()), |drive| drive.check_offsets_final()),

@@ -110,10 +110,17 @@ impl Application {
                 Err(Error::Expired { offsets, .. }) => {
                     trace!("  node {}: {call} has missed {offsets:?}", self.node);
                     self.cluster.oracle().check_start(partition, offsets.end, strandline_kernel::now());
-                    self.check_next(reader, partition, offsets);
+                    self.check_next(reader, partition, offsets.clone());
+                    self.note_skip(reader, partition, offsets.end);
                 }
                 Ok(Some(record)) => break record,
-                other => return self.report(call, other.map(|_| None)),
+                other => {
+                    // A cancelled call may have committed past a loss that only its consumer's next call would report.
+                    if other.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed) {
+                        self.note_skip(reader, partition, self.log(partition).map_or(0, |log| log.offsets().start));
+                    }
+                    return self.report(call, other.map(|_| None));
+                }
             }
         };
         let offset = self.report(call, Ok(record.offset()))?;
@@ -125,6 +132,11 @@ impl Application {
         self.check_next(reader, partition, offset..offset + 1);
         reader.floor = offset + 1;
         Ok(Some(offset))
+    }
+
+    /// A consumer commits past deleted records by itself.
+    fn note_skip(&self, reader: &Reader, partition: Partition, end: u64) {
+        self.cluster.oracle().of(partition).group(reader.consumer.group()).attempt(end);
     }
 
     /// Checks that no record is left out before these offsets.

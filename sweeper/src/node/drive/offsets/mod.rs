@@ -200,7 +200,14 @@ impl Drive {
         if !self.has_offsets() {
             return self.exclusive().load_offsets();
         }
-        if self.store.has_replicas() { self.follow_offsets() } else { Ok(()) }
+        if self.may_lack_offsets() { self.follow_offsets() } else { Ok(()) }
+    }
+
+    /// Whether the offsets' log may have rows that are not applied: those of replication, or those of an atomic write
+    /// whose drive failed just after it had stored them.
+    pub(in crate::node) fn may_lack_offsets(&self) -> bool {
+        self.store.has_replicas()
+            || self.offsets_table().is_some_and(|table| table.log.is_open() && !table.is_current())
     }
 
     /// Applies the rows that were appended directly to the offsets' log, as by replication.

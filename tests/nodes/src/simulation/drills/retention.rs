@@ -80,6 +80,9 @@ impl Rules {
         let total: u64 = view.segments.iter().map(|segment| segment.bytes).sum();
         let mut newer: u64 = sealed.iter().map(|segment| segment.bytes).sum();
         let unsealed = total - newer;
+        // A segment can be shortened before the roll adds to the newer ones.
+        let rolled = view.segments.last().filter(|_| rolls && !matches!(side, Side::May(_)));
+        let rolled = rolled.map_or(0, |segment| segment.bytes);
         let mut due = Vec::new();
         let mut cut = None;
         for segment in sealed {
@@ -88,7 +91,7 @@ impl Rules {
                 if self.is_kafka { newer + unsealed >= limit } else { newer + segment.bytes > limit }
             });
             if !self.is_old(log, segment, side) {
-                cut = if is_large { self.shortened_to(log, segment, newer, side) } else { None };
+                cut = if is_large { self.shortened_to(log, segment, newer.saturating_sub(rolled), side) } else { None };
                 if !is_large || cut.is_some() {
                     break;
                 }
