@@ -13,7 +13,7 @@ const COPIES_DEFAULT_MAX: usize = 7;
 /// Who belongs to a cluster. Members also pass it on in their pings, so one that was away learns of the new ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// It rises when the Raft group is replaced, after it has lost its majority for good.
+    /// It rises when the Raft group is replaced, after it has permanently lost its majority.
     pub generation: u64,
     /// The index of the entry that has last changed it, or 0 if it is only a member's own list.
     pub version: u64,
