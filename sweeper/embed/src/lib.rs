@@ -1,5 +1,19 @@
 //! Durable, partitioned logs with retention and compaction, embedded in your program. Linux only.
 //!
+//! A store, [`Strandline`], keeps topics in a directory. A topic has numbered partitions, and each partition is a
+//! [`Log`]: a sequence of records, which are addressed by their offsets. A topic's [`Policy`] decides when its records
+//! are deleted. By default nothing expires.
+//!
+//! Most programs need only the first three sections: [append](#append), [read](#read) and
+//! [test an error](#test-an-error). The [other tasks](#other-tasks) follow them.
+//!
+//! The examples block the calling thread. Each call that waits for the disk also has an `_async` form that works on any
+//! runtime, such as [`Log::append_async`].
+//!
+//! # Append
+//!
+//! Open the store, open a partition, and call [`Log::append`]. It returns the record's offset once the record is durable.
+//!
 //! ```
 //! use std::time::Duration;
 //! use strandline_embed::Strandline;
@@ -7,40 +21,134 @@
 //! # let temporary = tempfile::tempdir()?;
 //! # let directory = temporary.path().join("data");
 //! let store = Strandline::builder(directory).retention(Duration::from_secs(3600)).open()?;
-//! let log = store.log("events", 0)?;
-//! let offset = log.append("hello")?; // durable when it returns
-//! for record in log.records(offset) {
-//!     assert_eq!(record?.value(), Some(&b"hello"[..]));
-//! }
+//! let log = store.log("events", 0)?; // creates the topic and the partition if they are missing
+//! let offset = log.append("hello")?;
+//! assert_eq!(offset, 0);
 //! store.close()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Each call that waits for the disk has an `_async` form that works on any runtime, and [`Log::follow`] is a `Stream`.
+//! | If you need to | Use |
+//! |---|---|
+//! | give a record a key, a timestamp or headers | [`Log::append_record`] with a [`Record`] |
+//! | store several records together, all or none | [`Log::append_batch`] with a [`Batch`] |
+//! | append to many partitions in one call | [`Strandline::append_many`] |
+//! | start the next append before the previous one is durable | [`Log::submit`], [`Log::submit_batch`] |
+//! | append only if the log ends at a given offset | [`Log::append_at`] |
+//! | return before the records are durable | [`Log::append_with`], and later [`Log::flush`] |
 //!
-//! The `# Errors` sections name each call's usual [`ErrorKind`]s. Besides those, a call can fail with
-//! [`ErrorKind::Closed`] after a close, [`ErrorKind::Unavailable`] while its drive is offline, and
-//! [`ErrorKind::Deleted`] on a handle of a deleted topic.
+//! # Read
+//!
+//! Read a topic with a [`Consumer`], and commit after you have processed a record. The store keeps the committed offsets
+//! under the name of the consumer group, so the group continues there after a restart.
+//!
+//! ```
+//! # use strandline_embed::Strandline;
+//! # let directory = tempfile::tempdir()?;
+//! # let store = Strandline::builder(directory.path().join("data")).open()?;
+//! # store.log("events", 0)?.append("hello")?;
+//! let mut consumer = store.consumer("printer", "events")?; // group and topic
+//! while let Some(record) = consumer.try_recv()? {
+//!     assert_eq!(record.value(), Some(&b"hello"[..]));
+//!     consumer.commit()?;
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! [`Consumer::try_recv`] returns `None` at the end of the topic. A worker that should wait for new records calls
+//! [`Consumer::recv`] instead.
+//!
+//! | If you need to | Use |
+//! |---|---|
+//! | consume one partition for a group | [`Log::consumer`] |
+//! | iterate from an offset to the log's current end, without a group | [`Log::records`] |
+//! | follow a log from an offset, as a `Stream` | [`Log::follow`] |
+//! | fetch a bounded number of records and bytes, as a broker does | [`Log::read`] |
+//! | read many partitions from one task | [`Subscription`] |
+//! | find a log's start and end, or the offset of a time | [`Log::offsets`], [`Log::offset_at`] |
+//!
+//! # Test an error
+//!
+//! Match on [`Error::kind`]. The variants of [`Error`] carry the details, but an [`ErrorKind`] means the same whichever
+//! call has failed.
+//!
+//! ```
+//! use strandline_embed::{ErrorKind, Strandline};
+//!
+//! # let directory = tempfile::tempdir()?;
+//! # let store = Strandline::builder(directory.path().join("data")).open()?;
+//! # let log = store.log("events", 0)?;
+//! let http_status = match log.append(vec![0_u8; 2 << 20]) {
+//!     Ok(_offset) => 201,
+//!     Err(error) => match error.kind() {
+//!         ErrorKind::TooLarge => 413,
+//!         ErrorKind::BacklogFull | ErrorKind::Unavailable => 503, // the client can retry later
+//!         _ => 500,
+//!     },
+//! };
+//! assert_eq!(http_status, 413);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! The `# Errors` section of each call names its usual kinds. Besides those, a call can fail with [`ErrorKind::Closed`]
+//! after a close, [`ErrorKind::Unavailable`] while its drive is offline, and [`ErrorKind::Deleted`] on a handle of a
+//! deleted topic. An append that was in flight when its drive failed may have been stored, so a retry can duplicate it.
+//!
+//! # Other tasks
+//!
+//! ## Manage topics and retention
 //!
 //! | To | Use |
 //! |---|---|
-//! | create, open and list topics | [`Strandline::create_topic`], [`existing_log`](Strandline::existing_log), [`topics`](Strandline::topics) |
-//! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
-//! | read, seek and trim | [`Log::read`], [`records`](Log::records), [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
-//! | read many partitions from one task | [`Subscription`] |
-//! | consume a topic or a partition for a group | [`Consumer`], [`Strandline::consumer`], [`Log::consumer`] |
-//! | store the offsets of your broker's clients | [`Strandline::commit`], [`committed`](Strandline::committed) |
-//! | keep a queue | [`Strandline::create_queue`], [`Policy::with_expires_consumed`], [`with_backlog_max_bytes`](Policy::with_backlog_max_bytes), [`Strandline::register_consumer_group`] |
-//! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
-//! | change several logs, rows and offsets atomically | [`AtomicWrite`], [`Strandline::write`] |
-//! | replicate partitions | [`Log::become_leader`], [`become_replica`](Log::become_replica), [`append_replicated`](Log::append_replicated), [`Strandline::fetch_request`] |
+//! | create a topic with several partitions and a policy | [`Strandline::create_topic`] |
+//! | open a partition without creating it | [`Strandline::existing_log`] |
+//! | list or delete topics | [`Strandline::topics`], [`Strandline::delete_topic`] |
+//! | change a topic's retention or compaction | [`Strandline::update_policy`] for single fields, [`Strandline::set_policy`] for all |
+//! | delete the records before an offset | [`Log::trim`] |
+//! | see what a policy would delete, or why data is kept | [`Strandline::preview_policy`], [`Strandline::explain`] |
+//!
+//! ## Keep a queue
+//!
+//! A queue is a topic whose records are deleted once all of its consumer groups have committed past them. Append to it
+//! and read it as above.
+//!
+//! | To | Use |
+//! |---|---|
+//! | create a queue with its groups | [`Strandline::create_queue`] |
+//! | reject appends while the consumers are too far behind | [`Policy::with_backlog_max_bytes`], [`Log::wait_for_room`] |
+//! | add or remove a group | [`Strandline::register_consumer_group`], [`Strandline::unregister_consumer_group`] |
+//! | turn an existing topic into a queue | [`Policy::with_expires_consumed`] |
+//!
+//! ## Keep state, and change it atomically
+//!
+//! | To | Use |
+//! |---|---|
+//! | keep a small durable map | [`Strandline::table`], which returns a [`Table`] |
+//! | change several logs, rows and offsets, all or none | [`Strandline::write`] with an [`AtomicWrite`] |
+//! | commit a consumer's offsets together with its output | [`Consumer::commit_with`] |
+//!
+//! ## Build a broker
+//!
+//! | To | Use |
+//! |---|---|
+//! | store the offsets of your broker's clients | [`Strandline::commit`], [`Strandline::committed`] |
 //! | store the batches of Kafka clients | [`kafka`] |
-//! | set retention and compaction | [`Policy`], [`Strandline::set_policy`], [`update_policy`](Strandline::update_policy) |
-//! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
-//! | see what a policy would delete, and why data is kept | [`Strandline::preview_policy`], [`explain`](Strandline::explain) |
-//! | take snapshots, rotate keys and scrub | [`Strandline::snapshot`], [`snapshots`](Strandline::snapshots), [`rotate_keys`](Strandline::rotate_keys), [`begin_scrub`](Strandline::begin_scrub) |
-//! | size and tune | [`Strandline::memory_bounds`], [`write_status`](Strandline::write_status), [`budget_status`](Strandline::budget_status), [`set_io_threads_max`] |
-//! | repair | [`Strandline::open_reports`], and the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
+//! | give a partition its role in replication | [`Log::become_leader`], [`Log::become_replica`] |
+//! | append, and wait for the replicas | [`Log::append_replicated`] |
+//! | copy records from a leader to a replica | [`Strandline::fetch_request`], [`Strandline::serve_fetch`], [`Strandline::apply_fetch`] |
+//!
+//! ## Operate a store
+//!
+//! | To | Use |
+//! |---|---|
+//! | set drives, encryption and other settings before opening | [`Builder`] |
+//! | monitor | [`Strandline::publish_metrics`], [`Strandline::consumer_lag`], [`Strandline::problems`] |
+//! | take and list snapshots | [`Strandline::snapshot`], [`Strandline::snapshots`] |
+//! | rotate encryption keys | [`Strandline::rotate_keys`] |
+//! | check the stored data for corruption | [`Strandline::begin_scrub`] |
+//! | size and tune | [`Strandline::memory_bounds`], [`Strandline::write_status`], [`Strandline::budget_status`], [`set_io_threads_max`] |
+//! | see what recovery found when the store opened | [`Strandline::open_reports`] |
+//! | repair, with the crates underneath | [`Log::engine`], [`Strandline::with`] |
 
 #![forbid(unsafe_code)]
 
