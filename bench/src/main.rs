@@ -4,6 +4,8 @@
 
 mod arrivals;
 mod bottleneck;
+mod confinement;
+mod cores;
 mod events;
 mod html;
 mod limits;
@@ -33,6 +35,7 @@ mod turnover;
 mod workload;
 
 use anyhow::{Result, ensure};
+use confinement::Confinement;
 use options::Options;
 use output::print_line;
 use report::Report;
@@ -99,6 +102,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     let probe = if is_quick { probe::probe_briefly } else { probe::probe };
     let (mut host, resources) = probe(scratch.path())?;
     let announced_limits = limits::met().len();
+    let confinement = Confinement::choose(options, scratch.path(), &resources, &mut host, &interrupt);
     let plan = options.plan();
     let jobs = Vec::from_iter(options.scenarios().into_iter().flat_map(|scenario| scenario.jobs(plan)));
     let cores = host.cores;
@@ -119,6 +123,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     let removed = workdir::remove(scratch.path());
     results.check(&targets);
     let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
+    report.confinement = Some(confinement);
     report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
     let drawn = options.svg.iter().try_for_each(|file| workdir::write_report(file, &removal_chart::removal(&report)));
@@ -160,6 +165,9 @@ fn print(report: &Report, options: &Options, announced_limits: usize) {
     report.broker_day_curve().iter().flat_map(|curve| &curve.points).for_each(print_line);
     print_line(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
     report.limits[announced_limits..].iter().for_each(print_line);
+    if let Some(text) = report.confinement_text() {
+        print_line(text);
+    }
     report.gaps().iter().for_each(print_line);
     // The warning of a debug build came before the run.
     let warnings = report.host.warnings().into_iter().filter(|_| report.host.optimised);

@@ -157,7 +157,11 @@ fn limit(report: &Report) -> Option<String> {
     let large = report.row("append-throughput", "256 KiB", Metric::MibPerSecond)?;
     let used = Utilization::of(value, report.host.cores, large.value.max(large.raw?))?;
     let advice = match used.bottleneck() {
-        Bottleneck::Steal => "CPU steal: use dedicated cores",
+        Bottleneck::Steal if report.host.cores > 1 => {
+            "CPU steal: run on the core that takes the disk's interrupts, or on a host without a CPU quota"
+        }
+        Bottleneck::Steal => "CPU steal: use a host without a CPU quota",
+        Bottleneck::Others => "other processes: stop them, and run again",
         Bottleneck::Removal => "removal: raise spare_bytes_max, or mount without discard",
         Bottleneck::Shard => "CPU: raise shards if there are idle cores",
         Bottleneck::Cores => "CPU: set spin = \"0s\", or use larger batches",

@@ -84,10 +84,12 @@ fn conclusion(outcome: &Outcome, cores: usize) -> Option<String> {
     };
     let drive = outcome.measurements.iter().find(|found| found.metric == Metric::Traffic)?.ceiling?;
     let advice = match Utilization::of(|metric| outcome.value(metric), cores, drive)?.bottleneck() {
-        Bottleneck::Steal => "Limit: CPU steal. Try: more cores.",
+        Bottleneck::Steal if cores > 1 => "Limit: CPU steal. Try: one core.",
+        Bottleneck::Steal => "Limit: CPU steal. Try: another VM.",
+        Bottleneck::Others => "Limit: other processes. Stop them.",
         Bottleneck::Removal => "Limit: removal. Try: no discard.",
         Bottleneck::Shard => "Limit: CPU. Try: shards.",
-        Bottleneck::Cores => "Limit: CPU. Try: more cores.",
+        Bottleneck::Cores => "Limit: CPU. Try: larger batches.",
         Bottleneck::Bandwidth => "Limit: bandwidth. Try: drives.",
         Bottleneck::Flushes => "Limit: syncs. Try: a faster drive.",
     };
@@ -132,6 +134,18 @@ mod tests {
         let text = case(&outcome("70 % load", &[&rates[..], &latencies].concat()), 2).expect("a row");
         let words = Vec::from_iter(text.split_whitespace()).join(" ");
         assert_eq!(words, "70 % load 51,200 50.0 0.90 60.0 50.0 70.0 2.50 % of the records were rejected");
+    }
+
+    #[test]
+    fn steal_never_gets_the_advice_to_add_cores() {
+        let advice = |others, cores| {
+            let cpu = [(Steal, 9.0), (OtherCpu, others), (HostCpu, 60.0), (ShardCpu, 20.0), (CpuPercent, 60.0)];
+            let figures = [&cpu[..], &[(Throttled, 0.0), (Traffic, 100.0)]].concat();
+            case(&outcome(TARGET, &figures), cores).expect("a line")
+        };
+        assert!(advice(0.0, 2).ends_with("Limit: CPU steal. Try: one core."));
+        assert!(advice(0.0, 1).ends_with("Limit: CPU steal. Try: another VM."));
+        assert!(advice(40.0, 2).ends_with("Limit: other processes. Stop them."));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The report, which lists each measurement with its baseline and its target.
 
+use crate::confinement::Confinement;
 use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric, PAUSED_PERCENT_MAX, is_inconclusive};
 use crate::rounds::Outcome;
@@ -88,6 +89,9 @@ impl Results {
 pub struct Report {
     /// Where it ran.
     pub host: Host,
+    /// Whether it ran on one core, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confinement: Option<Confinement>,
     /// The git commit of the sources, with `-dirty` when they had changes.
     pub commit: String,
     /// One row per case and metric.
@@ -127,6 +131,7 @@ impl Report {
         }
         Report {
             host,
+            confinement: None,
             commit,
             results,
             limits: Vec::new(),
@@ -167,6 +172,11 @@ impl Report {
     /// The line that names the store's backend, unless no store could be opened.
     pub fn backend(&self) -> Option<String> {
         self.host.capabilities["backend"].as_str().map(crate::limits::backend_line)
+    }
+
+    /// Says whether the run was confined to one core, if that was tried.
+    pub fn confinement_text(&self) -> Option<String> {
+        self.confinement.as_ref()?.text()
     }
 
     /// A line for each case that has no complete result.
@@ -288,6 +298,16 @@ pub(crate) mod tests {
             assert_eq!(json["inconclusive"] == true, met.is_none());
             assert_eq!(report.tally().split(" (").next(), Some(tally));
         }
+    }
+
+    #[test]
+    fn a_confinement_is_in_the_json_and_on_the_page() {
+        let report = Report { confinement: Some(crate::confinement::tests::confined()), ..example() };
+        let json = serde_json::to_value(&report).expect("json");
+        assert_eq!(json["confinement"]["decision"], "confined");
+        assert_eq!(json["confinement"]["core"], 1);
+        assert_eq!(json["confinement"]["all_cores"]["steal_percent"], 12.0);
+        assert!(crate::html::page(&report).contains("Confined to core 1"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Whole runs of the benchmark on hosts that lack something, and runs that end badly.
 
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -177,13 +178,14 @@ fn signals_leave_a_partial_report_even_if_a_job_hangs_and_nobody_reads_the_outpu
 
 #[test]
 fn an_interrupted_load_test_keeps_its_finished_trials() {
-    let mut run = Run::start("--rate 200 --logs 2 --seconds 1 --p99 10s");
+    let mut run = Run::start("--rate 200 --logs 2 --seconds 1 --p99 10s --no-confine");
     let lines = BufReader::new(run.child.stdout.take().expect("a pipe")).lines();
     lines.map_while(Result::ok).find(|line| line.contains("200 records/s")).expect("the first trial");
     run.signal(Signal::TERM);
     let ended = run.wait();
     assert_eq!((ended.code, ended.listed("variants", "error")), (Some(2), vec!["interrupted"]));
     assert_eq!(ended.report["variants"][0]["at_rate"]["rate"], 200.0);
+    assert_eq!(ended.report["confinement"]["decision"], "off");
 }
 
 #[test]
@@ -232,4 +234,39 @@ fn the_quick_run_prints_rows_as_they_finish_and_keeps_them_after_a_signal() {
     assert_eq!(ended.code, Some(2));
     assert!(ended.listed("results", "case").starts_with(&["raw drive", "one at a time"]));
     assert!(!ended.listed("interrupted", "name").contains(&"quick, one at a time"));
+}
+
+/// Returns the `confinement` of a short run, the cores of its job, and the run.
+fn confinement_of_a_run() -> (Value, CpuSet, Ended) {
+    let run = Run::start("--scenario idle --seconds 2 --rounds 1");
+    let cores = sched_getaffinity(Some(run.job("Idle"))).expect("it is running");
+    let ended = run.wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.output);
+    (ended.report["confinement"].clone(), cores, ended)
+}
+
+#[test]
+fn jobs_run_on_one_core_exactly_if_the_report_says_so() {
+    let (confinement, cores, ended) = confinement_of_a_run();
+    assert!(confinement["error"].as_str().is_none_or(|error| error.starts_with("it needs")), "{confinement}");
+    assert_eq!(ended.shows("Confined to core"), confinement["decision"] == "confined", "{}", ended.output);
+    if confinement["decision"] == "confined" {
+        assert!(cores.count() == 1 && cores.is_set(confinement["core"].as_u64().expect("a core") as usize));
+        assert_eq!(ended.report["host"]["cores"], 1);
+    } else {
+        assert_eq!(cores, sched_getaffinity(None).expect("an affinity"), "{confinement}");
+    }
+}
+
+#[test]
+fn an_affinity_that_the_user_has_set_is_kept_without_a_trial() {
+    let allowed = sched_getaffinity(None).expect("an affinity");
+    let mut first = CpuSet::new();
+    first.set((0..CpuSet::MAX_CPU).find(|core| allowed.is_set(*core)).expect("a core"));
+    sched_setaffinity(None, &first).expect("an allowed core");
+    let (confinement, cores, _) = confinement_of_a_run();
+    sched_setaffinity(None, &allowed).expect("the former cores");
+    assert_eq!(cores, first);
+    assert!(confinement["all_cores"].is_null(), "{confinement}");
+    assert!(confinement["decision"] == "affinity_set" || allowed.count() == 1, "{confinement}");
 }

@@ -18,7 +18,7 @@ impl Load {
         Load { started: Instant::now(), others: others() }
     }
 
-    /// The average number of cores that other processes have used since the start, including steal time.
+    /// The average number of cores that other processes have used since the start. Steal time is not theirs.
     pub fn cores_of_others(self) -> f64 {
         let ticks = others().saturating_sub(self.others) as f64;
         ticks / TICKS_PER_SECOND / self.started.elapsed().as_secs_f64().max(1.0)
@@ -31,10 +31,10 @@ fn others() -> u64 {
     busy(&read("/proc/stat")).saturating_sub(own(&read("/proc/self/stat")))
 }
 
-/// Sums `cpu user nice system idle iowait irq softirq steal ..` (proc_stat(5)), except idle and iowait. Guest time is
-/// included in user.
+/// Sums `cpu user nice system idle iowait irq softirq steal ..` (proc_stat(5)), except idle, iowait and steal. Guest
+/// time is included in user.
 fn busy(stat: &str) -> u64 {
-    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1).take(8);
+    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1).take(7);
     let counted = fields.enumerate().filter(|(at, _)| !matches!(at, 3 | 4));
     counted.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum()
 }
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn ticks_are_taken_from_the_right_fields() {
-        assert_eq!(busy("cpu  1 20 300 4000 50000 600000 7000000 80000000 9 9\ncpu0 5 5 5"), 87_600_321);
+        assert_eq!(busy("cpu  1 20 300 4000 50000 600000 7000000 80000000 9 9\ncpu0 5 5 5"), 7_600_321);
         assert_eq!(own("7 (a b) c) S 1 1 1 0 -1 4194304 1 2 3 4 10 200 3000 40000 20 0"), 43_210);
         assert_eq!((busy(""), own("")), (0, 0));
     }

@@ -50,6 +50,7 @@ pub fn page(report: &Report) -> String {
 fn warnings(report: &Report) -> Markup {
     html! {
         @if let Some(backend) = report.backend() { p.facts { (backend) } }
+        @if let Some(text) = report.confinement_text() { p.warning { (text) } }
         @for warning in report.host.warnings() { p.warning { (warning) } }
         @for limit in &report.limits { p.warning { (limit) } }
         @for gap in report.gaps() { p.warning { (gap) } }

@@ -2,6 +2,7 @@
 
 mod report;
 
+use crate::confinement::Confinement;
 use crate::limits;
 use crate::options::Options;
 use crate::options::load_test::LoadTest;
@@ -30,14 +31,21 @@ pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<
     let time = options.plan().time;
     let scratch = workdir::create(options.dir.as_deref(), crate::DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
     let root = scratch.path().join("store");
-    let variants = test.variants(&root, time, &Vec::from_iter(std::env::vars_os()))?;
+    let environment = Vec::from_iter(std::env::vars_os());
+    let mut variants = test.variants(&root, time, &environment)?;
     ensure_fits(scratch.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
-    let (host, resources) = probe(scratch.path())?;
+    let (mut host, resources) = probe(scratch.path())?;
     let announced_limits = limits::met().len();
     if let Some(shortage) = resources.shortage(NEEDS) {
         bail!("the load test {shortage}");
     }
+    let confinement = Confinement::choose(options, scratch.path(), &resources, &mut host, interrupt);
+    if confinement.is_kept() {
+        // The default number of shards depends on the cores.
+        variants = test.variants(&root, time, &environment)?;
+    }
     let mut report = Report::new(host, test);
+    report.confinement = Some(confinement);
     let mut errors = Vec::new();
     for (name, settings) in variants {
         let mut variant = Variant { name, ..Variant::default() };

@@ -1,6 +1,7 @@
 //! The load test's results as text, JSON and a page with p99 against rate.
 
 use super::LoadTest;
+use crate::confinement::Confinement;
 use crate::html::load::{self, Series};
 use crate::limits::{Limit, backend_line};
 use crate::search::Variant;
@@ -21,6 +22,8 @@ pub struct RawDisk {
 #[derive(Serialize)]
 pub struct Report {
     host: Host,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confinement: Option<Confinement>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<Limit>,
     workload: String,
@@ -37,6 +40,7 @@ impl Report {
         );
         Report {
             host,
+            confinement: None,
             limits: Vec::new(),
             workload,
             target_p99_ms: p99.as_secs_f64() * 1e3,
@@ -68,6 +72,7 @@ impl Report {
                     h1 { "Strandline load test" }
                     p.facts { (self.host.summary()) }
                     @if let Some(backend) = self.host.capabilities["backend"].as_str() { p.facts { (backend_line(backend)) } }
+                    @if let Some(text) = self.confinement.as_ref().and_then(Confinement::text) { p.warning { (text) } }
                     @for limit in &self.limits { p.warning { (limit) } }
                     pre { (self) }
                     (load::chart(&caption, self.target_p99_ms, &series))
@@ -126,8 +131,15 @@ mod tests {
             Variant { name: name.into(), passed, points, ..Variant::default() }
         };
         let (host, variants) = (Host::default(), vec![variant("sync=auto", true)]);
-        let mut report =
-            Report { host, limits: Vec::new(), workload: String::new(), target_p99_ms: 5.0, variants, raw_disk: None };
+        let mut report = Report {
+            host,
+            confinement: None,
+            limits: Vec::new(),
+            workload: String::new(),
+            target_p99_ms: 5.0,
+            variants,
+            raw_disk: None,
+        };
         assert_eq!(report.failed_rate(), None);
         report.variants.push(variant("sync=dsync", false));
         report.raw_disk = report.failed_rate().map(|rate| RawDisk { rate, p50_ms: 1.0, p99_ms: 6.0 });

@@ -19,8 +19,8 @@ const P99_DEFAULT: Duration = Duration::from_millis(10);
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
 pub struct Options {
-    /// Check the targets of the main scenarios (see --list), in 5 to 10 minutes. Every flag but --dir, --allow-tmpfs
-    /// and --html implies it, unless something else is selected; for the default run, add --scenario quick
+    /// Check the targets of the main scenarios (see --list), in 5 to 10 minutes. Every flag but --dir, --allow-tmpfs,
+    /// --no-confine and --html implies it, unless something else is selected; for the default run, add --scenario quick
     #[arg(long, conflicts_with_all = ["scenarios", "smoke", "full"])]
     suite: bool,
     /// Run only this scenario, with all its cases (repeatable)
@@ -35,6 +35,10 @@ pub struct Options {
     /// Allow a directory on tmpfs, where writes are not durable
     #[arg(long)]
     pub allow_tmpfs: bool,
+    /// Use all cores. By default, if a short trial shows CPU steal that stops on the core that takes the disk's
+    /// interrupts, the run is confined to that core
+    #[arg(long)]
+    no_confine: bool,
     /// Seconds per case, split over all rounds, or per load test trial [default: 3; --scenario: 20; quick: 5; --full: 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
@@ -94,7 +98,7 @@ impl Options {
         }
         // Scripts that pass any other flag were written for the suite.
         let is_neutral = |flag: &str| {
-            ["dir", "allow_tmpfs", "html"].contains(&flag)
+            ["dir", "allow_tmpfs", "no_confine", "html"].contains(&flag)
                 || matches.value_source(flag) != Some(ValueSource::CommandLine)
         };
         if Options::command().get_arguments().all(|argument| is_neutral(argument.get_id().as_str())) {
@@ -106,6 +110,11 @@ impl Options {
     /// Whether only `quick` runs, as by default. It then has its own output.
     pub fn is_quick(&self) -> bool {
         self.scenarios() == [Scenario::Quick]
+    }
+
+    /// Whether the run may be confined to one core. A smoke run measures nothing, and so needs no trial.
+    pub fn may_confine(&self) -> bool {
+        !self.no_confine && !self.smoke
     }
 
     /// The scenarios to run, deduplicated and in run order.
@@ -164,7 +173,7 @@ mod tests {
     #[test]
     fn only_a_line_without_flags_of_the_suite_selects_the_quick_run() {
         let of = |flags: &str| Options::of(["bench"].into_iter().chain(flags.split_whitespace()));
-        for flags in ["", "--dir x --allow-tmpfs --html y", "--scenario quick --json x"] {
+        for flags in ["", "--no-confine", "--dir x --allow-tmpfs --html y", "--scenario quick --json x"] {
             assert!(of(flags).is_quick() && of(flags).load_test.is_none(), "{flags}");
         }
         let suite = Vec::from_iter(Scenario::ALL.into_iter().filter(|scenario| scenario.is_core()));
