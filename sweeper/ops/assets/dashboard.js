@@ -6,7 +6,7 @@ const EVERY_MS = 5000;
 const ROWS = 20, OVERVIEW_ROWS = 5, WARNINGS = 3;
 const HORIZON = [
   ["due", "now"], ["hour", "within an hour"], ["day", "within a day"], ["week", "within a week"], ["later", "later"],
-  ["by_size", "at size limit"], ["held", "held back"], ["stays", "never"],
+  ["by_size", "at size limit"], ["consumed", "once consumed"], ["held", "held back"], ["stays", "never"],
 ];
 const FIELDS = [
   ["retention.max_age_ms", "Retention time", "time"], ["retention.max_bytes", "Retention size per partition", "bytes"],
@@ -40,18 +40,21 @@ function make(tag, about = {}, ...inside) {
   return element;
 }
 
+/// Splits a message into text and `code` elements. A backtick within a word, as in a name, stays as it is.
+const prose = (text) => text.split(/(?<=^|[\s(])`([^`\n]+)`(?=$|[\s.,:;)])/).map((part, at) => (at % 2 ? make("code", {}, part) : part));
+/// One decimal below 10, unless it is zero.
+const brief = (value) => (value < 10 ? Number(value.toFixed(1)) : Math.round(value));
+
 function bytes(count) {
   const unit = ["TiB", "GiB", "MiB", "KiB"].find((name) => count >= UNITS[name]);
   if (!unit) return `${count} B`;
-  const value = count / UNITS[unit];
-  return `${value < 10 && value % 1 ? value.toFixed(1) : Math.round(value)} ${unit}`;
+  return `${brief(count / UNITS[unit])} ${unit}`;
 }
 
 function time(ms) {
   if (ms < 1000) return `${Math.round(ms)} ms`;
   const unit = ["d", "h", "min", "s"].find((name) => ms >= UNITS[name] * (name === "d" ? 2 : 1));
-  const value = ms / UNITS[unit];
-  return `${value < 10 && value % 1 > 0.05 ? value.toFixed(1) : Math.round(value)} ${unit}`;
+  return `${brief(ms / UNITS[unit])} ${unit}`;
 }
 
 const latency = (us) => (us < 1000 ? `${us} µs` : fineTime(us / 1000));
@@ -92,15 +95,14 @@ function figures() {
   const sum = (what) => store.topics.reduce((total, topic) => total + topic[what], 0);
   const busy = last?.commits > 0;
   const rate = store.throughput.at(-1), isCounted = rate?.bytes_out != null;
+  $("figures").className = remote ? "tiered" : "";
   $("figures").replaceChildren(
     figure("Throughput in", rate ? `${bytes(rate.bytes_in)}/s` : "—", rate ? `${count(rate.records_in, "record")}/s` : "not sampled yet"),
     figure("Throughput out", isCounted ? `${bytes(rate.bytes_out)}/s` : "—", isCounted ? "to consumers" : rate ? "not reported" : "not sampled yet"),
     figure("Commit latency, p99", busy ? latency(last.p99_us) : "no appends", busy ? `p50 ${latency(last.p50_us)}` : "in the latest sample"),
-    figure("Topic data", bytes(sum("bytes")), `${count(store.topics.length, "topic")}, ${bytes(sum("file_bytes"))} on disk`),
+    figure("Topic data", bytes(sum("bytes")), `${count(store.topics.filter((topic) => !topic.is_internal).length, "topic")}, ${bytes(sum("file_bytes"))} on disk`),
     figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", room.stage === "hard"),
-    figure("Spare pool", bytes(store.spare_bytes), `${count(store.spare_files, "file")} ready for reuse`),
-    figure("Quarantine", bytes(store.trash_bytes), count(store.orphans_in_all, "orphan")),
-    figure("Backup age", store.backup_age_ms == null ? "no backup" : time(store.backup_age_ms), "since the last complete one", store.backup_age_ms > 36 * 3600e3),
+    figure("Backup age", store.backup_age_ms == null ? "no backup" : time(store.backup_age_ms), store.backup_age_ms == null ? "none was attempted" : "since the last complete one", store.backup_age_ms > 36 * 3600e3),
     ...(remote ? [
       figure("In the bucket", bytes(remote.uploaded_bytes), `${bytes(remote.remote_only_bytes)} only there${remote.is_read_only ? ", read-only" : ""}`),
       figure("Upload backlog", bytes(remote.backlog_bytes), remote.backlog_bytes ? `oldest ${time(remote.backlog_age_ms)}` : "all sealed data is uploaded", remote.error),
@@ -210,6 +212,19 @@ function expiryBar(horizon) {
   return bar;
 }
 
+/// A queue's data without a deadline is deleted once it is consumed.
+const expected = ({ forecast, is_queue }) => (is_queue ? { ...forecast, consumed: forecast.stays + forecast.by_size, stays: 0, by_size: 0 } : forecast);
+
+/// Names what deletes data next. An age limit gives only a deadline.
+function nextExpiry({ forecast, is_queue }) {
+  if (!forecast) return "—";
+  if (forecast.due) return "now";
+  if (is_queue) return "once consumed";
+  if (forecast.by_size) return "at size limit";
+  if (!forecast.next_ms) return "—";
+  return forecast.next_ms <= store.at_ms ? "now" : `within ${time(forecast.next_ms - store.at_ms)}`;
+}
+
 function retentionText({ max_age_ms: age, max_bytes: size, cleanup, is_queue, held_by, backlog_max_bytes: backlog }) {
   if (cleanup === "compact") return "latest value per key";
   const consumed = is_queue && (held_by == null ? "until consumed" : `until ${named(held_by)} consumes it`);
@@ -242,19 +257,32 @@ function table(id, titles, rows, cells, total = rows.length) {
   const turn = (text, to) => make("button", { type: "button", disabled: to < 0 || to >= total, onclick: () => { firstRows.set(id, to); show(); } }, text);
   const pager = page === "overview" ? [make("a", { href: `#${id}` }, `Show all ${total.toLocaleString()}`)]
     : [turn("Previous", first - size), turn("Next", first + size), `${first + 1} to ${first + some.length} of ${total.toLocaleString()}`];
-  $(id).replaceChildren(total ? tableOf(titles, some, cells) : make("p", { className: "dim" }, "None."), total > size ? make("div", { className: "pager" }, ...pager) : "");
+  $(id).replaceChildren(some.length ? tableOf(titles, some, cells) : make("p", { className: "dim" }, "None."), total > some.length ? make("div", { className: "pager" }, ...pager) : "");
 }
 
+const rejectsAppends = (topic) => topic.failed > 0 || topic.is_full;
+const isInternal = (name) => store.topics.some((topic) => topic.is_internal && topic.topic === name);
+
+function topicRemark(topic) {
+  if (topic.failed) return make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} partitions`);
+  if (topic.is_full) return make("span", { className: "bad" }, " full: rejects appends");
+  return topic.is_internal ? make("span", { className: "dim internal" }, " internal") : null;
+}
+
+/// Topics that reject appends come first. Other internal ones come last, and the overview shows them only in a search.
 function topics() {
-  const found = matching("filter", store.topics, ({ topic, policy }) => `${topic} ${policy ?? ""}`);
+  const rank = (topic) => (rejectsAppends(topic) ? 0 : topic.is_internal ? 2 : 1);
+  const all = matching("filter", store.topics, ({ topic, policy }) => `${topic} ${policy ?? ""}`);
+  all.sort((one, other) => rank(one) - rank(other) || other.bytes - one.bytes);
+  const found = page === "overview" && !$("filter").value.trim() ? all.filter((topic) => rank(topic) < 2) : all;
   table("topics", ["Topic", "Policy", "#Partitions", "#Size", "Retention", "Expiry", "#Next expiry"], found, (topic) => [
-    make("td", {}, topicLink(topic.topic), topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} partitions`) : null),
+    make("td", {}, topicLink(topic.topic), topicRemark(topic)),
     make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, make("span", {}, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values"))),
     numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, bytes(topic.bytes), remoteOnly(topic) ? make("div", { className: "dim" }, `${bytes(remoteOnly(topic))} remote`) : null),
     make("td", { data: "Retention" }, make("span", { title: retentionText(topic) }, retentionText(topic))),
-    make("td", { className: "whole" }, topic.horizon ? expiryBar(topic.horizon) : "no sweeper"),
-    make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—")]);
+    make("td", { className: "whole" }, topic.forecast ? expiryBar(expected(topic)) : "no sweeper"),
+    make("td", { className: "number", data: "Next expiry" }, nextExpiry(topic))], all.length);
 }
 
 function groupTable(id, rows, total) {
@@ -293,7 +321,9 @@ function diskSpace() {
   const { room: { free, total, marks, stage }, governor, reclaim, budget, writes } = store;
   const latency = budgetText(budget);
   const amplification = amplificationText(writes);
-  if (!changed("room", free, total, stage, governor, reclaim, latency, writes.route, amplification)) return;
+  const spare = `${bytes(store.spare_bytes)}, ${count(store.spare_files, "file")} ready for reuse`;
+  const quarantine = `${bytes(store.trash_bytes)}, ${count(store.orphans_in_all, "orphan")}`;
+  if (!changed("room", free, total, stage, governor, reclaim, latency, writes.route, amplification, spare, quarantine)) return;
   const bar = make("div", { className: "strip" }, ...[["used", total - free], ["free", free]].map(([className, size]) => {
     const part = make("i", { className });
     part.style.flexGrow = size;
@@ -305,6 +335,8 @@ function diskSpace() {
     ["Pressure", { calm: "none", soft: "soft: spare files are released", hard: "hard: appends are rejected" }[stage]],
     ["Soft threshold", marks.soft ? bytes(marks.soft) : "off"],
     ["Hard threshold", marks.hard ? bytes(marks.hard) : "off"],
+    ["Spare pool", spare],
+    ["Quarantine", quarantine],
     ["Write route", writes.route],
     ["Written per byte appended", amplification],
     ["Latency budget", latency],
@@ -323,8 +355,8 @@ function passes() {
     const under = pass.under_way_since_ms ? `, running for ${time(store.at_ms - pass.under_way_since_ms)}` : "";
     return make("details", { data: pass.worker, open: open.has(pass.worker) },
       make("summary", {}, make("b", { className: pass.is_well ? "" : "bad" }, pass.worker), ` ${ago(pass.last_done_at_ms)}${under}`,
-        make("div", { className: pass.skipped ? "bad" : "dim" }, readable(summary))),
-      make("pre", {}, readable(pass.report.join("\n")) || "No pass has completed yet."));
+        make("div", { className: pass.skipped ? "bad" : "dim" }, ...prose(readable(summary)))),
+      make("pre", {}, ...prose(readable(pass.report.join("\n")) || "No pass has completed yet.")));
   }));
   if (!store.passes.length) $("passes").textContent = "No sweeper is running, so data will not expire.";
 }
@@ -335,7 +367,7 @@ async function restore(orphan, button) {
     await request(`orphans/${encodeURIComponent(orphan.uid)}/restore`, { method: "POST" });
     button.replaceWith("restored");
   } catch (error) {
-    button.after(make("div", { className: "bad", role: "alert" }, error.message));
+    button.after(make("div", { className: "bad", role: "alert" }, ...prose(error.message)));
     button.disabled = false;
   }
 }
@@ -368,9 +400,11 @@ function value(kind, of, absent) {
 function policies() {
   const used = FIELDS.filter(([field], at) => at < 4 || [store.global, ...store.policies.map((policy) => policy.fields)].some((fields) => field in fields));
   const global = { name: "global values", fields: store.global };
-  const rows = [global, ...matching("policy-filter", store.policies, (policy) => policy.name)];
+  const internal = new Set(store.topics.filter((topic) => topic.is_internal).map((topic) => `topic:${topic.topic}`));
+  const found = matching("policy-filter", store.policies, (policy) => policy.name);
+  const rows = [global, ...found.sort((one, other) => internal.has(one.name) - internal.has(other.name))];
   table("policies", ["Policy", "#Topics", ...used.map(([, title]) => title), ""], rows, (policy) => [
-    make("td", {}, make("b", {}, named(policy.name))), numberCell("Topics", policy.topics),
+    make("td", {}, make("b", {}, named(policy.name)), internal.has(policy.name) ? make("span", { className: "dim internal" }, " internal") : null), numberCell("Topics", policy.topics),
     ...used.map(([field, title, kind]) => make("td", { data: title, className: "whole" }, value(kind, policy.fields[field], policy === global ? "default" : "inherits"))),
     make("td", {}, mayChange && policy !== global ? make("button", { type: "button", onclick: () => edit(policy) }, "Edit") : "")]);
 }
@@ -425,34 +459,55 @@ function edit(policy) {
       dialog.close();
       refresh();
     } catch (error) {
-      $("refusal").textContent = error.message;
+      $("refusal").replaceChildren(...prose(error.message));
     }
   };
   dialog.showModal();
 }
 
-function warn() {
-  if (!changed("warnings", store.warnings)) return;
-  const items = store.warnings.map((warning) => make("li", { tabIndex: 0 }, make("span", {}, warning.startsWith("Clock hold") ? readable(warning) : warning)));
-  const rest = items.splice(WARNINGS);
-  $("warnings").replaceChildren(...items);
-  $("more-warnings").hidden = !rest.length;
-  $("more-warnings").replaceChildren(make("summary", {}, count(rest.length, "more warning")), make("ul", {}, ...rest));
+const alertsOf = (severity) => store.alerts.filter((alert) => alert.severity === severity);
+
+function alertItem({ severity, message }) {
+  const label = { critical: "Critical", warning: "Warning" }[severity];
+  const text = prose(message.includes("Clock hold") ? readable(message) : message);
+  return make("li", { className: severity, tabIndex: 0 }, make("span", {}, ...(label ? [make("b", {}, label), " "] : []), ...text));
 }
 
+function fold(id, title, alerts) {
+  $(id).hidden = !alerts.length;
+  $(id).replaceChildren(make("summary", {}, title), make("ul", {}, ...alerts.map(alertItem)));
+}
+
+/// Shows one alert of each critical kind, and of other kinds while there is space. The rest and the notes are folded.
+function warn() {
+  if (!changed("warnings", store.alerts)) return;
+  const first = [], rest = [], notes = alertsOf("note");
+  for (const alert of [...alertsOf("critical"), ...alertsOf("warning")]) {
+    const fits = alert.severity === "critical" || first.length < WARNINGS;
+    (fits && first.every(({ code }) => code !== alert.code) ? first : rest).push(alert);
+  }
+  $("warnings").replaceChildren(...first.map(alertItem));
+  const critical = rest.filter((alert) => alert.severity === "critical").length;
+  fold("more-warnings", `${rest.length.toLocaleString()} more${critical ? `, ${critical.toLocaleString()} of them critical` : ""}`, rest);
+  fold("notes", `${count(notes.length, "note")} about this setup`, notes);
+}
+
+/// The header is red for what fails now, and amber for warnings. Notes do not count.
 function health() {
   const unhealthy = store.passes.filter((pass) => !pass.is_well).map((pass) => pass.worker);
-  const failed = store.topics.filter((topic) => topic.failed).length;
-  const trouble = [
-    store.room.stage === "hard" ? "appends are rejected" : null,
-    store.damaged ? "corruption detected: run `strandline verify`" : null,
-    store.budget.exceeded_by ? `latency budget exceeded by ${store.budget.exceeded_by}` : null,
-    failed ? `${count(failed, "topic")} with failed partitions` : null,
-    unhealthy.length ? `unhealthy: ${unhealthy.join(", ")}` : null,
+  const rejecting = store.topics.filter(rejectsAppends).length;
+  const critical = alertsOf("critical").length, warnings = alertsOf("warning").length;
+  const failures = [
+    store.room.stage === "hard" && "appends are rejected",
+    store.damaged && "corruption detected: run `strandline verify`",
+    rejecting && `${count(rejecting, "topic")} rejecting appends`,
+    unhealthy.length && `unhealthy: ${unhealthy.join(", ")}`,
+    critical && count(critical, "critical problem"),
   ].filter(Boolean);
-
-  const { warnings } = store;
-  if (warnings.length) trouble.push(count(warnings.length, "warning"));
-  $("state").className = trouble.length ? "bad" : "good";
-  $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
+  const concerns = [
+    store.budget.exceeded_by && `latency budget exceeded by ${store.budget.exceeded_by}`,
+    warnings && count(warnings, "warning"),
+  ].filter(Boolean);
+  $("state").className = failures.length ? "bad" : concerns.length ? "warning" : "good";
+  $("state").replaceChildren(...prose(`${[...failures, ...concerns].join("; ") || "Healthy"} at ${clock(store.at_ms)}`));
 }

@@ -7,7 +7,7 @@ let latestRefresh = 0, latestRead = 0, timer = 0;
 
 const PAGES = new Map(Object.entries({
   overview: { parts: [warn, figures, drives, replication, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
-  topics: { parts: [topics] },
+  topics: { parts: [topics, replication] },
   groups: { parts: [allGroups], path: () => "groups" },
   policies: { parts: [policies] },
   storage: { parts: [diskSpace, passes, orphans] },
@@ -20,8 +20,11 @@ function allGroups() {
   table("consumers", ["Group", ...LAG_TITLES], store.consumers, (row) => [make("td", {}, groupLink(row.group)), ...lagCells(row)]);
 }
 
+/// The overview shows the first few partitions, and internal ones only if they are in trouble.
 function replication() {
-  const { replication: rows, replicated_in_all: total } = store;
+  const { replication: all, replicated_in_all: total } = store;
+  const matters = (row) => row.in_conflict || row.stalled || row.recopying || row.damaged || !isInternal(row.topic);
+  const rows = page === "overview" ? all.filter(matters).slice(0, OVERVIEW_ROWS) : all;
   if (!changed("replication", rows, total)) return;
   const lag = (replica) => make("div", {},
     `Node ${replica.node}: ${replica.lag.toLocaleString()} behind, ${(replica.lag_ms / 1000).toFixed(1)} s${replica.in_sync ? "" : ", not in sync"}`);
@@ -30,8 +33,10 @@ function replication() {
   const cells = (row) => [make("td", {}, topicLink(row.topic)), numberCell("Partition", row.partition), make("td", { data: "Role" }, role(row), trouble(row)),
     numberCell("Epoch", row.epoch), numberCell("Watermark", row.high_watermark), numberCell("End", row.end), make("td", { data: "Replicas" }, ...row.replicas.map(lag))];
   const titles = ["Topic", "#Partition", "Role", "#Epoch", "#Watermark", "#End", "Replicas"];
-  const more = total > rows.length ? make("p", { className: "hint" }, `Run strandline replication list for all ${total.toLocaleString()} partitions.`) : "";
-  $("replication").replaceChildren(...(total ? [make("h2", {}, "Replication"), tableOf(titles, rows, cells), more] : []));
+  const hint = page === "overview" ? make("div", { className: "pager" }, make("a", { href: "#topics" }, "Show more"))
+    : make("p", { className: "hint" }, ...prose(`Run \`strandline replication list\` for all ${total.toLocaleString()} partitions.`));
+  const more = total > rows.length ? hint : "";
+  $("replication").replaceChildren(...(rows.length ? [make("h2", {}, "Replication"), tableOf(titles, rows, cells), more] : []));
 }
 
 /// Says how full a queue is, and which group it waits for.
@@ -41,13 +46,13 @@ function queueLine({ backlog_max_bytes: limit, has_groups: hasGroups, backlog })
       : `This queue's backlog limit is ${bytes(limit)} per partition.`;
   const holder = backlog?.group != null ? ["It waits for group ", groupLink(backlog.group), `, which has ${bytes(backlog.bytes)} to read.`]
     : [hasGroups ? "No records are known to wait for a group." : "It has no consumer group, so nothing counts as consumed."];
-  return make("span", { className: backlog?.trouble ? "bad" : "" }, `${fullness} `, ...holder, backlog?.trouble ? ` Warning: ${backlog.trouble}.` : null);
+  return make("span", { className: backlog?.ratio >= 1 ? "bad" : backlog?.trouble ? "off" : "" }, `${fullness} `, ...holder, backlog?.trouble ? ` Warning: ${backlog.trouble}.` : null);
 }
 
 function topicPage() {
   if (changed("queue", detail.queue)) $("queue").replaceChildren(...(detail.queue ? [queueLine(detail.queue)] : []));
   table("partitions", ["Partition", "#Start", "#End", "#Segments", "#Size"], detail.partitions, (row) => [
-    make("td", {}, row.partition, row.failed && make("div", { className: "bad" }, row.failed)), numberCell("Start", row.start),
+    make("td", {}, row.partition, row.failed && make("div", { className: "bad" }, ...prose(row.failed))), numberCell("Start", row.start),
     numberCell("End", row.end), numberCell("Segments", row.segments), numberCell("Size", bytes(row.bytes))]);
   const { fields, policy } = detail.settings;
   table("settings", ["Setting", "Value", "From"], fields, (row) => {
@@ -66,7 +71,7 @@ function groupPage() {
 }
 
 function recordCells(record) {
-  if (record.unreadable) return [make("td", { colSpan: 5, className: "bad" }, record.unreadable)];
+  if (record.unreadable) return [make("td", { colSpan: 5, className: "bad" }, ...prose(record.unreadable))];
   const inOrder = (content) => content.replace(/[\u202a-\u202e\u2066-\u2069]/g, visible);
   const text = (data, content) => make("td", { data }, content === null ? make("i", { className: "dim" }, "absent") : make("pre", {}, inOrder(content)));
   return [numberCell("Offset", String(record.offset)), numberCell("Time", record.timestamp_ms === null ? null : new Date(record.timestamp_ms).toJSON() ?? record.timestamp_ms),
@@ -81,7 +86,7 @@ async function readRecords(partition, from) {
     parts = [records.length ? tableOf(["#Offset", "#Time", "Key", "Value", "Headers"], records, recordCells) : `There are no records from offset ${next} on.`,
       make("div", { className: "pager" }, make("button", { type: "button", onclick: () => readRecords(partition, String(next)) }, "Next"))];
   } catch (error) {
-    parts = [make("p", { className: "bad", role: "alert" }, error.message)];
+    parts = [make("p", { className: "bad", role: "alert" }, ...prose(error.message))];
   }
   if (number === latestRead) $("records").replaceChildren(...parts);
 }
@@ -120,7 +125,8 @@ async function refresh() {
     store = overview;
     detail = own;
     if (own instanceof Error) clearDetails();
-    Object.assign($("unavailable"), { hidden: !(own instanceof Error), textContent: own?.message });
+    $("unavailable").hidden = !(own instanceof Error);
+    $("unavailable").replaceChildren(...prose(own instanceof Error ? own.message : ""));
     $("entry").hidden = true;
     $("all").hidden = false;
     show();
@@ -128,7 +134,7 @@ async function refresh() {
     if (number !== latestRefresh) return;
     $("state").className = "bad";
     if (error.status === 401) return signIn("Unknown token.");
-    $("state").textContent = store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message;
+    $("state").replaceChildren(...prose(store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message));
   }
   timer = setTimeout(refresh, EVERY_MS);
 }

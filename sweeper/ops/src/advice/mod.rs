@@ -12,6 +12,10 @@ const OPEN_FILES_RECOMMENDED: u64 = 4_096;
 /// Below this memory limit, a store shrinks its default buffers.
 const MEMORY_RECOMMENDED: u64 = 512 << 20;
 
+const IN_MEMORY: &str = "The directory is in memory (tmpfs): nothing survives a restart.";
+/// The capability report has this in each warning about syncs that are not durable.
+const LOSES_RECORDS: &str = "can lose acknowledged records";
+
 /// A problem with the host and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Advice {
@@ -25,6 +29,11 @@ impl Advice {
     /// The finding and its remedy on one line.
     pub(crate) fn line(&self) -> String {
         self.change.iter().fold(self.found.clone(), |found, change| format!("{found} {change}"))
+    }
+
+    /// Whether this advice of [`for_host`] is about losing records, rather than about speed or limits.
+    pub(crate) fn risks_records(&self) -> bool {
+        self.found == IN_MEMORY || self.found.contains(LOSES_RECORDS)
     }
 }
 
@@ -40,7 +49,7 @@ pub(crate) fn for_host(capabilities: &Capabilities) -> Vec<Advice> {
     let mut advice = Vec::new();
     let mut add = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
     if capabilities.filesystem.kind == "tmpfs" {
-        add("The directory is in memory (tmpfs): nothing survives a restart.".to_owned(), "Use a directory on a disk.");
+        add(IN_MEMORY.to_owned(), "Use a directory on a disk.");
     }
     if !capabilities.direct.effective {
         add(

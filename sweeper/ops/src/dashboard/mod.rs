@@ -1,5 +1,6 @@
 //! The dashboard: a self-contained page that polls the JSON produced by [`Overview`].
 
+mod alerts;
 pub(crate) mod details;
 mod governor;
 mod horizon;

@@ -1,5 +1,6 @@
 //! Collects the data of the dashboard's main page, cached across viewers.
 
+use super::alerts::{self, Alert, Circumstances};
 use super::governor::Governor;
 use super::horizon::Horizon;
 use super::passes::{self, WorkerStatus};
@@ -16,6 +17,7 @@ use std::time::Duration;
 use strandline::policy::Policies;
 use strandline::{Fields, LogInfo, Pressure, Topic};
 use strandline_sweeper::decide::{LogExplained, Setting};
+use strandline_sweeper::node::{ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, ReplicationStatus, STATE_TOPIC};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
 /// How long a response is cached.
@@ -25,6 +27,9 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 const ORPHANS_MAX: usize = 200;
 const CONSUMERS_MAX: usize = 20;
 const REPLICATED_MAX: usize = 20;
+
+/// The topics in which a node keeps its own state.
+const INTERNAL_TOPICS: [&str; 4] = [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC];
 
 /// The number of samples that cover the last minute.
 const SAMPLES_PER_MINUTE: usize = 6;
@@ -42,6 +47,8 @@ struct OverviewResponse<'a> {
     backend: &'a str,
     backup_age_ms: Option<u64>,
     warnings: Vec<String>,
+    /// The same warnings with their severities, the most urgent first.
+    alerts: Vec<Alert>,
     /// Free disk space and its thresholds.
     room: Pressure,
     spare_files: u64,
@@ -64,7 +71,7 @@ struct OverviewResponse<'a> {
     groups: Vec<crate::desk::Group>,
     groups_in_all: usize,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
-    replication: Vec<strandline_sweeper::node::ReplicationStatus>,
+    replication: Vec<ReplicationStatus>,
     replicated_in_all: usize,
     policies: Vec<PolicySummary<'a>>,
     global: Fields,
@@ -77,6 +84,7 @@ struct TopicSummary {
     topic: String,
     policy: Option<String>,
     is_undefined: bool,
+    is_internal: bool,
     ranges: usize,
     segments: usize,
     failed: usize,
@@ -89,7 +97,11 @@ struct TopicSummary {
     backlog_max_bytes: Option<u64>,
     /// The group for which a queue keeps most.
     held_by: Option<String>,
+    /// Whether a partition of this queue has reached `backlog_max_bytes`, and so rejects appends.
+    is_full: bool,
     horizon: Option<Horizon>,
+    /// Like `horizon`, but data that the size limit is expected to delete before its deadline counts as `by_size`.
+    forecast: Option<Horizon>,
 }
 
 /// An effective limit and its origin. `None` means off.
@@ -143,7 +155,10 @@ impl Overview {
         }
         let lags = service.consumers();
         let groups = service.groups(&lags);
-        let replication = service.node().replication_status().unwrap_or_default();
+        let replication = replication(service);
+        let topics = topics(service, &logs, &policies, now_ms);
+        let findings = service.findings(&logs, quarantined.len());
+        let circumstances = Circumstances::new(&logs, topics.iter().any(|topic| topic.is_full));
         let summary = OverviewResponse {
             replicated_in_all: replication.len(),
             replication: replication.into_iter().take(REPLICATED_MAX).collect(),
@@ -155,7 +170,8 @@ impl Overview {
             backup_age_ms: service.node().backup_age_ms(),
             drives: service.node().drives(),
             backend: &capabilities.backend,
-            warnings: service.warnings_of(&logs, quarantined.len()),
+            warnings: findings.lines(),
+            alerts: alerts::rank(findings.problems, &findings.advice, &circumstances),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
@@ -169,13 +185,23 @@ impl Overview {
             orphans_in_all: quarantined.len(),
             trash_bytes: quarantined.iter().filter_map(|orphan| orphan.bytes).sum(),
             orphans: quarantined.into_iter().take(ORPHANS_MAX).map(Orphan::of).collect(),
-            topics: topics(service, &logs, &policies, now_ms),
+            topics,
             policies: policy_summaries(&policies),
             global: Fields::from(&policies.global),
             remote: service.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };
         serde_json::to_vec(&summary).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
     }
+}
+
+/// Partitions in trouble come first, and the others of internal topics last.
+fn replication(service: &AdminService) -> Vec<ReplicationStatus> {
+    let mut all = service.node().replication_status().unwrap_or_default();
+    all.sort_by_key(|status| {
+        let is_well = !(status.in_conflict || status.stalled || status.recopying || status.damaged);
+        (is_well, is_well && INTERNAL_TOPICS.contains(&status.topic.as_str()))
+    });
+    all
 }
 
 /// The bytes of all drives, with the route of the one that has appended most.
@@ -219,6 +245,7 @@ fn topics(
     for held in service.node().held_queues() {
         if let Some(topic) = topics.get_mut(&held.topic) {
             topic.held_by = topic.held_by.take().or(held.group);
+            topic.is_full |= held.backlog_ratio.is_some_and(|ratio| ratio >= 1.0);
         }
     }
     let mut topics: Vec<TopicSummary> = topics.into_values().collect();
@@ -239,6 +266,7 @@ fn add_log<'a>(
             topic: topic_text::show(topic),
             policy: bound.map(ToString::to_string),
             is_undefined: bound.is_some_and(|name| !policies.definitions.contains_key(name)),
+            is_internal: INTERNAL_TOPICS.iter().any(|name| name.as_bytes() == topic.as_bytes()),
             is_queue: policies.is_queue(topic),
             backlog_max_bytes: policies.backlog_max_bytes(topic),
             ..TopicSummary::default()
@@ -259,6 +287,7 @@ impl TopicSummary {
         self.max_bytes = limit(explained.effective.max_bytes);
         self.cleanup = explained.effective.cleanup.value.to_string();
         self.horizon.get_or_insert_default().add(info, explained, now_ms);
+        self.forecast.get_or_insert_default().add_expected(info, explained, now_ms);
     }
 }
 

@@ -1,10 +1,24 @@
 //! The node's problems and advice about the machine, as `doctor`, `GET /warnings` and the dashboard show them.
 
 use super::AdminService;
-use crate::advice;
+use crate::advice::{self, Advice};
 use crate::error::OpsError;
 use strandline::LogInfo;
 use strandline_sweeper::decide::LogExplained;
+use strandline_sweeper::node::Problem;
+
+/// The warnings before they become text.
+pub(crate) struct Findings {
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) advice: Vec<Advice>,
+}
+
+impl Findings {
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let problems = self.problems.iter().map(|problem| problem.message.clone());
+        problems.chain(self.advice.iter().map(Advice::line)).collect()
+    }
+}
 
 impl AdminService {
     pub(super) fn warnings(&self) -> Result<Vec<String>, OpsError> {
@@ -17,12 +31,14 @@ impl AdminService {
     }
 
     /// The most urgent come first.
-    pub(crate) fn warnings_of(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Vec<String> {
-        let problems = self
-            .node()
-            .problems_of(self.node.home(), &self.schedule(), logs, quarantined)
-            .into_iter()
-            .map(|problem| problem.message);
-        problems.chain(advice::for_host(self.store.capabilities()).iter().map(advice::Advice::line)).collect()
+    fn warnings_of(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Vec<String> {
+        self.findings(logs, quarantined).lines()
+    }
+
+    pub(crate) fn findings(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Findings {
+        Findings {
+            problems: self.node().problems_of(self.node.home(), &self.schedule(), logs, quarantined),
+            advice: advice::for_host(self.store.capabilities()),
+        }
     }
 }

@@ -4,6 +4,8 @@ use crate::browser::Browser;
 use crate::server::{TestServer, append, get, log_of, topic};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,6 +16,7 @@ use strandline_ops::desk::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_ops::error::OpsError;
 use strandline_ops::http::{Access, Budget, HttpApi, Token};
 use strandline_sweeper::schedule::Schedule;
+use strandline_testkit::mounted::Mounted;
 
 fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("fields")
@@ -58,7 +61,7 @@ fn name(number: usize) -> String {
 }
 
 /// Quarantines an empty directory that is named like a segment.
-fn orphan(store: &Store, root: &std::path::Path) {
+fn orphan(store: &Store, root: &Path) {
     std::fs::create_dir(root.join("ghost-r0-s7")).expect("a directory");
     let entry =
         store.survey_root().expect("a listing").into_iter().find(|entry| entry.name == "ghost-r0-s7").expect("it");
@@ -150,7 +153,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.evaluate("location.hash = 'storage'");
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
     let state = browser.evaluate("document.querySelector('#state').innerText");
-    let warnings = browser.evaluate("document.querySelectorAll('#alerts li').length");
+    let warnings = browser.evaluate("document.querySelectorAll('#alerts li.warning').length");
     assert!(state.as_str().is_some_and(|state| state.contains(&format!("{warnings} warnings at"))), "{state}");
     assert_eq!(
         browser.evaluate("document.querySelectorAll('#orphans button, #policies button').length"),
@@ -273,7 +276,8 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
         browser.evaluate(&format!("[...document.querySelectorAll('{selector}')].map((cell) => cell.innerText)"))
     };
     assert_eq!(text("#groups td"), json!(["billing", "2", "30", "120"]));
-    assert_eq!(text("#topics td:nth-child(3)"), json!(["30", "1"]));
+    let partitions = text("#topics td:nth-child(3)");
+    assert!(partitions == json!(["30", "1"]) || partitions == json!(["1", "30"]), "{partitions}");
     assert!(
         text("#figures strong").as_array().expect("figures")[..2]
             .iter()
@@ -321,14 +325,20 @@ fn an_administrator_reads_records_by_offset_or_time_as_text() {
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
-#[test]
-fn the_page_of_a_queue_says_how_full_it_is_and_which_group_it_waits_for() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+/// Opens a node that serves the dashboard. The token is a reader's.
+fn served_node(directory: &Path) -> (Strandline, SocketAddr, Token) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let token = Token::random().expect("a token");
     let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
-    let node = Strandline::builder(directory.path().join("data")).http(listener, access).open().expect("opened");
+    let node = Strandline::builder(directory.join("data")).http(listener, access).open().expect("opened");
+    (node, address, token)
+}
+
+#[test]
+fn the_page_of_a_queue_says_how_full_it_is_and_which_group_it_waits_for() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, address, token) = served_node(directory.path());
     let slow = "<img src=x onerror=alert(1)>";
     let limit = Policy::default().with_backlog_max_bytes(64 << 10);
     let jobs = node.create_queue("jobs", 1, &limit, &["fast", slow]).expect("created").remove(0);
@@ -368,4 +378,116 @@ fn the_page_of_a_queue_says_how_full_it_is_and_which_group_it_waits_for() {
     browser.wait_for("document.querySelector('#partitions td')");
     assert_eq!(browser.evaluate("document.querySelector('#queue').textContent"), "");
     assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+fn overview_of(address: SocketAddr, token: &str) -> Value {
+    serde_json::from_str(&get(address, "/overview", token).body).expect("JSON")
+}
+
+/// The severity of the alert whose message contains `text`.
+fn severity_of<'a>(overview: &'a Value, text: &str) -> Option<&'a str> {
+    let alerts = overview["alerts"].as_array().expect("alerts");
+    alerts.iter().find(|alert| alert["message"].as_str().expect("a message").contains(text))?["severity"].as_str()
+}
+
+fn texts(browser: &mut Browser, selector: &str) -> Value {
+    browser.evaluate(&format!("[...document.querySelectorAll({})].map((part) => part.textContent)", json!(selector)))
+}
+
+#[test]
+fn discard_is_a_note_that_leaves_the_header_green_and_nobarrier_is_a_warning() {
+    for (option, severity, header) in [("discard", "note", "good"), ("nobarrier", "warning", "warning")] {
+        let Some(image) = Mounted::new(256, &["mkfs.ext4", "-q", "-O", "^fast_commit"], &[], option) else { return };
+        let server =
+            TestServer::at(tempfile::tempdir_in(image.at("")).expect("a directory"), |_| {}, Schedule::default());
+        let overview = overview_of(server.address, &server.reader);
+        assert_eq!(severity_of(&overview, &format!("`{option}`")), Some(severity), "{overview}");
+
+        let Some(mut browser) = Browser::start() else { continue };
+        load(&mut browser, &server);
+        assert_eq!(browser.evaluate("document.querySelector('#state').className"), header, "{overview}");
+        let code = texts(&mut browser, &format!("#alerts li.{severity} code"));
+        assert!(code.as_array().expect("a list").contains(&json!(option)), "{code}");
+        assert_eq!(browser.evaluate("document.querySelector('#notes').open"), false);
+    }
+}
+
+#[test]
+fn a_full_queue_is_critical_and_comes_first_and_its_names_stay_text() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, address, token) = served_node(directory.path());
+    let group = "a `<img src=x onerror=alert(1)>` <b>b</b> c`d";
+    let limit = Policy::default().with_backlog_max_bytes(64 << 10);
+    let jobs = node.create_queue("jobs", 1, &limit, &[group]).expect("created").remove(0);
+    jobs.append(vec![0_u8; 80 << 10]).expect("stored");
+    let larger = node.create_topic("larger", 1, &Policy::default()).expect("created").remove(0);
+    larger.append(vec![0_u8; 200 << 10]).expect("stored");
+
+    let overview = overview_of(address, token.reveal());
+    assert_eq!(overview["alerts"][0]["code"], "queue_held", "{overview}");
+    assert_eq!(overview["alerts"][0]["severity"], "critical");
+    let warnings = overview["warnings"].as_array().expect("warnings");
+    assert_eq!(overview["alerts"].as_array().map(Vec::len), Some(warnings.len()));
+    assert!(warnings.contains(&overview["alerts"][0]["message"]));
+
+    let Some(mut browser) = Browser::start() else { return };
+    browser.navigate(&format!("http://{address}/#token={}", token.reveal()));
+    browser.wait_for("document.querySelector('#warnings li.critical')");
+    browser.screenshot("critical");
+    assert_eq!(browser.evaluate("document.querySelector('#state').className"), "bad");
+    assert_eq!(texts(&mut browser, "#topics td:first-child"), json!(["jobs full: rejects appends", "larger"]));
+    assert_eq!(texts(&mut browser, "#topics td:last-child")[0], "once consumed");
+    let code = json!(["<img src=x onerror=alert(1)>", "strandline group delete GROUP --topic TOPIC"]);
+    assert_eq!(texts(&mut browser, "#warnings .critical code"), code);
+    let text = texts(&mut browser, "#warnings .critical");
+    assert!(text[0].as_str().is_some_and(|text| text.contains("<b>b</b> c`d")), "{text}");
+    assert_eq!(browser.evaluate("document.querySelectorAll('img').length"), 0);
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn the_overview_omits_internal_topics_and_says_which_limit_deletes_next() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, address, token) = served_node(directory.path());
+    let week = Policy::default().with_max_age(Duration::from_secs(7 * 86_400));
+    for (name, max_bytes, bytes) in [("busy", 1 << 20, 200 << 10), ("quiet", 1 << 40, 1)] {
+        let policy = week.clone().with_max_bytes(max_bytes);
+        let log = node.create_topic(name, 1, &policy).expect("created").remove(0);
+        log.append(vec![0_u8; bytes]).expect("stored");
+        node.commit("readers", &log, 1).expect("committed");
+    }
+    let overview = overview_of(address, token.reveal());
+    let topics = overview["topics"].as_array().expect("topics");
+    let busy = topics.iter().find(|topic| topic["topic"] == "busy").expect("the topic");
+    assert!(busy["forecast"]["by_size"].as_u64() > Some(0) && busy["forecast"]["next_ms"].is_null(), "{busy}");
+    assert!(busy["horizon"]["by_size"] == 0 && busy["horizon"]["next_ms"].is_u64(), "{busy}");
+
+    let Some(mut browser) = Browser::start() else { return };
+    browser.navigate(&format!("http://{address}/#token={}", token.reveal()));
+    browser.wait_for("document.querySelector('#topics td')");
+    assert_eq!(texts(&mut browser, "#topics td:first-child"), json!(["busy", "quiet"]));
+    let next = texts(&mut browser, "#topics td:last-child");
+    assert!(next[0] == "at size limit" && next[1].as_str().is_some_and(|text| text.starts_with("within")), "{next}");
+    assert_eq!(browser.evaluate("time(6.999 * 864e5)"), "7 d");
+    browser.evaluate("document.querySelector('#topics .pager a').click()");
+    browser.wait_for("document.querySelector('#topics .internal')");
+    assert_eq!(texts(&mut browser, "#topics td:first-child")[2], "__consumer_offsets internal");
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn every_row_of_tiles_is_full_at_any_width() {
+    let Some(mut browser) = Browser::start() else { return };
+    let server = TestServer::new();
+    load(&mut browser, &server);
+    let row_lengths =
+        "Object.values(Object.groupBy($('figures').children, (tile) => tile.offsetTop)).map((row) => row.length)";
+    for remote in ["undefined", "{ uploaded_bytes: 0, remote_only_bytes: 0, backlog_bytes: 0, topics: {} }"] {
+        for width in [390, 700, 800, 1_000, 1_200, 1_400, 1_920] {
+            browser.set_viewport(width, 900, "dark");
+            let lengths = browser.evaluate(&format!("store.remote = {remote}; figures(); {row_lengths}"));
+            let lengths = lengths.as_array().expect("rows");
+            assert!(lengths.iter().all(|length| *length == lengths[0]), "{lengths:?} at {width} px");
+        }
+    }
 }
