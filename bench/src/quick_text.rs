@@ -11,7 +11,9 @@ const COLUMNS: usize = 80;
 
 /// Breaks lines between words.
 pub fn wrapped(text: &str) -> String {
-    textwrap::fill(text, textwrap::Options::new(COLUMNS).break_words(false).subsequent_indent("  "))
+    let options = textwrap::Options::new(COLUMNS).break_words(false).subsequent_indent("  ");
+    // A flag must not be split at its hyphen.
+    textwrap::fill(text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
 }
 
 pub fn host_line(host: &Host) -> String {

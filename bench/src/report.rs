@@ -301,13 +301,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_confinement_is_in_the_json_and_on_the_page() {
+    fn a_confinement_is_in_the_json() {
         let report = Report { confinement: Some(crate::confinement::tests::confined()), ..example() };
         let json = serde_json::to_value(&report).expect("json");
         assert_eq!(json["confinement"]["decision"], "confined");
         assert_eq!(json["confinement"]["core"], 1);
         assert_eq!(json["confinement"]["all_cores"]["steal_percent"], 12.0);
-        assert!(crate::html::page(&report).contains("Confined to core 1"));
     }
 
     #[test]

@@ -4,10 +4,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use strandline_testkit::seccomp;
+use strandline_testkit::{seccomp, skipped};
 use tempfile::TempDir;
+
+const BENCH: &str = env!("CARGO_BIN_EXE_strandline-bench");
 
 struct Run {
     child: Child,
@@ -23,8 +27,12 @@ struct Ended {
 
 impl Run {
     fn start(arguments: &str) -> Run {
+        Run::start_with(Command::new(BENCH), arguments)
+    }
+
+    /// `command` must execute the benchmark with the arguments that are added to it.
+    fn start_with(mut command: Command, arguments: &str) -> Run {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-bench"));
         command.args("--allow-tmpfs --dir scratch --json report.json --html report.html".split(' '));
         command.args(arguments.split(' ')).current_dir(&directory);
         // The load test reads its settings from these, and rejects those that only tests know.
@@ -237,24 +245,69 @@ fn the_quick_run_prints_rows_as_they_finish_and_keeps_them_after_a_signal() {
 }
 
 /// Returns the `confinement` of a short run, the cores of its job, and the run.
-fn confinement_of_a_run() -> (Value, CpuSet, Ended) {
-    let run = Run::start("--scenario idle --seconds 2 --rounds 1");
+fn confinement_of(command: Command) -> (Value, CpuSet, Ended) {
+    let run = Run::start_with(command, "--scenario idle --seconds 2 --rounds 1");
     let cores = sched_getaffinity(Some(run.job("Idle"))).expect("it is running");
     let ended = run.wait();
     assert_eq!(ended.code, Some(0), "{}", ended.output);
     (ended.report["confinement"].clone(), cores, ended)
 }
 
+/// Runs the benchmark as in a container that hides the interrupts, with a `/proc/stat` in which every core but the last
+/// loses half of its time. Returns `None` without the privilege to mount.
+fn confinement_under_steal(allowed: &[usize]) -> Option<(Value, CpuSet, Ended)> {
+    let stat = tempfile::NamedTempFile::new().expect("a file");
+    let write = |ticks: u128| {
+        let mut text = "cpu  0 0 0 0 0 0 0 0\n".to_owned();
+        for core in allowed {
+            text += &format!("cpu{core} 0 0 0 0 0 0 0 {}\n", if Some(core) == allowed.last() { 0 } else { ticks + 1 });
+        }
+        stat.as_file().write_all_at(text.as_bytes(), 0).expect("written");
+    };
+    write(0);
+    let inside = |program: &str| {
+        let script = r#"mount --bind "$0" /proc/stat && mount --bind /dev/null /proc/interrupts &&
+            mount --bind /dev/null /proc/softirqs && exec "$@""#;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script]).arg(stat.path()).arg(program);
+        command
+    };
+    if !inside("true").output().is_ok_and(|output| output.status.success()) {
+        return None;
+    }
+    let is_over = AtomicBool::new(false);
+    let started = Instant::now();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                write(started.elapsed().as_millis() / 20);
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        });
+        Some(strandline_measure::set_after(&is_over, || confinement_of(inside(BENCH))))
+    })
+}
+
 #[test]
-fn jobs_run_on_one_core_exactly_if_the_report_says_so() {
-    let (confinement, cores, ended) = confinement_of_a_run();
-    assert!(confinement["error"].as_str().is_none_or(|error| error.starts_with("it needs")), "{confinement}");
+fn under_steal_that_spares_one_core_the_jobs_run_there() {
+    let affinity = sched_getaffinity(None).expect("an affinity");
+    let allowed = Vec::from_iter((0..CpuSet::MAX_CPU).filter(|core| affinity.is_set(*core)));
+    let Some((confinement, cores, ended)) = confinement_under_steal(&allowed) else {
+        return skipped("cannot replace /proc/stat in a mount namespace");
+    };
+    let lacks_space = confinement["error"].as_str().is_some_and(|error| error.starts_with("it needs"));
+    if lacks_space || confinement["decision"] == "one_core" || confinement["decision"] == "affinity_set" {
+        return skipped(format_args!("no trial can run here: {confinement}"));
+    }
+    // Whether one core keeps up depends on the machine.
+    assert!(confinement["decision"] == "confined" || confinement["decision"] == "too_slow", "{confinement}");
+    assert!(confinement["core_source"] == "guess" && confinement["one_core"]["steal_percent"] == 0.0, "{confinement}");
     assert_eq!(ended.shows("Confined to core"), confinement["decision"] == "confined", "{}", ended.output);
     if confinement["decision"] == "confined" {
         assert!(cores.count() == 1 && cores.is_set(confinement["core"].as_u64().expect("a core") as usize));
         assert_eq!(ended.report["host"]["cores"], 1);
     } else {
-        assert_eq!(cores, sched_getaffinity(None).expect("an affinity"), "{confinement}");
+        assert_eq!(cores, affinity, "{confinement}");
     }
 }
 
@@ -264,7 +317,7 @@ fn an_affinity_that_the_user_has_set_is_kept_without_a_trial() {
     let mut first = CpuSet::new();
     first.set((0..CpuSet::MAX_CPU).find(|core| allowed.is_set(*core)).expect("a core"));
     sched_setaffinity(None, &first).expect("an allowed core");
-    let (confinement, cores, _) = confinement_of_a_run();
+    let (confinement, cores, _) = confinement_of(Command::new(BENCH));
     sched_setaffinity(None, &allowed).expect("the former cores");
     assert_eq!(cores, first);
     assert!(confinement["all_cores"].is_null(), "{confinement}");
