@@ -268,8 +268,9 @@ fn each_record_has_one_output_although_calls_are_cancelled() {
     for round in 0..10_000 {
         let Some(offset) = next(&mut consumer) else { break };
         let write = output(&logs[1], &offset.to_string());
-        poll(pin!(consumer.commit_with_async(write.clone())));
-        if round % 3 == 0 {
+        // It can complete in its first poll, if this thread is preempted.
+        let is_cancelled = poll(pin!(consumer.commit_with_async(write.clone()))).is_none();
+        if is_cancelled && round % 3 == 0 {
             _ = consumer.commit_with(write);
         }
     }
