@@ -1,4 +1,4 @@
-//! Appends that bypass the journal: small ones are gathered into one direct write while disk bandwidth is scarce, and
+//! Appends that bypass the journal: small ones are coalesced into one direct write while disk bandwidth is scarce, and
 //! large ones are written from the producer's buffer.
 
 use crate::fixture::*;
@@ -17,8 +17,8 @@ fn direct(config: Config) -> Options {
         .write_route(WriteRoute::Direct)
 }
 
-/// A store that recently had 84 KB of appends in flight, so it holds back smaller amounts to gather more.
-fn gathering(options: Options) -> Sim {
+/// A store that recently had 84 KB of appends in flight, so it holds back smaller amounts to coalesce more.
+fn coalescing(options: Options) -> Sim {
     let mut sim = Sim::new(options, LOGS.len());
     for append in Vec::from_iter((0..12).map(|number| sim.send(number % LOGS.len(), 7_000))) {
         sim.finish(append).expect("an append");
@@ -41,7 +41,7 @@ fn writes(sim: &Sim) -> usize {
 
 #[test]
 fn accepted_appends_become_durable_in_one_write_within_the_flush_interval() {
-    let mut sim = gathering(direct(config()));
+    let mut sim = coalescing(direct(config()));
     accept(&mut sim, 0, 10);
     assert_eq!((writes(&sim), sim.logs[0].latest()), (0, Offset(3)));
     sim.world.let_pass(90);
@@ -57,7 +57,7 @@ fn accepted_appends_become_durable_in_one_write_within_the_flush_interval() {
 fn the_newest_accepted_appends_wait_for_the_next_write_if_that_saves_padding() {
     let mut held_back = 0;
     for young in 1..=4 {
-        let mut sim = gathering(direct(config()));
+        let mut sim = coalescing(direct(config()));
         accept(&mut sim, 0, 10);
         sim.world.let_pass(80);
         accept(&mut sim, 0, young);
@@ -76,8 +76,8 @@ fn the_newest_accepted_appends_wait_for_the_next_write_if_that_saves_padding() {
 }
 
 #[test]
-fn a_gathered_write_that_needs_a_sync_gets_no_second_flush_interval() {
-    let mut sim = gathering(direct(Config { sync: SyncMode::PerFile, ..config() }));
+fn a_coalesced_write_that_needs_a_sync_gets_no_second_flush_interval() {
+    let mut sim = coalescing(direct(Config { sync: SyncMode::PerFile, ..config() }));
     accept(&mut sim, 0, 10);
     assert_eq!(sim.logs[0].latest(), Offset(3));
     sim.world.let_pass(90);
@@ -86,7 +86,7 @@ fn a_gathered_write_that_needs_a_sync_gets_no_second_flush_interval() {
 }
 
 #[test]
-fn whatever_needs_gathered_appends_does_not_wait_for_the_flush_interval() {
+fn whatever_needs_coalesced_appends_does_not_wait_for_the_flush_interval() {
     let ends: [fn(&mut Sim); 4] = [
         |sim| sim.append(0, 900).expect("durable"),
         |sim| sim.write_back(0),
@@ -100,7 +100,7 @@ fn whatever_needs_gathered_appends_does_not_wait_for_the_flush_interval() {
     ];
     for end in ends {
         let mut sim =
-            gathering(direct(config()).configure(|config| config.flush_interval = Duration::from_secs(3_600)));
+            coalescing(direct(config()).configure(|config| config.flush_interval = Duration::from_secs(3_600)));
         accept(&mut sim, 0, 10);
         assert_eq!(writes(&sim), 0);
         end(&mut sim);
@@ -110,17 +110,17 @@ fn whatever_needs_gathered_appends_does_not_wait_for_the_flush_interval() {
 }
 
 #[test]
-fn a_log_that_gathered_too_little_uses_the_journal() {
-    let mut sim = gathering(direct(config()));
+fn a_log_that_coalesced_too_little_uses_the_journal() {
+    let mut sim = coalescing(direct(config()));
     sim.append(0, 900).expect("durable");
     assert_eq!((writes(&sim), journalled(&sim.world, uid(&sim.world, SEGMENT))), (0, vec![4]));
 }
 
 #[test]
-fn accepted_appends_gather_beyond_the_queue_and_give_its_slots_back() {
+fn accepted_appends_coalesce_beyond_the_queue_and_give_its_slots_back() {
     const SLOTS: usize = 12;
     let config = Config { outstanding_max: SLOTS, ..config() };
-    let mut sim = gathering(direct(config).configure(|config| config.flush_interval = Duration::from_secs(10)));
+    let mut sim = coalescing(direct(config).configure(|config| config.flush_interval = Duration::from_secs(10)));
     accept(&mut sim, 0, SLOTS / 2);
     sim.append(0, 900).expect("durable");
     sim.world.let_pass(200);
@@ -142,8 +142,8 @@ fn accepted_appends_gather_beyond_the_queue_and_give_its_slots_back() {
 }
 
 #[test]
-fn a_failed_write_of_gathered_appends_is_reported_and_spares_other_logs() {
-    let mut sim = gathering(direct(config()));
+fn a_failed_write_of_coalesced_appends_is_reported_and_spares_other_logs() {
+    let mut sim = coalescing(direct(config()));
     inject(&sim.world, OperationKind::DurableWrite, SEGMENT, FaultEffect::Errno(Errno::IO), Times::Once);
     accept(&mut sim, 0, 10);
     let failed = sim.append(0, 900);
@@ -154,8 +154,8 @@ fn a_failed_write_of_gathered_appends_is_reported_and_spares_other_logs() {
 }
 
 #[test]
-fn a_log_can_be_deleted_while_it_gathers_appends() {
-    let mut sim = gathering(direct(config()));
+fn a_log_can_be_deleted_while_it_coalesces_appends() {
+    let mut sim = coalescing(direct(config()));
     accept(&mut sim, 3, 10);
     sim.delete(3);
     sim.recreate(3);

@@ -59,7 +59,7 @@ impl<D: Disk> Shard<D> {
             (acknowledged.appends == 1, self.gathering);
         self.core.cx.queue.waiters.poller.set_limit(if is_lone { lone_poll } else { Duration::ZERO });
         // While a frame is in flight, its completion comes first.
-        if pause_ns == 0 || self.core.cx.is_closing() || self.writer.is_writing_frame() || self.writer.is_gathering() {
+        if pause_ns == 0 || self.core.cx.is_closing() || self.writer.is_writing_frame() || self.writer.is_coalescing() {
             return;
         }
         let started_ns = self.core.cx.disk.now().boot_ns;

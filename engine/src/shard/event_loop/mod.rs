@@ -135,7 +135,7 @@ impl<D: Disk> Shard<D> {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
             }
         }
-        while let Some(number) = self.writer.next_gathered(&mut self.core) {
+        while let Some(number) = self.writer.next_coalesced(&mut self.core) {
             let (control, parts) = self.control();
             if control.run_due(parts, number) {
                 self.writer.stage_now(&mut self.core, &mut self.segments, number, true);

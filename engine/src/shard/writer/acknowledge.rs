@@ -65,7 +65,7 @@ impl Writer {
         core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns) {
             self.meter.note_commit(started_ns, core.cx.now().boot_ns, is_whole);
-            self.gatherer.note_commit(ns);
+            self.coalescer.note_commit(ns);
             if flushes {
                 core.cx.shared_flush.note_commit(core.cx.now().boot_ns, self.meter.commit_limit_ns());
             }

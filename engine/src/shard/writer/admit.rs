@@ -53,7 +53,7 @@ impl Writer {
             // One that may yet be rejected is acknowledged with its write.
             Level::Accepted if !awaits_space => {
                 self.demand.immediate = true;
-                self.gatherer.note_accepted();
+                self.coalescer.note_accepted();
                 self.acceptor.accept(&core.cx, (number, receipt.first), &batch, ticket)
             }
             _ => Some(ticket),

@@ -2,7 +2,7 @@
 
 use super::direct::Write;
 use super::route::Route;
-use super::{Writer, gather};
+use super::{Writer, coalesce};
 use crate::batch::Batch;
 use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
@@ -26,7 +26,7 @@ const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// no block, which in a new file would be a request of its own. There, a congested drive pads twice as much.
 const PAD_FRACTION: usize = 8;
 /// An `Accepted` batch that has waited for this fraction (1/n) of the flush interval is flushed with its write.
-const GATHERED_FRACTION: u32 = 10;
+const COALESCED_FRACTION: u32 = 10;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
 /// A smaller direct write among other logs is cached only if its log was read. That saves memory.
@@ -77,16 +77,16 @@ impl Writer {
         let carried = (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(None));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
-        let is_gathered = route == Route::Diverted && !self.router.is_sole(number);
+        let is_coalesced = route == Route::Diverted && !self.router.is_sole(number);
         let selected = select_batches(log, bytes_max);
-        let (count, length) = if is_gathered { end_near_block(cx, log, selected) } else { selected };
+        let (count, length) = if is_coalesced { end_near_block(cx, log, selected) } else { selected };
         self.demand.pipelining |= are_large(count, length);
         // No backlog serves reads of these batches.
         let is_worth_caching = log.is_cached.get() || self.is_alone(number) || length >= CACHE_UNREAD_FROM_BYTES;
         let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
         let is_crowded = self.router.plan.load != Load::Light && !self.router.is_sole(number);
         // The backlog is dropped when this write completes, so it has to be durable by then.
-        let must_flush = carried.is_some() || is_gathered || has_waited(cx, log, is_crowded);
+        let must_flush = carried.is_some() || is_coalesced || has_waited(cx, log, is_crowded);
         // One write per batch keeps the pipeline just as deep only if all of them can start now.
         if prefix == 0
             && count <= cx.config.commit_depth.saturating_sub(log.appends.flights().len())
@@ -191,10 +191,10 @@ impl Writer {
     }
 }
 
-/// Leaves the newest of the `selected` batches to the next gathered write, if this one then needs less padding.
+/// Leaves the newest of the `selected` batches to the next coalesced write, if this one then needs less padding.
 /// Only batches that nothing waits for stay behind, and only in the first half of their flush interval.
 fn end_near_block<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, selected: (usize, usize)) -> (usize, usize) {
-    if !gather::may_wait(cx) || log.appends.has_queued_caller() || gather::is_needed_now(log) {
+    if !coalesce::may_wait(cx) || log.appends.has_queued_caller() || coalesce::is_needed_now(log) {
         return selected;
     }
     let active = log.segments.active().expect("space was reserved in an active segment");
@@ -219,7 +219,7 @@ fn end_near_block<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, selected: (usiz
 /// in the queue of a drive that `is_crowded`.
 fn has_waited<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, is_crowded: bool) -> bool {
     let Some(first) = log.appends.queued().front() else { return false };
-    let is_old = cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION;
+    let is_old = cx.elapsed_since(first.start_ns) > cx.config.flush_interval / COALESCED_FRACTION;
     first.receipt.level == Level::Accepted && (is_old || is_crowded)
 }
 

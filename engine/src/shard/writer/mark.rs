@@ -13,7 +13,7 @@ use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use strandline_disk::Disk;
 
 /// Durable markers wait this many times longer while bandwidth is short.
-const DELAY_WHILE_GATHERING: u32 = 20;
+const DELAY_WHILE_COALESCING: u32 = 20;
 
 impl Writer {
     /// Stages a durable marker if the log has been idle for long enough.
@@ -23,7 +23,7 @@ impl Writer {
             return segments.reopen_for_mark(core, number);
         }
         // The journal records the log's durable end meanwhile, without a request for each.
-        let busy_delay = core.cx.config.idle_mark_after.saturating_mul(DELAY_WHILE_GATHERING);
+        let busy_delay = core.cx.config.idle_mark_after.saturating_mul(DELAY_WHILE_COALESCING);
         if self.router.plan.saves_bandwidth()
             && self.entry_bytes_max() > 0
             && log.needs_mark()

@@ -1,14 +1,14 @@
-//! The append path: `admit` assigns offsets; `stage`, `gather`, `route` and `encode` put batches into a `journal` frame
+//! The append path: `admit` assigns offsets; `stage`, `coalesce`, `route` and `encode` put batches into a `journal` frame
 //! or a `direct` write; `acknowledge` publishes and responds. `write_back` later copies journalled batches to segments.
 
 mod accept;
 mod acknowledge;
 mod admit;
 mod backlog_limit;
+mod coalesce;
 mod direct;
 mod drain;
 mod encode;
-mod gather;
 mod journal;
 mod mark;
 mod meter;
@@ -68,7 +68,7 @@ pub struct Writer {
     throttle: throttle::Throttle,
     acceptor: accept::Acceptor,
     meter: meter::Meter,
-    gatherer: gather::Gatherer,
+    coalescer: coalesce::Coalescer,
     router: Router,
     direct: DirectPath,
     journal: Journal,
@@ -104,7 +104,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(config: &CheckedConfig, block_bytes: usize) -> Writer {
-        let mut writer = Writer { gatherer: gather::Gatherer::new(config), ..Writer::default() };
+        let mut writer = Writer { coalescer: coalesce::Coalescer::new(config), ..Writer::default() };
         writer.router.block_bytes = block_bytes;
         writer.write_back.pages = Pages::new(config);
         writer
@@ -140,7 +140,7 @@ impl Writer {
     /// Records the payload bytes that callers have in flight.
     pub fn note_outstanding(&mut self, bytes: usize) {
         self.router.note_outstanding(bytes);
-        self.gatherer.note_outstanding(bytes);
+        self.coalescer.note_outstanding(bytes);
         self.journal.note_outstanding(bytes);
     }
 
@@ -155,7 +155,7 @@ impl Writer {
         self.meter.note_awake(cx.now().boot_ns);
         if self.meter.is_due(cx.now().boot_ns) {
             let plan = self.meter.report(cx, &self.write_back);
-            self.gatherer.adapt(cx, plan.saves_bandwidth());
+            self.coalescer.adapt(cx, plan.saves_bandwidth());
             self.follow(cx, plan);
         }
         #[cfg(feature = "simulation")]
@@ -174,12 +174,12 @@ impl Writer {
         self.direct.adapt(cx, self.written, self.meter.commit_limit_ns());
         self.acceptor.adapt(cx, self.written, plan.load != Load::Light);
         self.journal.set_congested(plan.load != Load::Light);
-        cx.ledger().set_freed_early_max(if plan.direct_share > 0.0 { self.gatherer.extra_slots() } else { 0 });
+        cx.ledger().set_freed_early_max(if plan.direct_share > 0.0 { self.coalescer.extra_slots() } else { 0 });
     }
 
     /// Forgets a deleted log.
     pub fn forget(&mut self, number: LogNumber) {
-        self.gatherer.remove(number);
+        self.coalescer.remove(number);
         self.acceptor.forget(number);
         self.throttle.space_queue.leave(number);
     }
@@ -195,7 +195,7 @@ impl Writer {
         self.acceptor.resume(core);
         let Core { logs, cx, .. } = core;
         if self.admitted_bytes > 0 {
-            self.gatherer.note_activity(cx.now().boot_ns);
+            self.coalescer.note_activity(cx.now().boot_ns);
         }
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
@@ -236,7 +236,7 @@ impl Writer {
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self, logs: &LogTable) {
         self.journal.check_invariants();
-        self.gatherer.check_invariants(logs);
+        self.coalescer.check_invariants(logs);
         self.write_back.check_invariants(logs, self.journal.tail());
     }
 
@@ -254,19 +254,19 @@ impl Writer {
     }
 
     fn stalled_at_ns(&self) -> u64 {
-        if self.is_committing() || self.admitted_bytes > 0 { u64::MAX } else { self.gatherer.stalled_at_ns() }
+        if self.is_committing() || self.admitted_bytes > 0 { u64::MAX } else { self.coalescer.stalled_at_ns() }
     }
 
     /// Whether logs wait for their turn.
-    pub fn is_gathering(&self) -> bool {
+    pub fn is_coalescing(&self) -> bool {
         self.router.plan.saves_bandwidth()
     }
 
     pub fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
         // Without a free slot, the next completion gives the turn.
-        let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot();
+        let has_turn = !self.coalescer.is_empty() && self.direct.has_free_slot();
         let turn_ns =
-            if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns().min(self.stalled_at_ns()) };
+            if cx.descriptors.has_waiters() { 0 } else { self.coalescer.next_due_ns().min(self.stalled_at_ns()) };
         let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
         let flush_ns = cx.shared_flush.due_ns(self.will_flush());
         self.deadline_ns.min(held_ns).min(flush_ns).min(if has_turn { turn_ns } else { u64::MAX })
@@ -336,8 +336,8 @@ impl Writer {
         if self.acknowledged.appends == 0 {
             return Acknowledged::default();
         }
-        self.gatherer.note_activity(now_ns);
-        self.gatherer.note_written(self.acknowledged.bytes);
+        self.coalescer.note_activity(now_ns);
+        self.coalescer.note_written(self.acknowledged.bytes);
         self.written.add(self.acknowledged.bytes, now_ns);
         self.meter.traffic.appends += self.acknowledged.appends as u64;
         self.meter.traffic.appended_bytes += self.acknowledged.bytes as u64;

@@ -1,9 +1,9 @@
 //! Decides when a log's next write starts.
 
+use super::coalesce::Wait;
 use super::encode::PIPELINE_BYTES;
-use super::gather::Wait;
 use super::route::Route;
-use super::{Writer, gather, throttle};
+use super::{Writer, coalesce, throttle};
 use crate::config::SmallCommits;
 use crate::error::AppendError;
 use crate::format::batch::total_length;
@@ -32,22 +32,22 @@ impl Writer {
     pub fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         match self.timing(&mut core.logs[number], number, core.cx.now().boot_ns) {
             Timing::Now { may_divert } => self.stage_now(core, segments, number, may_divert),
-            Timing::InTurn(wait) => self.gatherer.enqueue(&core.cx.config, &core.logs[number], number, wait),
+            Timing::InTurn(wait) => self.coalescer.enqueue(&core.cx.config, &core.logs[number], number, wait),
         }
     }
 
     #[inline]
     fn timing(&mut self, log: &mut Log<Admitted>, number: LogNumber, now_ns: u64) -> Timing {
         let plan = &self.router.plan;
-        let is_waiting = self.gatherer.contains(number);
-        let may_divert = is_waiting || self.router.may_divert(self.gatherer.waiting_bytes());
-        let is_crowded = (plan.load != Load::Light || !self.gatherer.is_empty()) && !self.direct.has_free_slot();
+        let is_waiting = self.coalescer.contains(number);
+        let may_divert = is_waiting || self.router.may_divert(self.coalescer.waiting_bytes());
+        let is_crowded = (plan.load != Load::Light || !self.coalescer.is_empty()) && !self.direct.has_free_slot();
         if !may_divert && !is_crowded {
             return Timing::Now { may_divert };
         }
-        // Back-pressure has its own timer, and a shard's only log gathers while its last write is in flight.
+        // Back-pressure has its own timer, and a shard's only log coalesces while its last write is in flight.
         let is_ready = log.appends.queued().front().is_some_and(|first| first.start_ns <= now_ns);
-        if !is_ready || (self.router.is_sole(number) && self.gatherer.is_empty()) {
+        if !is_ready || (self.router.is_sole(number) && self.coalescer.is_empty()) {
             return Timing::Now { may_divert };
         }
         let write = self.router.candidate(log);
@@ -55,12 +55,12 @@ impl Writer {
         let is_full = write.bytes >= PIPELINE_BYTES.max(2 * break_even);
         if is_full || !may_divert {
             // The queue is kept here, where neither the journal nor a roll has to wait for it.
-            let queues = (is_full || plan.prefers_direct(write)) && (is_crowded || !self.gatherer.is_empty());
+            let queues = (is_full || plan.prefers_direct(write)) && (is_crowded || !self.coalescer.is_empty());
             return if queues { Timing::InTurn(Wait::Slot) } else { Timing::Now { may_divert } };
         }
         // The cost of a request is an estimate. Only a drive that has really fallen behind justifies the long wait.
         let wait = if plan.must_grow(write) && plan.load >= Load::Behind { Wait::BreakEven } else { Wait::Batches };
-        let gains = self.gatherer.gains(log, number, wait, (write.bytes, break_even), now_ns);
+        let gains = self.coalescer.gains(log, number, wait, (write.bytes, break_even), now_ns);
         if !is_waiting && !gains && write.bytes < break_even {
             return Timing::Now { may_divert };
         }
@@ -72,16 +72,16 @@ impl Writer {
         Timing::InTurn(if gains { wait } else { Wait::Slot })
     }
 
-    /// Takes the next log whose batches have gathered for long enough.
+    /// Takes the next log whose batches have coalesced for long enough.
     #[inline]
-    pub fn next_gathered<D: Disk>(&mut self, Core { cx, logs, .. }: &mut Core<D>) -> Option<LogNumber> {
-        if self.gatherer.is_empty() || !self.direct.has_free_slot() {
+    pub fn next_coalesced<D: Disk>(&mut self, Core { cx, logs, .. }: &mut Core<D>) -> Option<LogNumber> {
+        if self.coalescer.is_empty() || !self.direct.has_free_slot() {
             return None;
         }
         let now_ns = cx.now().boot_ns;
-        let may_wait = self.router.plan.direct_share > 0.0 && gather::may_wait(cx) && now_ns < self.stalled_at_ns();
+        let may_wait = self.router.plan.direct_share > 0.0 && coalesce::may_wait(cx) && now_ns < self.stalled_at_ns();
         let slots = cx.config.outstanding_max + cx.ledger().freed_early();
-        let (number, due_ns) = self.gatherer.pop(now_ns, may_wait, slots)?;
+        let (number, due_ns) = self.coalescer.pop(now_ns, may_wait, slots)?;
         // A deliberate wait is no part of the latency that background work is held to.
         logs[number].appends.postpone_arrivals(cx.common.services.scheduler.arrival(due_ns.min(now_ns)));
         Some(number)
@@ -148,7 +148,7 @@ impl Writer {
 
     #[inline]
     fn note_staged(&mut self, route: Route, bytes: usize) {
-        self.router.charge(route, bytes, self.gatherer.waiting_bytes());
+        self.router.charge(route, bytes, self.coalescer.waiting_bytes());
         let traffic = &mut self.meter.traffic;
         if route == Route::Journal {
             traffic.journalled_bytes += bytes as u64;

@@ -1,4 +1,4 @@
-//! While bandwidth is short, logs wait for their turn, and their batches gather into writes that are worth a request.
+//! While bandwidth is short, logs wait for their turn, and their batches coalesce into writes that are worth a request.
 //!
 //! Callers of a saturated drive wait anyway. Most of that queue is kept here instead of in the drive, and the log that
 //! has waited longest goes next. A log waits for more batches only if its own rate is likely to bring them.
@@ -72,7 +72,7 @@ struct Turn {
 }
 
 #[derive(Default)]
-pub struct Gatherer {
+pub struct Coalescer {
     by_due: BTreeSet<(u64, LogNumber)>,
     turns: Vec<Option<Turn>>,
     waiting_appends: usize,
@@ -94,9 +94,9 @@ fn accepted_wait_max_ns(config: &CheckedConfig) -> u64 {
     (ACCEPTED_WAIT_SHARE * config.flush_interval.as_nanos() as f64) as u64
 }
 
-impl Gatherer {
-    pub fn new(config: &CheckedConfig) -> Gatherer {
-        Gatherer { accepted_wait_ns: accepted_wait_max_ns(config), reach_ns: u64::MAX, ..Gatherer::default() }
+impl Coalescer {
+    pub fn new(config: &CheckedConfig) -> Coalescer {
+        Coalescer { accepted_wait_ns: accepted_wait_max_ns(config), reach_ns: u64::MAX, ..Coalescer::default() }
     }
 
     pub fn note_outstanding(&mut self, bytes: usize) {
@@ -124,7 +124,7 @@ impl Gatherer {
     }
 
     /// Adapts the limits to the load, every other window.
-    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, is_gathering: bool) {
+    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, is_coalescing: bool) {
         let config = &cx.config;
         let now_ns = cx.now().boot_ns;
         let elapsed_ns = now_ns.saturating_sub(self.load_since_ns) as f64;
@@ -144,7 +144,7 @@ impl Gatherer {
             .saturating_sub(load.overdue_ns / load.commits.max(1) + 2 * usual_ns);
         self.accepted_wait_ns = left_ns.clamp(self.wait_ns, longest_ns);
         // Writing once can double the rate of the journal.
-        let expected = if is_gathering { (load.accepted + self.last_load.accepted) / 2 } else { 2 * load.accepted };
+        let expected = if is_coalescing { (load.accepted + self.last_load.accepted) / 2 } else { 2 * load.accepted };
         let slots = ACCEPTED_QUEUE_SHARE * config.flush_interval.as_nanos() as f64 * expected as f64 / elapsed_ns;
         let slots = (slots as usize).clamp(config.outstanding_max, QUEUE_FACTOR_MAX * config.outstanding_max);
         self.extra_slots = slots - config.outstanding_max;
@@ -295,11 +295,11 @@ mod tests {
     #[test]
     fn only_a_waiting_caller_ends_a_long_wait_when_nothing_arrives() {
         for (has_caller, expected) in [(true, 1_200), (false, u64::MAX)] {
-            let mut gatherer = Gatherer { wait_ns: 200, ..Gatherer::default() };
-            gatherer.by_due.insert((WAIT_MAX_NS, LogNumber(0)));
-            gatherer.turns.push(Some(Turn { due_ns: WAIT_MAX_NS, gains: true, has_caller, appends: 1, bytes: 1 }));
-            gatherer.note_activity(1_000);
-            assert_eq!(gatherer.stalled_at_ns(), expected);
+            let mut coalescer = Coalescer { wait_ns: 200, ..Coalescer::default() };
+            coalescer.by_due.insert((WAIT_MAX_NS, LogNumber(0)));
+            coalescer.turns.push(Some(Turn { due_ns: WAIT_MAX_NS, gains: true, has_caller, appends: 1, bytes: 1 }));
+            coalescer.note_activity(1_000);
+            assert_eq!(coalescer.stalled_at_ns(), expected);
         }
     }
 }
