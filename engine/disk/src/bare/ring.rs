@@ -1,6 +1,7 @@
 //! The baseline on io_uring, with a registered buffer and files where the limits allow them.
 
 use super::transfer::{Completion, Kind, Transfer};
+use crate::host::locked_memory;
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::fd::{AsRawFd, OwnedFd, RawFd};
 use rustix::io::Errno;
@@ -26,7 +27,7 @@ impl Ring {
         io.submit()?;
         let whole = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         // SAFETY: the caller keeps the memory mapped while the ring lives.
-        let has_registered_buffer = unsafe { io.submitter().register_buffers(&[whole]) }.is_ok();
+        let has_registered_buffer = unsafe { locked_memory::register_buffers(&io, &[whole]) }.is_ok();
         let files = Vec::from_iter(files.iter().map(AsRawFd::as_raw_fd));
         let has_registered_files = io.submitter().register_files(&files).is_ok();
         Ok(Ring { io, files, has_registered_files, has_registered_buffer })

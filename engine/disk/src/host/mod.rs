@@ -17,6 +17,7 @@ pub(crate) mod flush;
 pub(crate) mod inspect;
 pub(crate) mod lane;
 pub(crate) mod limits;
+pub(crate) mod locked_memory;
 mod mounts;
 pub(crate) mod numbers;
 mod on_host;

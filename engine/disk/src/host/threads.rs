@@ -10,7 +10,7 @@ use std::time::Duration;
 const WORKERS_DEFAULT: u32 = 384;
 
 /// One for each lane of a ring, and one for its writes.
-const RING_WORKERS_MIN: u32 = 4;
+pub(crate) const RING_WORKERS_MIN: u32 = 4;
 
 static PROCESS: Budget = Budget::new(WORKERS_DEFAULT);
 /// In ns since boot, or 0.
@@ -18,7 +18,7 @@ static SHORTAGE_NS: AtomicU64 = AtomicU64::new(0);
 
 /// Sets how many I/O workers all stores of this process may run. The default is 384. It also applies to open stores.
 ///
-/// However low it is, each shard on io_uring may use four workers, and each store on the POSIX backend keeps a few.
+/// However low it is, each shard on io_uring may use five workers, and each store on the POSIX backend keeps a few.
 pub fn set_io_threads_max(threads: u32) {
     PROCESS.max.store(threads, Relaxed);
 }

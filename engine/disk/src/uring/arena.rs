@@ -5,7 +5,7 @@ use super::setup;
 use crate::buffer::Pool;
 use crate::capabilities;
 use crate::error::{DiskError, OperationKind};
-use crate::host::{DiskOptions, SetupError, limits};
+use crate::host::{DiskOptions, SetupError, limits, locked_memory};
 use io_uring::IoUring;
 use rustix::io::Errno;
 
@@ -39,8 +39,8 @@ impl Arena {
         (pool, Arena { start: start.as_ptr() as usize, length, registered })
     }
 
-    /// Maps and registers the arena, halving it down to the minimum until it fits the limit on locked memory. If that
-    /// fails, maps the full size unregistered.
+    /// Maps and registers the arena, halving it down to the minimum until it fits the limit on locked memory beside
+    /// the reserve for rings. If that fails, maps the full size unregistered.
     pub(super) fn register(
         io: &IoUring,
         wanted: usize,
@@ -98,7 +98,9 @@ impl LockedMemory {
 
     /// Advice for the operator. All processes of a user share the limit, and the ring counts against it too.
     fn advice(&self, wanted: usize) -> String {
-        let (needed, limit) = (wanted as u64 + self.ring, limits::describe(self.limit));
+        let used = wanted as u64 + self.ring;
+        let needed = locked_memory::limit_for(used);
+        let limit = limits::describe(self.limit);
         format!("Locked memory is {limit}, and {needed} bytes are needed: raise it (`ulimit -l`, LimitMEMLOCK=).")
     }
 }
@@ -112,7 +114,7 @@ fn register_pieces(io: &IoUring, pool: &Pool) -> Result<(), Errno> {
     let pieces: Vec<libc::iovec> = (0..length).step_by(PIECE).map(piece).collect();
     // SAFETY: the pieces lie in the arena, which outlives the registration: the disk holds its pool until the ring is
     // dropped (invariant 3), and on every other path the ring is dropped unused. The kernel also pins the pages.
-    unsafe { io.submitter().register_buffers(&pieces) }.map_err(|error| errno(&error))
+    unsafe { locked_memory::register_buffers(io, &pieces) }.map_err(|error| errno(&error))
 }
 
 #[cfg(test)]

@@ -36,6 +36,8 @@ pub(super) struct EntryContext<'disk> {
     pub arena: &'disk Arena,
     pub truncates: bool,
     pub direct: bool,
+    /// Whether offloaded buffers go to a worker at once.
+    pub offloads: bool,
     pub sleeps: &'disk mut Sleeps,
 }
 
@@ -65,8 +67,8 @@ fn truncate(descriptors: &Descriptors, file: &File, length: u64) -> Result<Succe
     rustix::fs::ftruncate(descriptor, length).map(|()| Success::Done)
 }
 
-fn submission_flags(buffer: &crate::Buffer) -> Flags {
-    if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() }
+fn submission_flags(buffer: &crate::Buffer, offloads: bool) -> Flags {
+    if offloads && buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() }
 }
 
 fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> Result<Entry, Errno> {
@@ -75,11 +77,11 @@ fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> 
         Operation::Write { file, buffer, span, position, durable } => {
             let part = transfer(file_rules::source(buffer, span, *position)?.into(), *position, context.arena);
             let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
-            on_file(at, file, |fd| part.write(fd, flags))?.flags(submission_flags(buffer))
+            on_file(at, file, |fd| part.write(fd, flags))?.flags(submission_flags(buffer, context.offloads))
         }
         Operation::Read { file, buffer, span, position } => {
             let part = transfer(file_rules::part(buffer, span, *position)?.into(), *position, context.arena);
-            on_file(at, file, |fd| part.read(fd))?.flags(submission_flags(buffer))
+            on_file(at, file, |fd| part.read(fd))?.flags(submission_flags(buffer, context.offloads))
         }
         // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => {

@@ -68,7 +68,7 @@ impl Ring {
         let supported = setup::supported_opcodes(&io, options.entries)?;
         let (pool, arena) = Arena::register(&io, arena_bytes, options, &mut report)?;
         let files = setup::register_files(&io, options.files_max, lock, &mut report);
-        setup::limit_workers(&io, options.workers, &mut report);
+        setup::limit_workers(&io, setup::WorkerLimits { bounded: options.workers, unbounded: 1 }, &mut report);
         setup::restrict(&io, &supported, &mut report);
         let enabled = io.submitter().register_enable_rings();
         let refused = |call, errno| SetupError::from_ring_call(call, errno, setup::ring_bytes(options.entries));
@@ -197,8 +197,16 @@ impl Ring {
     }
 
     /// A kernel without this call has no limit, which the capability report has said since the ring was opened.
-    pub(super) fn limit_workers(&self, workers: u32) {
+    pub(super) fn limit_workers(&self, workers: setup::WorkerLimits) {
         setup::limit_workers(&self.io, workers, &mut capabilities::Ring::default());
+    }
+
+    /// Makes the next cycle start a worker, while the process can still have one. The kernel keeps a pool's last worker.
+    pub(super) fn start_worker(&mut self) {
+        // No request has this token.
+        let nothing = opcode::AsyncCancel::new(0).build().flags(squeue::Flags::ASYNC);
+        // SAFETY: a cancel points to no memory. If the ring has failed, its first turn reports that.
+        _ = unsafe { self.push(&nothing.user_data(super::operation::CANCEL)) };
     }
 
     /// Unregisters the files and the arena, to release them now rather than in the kernel's asynchronous teardown.

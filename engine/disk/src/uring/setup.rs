@@ -3,7 +3,7 @@
 
 use super::ring::errno;
 use crate::capabilities;
-use crate::host::{SetupError, limits, probe};
+use crate::host::{SetupError, limits, locked_memory, probe};
 use io_uring::register::Restriction;
 use io_uring::{IoUring, Probe, opcode, squeue};
 use rustix::fd::{AsRawFd, BorrowedFd};
@@ -51,7 +51,8 @@ pub(super) fn build(first: usize, entries: u32, report: &mut capabilities::Ring)
             1 => builder.setup_coop_taskrun().setup_taskrun_flag().setup_submit_all(),
             _ => &mut builder,
         };
-        match builder.build(entries.max(1)).map_err(|error| errno(&error)) {
+        let built = locked_memory::create_ring(ring_bytes(entries), || builder.build(entries.max(1)));
+        match built.map_err(|error| errno(&error)) {
             Ok(io) if io.params().is_feature_nodrop() && io.params().is_feature_ext_arg() => {
                 report.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
                 report.flags.push("R_DISABLED".into());
@@ -115,9 +116,19 @@ pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, re
     }
 }
 
-pub(super) fn limit_workers(io: &IoUring, workers: u32, report: &mut capabilities::Ring) {
-    // The second limit is for unbounded work, which the store does not submit. Its minimum is 1.
-    if let Err(error) = io.submitter().register_iowq_max_workers(&mut [workers.max(1), 1]) {
+/// The limits of the kernel's two pools of workers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct WorkerLimits {
+    /// For operations that the kernel has found to block.
+    pub(super) bounded: u32,
+    /// For offloaded reads and writes, on the kernels that assign those before they look at the file, such as 6.x.
+    pub(super) unbounded: u32,
+}
+
+pub(super) fn limit_workers(io: &IoUring, workers: WorkerLimits, report: &mut capabilities::Ring) {
+    // A limit of 0 would leave the kernel's own in place.
+    let mut limits = [workers.bounded.max(1), workers.unbounded.max(1)];
+    if let Err(error) = io.submitter().register_iowq_max_workers(&mut limits) {
         report.reasons.push(format!("The number of kernel workers could not be limited: {error}."));
     }
 }

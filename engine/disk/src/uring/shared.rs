@@ -28,8 +28,16 @@ use std::time::Duration;
 
 /// The pause before operations are submitted again, after the kernel could start no worker for them.
 const WORKER_PAUSE: Duration = Duration::from_millis(1);
-/// After this long without a worker, they fail with `EAGAIN`. A ring keeps its first worker, so only a new one has none.
+/// After this long without a worker, they fail with `EAGAIN`. Each of the kernel's two pools keeps its first worker.
+/// The pool for offloaded transfers may stay empty for long, so nothing is offloaded for this time after a shortage.
 const WORKER_WAIT_NS: u64 = 10_000_000_000;
+
+/// When the kernel first and last failed to start a worker, in ns since boot.
+#[derive(Clone, Copy)]
+struct Shortage {
+    first_ns: u64,
+    last_ns: u64,
+}
 
 pub(super) struct UringState {
     /// Reference-counted, like the sleeps and the descriptors, so that a failed drain can leak it.
@@ -43,8 +51,7 @@ pub(super) struct UringState {
     pub(super) doorbell_watched: Cell<bool>,
     /// Whether the queue has operations for which the kernel could start no worker.
     lacks_worker: Cell<bool>,
-    /// When the kernel first lacked one, in ns since boot.
-    no_worker_since_ns: Cell<Option<u64>>,
+    shortage: Cell<Option<Shortage>>,
     pub(super) is_draining: bool,
     /// Declared last, since the pool must outlive the ring and the lock must outlive everything else.
     pub(super) base: Base,
@@ -71,7 +78,7 @@ impl UringState {
             admission: admission.map(RefCell::new),
             doorbell_watched: Cell::new(false),
             lacks_worker: Cell::new(false),
-            no_worker_since_ns: Cell::new(None),
+            shortage: Cell::new(None),
             is_draining: false,
             base,
         })
@@ -107,6 +114,9 @@ impl UringState {
         if self.lacks_worker.take() {
             note_thread_shortage();
             std::thread::sleep(WORKER_PAUSE);
+        }
+        if self.shortage.get().is_some_and(|shortage| boot_ns() - shortage.last_ns >= WORKER_WAIT_NS) {
+            self.shortage.set(None);
         }
         self.watch_doorbell(&mut ring)?;
         self.push_queued(&mut ring)?;
@@ -157,6 +167,7 @@ impl UringState {
                     arena: ring.arena(),
                     truncates: ring.truncates(),
                     direct,
+                    offloads: self.shortage.get().is_none(),
                     sleeps: &mut self.sleeps.borrow_mut(),
                 };
                 operation::prepare(operation, token, context)
@@ -256,10 +267,10 @@ impl UringState {
     /// Queues an operation again for which the kernel could start no worker.
     fn await_worker(&self, token: Token) {
         let now_ns = boot_ns();
-        let since_ns = self.no_worker_since_ns.get().unwrap_or(now_ns);
-        self.no_worker_since_ns.set(Some(since_ns));
+        let first_ns = self.shortage.get().map_or(now_ns, |shortage| shortage.first_ns);
+        self.shortage.set(Some(Shortage { first_ns, last_ns: now_ns }));
         self.lacks_worker.set(true);
-        if now_ns - since_ns >= WORKER_WAIT_NS {
+        if now_ns - first_ns >= WORKER_WAIT_NS {
             return self.finish(token, Err(Errno::AGAIN));
         }
         self.base.queue.borrow_mut().push_back(token);

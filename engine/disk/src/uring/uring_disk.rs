@@ -34,12 +34,14 @@ impl UringDisk {
             Workers::Shared => None,
             Workers::PerLane => Some(Admission::new(options.workers)),
         };
-        let workers = admission.as_ref().map_or(options.workers, Admission::kernel_workers);
-        let options = DiskOptions { workers, ..options.clone() };
-        let (ring, pool, report) = Ring::open(&options, arena_bytes, lock.descriptor())?;
+        let (mut ring, pool, report) = Ring::open(options, arena_bytes, lock.descriptor())?;
+        if let Some(admission) = &admission {
+            ring.limit_workers(admission.kernel_workers());
+            ring.start_worker();
+        }
         capabilities.ring = report;
         explain(&mut capabilities, options.arena_bytes, arena_bytes);
-        Ok(UringDisk(Rc::new(UringState::new(ring, pool, capabilities, lock, options.clock, admission)?)))
+        Ok(UringDisk(Rc::new(UringState::new(ring, pool, capabilities, lock, options.clock.clone(), admission)?)))
     }
 }
 

@@ -80,9 +80,56 @@ fn without_locked_memory_the_arena_is_whole_and_unregistered() {
     assert!(!capabilities.ring.buffers_registered);
     assert_eq!(capabilities.ring.arena_bytes, 8 << 20);
     assert!(capabilities.warnings.iter().any(|warning| warning.contains("not registered")));
-    let advice = "limited to 65536 bytes, and 83";
+    let advice = "limited to 65536 bytes, and 134";
     assert!(capabilities.ring.reasons.iter().any(|reason| reason.contains(advice)), "{:?}", capabilities.ring);
     round_trip(&disk);
+}
+
+#[test]
+fn arenas_leave_locked_memory_for_rings() {
+    if !has_io_uring() {
+        return;
+    }
+    let Some(root) = child_root("limits::arenas_leave_locked_memory_for_rings", true) else { return };
+    limit(Resource::Memlock, 8 << 20);
+    let options = DiskOptions { arena_bytes: 4 << 20, arena_bytes_min: 64 << 10, entries: 256, ..ring_options() };
+    let Some(first) = open_when_alone(&root, &options, |disk| disk.capabilities().ring.buffers_registered) else {
+        return;
+    };
+    let mut disks = vec![first];
+    for _ in 0..24 {
+        disks.push(RealDisk::open_locked(disks[0].lock(), &options).expect("the ring finds room"));
+    }
+    let rings = disks.iter().map(|disk| disk.capabilities().ring.clone());
+    let locked: u64 = rings.filter(|ring| ring.buffers_registered).map(|ring| ring.arena_bytes).sum();
+    assert!(locked <= 5 << 20, "{locked} bytes");
+    round_trip(&disks[24]);
+}
+
+#[test]
+fn a_shard_transfers_and_syncs_at_the_limit_on_threads() {
+    if !has_io_uring() {
+        return;
+    }
+    let Some(root) = child_root("limits::a_shard_transfers_and_syncs_at_the_limit_on_threads", true) else { return };
+    std::fs::write(root.join("x"), [0; BLOCK]).expect("written");
+    let Some(first) = open_when_alone(&root, &ring_options(), |_| true) else { return };
+    let disk = RealDisk::open_for_shard(first.lock(), &ring_options()).expect("a disk");
+    let file = open_file(&disk, &disk.root(), "x").expect("opened");
+    limit(Resource::Nproc, 1);
+    assert!(std::thread::Builder::new().spawn(|| ()).is_err());
+    for seed in 0..20 {
+        let mut buffer = filled(&disk, BLOCK, seed);
+        buffer.offload();
+        let (written, result) = run(&disk, transfer::write(&disk, &file, buffer, Position(0), false));
+        result.expect("written");
+        run(&disk, transfer::sync(&disk, &file)).expect("synced");
+        let mut buffer = filled(&disk, BLOCK, 255);
+        buffer.offload();
+        let (read, result) = run(&disk, transfer::read(&disk, &file, buffer, Position(0)));
+        result.expect("read");
+        assert_eq!(read[..], written[..]);
+    }
 }
 
 #[test]

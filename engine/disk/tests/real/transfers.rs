@@ -149,6 +149,37 @@ fn dl_01_ur_06_unlinks_start_no_more_kernel_workers_than_their_ring_was_given() 
     println!("kernel workers seen for at most 1, 2 and 8: {most:?}");
 }
 
+#[test]
+fn a_shard_runs_offloaded_writes_on_several_workers() {
+    let dir = temp_dir();
+    let lock = open_at(dir.path(), &options()).lock();
+    let measure = move || {
+        let disk = RealDisk::open_for_shard(lock, &DiskOptions { access: DirectMode::Off, ..options() });
+        let disk = disk.expect("a disk");
+        if !uses_io_uring(&disk) {
+            return without_ring();
+        }
+        // Some kernels run one buffered write per file at a time.
+        let create = |index: u32| create_file(&disk, &disk.root(), &index.to_string()).expect("created");
+        let files = Vec::from_iter((0..16).map(create));
+        let before = kernel_workers();
+        for _ in 0..20 {
+            let write = |file| {
+                let mut buffer = filled(&disk, 16 * BLOCK, 1);
+                buffer.offload();
+                transfer::write(&disk, file, buffer, Position(0), true)
+            };
+            for (_, result) in run(&disk, join_all(files.iter().map(write))) {
+                result.expect("written");
+            }
+        }
+        let added = kernel_workers() - before;
+        assert!(added > 1, "{added} workers");
+    };
+    let named = std::thread::Builder::new().name(std::thread::current().name().unwrap_or_default().to_owned());
+    named.spawn(measure).expect("a thread").join().expect("no panic");
+}
+
 /// Kernel workers of this thread.
 fn kernel_workers() -> usize {
     let mine = format!("iou-wrk-{}", rustix::thread::gettid().as_raw_nonzero());
