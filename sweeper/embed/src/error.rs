@@ -105,6 +105,12 @@ pub enum Error {
         /// The offsets that the group has missed.
         offsets: std::ops::Range<u64>,
     },
+    /// The call's topic was deleted, or its log is a handle of another store. Nothing was written.
+    #[error("{0}")]
+    Deleted(String),
+    /// There are too many topics or consumer groups. Nothing was written.
+    #[error("{0}")]
+    Limit(String),
 }
 
 impl From<AppendError> for Error {
@@ -136,6 +142,8 @@ impl From<NodeError> for Error {
             NodeError::Refused(Reason::Conflict, why) => Error::Conflict(why),
             NodeError::Refused(Reason::Unconfirmed, why) => Error::Unconfirmed(why),
             NodeError::Refused(Reason::TooFewCopies, why) => Error::TooFewCopies(why),
+            NodeError::Refused(Reason::NoSuchTopic, why) => Error::Deleted(why),
+            NodeError::Refused(Reason::Limit, why) => Error::Limit(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }
@@ -200,6 +208,8 @@ impl Error {
             | Error::Log(LogError::ShardGone)
             | Error::Policy(PolicyError::ShardGone)
             | Error::Operation(OperationError::ShardGone) => true,
+            // The process is at its limit on threads.
+            Error::Io(error) => error.kind() == std::io::ErrorKind::WouldBlock,
             other => other.is_overloaded(),
         }
     }

@@ -134,16 +134,11 @@ fn each_reason_has_one_kind() {
         (Reason::TooFewCopies, ErrorKind::Unavailable),
     ];
     for (reason, kind) in table {
-        let message = match reason {
-            Reason::NoSuchTopic => "no topic \"t\"",
-            Reason::Limit => "the limit of 1 topics is reached",
-            _ => "refused",
-        };
-        assert_eq!(
-            strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned())).kind(),
-            kind,
-            "{reason:?}"
-        );
+        for message in ["refused", "no topic \"t\"", "the limit of 1 topics is reached"] {
+            let error = strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned()));
+            assert_eq!(error.kind(), kind, "{reason:?}");
+            assert!(error.to_string().starts_with(message), "{error}");
+        }
     }
 }
 
