@@ -42,6 +42,7 @@ pub mod segment;
 mod semaphore;
 #[doc(hidden)]
 pub mod shard;
+mod starter;
 mod store;
 mod sync;
 #[doc(hidden)]

@@ -7,11 +7,9 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 use strandline_disk::host::note_thread_shortage;
 
-/// The pause between attempts to start a thread.
-pub(crate) const SPAWN_PAUSE: Duration = Duration::from_millis(10);
+pub use crate::starter::spawn_when_possible;
 
 /// Boxes a future. The compiler copies an `async` body, with all that it awaits, into every codegen unit that polls or
 /// drops it. The futures that pass through this function share one unit.
@@ -39,14 +37,6 @@ pub fn try_spawn<T: Send + 'static>(name: &str, input: T, run: impl FnOnce(T) + 
     match spawn(name, Box::new(move || run(take(&shared)))) {
         Ok(_) => Ok(()),
         Err(_) => Err(take(&slot)),
-    }
-}
-
-/// Starts a detached thread. At the limit on threads, it blocks until one can be started.
-pub fn spawn_when_possible(name: &str, mut run: Box<dyn FnOnce() + Send>) {
-    while let Err(returned) = try_spawn(name, run, |run| run()) {
-        run = returned;
-        std::thread::sleep(SPAWN_PAUSE);
     }
 }
 

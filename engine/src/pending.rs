@@ -118,7 +118,8 @@ fn poll_until(poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>, deadline: Opti
 }
 
 /// Starts a blocking call on a thread of its own, and resolves to its result on any async runtime. The call runs to its
-/// end even if the future is dropped. At the process's limit on threads, this function blocks until one can be started.
+/// end even if the future is dropped. At the process's limit on threads, the call waits until one can be started. This
+/// function then blocks only if no store is open.
 ///
 /// # Panics
 /// If the call panics.

@@ -342,6 +342,12 @@ impl CheckedConfig {
         self.1.write_cache
     }
 
+    /// The process's budget of I/O workers, if this store sets it.
+    #[must_use]
+    pub fn io_threads_max(&self) -> Option<usize> {
+        self.1.io_threads_max
+    }
+
     #[cfg(feature = "simulation")]
     pub(crate) fn route_changes(&self) -> Option<u64> {
         self.1.route_changes

@@ -83,6 +83,7 @@ pub(super) struct Extras {
     pub retention: DefaultRetention,
     pub write_route: WriteRoute,
     pub write_cache: WriteCache,
+    pub io_threads_max: Option<usize>,
     pub drives: usize,
     pub is_restoring: bool,
     pub bucket: Option<ByAddress<dyn Bucket>>,
@@ -199,6 +200,12 @@ impl Options {
         self
     }
 
+    /// Calls [`set_io_threads_max`](crate::set_io_threads_max) when the store opens, so it applies to the whole process.
+    pub fn io_threads_max(mut self, threads: usize) -> Options {
+        self.extras.io_threads_max = Some(threads);
+        self
+    }
+
     /// The retention of topics for which no stored policy or global value sets one.
     pub fn default_retention(mut self, retention: DefaultRetention) -> Options {
         self.extras.retention = retention;
@@ -267,6 +274,7 @@ impl Options {
         if let Some(bytes) = self.extras.write_back_bytes {
             in_range("write_back_bytes", bytes as u64, 16 << 10, 64 << 30)?;
         }
+        in_range("io_threads_max", self.extras.io_threads_max.unwrap_or(1) as u64, 1, 1 << 16)?;
         in_range("block_cache_bytes", self.extras.block_cache_bytes.unwrap_or(0) as u64, 0, 1 << 40)?;
         for (field, time) in
             [("spare_max_age (s)", self.extras.spare_max_age), ("erase_within (s)", self.extras.erase_within)]

@@ -1,10 +1,12 @@
 //! Runs blocking calls on a bounded number of threads, which end when nothing is queued.
 
-use crate::outlined::{self, SPAWN_PAUSE};
+use crate::outlined;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
+
+const THREAD_NAME: &str = "strandline-call";
 
 type Call = Box<dyn FnOnce() + Send>;
 
@@ -37,10 +39,9 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
         call: F,
     ) -> impl Future<Output = T> + Send + 'static + use<THREADS, IDLE_MS, T, F> {
         let (sender, receiver) = futures_channel::oneshot::channel();
-        let mut call: Call = Box::new(move || drop(sender.send(call())));
-        while let Err(returned) = submit(&self.0, call, THREADS, Duration::from_millis(IDLE_MS)) {
-            call = returned;
-            std::thread::sleep(SPAWN_PAUSE);
+        let idle = Duration::from_millis(IDLE_MS);
+        if let Err(call) = submit(&self.0, Box::new(move || drop(sender.send(call()))), THREADS, idle) {
+            submit_for_later(&self.0, call, THREADS, idle);
         }
         async { receiver.await.expect("the call panicked") }
     }
@@ -60,14 +61,7 @@ impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
 fn submit(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Duration) -> Result<(), Call> {
     let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
     if state.threads < threads_max {
-        let shared = shared.clone();
-        let serve = move || {
-            while let Some(call) = next(&shared, idle) {
-                // The caller learns of a panic from the dropped sender.
-                drop(catch_unwind(AssertUnwindSafe(call)));
-            }
-        };
-        match outlined::spawn("strandline-call", Box::new(serve)) {
+        match outlined::spawn(THREAD_NAME, server(shared, idle)) {
             Ok(_) => state.threads += 1,
             Err(_) if state.threads == 0 => return Err(call),
             Err(_) => {}
@@ -79,6 +73,29 @@ fn submit(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Durati
         shared.queued.notify_one();
     }
     Ok(())
+}
+
+/// Queues a call for a thread that starts once the process's limit allows it.
+fn submit_for_later(shared: &Arc<PoolShared>, call: Call, threads_max: usize, idle: Duration) {
+    let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+    state.queue.push_back(call);
+    if state.threads == threads_max {
+        return shared.queued.notify_one();
+    }
+    state.threads += 1;
+    drop(state);
+    outlined::spawn_when_possible(THREAD_NAME, server(shared, idle));
+}
+
+/// The work of one thread.
+fn server(shared: &Arc<PoolShared>, idle: Duration) -> Call {
+    let shared = shared.clone();
+    Box::new(move || {
+        while let Some(call) = next(&shared, idle) {
+            // The caller learns of a panic from the dropped sender.
+            drop(catch_unwind(AssertUnwindSafe(call)));
+        }
+    })
 }
 
 /// Takes the next call. If none arrives within `idle`, it removes the thread from the count.

@@ -13,7 +13,7 @@ use crate::host::SharedHost;
 use crate::id::{LogId, RangeNumber, Topic};
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
-use crate::pending::{block_on, unblock};
+use crate::pending::{block_on, try_unblock, unblock};
 use crate::removal::space::pressure::Pressure;
 use crate::removal::workers::progress::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
@@ -21,6 +21,7 @@ use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
 use crate::shard::{CommonState, OpenReport, ReopenState};
+use crate::starter::Starter;
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -59,6 +60,7 @@ pub struct Store {
     memory_limit: Option<u64>,
     /// The threads for [`Store::unblock`].
     calls: crate::pending::Pool<32>,
+    _starter: Starter,
     pub(super) node: super::node::NodeHooks,
 }
 
@@ -185,6 +187,9 @@ impl Store {
     /// A store without shards.
     pub(super) fn new(options: crate::Options) -> Result<Store, OpenError> {
         let config = options.check()?;
+        if let Some(threads) = config.io_threads_max() {
+            crate::set_io_threads_max(threads as u32);
+        }
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         let memory_limit = memory_limit().map(|limit| limit / config.drives() as u64);
@@ -216,6 +221,7 @@ impl Store {
             process: std::process::id(),
             memory_limit,
             calls: Default::default(),
+            _starter: Starter::new().map_err(|error| OpenError::Thread(error.to_string()))?,
             node: Default::default(),
         })
     }
@@ -294,7 +300,13 @@ impl Store {
 
     /// The non-blocking form of [`Store::open_with`].
     pub fn open_async(options: crate::Options) -> impl Future<Output = Result<Store, OpenError>> {
-        unblock(|| Store::open_with(options))
+        let opening = try_unblock(|| Store::open_with(options)).ok();
+        async {
+            match opening {
+                Some(opening) => opening.await,
+                None => Err(OpenError::Thread("the process is at its limit".to_owned())),
+            }
+        }
     }
 
     /// The non-blocking form of [`Store::close`].

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::encryption::{KeyFile, KeyProvider};
-use strandline::pending::unblock;
+use strandline::pending::try_unblock;
 use strandline::policy::DefaultRetention;
 use strandline::{Config, OpenError, Options};
 #[cfg(feature = "ops")]
@@ -194,10 +194,10 @@ impl Builder {
 
     /// The non-blocking form of [`Builder::open`].
     pub async fn open_async(self) -> Result<Strandline> {
-        let (root, plan) = unblock(|| self.resolve()).await?;
+        let (root, plan) = on_own_thread(|| self.resolve()).await?;
         // The future holds the claim, so that a retry after cancelling it waits for the abandoned open.
         let claim = root.claim()?;
-        Ok(Strandline::new(claim, unblock(|| plan.start()).await?))
+        Ok(Strandline::new(claim, on_own_thread(|| plan.start()).await?))
     }
 
     /// Combines and checks the settings, then creates the directory.
@@ -312,6 +312,14 @@ impl Builder {
         self.ops.http = Some((listener, access));
         self.admin_socket()
     }
+}
+
+/// Runs a step of opening. That fails at the limit on threads, since a store needs several.
+async fn on_own_thread<T: Send + 'static>(step: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let Ok(running) = try_unblock(step) else {
+        return Err(strandline::OpenError::Thread("the process is at its limit".to_owned()).into());
+    };
+    running.await
 }
 
 impl std::fmt::Debug for Builder {

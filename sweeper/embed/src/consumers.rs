@@ -98,6 +98,11 @@ impl Strandline {
     }
 
     pub(crate) async fn load_offsets_async(&self, log: &Log) -> Result<()> {
+        if !log.inner.is_deleted()
+            && let Some(result) = self.node()?.try_require_offsets_of(log.inner.id())
+        {
+            return Ok(result?);
+        }
         let log = log.clone();
         self.unblock(move |handle| handle.load_offsets(&log)).await
     }

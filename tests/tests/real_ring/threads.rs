@@ -1,12 +1,14 @@
 //! The budget for threads, and the process's limit on them. Each test runs in a child, which drops root privileges.
 
 use futures_util::future::try_join_all;
+use futures_util::{FutureExt, TryFutureExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use strandline::pending::block_on;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+use strandline::pending::{block_on, block_until};
 use strandline::{Backend, Config, Store};
-use strandline_embed::{Policy, Strandline};
+use strandline_embed::{ErrorKind, Policy, Strandline};
 use strandline_testkit::child::child_with;
 use strandline_tests::real::{append, eventually, log_of, small};
 
@@ -25,19 +27,19 @@ fn allow_threads(is_allowed: bool) {
     assert_eq!(std::thread::Builder::new().spawn(|| ()).map(std::thread::JoinHandle::join).is_ok(), is_allowed);
 }
 
-fn three_drives(root: &Path, shards: usize, backend: Backend) -> Strandline {
+fn three_drives(root: &Path, shards: usize, backend: Backend) -> strandline_embed::Builder {
     let builder = Strandline::builder(root.join("a")).drive(root.join("b")).drive(root.join("c"));
     let tune = move |config: &mut Config| {
         *config = Config { shards, backend, reserve_bytes: 0, manifest_bytes: 2 << 20, ..small(&config.root) };
     };
-    builder.configure(tune).options(|options| options.journal_bytes(1 << 20)).open().expect("opened")
+    builder.configure(tune).options(|options| options.journal_bytes(1 << 20))
 }
 
 #[test]
 fn a_burst_stays_within_the_budget_and_its_threads_end() {
     let Some(root) = child_root("a_burst_stays_within_the_budget_and_its_threads_end") else { return };
-    strandline::set_io_threads_max(48);
-    let node = three_drives(&root, 8, Backend::Posix);
+    let node = three_drives(&root, 8, Backend::Posix).options(|options| options.io_threads_max(48)).open();
+    let node = node.expect("opened");
     let idle = threads();
     assert!(idle < 24 + 48 + 48, "{idle} threads");
     let logs = node.create_topic("t", 600, &Policy::default()).expect("created");
@@ -64,7 +66,7 @@ fn a_burst_stays_within_the_budget_and_its_threads_end() {
 #[test]
 fn a_node_outlasts_the_limit_on_threads_and_closes_at_it() {
     let Some(root) = child_root("a_node_outlasts_the_limit_on_threads_and_closes_at_it") else { return };
-    let node = three_drives(&root, 1, Backend::Auto);
+    let node = three_drives(&root, 1, Backend::Auto).open().expect("opened");
     let logs = node.create_topic("t", 3, &Policy::default()).expect("created");
     let has_problem = |code| node.problems().expect("open").iter().any(|problem| problem.code == code);
     allow_threads(false);
@@ -83,7 +85,7 @@ fn a_node_outlasts_the_limit_on_threads_and_closes_at_it() {
     allow_threads(false);
     node.close().expect("closed");
     allow_threads(true);
-    let node = three_drives(&root, 1, Backend::Auto);
+    let node = three_drives(&root, 1, Backend::Auto).open().expect("opened");
     (0..3).for_each(|partition| assert_eq!(node.log("t", partition).expect("opened").offsets(), 0..20));
 }
 
@@ -93,6 +95,8 @@ fn an_open_at_the_limit_on_threads_fails_and_changes_nothing() {
     append(&log_of(&Store::open(small(&root)).expect("opened"), "t"), b"v");
     allow_threads(false);
     assert!(Store::open(small(&root)).is_err() && Strandline::builder(&root).open().is_err());
+    assert!(block_on(Store::open_async(small(&root).into())).is_err());
+    assert!(block_on(Strandline::builder(&root).open_async()).is_err());
     allow_threads(true);
     assert_eq!(log_of(&Store::open(small(&root)).expect("opened"), "t").latest().0, 1);
 }
@@ -103,7 +107,7 @@ fn a_sync_waits_until_the_kernel_can_start_a_worker() {
     let Some(root) = child_root("a_sync_waits_until_the_kernel_can_start_a_worker") else { return };
     let disk = strandline_disk::real::RealDisk::open(&root, &Default::default()).expect("opened");
     let directory = disk.root();
-    let mut sync = std::pin::pin!(transfer::sync_directory(&disk, &directory));
+    let mut sync = pin!(transfer::sync_directory(&disk, &directory));
     let mut turn = || {
         let polled = sync.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         disk.turn(strandline_disk::Wait::Until(disk.now().boot_ns + 10_000_000)).expect("a turn");
@@ -118,4 +122,60 @@ fn a_sync_waits_until_the_kernel_can_start_a_worker() {
             allow_threads(true);
         }
     }
+}
+
+/// Polls a future whenever it is woken, for 200 ms at most. Returns its output, and how often it was polled.
+fn poll_briefly<F: Future + Unpin>(future: &mut F) -> (Option<F::Output>, u32) {
+    let mut polls = 0;
+    let counted = std::future::poll_fn(|context| {
+        polls += 1;
+        std::pin::Pin::new(&mut *future).poll(context)
+    });
+    let output = block_until(counted, Some(Instant::now() + Duration::from_millis(200)));
+    (output, polls)
+}
+
+#[test]
+fn async_calls_neither_spin_nor_block_at_the_limit_on_threads() {
+    let Some(root) = child_root("async_calls_neither_spin_nor_block_at_the_limit_on_threads") else { return };
+    let node = three_drives(&root, 1, Backend::Auto).open().expect("opened");
+    let log = node.create_topic("t", 1, &Policy::default().with_backlog_max_bytes(1)).expect("created").remove(0);
+    log.append("v").expect("stored");
+    node.commit("g", &log, 0).expect("committed");
+    let mut consumer = log.consumer("g").expect("opened");
+    allow_threads(false);
+
+    let (output, polls) = poll_briefly(&mut pin!(log.wait_for_room_async(Duration::from_secs(600))));
+    assert!(output.is_none() && polls < 50, "{polls} polls");
+    assert_eq!(log.wait_for_room(Duration::from_millis(50)).expect_err("full").kind(), ErrorKind::BacklogFull);
+    assert_eq!(block_on(node.committed_async("g", &log)).expect("known"), Some(0));
+    assert_eq!(block_on(consumer.recv_async()).expect("received").offset(), 0);
+
+    // These need a thread.
+    let mut waiting = [
+        node.policy_async("t").map_ok(drop).boxed(),
+        node.problems_async().map_ok(drop).boxed(),
+        node.consumer_groups_async().map_ok(drop).boxed(),
+        node.with_async(|_, _| ()).boxed(),
+        strandline::pending::unblock(|| Ok(())).boxed(),
+    ];
+    let mut unfinished = Vec::new();
+    for call in &mut waiting {
+        let (output, polls) = poll_briefly(call);
+        assert!(polls < 50, "{polls} polls");
+        match output {
+            // A pool's thread from before the limit has run it.
+            Some(result) => result.expect("done"),
+            None => unfinished.push(call),
+        }
+    }
+    assert!(unfinished.len() >= 2);
+    allow_threads(true);
+    block_on(try_join_all(unfinished)).expect("done");
+
+    allow_threads(false);
+    let mut closing = node.clone().close_async().boxed();
+    assert!(poll_briefly(&mut closing).0.is_none());
+    allow_threads(true);
+    block_on(closing).expect("closed");
 }

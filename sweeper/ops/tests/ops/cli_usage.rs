@@ -85,7 +85,12 @@ fn every_knob_is_documented_once_with_its_default() {
     let text = include_str!("../../../../docs/reference/settings.md");
     let defaults = Settings::new(std::path::Path::new("store"));
     for knob in KNOBS {
-        let row = format!("\n| `{}` | {} |", knob.name, knob.value(&defaults));
+        let default = match knob.name {
+            // Loading the settings replaces the engine's default.
+            "shards" => "[follows the host](#automatic-values)".to_owned(),
+            _ => knob.value(&defaults),
+        };
+        let row = format!("\n| `{}` | {default} |", knob.name);
         assert_eq!(text.matches(&row).count(), 1, "{row}");
         let rest = text.split(&row).nth(1).and_then(|rest| rest.lines().next()).unwrap_or_default();
         assert!(rest.contains(&format!(" | {} | ", knob.about)), "{} is {}: {rest}", knob.name, knob.about);
@@ -140,4 +145,13 @@ fn the_doctor_reports_on_a_host_and_leaves_nothing_behind() {
     let report = output.json();
     assert!(report["flushes"]["p50_us"].as_u64().is_some() && report["capabilities"]["kernel"].is_string(), "{report}");
     assert_eq!(std::fs::read_dir(dir.root()).expect("listed").count(), before);
+}
+
+#[test]
+fn the_budget_for_threads_is_a_setting() {
+    let defaults = || Settings::new(std::path::Path::new("unused"));
+    let check = |value| defaults().with("io_threads_max", value).map(|settings| settings.options().check());
+    assert_eq!(defaults().options().check().expect("valid").io_threads_max(), None);
+    assert_eq!(check("1024").expect("a count").expect("valid").io_threads_max(), Some(1024));
+    assert!(!matches!(check("0"), Ok(Ok(_))));
 }

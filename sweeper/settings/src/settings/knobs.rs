@@ -48,6 +48,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("logs_max", Count, config.logs_max, "maximum number of logs"),
     knob!("drives", Paths, drives, "data directories, one for each drive"),
     knob!("shards", Count, config.shards, "number of I/O threads"),
+    knob!("io_threads_max", CountOrAuto, io_threads_max, "maximum I/O workers of the whole process"),
     knob!("sync", Keyword, config.sync, "how writes are made durable"),
     knob!("write_route", Keyword, write_route, "how appends reach their segments"),
     knob!("write_cache", Keyword, write_cache, "whether the drive is taken to have a volatile write cache"),

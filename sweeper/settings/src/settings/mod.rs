@@ -79,6 +79,7 @@ pub struct Settings {
     pub config: Config,
     write_route: strandline::WriteRoute,
     write_cache: strandline::WriteCache,
+    io_threads_max: Option<usize>,
     journal_bytes: Option<u64>,
     write_back_bytes: Option<usize>,
     block_cache_bytes: Option<usize>,
@@ -125,6 +126,7 @@ impl Settings {
             config: Config::new(root),
             write_route: strandline::WriteRoute::Auto,
             write_cache: strandline::WriteCache::Auto,
+            io_threads_max: None,
             journal_bytes: None,
             write_back_bytes: None,
             block_cache_bytes: None,
@@ -325,6 +327,9 @@ impl Settings {
             .default_retention(self.retention)
             .write_route(self.write_route)
             .write_cache(self.write_cache);
+        if let Some(threads) = self.io_threads_max {
+            options = options.io_threads_max(threads);
+        }
         if let Some(delay) = self.erase_within {
             options = options.erase_within(delay);
         }

@@ -64,6 +64,7 @@ impl Settings {
         (self.journal_bytes, self.write_back_bytes) = (config.journal_bytes(), Some(config.write_back_bytes()));
         self.write_route = config.write_route();
         self.write_cache = config.write_cache();
+        self.io_threads_max = config.io_threads_max();
         self.block_cache_bytes = Some(config.block_cache_bytes());
         self.remote.url = config.bucket().map(|bucket| bucket.url().to_owned());
         self.passes = super::Passes {

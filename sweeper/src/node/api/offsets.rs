@@ -75,11 +75,22 @@ impl Node {
 
     /// Like [`Node::require_offsets`], for the drive of one partition.
     pub fn require_offsets_of(&self, log: &LogId) -> Result<()> {
+        if let Some(result) = self.try_require_offsets_of(log) {
+            return result;
+        }
+        let Ok(drive) = self.controller.drive_of(log) else { return Ok(()) };
+        drive.call(Drive::require_offsets)?;
+        drive.check_offsets_final()
+    }
+
+    /// Like [`Node::require_offsets_of`], but returns `None` instead of blocking.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn try_require_offsets_of(&self, log: &LogId) -> Option<Result<()>> {
         match self.controller.drive_of(log) {
-            Ok(drive) if !drive.has_offsets() || drive.may_lack_offsets() => {
-                drive.call(Drive::require_offsets).and_then(|()| drive.check_offsets_final())
-            }
-            drive => drive.map_or(Ok(()), |drive| drive.check_offsets_final()),
+            Ok(drive) if !drive.has_offsets() || drive.may_lack_offsets() => None,
+            Ok(drive) => Some(drive.check_offsets_final()),
+            Err(_) => Some(Ok(())),
         }
     }
 

@@ -178,13 +178,18 @@ impl Coordinator {
         self.background.stop();
     }
 
-    fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
+    /// Starts the thread before the first write needs it, when the process may be at its limit on threads.
+    pub fn start(&self, drives: impl Drives) -> std::io::Result<()> {
         self.background.start(|| Rounds {
             shared: self.shared.clone(),
             drives,
             id: crate::passes::tiering::random(),
             settle_at: clock::now(),
-        })?;
+        })
+    }
+
+    fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
+        self.start(drives)?;
         let mut inbox = lock(&self.shared.inbox);
         if inbox.writes.len() == inbox.writes.capacity() {
             inbox.writes.retain(|write| write.caller.strong_count() > 0);

@@ -225,6 +225,7 @@ impl Supervisor for Weak<Controller> {
 impl Controller {
     /// Starts the workers of each drive, now or when it is first online.
     pub fn start(&self, sweeping: Sweeping) -> Result<()> {
+        self.atomic.start(self.own.clone())?;
         let mut session = self.session();
         let sweeping = self.workers.lock().take().flatten().or(sweeping);
         *self.workers.lock() = Some(sweeping.clone());

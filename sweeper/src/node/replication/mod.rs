@@ -110,6 +110,8 @@ impl std::fmt::Debug for Replication {
 impl Replication {
     pub(super) fn attach(&self, host: impl Host + 'static) {
         assert!(self.host.set(Box::new(host)).is_ok(), "it belongs to one node");
+        // The first deadline tries again.
+        _ = self.timers.start();
     }
 
     /// Only the first call counts.

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
+use strandline::outlined::spawn_when_possible;
 
 type Key = (Instant, u64);
 
@@ -33,6 +34,12 @@ struct Timer<'a> {
 }
 
 impl Timers {
+    /// Starts the worker, unless it runs already. A node does this when it is created, so that its deadlines also
+    /// hold at the limit on threads.
+    pub fn start(&self) -> std::io::Result<()> {
+        self.background.start(|| Expiry(self.state.clone()))
+    }
+
     /// `None` if `work` is not complete in time.
     pub async fn within<F: Future>(&self, timeout: Duration, work: F) -> Option<F::Output> {
         let Some(deadline) = clock::now().checked_add(timeout) else { return Some(work.await) };
@@ -63,19 +70,27 @@ impl Timer<'_> {
         if state.wakes_at.is_some_and(|at| at <= self.deadline) {
             return Poll::Pending;
         }
-        // Without the worker, the call could only wait forever.
-        if self.timers.background.start(|| Expiry(self.timers.state.clone())).is_err() {
-            return Poll::Ready(());
+        if self.timers.start().is_err() {
+            drop(state);
+            self.cancel();
+            let waker = waker.clone();
+            spawn_when_possible("strandline-wake", Box::new(move || waker.wake()));
+            return Poll::Pending;
         }
         self.timers.background.wake();
         state.wakes_at = Some(self.deadline);
         Poll::Pending
     }
+
+    fn cancel(&mut self) {
+        let Some((key, _own)) = self.registered.take() else { return };
+        let _waker = lock(&self.timers.state).wakers.remove(&key);
+    }
 }
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let _waker = self.registered.as_ref().and_then(|(key, _)| lock(&self.timers.state).wakers.remove(key));
+        self.cancel();
     }
 }
 
