@@ -91,6 +91,7 @@ pub struct Broker {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) groups: Groups,
     pub(crate) starts: Starts,
+    pub(crate) applications: Arc<crate::profile::Applications>,
     /// Memory for requests. Requests, Fetch responses and other responses have separate pools, so that clients that do
     /// not read their responses block no producer, and consumers block no other response.
     pub(crate) memory: Memory,
@@ -217,6 +218,7 @@ impl Broker {
             producer_ids: ProducerIds::default(),
             groups,
             starts,
+            applications: Arc::default(),
             memory: eighths(4),
             large_memory: eighths(2),
             fetch_memory: eighths(3),

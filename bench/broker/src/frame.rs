@@ -14,7 +14,7 @@ pub struct Frame {
     pub version: i16,
     /// Correlation ID, echoed in the response.
     pub correlation: i32,
-    /// Client ID. Set only for JoinGroup, SyncGroup and Fetch.
+    /// Client ID. Set only for ApiVersions, Metadata, JoinGroup, SyncGroup and Fetch.
     pub client: String,
     /// The undecoded request body.
     pub body: Bytes,
@@ -38,7 +38,10 @@ impl Frame {
         if header_version >= 1 {
             let client = rest.try_get_i16().map_err(|_| Malformed)?.max(0);
             let (client, after) = rest.split_at_checked(client.unsigned_abs().into()).ok_or(Malformed)?;
-            if matches!(known, ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Fetch) {
+            if matches!(
+                known,
+                ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Fetch
+            ) {
                 frame.client = String::from_utf8_lossy(client).into_owned();
             }
             rest = after;

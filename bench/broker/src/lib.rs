@@ -24,6 +24,7 @@ mod partition;
 mod produce_rules;
 mod producer_state;
 mod producers;
+mod profile;
 #[doc(hidden)]
 pub mod runtime;
 pub mod secrets;

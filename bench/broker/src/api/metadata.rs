@@ -3,8 +3,10 @@
 use super::deduplicate;
 use crate::broker::{Advertised, Broker, NODE};
 use crate::errors;
+use crate::frame::Frame;
 use crate::internal;
 use crate::partition::Partition;
+use crate::profile::{Profile, Software};
 use crate::topics::{ServedTopic, checked_name};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_response::{
@@ -13,6 +15,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
+use std::time::Duration;
 use strandline::removal::space::pressure::Stage;
 use strandline_sweeper::node::NewPolicy;
 
@@ -60,9 +63,37 @@ pub(super) async fn handle(
         .with_topics(topics)
 }
 
-/// For a connection that only produces: reports no leader for the partitions on a full drive, so that records without
+/// Describes the partitions of bad drives in the way that makes this client avoid them.
+pub(super) fn adapt(broker: &Broker, response: &mut MetadataResponse, profile: &Profile, request: &Frame) {
+    let software = profile.software(request);
+    if profile.only_produces() && (software != Software::Sarama || hides_from_sarama(profile.producing_for())) {
+        hide_full_partitions(broker, response);
+    }
+    for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        if partition.leader_id == NODE {
+            continue;
+        }
+        match software {
+            // Sarama and older versions of franz-go avoid a partition only if it has an error.
+            Software::Sarama | Software::FranzGo => partition.error_code = ResponseError::LeaderNotAvailable.code(),
+            // It rejects the whole response if any partition has an error.
+            Software::Kafkajs => partition.error_code = 0,
+            // Unlike in Kafka, the leader returns in the same epoch. The client must not have seen that epoch before.
+            Software::OldLibrdkafka => partition.leader_epoch = -1,
+            Software::Other => {}
+        }
+    }
+}
+
+/// After a reconnect, Sarama resumes a healthy partition only on a response in which the whole topic has no error. So
+/// it sees a full drive's leaders for the first 2 s of every 12. The period differs from the 10 s between its retries.
+fn hides_from_sarama(producing_for: Duration) -> bool {
+    producing_for.as_secs() % 12 >= 2
+}
+
+/// For a client that only produces: reports no leader for the partitions on a full drive, so that records without
 /// a key go to the topic's other partitions.
-pub(super) fn hide_full_partitions(broker: &Broker, response: &mut MetadataResponse) {
+fn hide_full_partitions(broker: &Broker, response: &mut MetadataResponse) {
     let drives = broker.node.all_drives();
     let full = Vec::from_iter(drives.iter().filter(|drive| drive.store().pressure().stage == Stage::Hard));
     if full.is_empty() {
@@ -71,12 +102,12 @@ pub(super) fn hide_full_partitions(broker: &Broker, response: &mut MetadataRespo
     for topic in &mut response.topics {
         let Some(served) = topic.name.as_ref().and_then(|name| broker.topics.get(name)) else { continue };
         let is_full = |partition: &Arc<Partition>| full.iter().any(|drive| drive.store().owns(&partition.log));
-        if served.partitions.values().all(is_full) {
+        // With nowhere else to write, the error of a Produce tells the client more than a missing leader.
+        if served.partitions.values().all(|partition| is_full(partition) || !partition.log.is_available()) {
             continue;
         }
         for partition in &mut topic.partitions {
             if served.partitions.get(&partition.partition_index).is_some_and(is_full) {
-                // With an error code, kafkajs would fail the sends to every partition.
                 partition.leader_id = (-1).into();
             }
         }

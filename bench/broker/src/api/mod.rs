@@ -36,6 +36,7 @@ use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Reservation};
 use crate::output::Output;
+use crate::profile::{Profile, Role};
 use crate::shape::Malformed;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -81,15 +82,19 @@ pub(crate) struct Client {
     /// The listener's advertised address, if it overrides the broker's.
     advertised: Option<Arc<Advertised>>,
     fetcher: fetch::Fetcher,
-    pub(crate) has_produced: Cell<bool>,
-    has_other_requests: Cell<bool>,
+    pub(crate) profile: Profile,
     /// Set when the client disconnects. This wakes no task, so the caller must poll the pending response again.
     disconnected: Rc<Cell<bool>>,
 }
 
 impl Client {
-    pub(crate) fn new(actor: Arc<str>, advertised: Option<Arc<Advertised>>, disconnected: Rc<Cell<bool>>) -> Client {
-        Client { actor, advertised, disconnected, ..Client::default() }
+    pub(crate) fn new(
+        actor: Arc<str>,
+        advertised: Option<Arc<Advertised>>,
+        profile: Profile,
+        disconnected: Rc<Cell<bool>>,
+    ) -> Client {
+        Client { actor, advertised, fetcher: fetch::Fetcher::default(), profile, disconnected }
     }
 
     /// Abandons a waiting request once the client has disconnected. Its effects before the wait remain.
@@ -120,7 +125,10 @@ pub(crate) fn precedes_produce(frame: &Frame) -> bool {
 pub(crate) fn dispatch(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> PendingRequest {
     let is_supported = versions::is_supported(&frame);
     if !matches!(frame.api(), Some(ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::InitProducerId)) && is_supported {
-        client.has_other_requests.set(true);
+        client.profile.add_role(Role::Other);
+    }
+    if frame.api() == Some(ApiKey::ApiVersions) {
+        client.profile.identify(&frame);
     }
     // Copy, since a slice would keep the whole read buffer alive.
     let body = if is_supported { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
@@ -186,9 +194,7 @@ async fn handle(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
     let response = match key {
         ApiKey::Metadata => {
             let mut response = metadata::handle(broker, frame.decode()?, frame.version, actor, advertised).await;
-            if client.has_produced.get() && !client.has_other_requests.get() {
-                metadata::hide_full_partitions(broker, &mut response);
-            }
+            metadata::adapt(broker, &mut response, &client.profile, frame);
             frame.answer(&response)
         }
         ApiKey::CreateTopics => frame.answer(&create_topics::handle(broker, frame.decode()?, actor).await),

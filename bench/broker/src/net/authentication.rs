@@ -7,6 +7,7 @@ use super::transport::Transport;
 use crate::api::versions;
 use crate::broker::Broker;
 use crate::frame::Frame;
+use crate::profile::Profile;
 use bytes::BytesMut;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
@@ -32,6 +33,7 @@ pub(super) async fn authenticate(
     broker: &Arc<Broker>,
     (transport, peer): (&Transport, SocketAddr),
     buffer: &mut BytesMut,
+    profile: &Profile,
 ) -> Result<Arc<str>, CloseReason> {
     transport.handshake(Instant::now() + broker.limits.greeting_max).await?;
     let Some(users) = &broker.users() else {
@@ -51,7 +53,10 @@ pub(super) async fn authenticate(
         let (frame, _) = read_frame(broker, transport, buffer, Allowed::Unauthenticated(deadline)).await?;
         let mut known = None;
         let response = match frame.api() {
-            Some(ApiKey::ApiVersions) => versions::handle(&frame, true),
+            Some(ApiKey::ApiVersions) => {
+                profile.identify(&frame);
+                versions::handle(&frame, true)
+            }
             Some(ApiKey::SaslHandshake) if frame.version <= 1 => {
                 let request: SaslHandshakeRequest = frame.decode().map_err(|_| CloseReason::Unreadable)?;
                 let refusal = (&*request.mechanism != MECHANISM).then_some(ResponseError::UnsupportedSaslMechanism);

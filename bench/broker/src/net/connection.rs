@@ -11,6 +11,7 @@ use crate::frame::Frame;
 use crate::limits::{self, Limits, SMALL_BYTES};
 use crate::memory::{Reservation, Transfer};
 use crate::output::Output;
+use crate::profile::{Profile, Role};
 use bytes::BytesMut;
 use kafka_protocol::messages::ApiKey;
 use std::cell::Cell;
@@ -97,11 +98,14 @@ async fn read(
     disconnected: &Rc<Cell<bool>>,
 ) -> Result<(), CloseReason> {
     let mut buffer = BytesMut::new();
+    let profile = Profile::new(broker.applications.clone(), peer.ip());
     let actor = tokio::select! {
-        authenticated = authenticate(broker, (transport, peer), &mut buffer) => authenticated.map_err(idle_if_stalled)?,
+        authenticated = authenticate(broker, (transport, peer), &mut buffer, &profile) => {
+            authenticated.map_err(idle_if_stalled)?
+        }
         _ = stop.wait_for(|stops| *stops) => return Err(CloseReason::Stopped),
     };
-    let client = Rc::new(api::Client::new(actor, advertised, disconnected.clone()));
+    let client = Rc::new(api::Client::new(actor, advertised, profile, disconnected.clone()));
     let allowance_bytes = broker.limits.waiting_bytes_max;
     let allowance = Arc::new(Semaphore::new(allowance_bytes));
     let mut stopped = std::pin::pin!(stop.wait_for(|stops| *stops));
@@ -124,7 +128,7 @@ async fn read(
         let accepted = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
             let frames = std::iter::once(Ok(frame)).chain(buffered).collect::<Result<_, CloseReason>>()?;
-            client.has_produced.set(true);
+            client.profile.add_role(Role::Producer);
             api::dispatch_produces(broker, frames).await
         } else {
             vec![api::dispatch(broker, frame, &client)]

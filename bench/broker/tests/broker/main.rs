@@ -13,6 +13,7 @@ mod fuzzing;
 mod groups;
 mod isolation;
 mod kcat;
+mod leaders;
 mod lifecycle;
 mod listeners;
 mod operating;
