@@ -1,4 +1,4 @@
-"""Python's producers for drives_test.go: send each line of the input without a key, and print the acknowledged numbers."""
+"""Python's producers for drives_test.go: send each input line without a key, and print the acknowledged numbers."""
 
 import sys
 from functools import partial
