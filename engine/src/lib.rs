@@ -42,7 +42,6 @@ pub mod segment;
 mod semaphore;
 #[doc(hidden)]
 pub mod shard;
-mod starter;
 mod store;
 mod sync;
 #[doc(hidden)]

@@ -9,8 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 use strandline_disk::host::note_thread_shortage;
 
-pub use crate::starter::spawn_when_possible;
-
 /// Boxes a future. The compiler copies an `async` body, with all that it awaits, into every codegen unit that polls or
 /// drops it. The futures that pass through this function share one unit.
 #[inline(never)]

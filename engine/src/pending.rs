@@ -16,14 +16,18 @@ mod blocking;
 mod loom_models;
 mod poller;
 mod pool;
+mod starter;
 mod wait_queues;
 
 #[doc(hidden)]
 pub use pool::Pool;
+#[doc(hidden)]
+pub use starter::spawn_when_possible;
 
 use blocking::BlockingCall;
 pub(crate) use blocking::is_blocking;
 pub(crate) use poller::Poller;
+pub(crate) use starter::Starter;
 pub(crate) use wait_queues::WaitQueues;
 
 /// The fallback result for an [`Answer`] dropped without a value.
@@ -127,7 +131,7 @@ pub fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
     let (sender, receiver) = futures_channel::oneshot::channel();
-    outlined::spawn_when_possible("strandline-call", Box::new(move || drop(sender.send(call()))));
+    spawn_when_possible("strandline-call", Box::new(move || drop(sender.send(call()))));
     async { receiver.await.expect("the call panicked") }
 }
 

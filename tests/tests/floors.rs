@@ -51,7 +51,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
                 "users",
             ],
             &["frame", "groups", "memory", "partition", "settings"],
-            &["producer_state", "topics"],
+            &["producer_state", "profile", "topics"],
             &["broker"],
             &["api"],
             &["net"],

@@ -84,7 +84,7 @@ fn submit_for_later(shared: &Arc<PoolShared>, call: Call, threads_max: usize, id
     }
     state.threads += 1;
     drop(state);
-    outlined::spawn_when_possible(THREAD_NAME, server(shared, idle));
+    super::spawn_when_possible(THREAD_NAME, server(shared, idle));
 }
 
 /// The work of one thread.

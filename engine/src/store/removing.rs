@@ -126,6 +126,7 @@ fn run(
     let ThreadContext { config, lock, store, edits, common } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
     let disk = disk.map_err(|error| OpenError::Setup(Arc::new(error)))?;
+    disk.start_worker();
     if let Some(ready_tx) = ready.take() {
         let _ = ready_tx.send(Ok(disk.backend()));
     }

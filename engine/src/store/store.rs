@@ -13,7 +13,7 @@ use crate::host::SharedHost;
 use crate::id::{LogId, RangeNumber, Topic};
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
-use crate::pending::{block_on, try_unblock, unblock};
+use crate::pending::{Starter, block_on, spawn_when_possible, try_unblock, unblock};
 use crate::removal::space::pressure::Pressure;
 use crate::removal::workers::progress::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
@@ -21,7 +21,6 @@ use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
 use crate::shard::{CommonState, OpenReport, ReopenState};
-use crate::starter::Starter;
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -187,9 +186,6 @@ impl Store {
     /// A store without shards.
     pub(super) fn new(options: crate::Options) -> Result<Store, OpenError> {
         let config = options.check()?;
-        if let Some(threads) = config.io_threads_max() {
-            crate::set_io_threads_max(threads as u32);
-        }
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         let memory_limit = memory_limit().map(|limit| limit / config.drives() as u64);
@@ -247,6 +243,8 @@ impl Store {
         report.descriptors_max = self.config.descriptors_max;
         if let Err((_, report)) = self.first_open.set((capabilities, report)) {
             report.damaged.iter().for_each(|damage| tracing::error!("{damage}: run `strandline verify`"));
+        } else if let Some(threads) = self.config.io_threads_max() {
+            crate::set_io_threads_max(threads as u32);
         }
         self.shards.store(Arc::new(shards));
         self.common.store(common);
@@ -532,7 +530,7 @@ impl Store {
             return stop();
         }
         let close = move || _ = stop().inspect_err(|error| tracing::warn!(%error, "the store did not close cleanly"));
-        crate::outlined::spawn_when_possible("strandline-close", Box::new(close));
+        spawn_when_possible("strandline-close", Box::new(close));
         Ok(())
     }
 

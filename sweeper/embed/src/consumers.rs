@@ -172,9 +172,11 @@ impl Strandline {
 
     pub(crate) async fn partitions_of(&self, topic: &str) -> Result<Vec<strandline::Log>> {
         let id = crate::topics::topic_of(topic)?;
-        let entry = self.unblock(move |handle| Ok(handle.node()?.topic(&id)?)).await?;
-        let entry = entry.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition: 0 })?;
-        Ok(entry.partitions.values().cloned().collect())
+        let logs = self.call(|node| async move { Ok(node.open_partitions(&id).await?) }).await?;
+        if logs.is_empty() {
+            return Err(Error::NotFound { topic: topic.to_owned(), partition: 0 });
+        }
+        Ok(logs)
     }
 
     /// Durably removes a group from its topics and deletes its offsets, except in replicas, which follow their leaders.

@@ -1,7 +1,7 @@
 //! The open store and its shutdown.
 
 use crate::calls::Calls;
-use strandline::outlined::{boxed_send, spawn_when_possible};
+use strandline::outlined::boxed_send;
 use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
@@ -10,7 +10,7 @@ use crate::{Error, Result};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::Store;
-use strandline::pending::unblock;
+use strandline::pending::{spawn_when_possible, unblock};
 use strandline_sweeper::schedule::Sweeper;
 
 /// The parts of an open store. They stop in the order of the fields.

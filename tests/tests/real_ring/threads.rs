@@ -142,7 +142,9 @@ fn async_calls_neither_spin_nor_block_at_the_limit_on_threads() {
     let log = node.create_topic("t", 1, &Policy::default().with_backlog_max_bytes(1)).expect("created").remove(0);
     log.append("v").expect("stored");
     node.commit("g", &log, 0).expect("committed");
-    let mut consumer = log.consumer("g").expect("opened");
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    // This makes the consumer list its partitions again.
+    node.log("other", 0).expect("created");
     allow_threads(false);
 
     let (output, polls) = poll_briefly(&mut pin!(log.wait_for_room_async(Duration::from_secs(600))));
@@ -178,4 +180,30 @@ fn async_calls_neither_spin_nor_block_at_the_limit_on_threads() {
     assert!(poll_briefly(&mut closing).0.is_none());
     allow_threads(true);
     block_on(closing).expect("closed");
+}
+
+#[test]
+fn a_reopened_node_expires_segments_and_feeds_consumers_at_the_limit_on_threads() {
+    let test = "a_reopened_node_expires_segments_and_feeds_consumers_at_the_limit_on_threads";
+    let Some(root) = child_root(test) else { return };
+    let open = || {
+        let tune =
+            |config: &mut Config| *config = Config { reserve_bytes: 0, spare_bytes_max: 0, ..small(&config.root) };
+        Strandline::builder(&root).configure(tune).open().expect("opened")
+    };
+    let node = open();
+    node.create_topic("t", 1, &Policy::default().with_max_bytes(256 << 10)).expect("created");
+    node.close().expect("closed");
+    let node = open();
+    let log = node.log("t", 0).expect("opened");
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    node.log("other", 0).expect("created");
+    allow_threads(false);
+    eventually("files are removed", || {
+        let offset = log.append([7; 20_000]).expect("stored");
+        assert_eq!(consumer.try_recv().expect("received").map(|record| record.offset()), Some(offset));
+        node.with(|store, _| store.counters().removal.files > 3).expect("open")
+    });
+    assert!(node.with(|store, _| store.is_available()).expect("open"));
+    node.close().expect("closed");
 }

@@ -201,12 +201,21 @@ impl Ring {
         setup::limit_workers(&self.io, workers, &mut capabilities::Ring::default());
     }
 
-    /// Makes the next cycle start a worker, while the process can still have one. The kernel keeps a pool's last worker.
+    #[cfg(test)]
+    pub(super) fn worker_limits(&self) -> setup::WorkerLimits {
+        let mut limits = [0; 2];
+        self.io.submitter().register_iowq_max_workers(&mut limits).expect("zeros only read them");
+        setup::WorkerLimits { bounded: limits[0], unbounded: limits[1] }
+    }
+
+    /// Starts a worker, which the kernel keeps for as long as it is the last one. If the ring has failed, its first turn
+    /// reports that.
     pub(super) fn start_worker(&mut self) {
         // No request has this token.
         let nothing = opcode::AsyncCancel::new(0).build().flags(squeue::Flags::ASYNC);
-        // SAFETY: a cancel points to no memory. If the ring has failed, its first turn reports that.
+        // SAFETY: a cancel points to no memory.
         _ = unsafe { self.push(&nothing.user_data(super::operation::CANCEL)) };
+        _ = self.cycle(Wait::No);
     }
 
     /// Unregisters the files and the arena, to release them now rather than in the kernel's asynchronous teardown.

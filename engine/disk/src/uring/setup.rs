@@ -121,7 +121,7 @@ pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, re
 pub(super) struct WorkerLimits {
     /// For operations that the kernel has found to block.
     pub(super) bounded: u32,
-    /// For offloaded reads and writes, on the kernels that assign those before they look at the file, such as 6.x.
+    /// For offloaded reads and writes, if the kernel assigns them before it has seen that their file is a regular one.
     pub(super) unbounded: u32,
 }
 

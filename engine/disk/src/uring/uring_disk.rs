@@ -22,6 +22,10 @@ impl UringDisk {
         self.0.ring.borrow_mut().readiness(self.0.base.doorbell.event().ok_or(Errno::BADF)?)
     }
 
+    pub(crate) fn start_worker(&self) {
+        self.0.ring.borrow_mut().start_worker();
+    }
+
     /// Sets up a ring on this thread for a root that is locked already.
     pub(crate) fn open_locked(
         lock: Arc<RootLock>,
@@ -34,10 +38,9 @@ impl UringDisk {
             Workers::Shared => None,
             Workers::PerLane => Some(Admission::new(options.workers)),
         };
-        let (mut ring, pool, report) = Ring::open(options, arena_bytes, lock.descriptor())?;
+        let (ring, pool, report) = Ring::open(options, arena_bytes, lock.descriptor())?;
         if let Some(admission) = &admission {
             ring.limit_workers(admission.kernel_workers());
-            ring.start_worker();
         }
         capabilities.ring = report;
         explain(&mut capabilities, options.arena_bytes, arena_bytes);

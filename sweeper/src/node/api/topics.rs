@@ -69,6 +69,12 @@ impl Node {
         self.controller.topic(topic)
     }
 
+    /// The partitions of [`Node::topic`], or none if it does not exist. It needs no thread.
+    #[doc(hidden)]
+    pub async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+        self.controller.open_partitions(topic).await
+    }
+
     /// The topics, each with its partitions.
     pub async fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>> {
         self.controller.topics().await

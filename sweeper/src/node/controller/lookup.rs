@@ -49,6 +49,13 @@ impl Controller {
         Ok(outlined::collect(self.view().catalog.topics().map(|(topic, entry)| (topic.clone(), numbers(entry)))))
     }
 
+    pub async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+        match self.only() {
+            Some(drive) => drive.open_partitions(topic).await,
+            None => self.logs_of(topic),
+        }
+    }
+
     pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
         match self.only() {
             Some(drive) => block_on(drive.partitions(topic)),

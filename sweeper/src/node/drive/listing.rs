@@ -4,6 +4,7 @@ use super::{Drive, intent};
 use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::error::Result;
 use crate::sync::lock;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,6 +62,19 @@ impl Drive {
     pub(in crate::node) fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
         let found = stream::iter(ids).map(async |id| self.store.find_async(&id.topic, id.range).await);
         Ok(block_on(found.buffered(self.requests_at_once()).try_collect::<Vec<_>>())?.into_iter().flatten().collect())
+    }
+
+    /// Opens a topic's partitions, without a thread.
+    pub(in crate::node) async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+        let mut logs = Vec::new();
+        for ranges in self.partitions(topic).await?.chunks(self.requests_at_once()) {
+            let mut lookups = Vec::new();
+            for range in ranges {
+                lookups.push(self.store.find_async(topic, *range));
+            }
+            logs.extend(try_join_all(lookups).await?.into_iter().flatten());
+        }
+        Ok(logs)
     }
 
     /// Leaves capacity in the store's queues for others.

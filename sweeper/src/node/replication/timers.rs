@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
-use strandline::outlined::spawn_when_possible;
+use strandline::pending::unblock;
 
 type Key = (Instant, u64);
 
@@ -73,8 +73,9 @@ impl Timer<'_> {
         if self.timers.start().is_err() {
             drop(state);
             self.cancel();
+            // This runs once a thread can be started.
             let waker = waker.clone();
-            spawn_when_possible("strandline-wake", Box::new(move || waker.wake()));
+            drop(unblock(move || waker.wake()));
             return Poll::Pending;
         }
         self.timers.background.wake();

@@ -80,3 +80,13 @@ fn dropping_the_disk_cancels_operations_that_wait_for_their_lane() {
         assert_eq!(error.errno, Errno::CANCELED);
     }
 }
+
+#[test]
+fn both_of_the_kernels_pools_get_a_share_of_the_budget() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = open(&dir) else { return };
+    let limits = disk.0.ring.borrow().worker_limits();
+    // Other tests have rings too.
+    assert!(limits.unbounded > 1 && limits.bounded > limits.unbounded, "{limits:?}");
+    assert!(limits.bounded + limits.unbounded <= 384, "{limits:?}");
+}

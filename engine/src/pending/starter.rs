@@ -67,8 +67,8 @@ impl Drop for Starter {
         let registered = index.map(|index| starters.remove(index));
         drop(starters);
         drop(registered);
-        // After a shortage, it may still be waiting.
-        if since_thread_shortage().is_none() {
+        // While it waits, each of its attempts records a shortage.
+        if since_thread_shortage().is_none_or(|age| age > Duration::from_secs(60)) {
             _ = thread.join();
         }
     }
