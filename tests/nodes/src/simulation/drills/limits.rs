@@ -41,6 +41,9 @@ pub fn run_growth(random: &mut Random) {
         }
     }
     Check::SizeLimit.note();
+    // The last append may have made a segment due, whose file would then vanish during the check.
+    rig.rest();
+    log.observe(&rig);
     log.check_whole(&rig);
     rig.close();
 }
