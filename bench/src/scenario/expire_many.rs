@@ -9,7 +9,7 @@ use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Config, Expiry, LogHandle, Subject, config};
 use anyhow::{Result, bail};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use strandline_measure::noise;
 
 pub const CASE: &str = "10000 segments";
@@ -20,6 +20,9 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const RECORD_BYTES: u64 = 12 << 10;
 const RECORDS_PER_SEGMENT: u64 = 4;
 const BATCH_BYTES_MAX: u32 = 20 << 10;
+/// The latest segments are sealed at the next checkpoint, and cannot expire before.
+const SEAL_WAIT_MAX: Duration = Duration::from_secs(60);
+const SEAL_POLL: Duration = Duration::from_millis(10);
 
 /// The number of logs, and of expiring segments in each.
 #[derive(Clone, Copy)]
@@ -51,24 +54,27 @@ fn fill(context: &Context<'_>, logs: &[LogHandle], size: Size) -> Result<()> {
     Ok(())
 }
 
-/// Runs passes until nothing is left to expire.
+/// Runs passes until nothing is left to expire, except perhaps the last two segments of each log.
 fn expire(subject: &Subject, size: Size) -> Result<Figures> {
     let (started, mut expiry) = (Instant::now(), Expiry::of(subject));
     subject.keep_bytes(TOPIC, 0)?;
+    let due = size.logs as u64 * (size.segments_per_log - 2);
     let (mut passes, mut expired) = (0, 0);
     loop {
         let pass = expiry.pass()?;
         (passes, expired) = (passes + 1, expired + pass.expired);
-        if !pass.has_more {
+        if pass.has_more {
+            continue;
+        }
+        if expired >= due {
             break;
         }
+        if started.elapsed() > SEAL_WAIT_MAX {
+            bail!("only {expired} of {due} due segments expired");
+        }
+        std::thread::sleep(SEAL_POLL);
     }
     let time = started.elapsed();
-    // One segment of each log may not be sealed yet.
-    let due = size.logs as u64 * (size.segments_per_log - 2);
-    if expired < due {
-        bail!("only {expired} of {due} due segments expired");
-    }
     Ok(Figures::from([
         (Metric::Backlog, time.as_secs_f64() * 1e3),
         (Metric::Passes, f64::from(passes)),
