@@ -8,7 +8,7 @@ use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
 use crate::simulation::drills::rig::{DAY, MINUTE, Rig};
-use crate::simulation::drills::tiering::{check_restored, open, restore, uploaded};
+use crate::simulation::drills::tiering::{check_restored, open, restore, restore_to, uploaded};
 use crate::simulation::drills::watched::Watched;
 use crate::simulation::oracle::Rule;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use strandline::remote::RemoteErrorKind;
 use strandline_embed::Policy;
 use strandline_harness::bucket::{Failure, SimBucket};
 use strandline_kernel::{set_clock_ahead, sleep};
+use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[
@@ -245,7 +246,12 @@ fn rewritten_segment(random: &mut Random) {
     expect_evicted(&mut rig, &mut log, 0, "without a local limit");
     log.check_start(1, 9, "a lowered size limit");
     Check::ObjectDeletion.note();
-    expect_restorable(&rig, &bucket, &log, random);
+    // On a restored node, the original is evicted and exceeds the limit, so retention would expire it whole.
+    let mut copy = Rig::new(1, random);
+    copy.set("retention.dry_run", true);
+    let copy = restore_to(copy, Arc::new(bucket.fork()), rig.is_encrypted(), RestoreMode::TakeOver);
+    check_restored(&copy, &log, log.end());
+    drop(copy);
     bucket.fail(None);
     rig.rest();
     require(uploaded(&bucket).is_disjoint(&original), Rule::WrongObjects, "the original object is deleted");
