@@ -16,6 +16,8 @@ use strandline_testkit::Random;
 
 /// An upper bound of a record's headers.
 const HEADER_BYTES: u64 = 200;
+/// The size of a rewritten segment without records.
+const REWRITTEN_BYTES: u64 = 128;
 
 /// The limits in force for one log.
 #[derive(Clone, Debug, Default)]
@@ -123,7 +125,7 @@ impl Rules {
         let bytes_at = |offset: u64| log.records[offset as usize].draft.bytes as u64 + HEADER_BYTES;
         let mut cut = segment.offsets.end;
         if segment.offsets.clone().all(|offset| bytes_at(offset) < limit / 4) {
-            let mut kept = newer;
+            let mut kept = newer + REWRITTEN_BYTES;
             while kept < limit / 2 && cut > segment.offsets.start {
                 cut -= 1;
                 kept += bytes_at(cut);
