@@ -181,7 +181,11 @@ fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
     logs[1][0].become_leader(4, &[]).and_then(|()| logs[1][0].append("new")).expect("stored");
     assign(5, 1, &logs[1], &logs[0]);
     replicating(&nodes, 1, nodes[1].commit_async("ahead", &logs[1][0], 500));
-    assert_eq!(offsets(&nodes[0]), offsets(&nodes[1]));
+    // Depending on timing, a node has limited the position past the end already.
+    for node in &nodes {
+        let limited = offsets(node).into_iter().map(|(group, _, offset)| (group, offset.min(2)));
+        assert_eq!(Vec::from_iter(limited), [("ahead".to_owned(), 2), ("g".to_owned(), 1)]);
+    }
     replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
     assert_eq!(nodes[0].committed("g", &logs[0][0]).expect("known"), Some(1));
     // The first record of a new epoch limits a position past the end to where the previous epoch ended.

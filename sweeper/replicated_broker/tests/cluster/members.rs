@@ -27,6 +27,7 @@ async fn replacing_each_disk_once_the_last_member_has_joined_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_can_stop_only_while_the_others_are_whole() {
     let mut cluster = Cluster::on_loopback(3);
+    cluster.settle().await;
     succeed(&cluster, "create t");
     succeed(&cluster, "can-stop a --wait 100");
     wipe(&mut cluster, 0);
@@ -44,6 +45,7 @@ async fn a_member_can_stop_only_while_the_others_are_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_with_a_wrong_list_is_refused() {
     let mut cluster = Cluster::on_loopback(3);
+    cluster.settle().await;
     succeed(&cluster, "create t");
     let before = cluster.settle().await;
     let [a, b, c] = [0, 1, 2].map(|index| cluster.members[index].clone());
@@ -139,6 +141,7 @@ async fn a_member_without_a_copy_frees_its_space_and_serves_no_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_knows_none_of_the_current_ones_rejoins() {
     let mut cluster = Cluster::on_loopback(3);
+    cluster.settle().await;
     succeed(&cluster, "create t --copies 2");
     cluster.settle().await;
     cluster.kill(2);

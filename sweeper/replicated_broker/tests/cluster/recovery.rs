@@ -207,6 +207,7 @@ async fn the_hold_of_one_restored_member_stops_retention_on_every_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_has_lost_only_its_raft_log_joins_as_a_new_node() {
     let mut cluster = Cluster::on_loopback(3);
+    cluster.settle().await;
     succeed(&cluster, "create t");
     let before = cluster.settle().await.members;
     cluster.until("it has joined", async |cluster| cluster.log(1).contains("has joined")).await;

@@ -53,6 +53,7 @@ impl Cluster {
     }
 
     fn new(place: TempDir, count: usize, has_hosts: bool) -> Cluster {
+        super::slots::reserve();
         let names = Vec::from_iter(NAMES.into_iter().chain(["client"]).map(str::to_owned));
         generate_certificates(&place.path().join("tls"), &names).expect("generated");
         std::fs::write(place.path().join("settings.toml"), SETTINGS).expect("written");

@@ -3,4 +3,5 @@
 pub mod cluster;
 pub mod faults;
 pub mod hosts;
+mod slots;
 pub mod workload;
