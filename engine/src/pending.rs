@@ -21,6 +21,7 @@ mod wait_queues;
 
 #[doc(hidden)]
 pub use pool::Pool;
+use pool::THREAD_NAME;
 #[doc(hidden)]
 pub use starter::spawn_when_possible;
 
@@ -131,7 +132,7 @@ pub fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
     let (sender, receiver) = futures_channel::oneshot::channel();
-    spawn_when_possible("strandline-call", Box::new(move || drop(sender.send(call()))));
+    spawn_when_possible(THREAD_NAME, Box::new(move || drop(sender.send(call()))));
     async { receiver.await.expect("the call panicked") }
 }
 
@@ -141,7 +142,7 @@ pub fn try_unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     call: F,
 ) -> Result<impl Future<Output = T> + Send + 'static, F> {
     let (sender, receiver) = futures_channel::oneshot::channel();
-    outlined::try_spawn("strandline-call", call, move |call| drop(sender.send(call())))?;
+    outlined::try_spawn(THREAD_NAME, call, move |call| drop(sender.send(call())))?;
     Ok(async { receiver.await.expect("the call panicked") })
 }
 

@@ -10,13 +10,16 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const STATE_TOPIC: &str = "__producer_state";
 /// The topic whose copies of the committed offsets go to the bucket. Kafka clients can neither see nor use its name.
 pub const BACKUP_TOPIC: &str = "strandline:offsets";
+/// The topics in which a node keeps its own state.
+#[doc(hidden)]
+pub const INTERNAL_TOPICS: [&str; 4] = [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC];
 
 pub(crate) fn topic(name: &'static str) -> Topic {
     Topic::new(name).expect("a short name")
 }
 
 pub(crate) fn has_internal_name(topic: &Topic) -> bool {
-    [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
+    INTERNAL_TOPICS.iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
 /// How the key of a link's row in [`OFFSETS_TOPIC`] starts. Each atomic write has keys of its own.

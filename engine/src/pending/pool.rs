@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-const THREAD_NAME: &str = "strandline-call";
+pub(super) const THREAD_NAME: &str = "strandline-call";
 
 type Call = Box<dyn FnOnce() + Send>;
 

@@ -25,7 +25,7 @@ mod topic;
 #[doc(hidden)]
 pub use crate::defect::Defect;
 #[doc(hidden)]
-pub use crate::internal::{ATOMIC_TOPIC, is_marker};
+pub use crate::internal::{ATOMIC_TOPIC, INTERNAL_TOPICS, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 #[doc(hidden)]
 pub use api::{AtomicChanges, ClusterState, NameGuard, QueuedCreation, QueuedDeletion, Receipt};

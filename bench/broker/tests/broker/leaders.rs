@@ -2,6 +2,7 @@
 
 use crate::common::{TIMEOUT, create, fetch_request, name, produce_request, text};
 use crate::drives::spawn;
+use crate::fault_isolation::until;
 use bytes::BytesMut;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -14,7 +15,6 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 use strandline_broker::record::own;
 use strandline_client::Client;
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
@@ -95,14 +95,6 @@ fn start(roots: &[PathBuf; 2]) -> (ChildGuard, SocketAddr) {
     let mut admin = Connection::open(address, None, "admin");
     assert_eq!([create(&mut admin.client, "t", 2, &[]), admin.produce(0), admin.produce(1)], [0; 3]);
     (process, address)
-}
-
-fn until(mut is_done: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !is_done() {
-        assert!(started.elapsed() < TIMEOUT, "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ use std::time::Duration;
 use strandline::policy::Policies;
 use strandline::{Fields, LogInfo, Pressure, Topic};
 use strandline_sweeper::decide::{LogExplained, Setting};
-use strandline_sweeper::node::{ATOMIC_TOPIC, BACKUP_TOPIC, OFFSETS_TOPIC, ReplicationStatus, STATE_TOPIC};
+use strandline_sweeper::node::{INTERNAL_TOPICS, ReplicationStatus};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
 /// How long a response is cached.
@@ -27,9 +27,6 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 const ORPHANS_MAX: usize = 200;
 const CONSUMERS_MAX: usize = 20;
 const REPLICATED_MAX: usize = 20;
-
-/// The topics in which a node keeps its own state.
-const INTERNAL_TOPICS: [&str; 4] = [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC];
 
 /// The number of samples that cover the last minute.
 const SAMPLES_PER_MINUTE: usize = 6;

@@ -60,21 +60,25 @@ impl Drive {
 
     /// Opens those of the logs that exist.
     pub(in crate::node) fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
-        let found = stream::iter(ids).map(async |id| self.store.find_async(&id.topic, id.range).await);
-        Ok(block_on(found.buffered(self.requests_at_once()).try_collect::<Vec<_>>())?.into_iter().flatten().collect())
+        block_on(self.find_all_async(ids.into_iter().collect()))
     }
 
-    /// Opens a topic's partitions, without a thread.
-    pub(in crate::node) async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+    async fn find_all_async(&self, ids: Vec<LogId>) -> Result<Vec<Log>> {
         let mut logs = Vec::new();
-        for ranges in self.partitions(topic).await?.chunks(self.requests_at_once()) {
+        for ids in ids.chunks(self.requests_at_once()) {
             let mut lookups = Vec::new();
-            for range in ranges {
-                lookups.push(self.store.find_async(topic, *range));
+            for id in ids {
+                lookups.push(self.store.find_async(&id.topic, id.range));
             }
             logs.extend(try_join_all(lookups).await?.into_iter().flatten());
         }
         Ok(logs)
+    }
+
+    /// Opens a topic's partitions, without a thread.
+    pub(in crate::node) async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+        let partitions = self.partitions(topic).await?;
+        self.find_all_async(partitions.into_iter().map(|range| LogId { topic: topic.clone(), range }).collect()).await
     }
 
     /// Leaves capacity in the store's queues for others.

@@ -129,9 +129,9 @@ impl TierSweep {
             store.scheduler().set_upload_backlog(None, store.now().boot_ns);
         }
         let failures = if is_stuck { state.failures.saturating_add(1) } else { 0 };
-        // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
+        // Copying the state of very many logs stalls a shard, so a pass pauses for ten times as long as it was busy.
         let pause_ms = if is_stuck { 250 << failures.min(8) } else { 10 * busy.as_millis() as u64 };
-        // A pass also seems busy while the whole process is stopped.
+        // The pause is bounded, because a pass also seems busy while the whole process is stopped.
         let pause_ms = pause_ms.min(BACKOFF_MAX_MS);
         let due_ms = if report.error.is_some() || report.has_more { 0 } else { report.due_ms.unwrap_or(u64::MAX) };
         *state = TriggerState { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
