@@ -63,7 +63,7 @@ def run_isolated(scratch: Path, verbose: bool) -> bool:
     passed = result.returncode == 0
     report = result.stdout if verbose or not passed else ""
     if not passed:
-        report += "".join(f"{log.name}:\n{log.read_text()[-2000:]}\n" for log in scratch.glob("tmp/*.log"))
+        report += "".join(f"{log.name}:\n{log.read_text()[-20000:]}\n" for log in scratch.glob("tmp/*.log"))
     print(f"{report}{scratch.name}: {'ok' if passed else 'FAILED'} ({time.monotonic() - started:.0f} s)", flush=True)
     return passed
 
