@@ -92,7 +92,7 @@ fn arenas_leave_locked_memory_for_rings() {
     }
     let Some(root) = child_root("limits::arenas_leave_locked_memory_for_rings", true) else { return };
     limit(Resource::Memlock, 8 << 20);
-    let options = DiskOptions { arena_bytes: 4 << 20, arena_bytes_min: 64 << 10, entries: 256, ..ring_options() };
+    let options = DiskOptions { arena_bytes: 4 << 20, arena_bytes_min: 256 << 10, entries: 256, ..ring_options() };
     let Some(first) = open_when_alone(&root, &options, |disk| disk.capabilities().ring.buffers_registered) else {
         return;
     };
