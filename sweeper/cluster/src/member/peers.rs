@@ -293,7 +293,7 @@ impl Peers {
         self.responses(|contact, _| outcome(contact).is_some_and(|(_, has_responded)| has_responded))
     }
 
-    /// The other members that have ever run, each with its verdict on this one if it has responded.
+    /// The other members that have joined, each with its verdict on this one if it has responded.
     fn verdicts(&self) -> Vec<Option<Verdict>> {
         let responses = self.responses(|_, _| true);
         let mut members = self.roster().members;

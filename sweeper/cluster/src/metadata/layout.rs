@@ -25,7 +25,7 @@ pub struct Roster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
     pub endpoint: String,
-    /// Whether it has ever run.
+    /// Whether it has run in this generation.
     pub has_joined: bool,
     /// Its copies are being moved, and then it is removed.
     pub is_leaving: bool,

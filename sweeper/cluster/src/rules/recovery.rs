@@ -250,9 +250,11 @@ pub fn seed(mut metadata: Metadata, loss: &Loss, inventories: &[Inventory], now_
     let layout = metadata.layout.as_mut().expect("it is upgraded");
     layout.roster.generation = metadata.index;
     layout.roster.version = metadata.index;
-    // A member that was leaving may have the best copy.
-    for entry in layout.roster.members.values_mut() {
+    for (name, entry) in &mut layout.roster.members {
+        // A member that was leaving may have the best copy.
         entry.is_leaving = false;
+        // An absent one may have been removed after a backup, so nothing may depend on it until it joins again.
+        entry.has_joined = inventories.iter().any(|own| own.name == *name);
     }
     layout.groups.retain(|placement, _| loss.placements.contains_key(placement));
     metadata.placements.clear();

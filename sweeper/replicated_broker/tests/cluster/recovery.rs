@@ -172,6 +172,32 @@ async fn a_cluster_is_restored_from_the_backups_of_its_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_member_need_not_list_one_that_was_removed_after_the_backup() {
+    let mut cluster = Cluster::on_loopback(4);
+    let mut client = cluster.client(None, WAIT_MAX);
+    succeed(&cluster, "create t --placement p --copies 3");
+    append(&mut client, "t", "kept").await.expect("acknowledged");
+    let in_sync = cluster.balance().await.placements["p"].in_sync.clone();
+    let restored = (1..4).find(|index| in_sync.contains(NAMES[*index])).expect("a holder");
+    back_up(&cluster, restored);
+    cluster.remove(0).await;
+    for index in 0..4 {
+        wipe(&mut cluster, index);
+    }
+    restore(&mut cluster, restored, &[]);
+    cluster.start(restored);
+    let report = succeed(&cluster, "accept-loss --yes");
+    assert!(report.contains("what only they have is lost: a, "), "{report}");
+    for index in (1..4).filter(|index| *index != restored) {
+        cluster.start(index);
+    }
+    append(&mut client, "t", "new").await.expect("acknowledged");
+    succeed(&cluster, "remove-member a");
+    cluster.settle().await;
+    assert_eq!(values(&mut client, "t").await, ["kept", "new"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_hold_of_one_restored_member_stops_retention_on_every_leader() {
     let mut cluster = Cluster::on_loopback(3);
     let mut client = cluster.client(None, WAIT_MAX);
