@@ -11,7 +11,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A name, number or setting is invalid.
+    /// A name, number or setting is invalid, a topic was deleted, or a limit is reached. [`Error::kind`] says which.
     #[error("{0}")]
     Invalid(String),
     /// The store was closed through this handle or a clone. Test with [`Error::is_closed`], which also covers logs.
@@ -105,12 +105,6 @@ pub enum Error {
         /// The offsets that the group has missed.
         offsets: std::ops::Range<u64>,
     },
-    /// The call's topic was deleted, or its log is a handle of another store. Nothing was written.
-    #[error("{0}")]
-    Deleted(String),
-    /// There are too many topics or consumer groups. Nothing was written.
-    #[error("{0}")]
-    Limit(String),
 }
 
 impl From<AppendError> for Error {
@@ -142,8 +136,6 @@ impl From<NodeError> for Error {
             NodeError::Refused(Reason::Conflict, why) => Error::Conflict(why),
             NodeError::Refused(Reason::Unconfirmed, why) => Error::Unconfirmed(why),
             NodeError::Refused(Reason::TooFewCopies, why) => Error::TooFewCopies(why),
-            NodeError::Refused(Reason::NoSuchTopic, why) => Error::Deleted(why),
-            NodeError::Refused(Reason::Limit, why) => Error::Limit(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use strandline::error::ManifestError;
 use strandline::{AppendError, BatchError, DiskError, LogError, OpenError, OperationError, PolicyError, ReadError};
+use strandline_sweeper::node::Reason;
 
 /// The kind of an [`Error`], whichever call has returned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,13 +64,13 @@ impl Error {
             _ if self.is_closed() => ErrorKind::Closed,
             _ if self.is_conflict() => ErrorKind::Conflict,
             _ if self.is_out_of_range() => ErrorKind::OutOfRange,
-            Error::Deleted(_) => ErrorKind::Deleted,
-            Error::Limit(_) => ErrorKind::Limit,
-            Error::NotLeader(_) => ErrorKind::NotLeader,
-            Error::Unconfirmed(_) => ErrorKind::Unconfirmed,
+            // Most refusals were released as `Invalid`.
+            Error::Invalid(why) => Reason::of_message(why).map_or(ErrorKind::Invalid, of_reason),
+            Error::NotLeader(_) => of_reason(Reason::NotLeader),
+            Error::Unconfirmed(_) => of_reason(Reason::Unconfirmed),
+            Error::DriveOffline(_) => of_reason(Reason::DriveOffline),
             Error::Record(BatchError::TooLarge { .. } | BatchError::TooManyRecords { .. }) => ErrorKind::TooLarge,
-            Error::Invalid(_)
-            | Error::Record(_)
+            Error::Record(_)
             | Error::Log(LogError::Options(_))
             | Error::Policy(PolicyError::Name(_) | PolicyError::Field(_)) => ErrorKind::Invalid,
             Error::NotFound { .. }
@@ -89,6 +90,18 @@ impl Error {
             _ => ErrorKind::Other,
         };
         if kind == ErrorKind::Other && self.is_retryable() { ErrorKind::Unavailable } else { kind }
+    }
+}
+
+fn of_reason(reason: Reason) -> ErrorKind {
+    match reason {
+        Reason::NoSuchTopic => ErrorKind::Deleted,
+        Reason::Limit => ErrorKind::Limit,
+        Reason::DriveOffline | Reason::TooFewCopies => ErrorKind::Unavailable,
+        Reason::NotLeader => ErrorKind::NotLeader,
+        Reason::Conflict => ErrorKind::Conflict,
+        Reason::Unconfirmed => ErrorKind::Unconfirmed,
+        _ => ErrorKind::Invalid,
     }
 }
 

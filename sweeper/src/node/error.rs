@@ -88,9 +88,23 @@ pub enum Reason {
     TooFewCopies,
 }
 
+/// How every message of these reasons starts.
+const MESSAGE_PREFIXES: [(Reason, &str); 2] = [(Reason::NoSuchTopic, "no topic "), (Reason::Limit, "the limit of ")];
+
 impl Reason {
     pub(super) fn because(self, message: impl Into<String>) -> NodeError {
-        NodeError::Refused(self, message.into())
+        let message = message.into();
+        for (reason, prefix) in MESSAGE_PREFIXES {
+            assert!(self != reason || message.starts_with(prefix), "{message:?} does not show its reason");
+        }
+        NodeError::Refused(self, message)
+    }
+
+    /// The reason that a refusal's message shows, for error types that were released with only the message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_message(message: &str) -> Option<Reason> {
+        MESSAGE_PREFIXES.into_iter().find(|(_, prefix)| message.starts_with(prefix)).map(|(reason, _)| reason)
     }
 }
 

@@ -134,10 +134,16 @@ fn each_reason_has_one_kind() {
         (Reason::TooFewCopies, ErrorKind::Unavailable),
     ];
     for (reason, kind) in table {
-        for message in ["refused", "no topic \"t\"", "the limit of 1 topics is reached"] {
-            let error = strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned()));
-            assert_eq!(error.kind(), kind, "{reason:?}");
-            assert!(error.to_string().starts_with(message), "{error}");
+        let message = match reason {
+            Reason::NoSuchTopic => "no topic \"t\"",
+            Reason::Limit => "the limit of 1 topics is reached",
+            _ => "refused",
+        };
+        let error = strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned()));
+        assert_eq!(error.kind(), kind, "{reason:?}");
+        // Programs written for release 0.1.6 match this variant.
+        if matches!(kind, ErrorKind::Invalid | ErrorKind::Deleted | ErrorKind::Limit) {
+            assert!(matches!(error, strandline_embed::Error::Invalid(_)), "{error:?}");
         }
     }
 }
