@@ -67,12 +67,12 @@ impl OpsError {
 
     /// Prints the error to standard error and returns the exit code.
     #[must_use]
-    pub fn tell(&self, as_json: bool) -> ExitCode {
+    pub fn tell(&self, as_json: bool) -> Exit {
         match serde_json::to_string(&self.refusal()) {
             Ok(json) if as_json => eprintln!("{json}"),
             _ => eprintln!("strandline: {}", crate::text::escaped_lines(&self.message)),
         }
-        self.exit.into()
+        self.exit
     }
 }
 

@@ -103,6 +103,20 @@ pub fn syntax() -> clap::Command {
         })
 }
 
+/// Runs a command line, whose first argument is the program's name, and prints its result or its error.
+#[must_use]
+pub fn main(arguments: &[std::ffi::OsString]) -> Exit {
+    let matches = match syntax().try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() && arguments.iter().any(|argument| argument == "--json") => {
+            return OpsError::new(Exit::Usage, "bad_usage", error.to_string().trim_end()).tell(true);
+        }
+        Err(error) => error.exit(),
+    };
+    catch_signals(&matches);
+    run_matches(&matches).unwrap_or_else(|error| error.tell(matches.get_flag("json")))
+}
+
 /// Runs a command that [`syntax`] has parsed.
 ///
 /// # Errors

@@ -1,8 +1,7 @@
 //! Unattended backups copy only live data, never harm the store, and report failures.
 
-use crate::common::{StoreDir, assert_output, cli, run, strandline};
+use crate::common::{StoreDir, assert_output, cli, run, strandline, until};
 use crate::host::{ALL, Host, assert_whole, fill, has_problem, values};
-use crate::node::until;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! Backups and restores that are interrupted, or that meet a missing drive, damage or a full destination.
 
-use crate::common::{assert_output, strandline};
+use crate::common::{assert_output, strandline, until};
 use crate::host::{ALL, Host, assert_whole, fill};
-use crate::node::until;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use strandline::{Config, Store};

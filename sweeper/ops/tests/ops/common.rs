@@ -1,8 +1,10 @@
 //! A store in a temporary directory, and helpers that run the CLI on it.
 
+use crate::program;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 
 /// A temporary directory for a store.
@@ -104,7 +106,7 @@ pub fn fill(log: &Log, segments: u32) {
 
 /// The CLI, without any inherited `STRANDLINE_*` variables.
 pub fn strandline() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_strandline"));
+    let mut command = program::command();
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
         command.env_remove(name);
     }
@@ -121,10 +123,10 @@ pub fn run(args: &[&str], variables: &[(&str, &str)]) -> CliOutput {
     let Output { status, stdout, stderr } =
         strandline().args(args).envs(variables.iter().copied()).output().expect("run");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-    CliOutput { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
+    let out = text(stdout).strip_prefix(program::PREAMBLE).expect("the program has started").to_owned();
+    CliOutput { code: status.code().expect("no signal"), out, err: text(stderr) }
 }
 
-#[cfg(feature = "remote")]
 #[track_caller]
 pub fn assert_output(output: CliOutput, code: i32, expected: &str) {
     assert!(
@@ -134,4 +136,14 @@ pub fn assert_output(output: CliOutput, code: i32, expected: &str) {
         output.out,
         output.err
     );
+}
+
+/// Polls `is_done` for up to a minute.
+#[track_caller]
+pub fn until(mut is_done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_done() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }

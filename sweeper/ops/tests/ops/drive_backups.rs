@@ -1,8 +1,7 @@
 //! Backups and buckets of a node with several drives.
 
-use crate::common::{CliOutput, assert_output};
-use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
-use crate::node::until;
+use crate::common::{CliOutput, assert_output, until};
+use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, unpack, values};
 use strandline::Topic;
 use strandline_embed::{Policy, Strandline};
 use strandline_sweeper::node::{Discovery, SavedLayout};
@@ -120,15 +119,6 @@ fn one_command_restores_all_drives_from_the_bucket() {
     restore(&host, &url, NEW, &["--take-over"]);
     assert_whole(&host.open(&["z"]), "t", 3);
     assert_eq!(topic_id(&host, "x"), topic_id(&host, "a"));
-}
-
-pub fn unpack(archive: &str) -> Host {
-    let host = Host::new();
-    let archive = format!("../../tests/golden/{archive}.tar.gz");
-    let tar =
-        std::process::Command::new("tar").args(["-xzf", &archive, "--no-same-owner", "-C", &host.text("")]).status();
-    assert!(tar.expect("tar is there").success());
-    host
 }
 
 /// The golden nodes of formats 4 and 5 have the topic `t`, with a size limit and a Kafka batch in each of two partitions. Their topic

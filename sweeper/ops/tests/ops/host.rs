@@ -90,7 +90,7 @@ impl Host {
             let own = state.records().filter(|(id, _)| id.log.topic.as_bytes() == topic.as_bytes());
             own.filter(|(_, record)| record.tier.location.is_uploaded()).count()
         };
-        crate::node::until(|| drives.iter().all(|drive| uploaded(drive) == count));
+        crate::common::until(|| drives.iter().all(|drive| uploaded(drive) == count));
     }
 
     pub fn state(&self, drive: &str) -> strandline::manifest::state::State {
@@ -137,4 +137,14 @@ pub fn is_online(node: &Strandline) -> bool {
 
 pub fn has_problem(node: &Strandline, code: &str) -> bool {
     node.problems().expect("open").iter().any(|problem| problem.code == code)
+}
+
+/// A host with the contents of an archive of `tests/golden`.
+pub fn unpack(archive: &str) -> Host {
+    let host = Host::new();
+    let archive = format!("../../tests/golden/{archive}.tar.gz");
+    let tar =
+        std::process::Command::new("tar").args(["-xzf", &archive, "--no-same-owner", "-C", &host.text("")]).status();
+    assert!(tar.expect("tar is there").success());
+    host
 }

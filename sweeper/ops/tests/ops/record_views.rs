@@ -1,10 +1,13 @@
 //! The tools show the records that are there, as they are.
 
+use crate::common::until;
 use crate::host::Host;
-use crate::node::until;
 use crate::server::{TestServer, get, log_of};
 use strandline::{Cleanup, Record, Store};
 use strandline_embed::Policy;
+use strandline_ops::dashboard::Overview;
+use strandline_ops::desk::AdminService;
+use strandline_sweeper::node::{NewPolicy, Node};
 use strandline_sweeper::schedule::Schedule;
 
 #[test]
@@ -68,4 +71,23 @@ fn a_deleted_topic_leaves_the_metrics() {
     assert!(has_series());
     node.delete_topic("clicks").expect("deleted");
     until(|| !has_series());
+}
+
+#[test]
+fn the_dashboard_counts_the_writes_of_all_drives() {
+    let host = Host::new();
+    let config = strandline::Config { shards: 1, ..crate::server::small(&host.path("a")) };
+    let options = strandline::Options::new(config).write_route(strandline::WriteRoute::Direct);
+    let node = Node::open_drives(options, &[host.path("b")]).expect("opened");
+    for log in node.ensure_topic(&crate::server::topic("t"), 2, &NewPolicy::Inherited, "test").expect("created") {
+        let mut batch = log.batch();
+        batch.push(&strandline::Record { value: Some(&[7; 8_000]), ..Default::default() }).expect("fits");
+        log.append_blocking(batch.build().expect("built")).expect("appended");
+    }
+    let pulse = node.pulse(std::time::Duration::from_secs(10), || None).expect("started");
+    let service = AdminService::new(node.store().clone(), None, Default::default());
+    let overview = Overview::new(pulse.into()).read(&service).expect("read");
+    let writes = &serde_json::from_slice::<serde_json::Value>(&overview).expect("JSON")["writes"];
+    let has_both = |field: &str| writes[field].as_u64() >= Some(16_000);
+    assert!(writes["route"] == "direct" && has_both("appended_bytes") && has_both("direct_bytes"), "{writes}");
 }

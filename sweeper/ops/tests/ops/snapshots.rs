@@ -8,6 +8,12 @@ use strandline_disk::Name;
 use strandline_disk::host::pregrow_directory;
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
 
+fn batch(log: &strandline_embed::Log) -> strandline_embed::Batch {
+    let mut batch = log.batch();
+    batch.push(&strandline::Record { value: Some(b"v"), ..Default::default() }).expect("it fits");
+    batch
+}
+
 #[test]
 fn a_snapshot_keeps_deleted_segments_and_restores_to_a_new_store() {
     let dir = StoreDir::filled("clicks", 3);
@@ -150,7 +156,7 @@ fn atomic_writes_and_new_topics_go_on_during_a_snapshot_and_are_whole_in_it() {
     let mut numbers = 0..;
     let mut change = || {
         let mut write = strandline_embed::AtomicWrite::default();
-        logs.iter().for_each(|log| _ = write.append(log, crate::atomic::batch(log, "v")));
+        logs.iter().for_each(|log| _ = write.append(log, batch(log)));
         node.write(write).expect("written");
         let topic = format!("new{}", numbers.next().expect("endless"));
         node.create_topic(&topic, 3, &Default::default()).expect("created");
@@ -158,7 +164,7 @@ fn atomic_writes_and_new_topics_go_on_during_a_snapshot_and_are_whole_in_it() {
     change();
     // On a slow machine, a snapshot can end before one change has.
     let has_overlapped = (0..20).any(|attempt| {
-        node.append_many(many.iter().map(|log| (log, crate::atomic::batch(log, "v"))));
+        node.append_many(many.iter().map(|log| (log, batch(log))));
         let name = format!("busy{attempt}");
         let is_half_made = |drive: &&str| {
             let path = host.path(drive).join("snapshots").join(&name);

@@ -205,7 +205,7 @@ fn a_replica_that_lost_its_disk_is_not_confirmed_and_cannot_erase_the_others_as_
     assign(1, 0, &logs[0], &logs[1]);
     assert!(matches!(logs[0][0].append_replicated(logs[0][0].batch(), SHORT), Err(Error::Unconfirmed(_))));
     assign(2, 1, &logs[1], &logs[0]);
-    crate::node::until(|| exchange(&nodes, 1, 0).iter().any(|(_, error)| error.is_conflict()));
+    crate::common::until(|| exchange(&nodes, 1, 0).iter().any(|(_, error)| error.is_conflict()));
     assert_eq!(values(&logs[0][0]), ["kept"]);
 }
 
@@ -276,7 +276,7 @@ fn a_recreated_topic_is_noticed_and_its_replica_neither_changes_nor_counts() {
         logs = [0, 1].map(|node| topic(&nodes[node], 1));
         assign(1, 0, &logs[0], &logs[1]);
         (0..new_records).for_each(|_| _ = logs[0][0].append("new").expect("stored"));
-        crate::node::until(|| {
+        crate::common::until(|| {
             exchange(&nodes, 0, 1)
                 .iter()
                 .any(|(_, error)| error.is_conflict() && error.to_string().contains("recreated"))
@@ -328,13 +328,13 @@ fn an_offline_drive_on_either_side_holds_up_only_its_partitions() {
     for side in [0, 1] {
         catch_up(&nodes, 0, &logs[0]);
         hosts[side].unmount("c");
-        crate::node::until(|| logs[side].iter().any(|log| !log.engine().is_available()));
+        crate::common::until(|| logs[side].iter().any(|log| !log.engine().is_available()));
         let mut appends = Vec::from_iter(
             logs[0].iter().map(|log| Some(Box::pin(log.append_replicated_async(batch(log, "v"), LONG)))),
         );
         let mut run_until = |acknowledged: usize| {
             let mut count = 0;
-            crate::node::until(|| {
+            crate::common::until(|| {
                 exchange(&nodes, 0, 1);
                 for append in &mut appends {
                     if let Some(result) = append.as_mut().and_then(|append| poll(append.as_mut())) {
@@ -347,9 +347,9 @@ fn an_offline_drive_on_either_side_holds_up_only_its_partitions() {
         };
         run_until(2);
         hosts[side].mount("c");
-        crate::node::until(|| logs[side].iter().all(|log| log.engine().is_available()));
+        crate::common::until(|| logs[side].iter().all(|log| log.engine().is_available()));
         run_until(side);
-        crate::node::until(|| {
+        crate::common::until(|| {
             exchange(&nodes, 0, 1).is_empty()
                 && logs[0].iter().all(|log| log.replica_lag().is_ok_and(|lag| lag.get(&1) == Some(&0)))
         });

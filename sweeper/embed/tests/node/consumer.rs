@@ -1,8 +1,8 @@
 //! The facade's `Consumer`, one sequence at a time. The simulation of nodes searches for others.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{ALL, Host, is_online, values};
-use crate::node::until;
 use crate::queues::{fill, starts};
 use crate::replication::{LONG, SHORT, assign, catch_up, poll, replicating};
 use crate::replication_rules::Pair;

@@ -1,7 +1,7 @@
 //! A record is as old on a copy as on its leader, whenever it was copied and whatever the two clocks show.
 
+use crate::common::until;
 use crate::host::Host;
-use crate::node::until;
 use crate::replication::{assign, topic};
 use crate::replication_rules::Pair;
 use std::time::{Duration, Instant};

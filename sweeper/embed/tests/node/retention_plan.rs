@@ -1,7 +1,7 @@
 //! The preview, the dry run, the problems and the metrics show what the retention passes do.
 
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem};
-use crate::node::until;
 use crate::queues::{fill, queue};
 use std::time::Duration;
 use strandline::policy::RetentionRules;

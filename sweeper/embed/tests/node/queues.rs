@@ -1,8 +1,8 @@
 //! Drained segments, retention by consumption and the backlog limit.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{ALL, Host, is_online, values};
-use crate::node::until;
 use crate::replication::{assign, catch_up, exchange, poll, replicating};
 use std::pin::pin;
 use strandline_embed::{AtomicWrite, Error, ErrorKind, Log, Policy, Strandline};

@@ -1,7 +1,7 @@
 //! A replica starts from a backup of a node that has run without a role, and has compacted since.
 
+use crate::common::until;
 use crate::host::Host;
-use crate::node::until;
 use crate::replication::{assign, compact, exchange, forgetful, topic};
 use crate::replication_rules::Pair;
 use strandline::format::provenance::ProvenanceChange;

@@ -1,8 +1,8 @@
 //! The rules of a failover, one sequence at a time. `failover` searches for others.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem, values};
-use crate::node::until;
 use crate::replication::{LONG, SHORT, assign, catch_up, compact, exchange, forgetful, poll, replicating, topic};
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
@@ -195,7 +195,7 @@ fn a_leader_shows_a_commit_only_once_it_is_decided() {
 #[test]
 fn a_leader_and_a_replica_of_format_6_open_and_decide_their_unconfirmed_write() {
     for (leader, committed, end) in [(0, Some(1), 4), (1, None, 3)] {
-        let hosts = ["node-6-leader", "node-6-replica"].map(crate::drive_backups::unpack);
+        let hosts = ["node-6-leader", "node-6-replica"].map(crate::host::unpack);
         let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
         let logs = nodes.each_ref().map(|node| topic(node, 3));
         let pair = Pair { logs, nodes, hosts };

@@ -1,8 +1,8 @@
 //! The calls of the facade that a broker's storage interface needs.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{ALL, Host, is_online};
-use crate::node::until;
 use strandline_embed::{AtomicWrite, Codec, ErrorKind, Level, Policy, Record, Strandline};
 use strandline_sweeper::decide::Pin;
 use strandline_sweeper::node::{NodeError, Reason};

@@ -1,9 +1,8 @@
 //! Node invariants under drive failures. The sweeper's model test covers the rules of the drive layout (the assignment
 //! of partitions to drives) with random histories.
 
-use crate::common::assert_output;
+use crate::common::{assert_output, until};
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
-use crate::node::until;
 use strandline::policy::RETENTION_HOLD;
 use strandline::{Bound, Cleanup, LogError, RangeNumber, Record, Store, Topic};
 use strandline_embed::{Policy, Strandline};

@@ -1,5 +1,4 @@
 //! Random histories of a node: a group never skips a record that it has not read, and a table equals its log.
-#![cfg(feature = "remote")]
 
 use crate::common::StoreDir;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
 //! Consumer offsets, tables, Kafka's retention rules and the list of problems, through the facade and the CLI.
 
-use crate::common::{StoreDir, assert_output, cli, run};
+use crate::common::{StoreDir, assert_output, cli, run, until};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_embed::{Cleanup, Log, Policy, Record, RetentionRules, Strandline};
 use strandline_testkit::mounted::Mounted;
 
@@ -21,15 +21,6 @@ fn append(store: &Strandline, records: usize) {
 
 fn committed(store: &Strandline, group: &str) -> Option<u64> {
     store.committed(group, &log(store)).expect("offsets")
-}
-
-#[track_caller]
-pub fn until(mut is_done: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !is_done() {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]
@@ -87,7 +78,6 @@ fn a_topic_that_was_deleted_on_a_full_disk_leaves_its_successor_no_offsets() {
     assert_eq!(["g", "other"].map(|group| committed(&open(&disk.root()), group)), [None, Some(1)]);
 }
 
-#[cfg(feature = "remote")]
 #[test]
 fn offsets_come_back_from_the_bucket_but_not_ahead_of_the_data() {
     let [lost, restored] = [StoreDir::new(), StoreDir::new()];
@@ -232,7 +222,7 @@ fn settings_are_explained_truthfully() {
     let policies = store.policies();
     policies
         .define("p", Policy::default(), "test")
-        .and(policies.bind(&crate::server::topic("t"), "p", "test"))
+        .and(policies.bind(&strandline::Topic::new("t").expect("a name"), "p", "test"))
         .and(policies.delete("p", true, "test"))
         .expect("undefined");
     drop(store);

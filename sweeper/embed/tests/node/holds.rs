@@ -1,7 +1,7 @@
 //! What keeps records from retention: a queue's groups, and a partition's leader.
 
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem};
-use crate::node::until;
 use crate::queues::{fill, queue, starts};
 use crate::replication::{assign, catch_up, compact, exchange, poll, replicating};
 use std::os::unix::fs::FileExt;

@@ -1,12 +1,8 @@
 //! A node with several drives.
 
-use crate::common::assert_output;
+use crate::common::{assert_output, until};
 use crate::host::{ALL, Host, assert_whole, counts, fill, has_problem, is_online, values};
-use crate::node::until;
 use strandline_embed::Policy;
-use strandline_ops::dashboard::Overview;
-use strandline_ops::desk::AdminService;
-use strandline_sweeper::node::{NewPolicy, Node};
 
 /// KAFKA-6697 and KAFKA-16234.
 #[test]
@@ -203,23 +199,4 @@ fn directories_that_do_not_belong_together_are_refused() {
     std::fs::rename(host.path("b"), host.path("moved")).expect("moved");
     assert!(refusal(&["moved"]).contains("moved or copied"));
     assert_whole(&host.open(&["moved", "a"]), "t", 2);
-}
-
-#[test]
-fn the_dashboard_counts_the_writes_of_all_drives() {
-    let host = Host::new();
-    let config = strandline::Config { shards: 1, ..crate::server::small(&host.path("a")) };
-    let options = strandline::Options::new(config).write_route(strandline::WriteRoute::Direct);
-    let node = Node::open_drives(options, &[host.path("b")]).expect("opened");
-    for log in node.ensure_topic(&crate::server::topic("t"), 2, &NewPolicy::Inherited, "test").expect("created") {
-        let mut batch = log.batch();
-        batch.push(&strandline::Record { value: Some(&[7; 8_000]), ..Default::default() }).expect("fits");
-        log.append_blocking(batch.build().expect("built")).expect("appended");
-    }
-    let pulse = node.pulse(std::time::Duration::from_secs(10), || None).expect("started");
-    let service = AdminService::new(node.store().clone(), None, Default::default());
-    let overview = Overview::new(pulse.into()).read(&service).expect("read");
-    let writes = &serde_json::from_slice::<serde_json::Value>(&overview).expect("JSON")["writes"];
-    let has_both = |field: &str| writes[field].as_u64() >= Some(16_000);
-    assert!(writes["route"] == "direct" && has_both("appended_bytes") && has_both("direct_bytes"), "{writes}");
 }

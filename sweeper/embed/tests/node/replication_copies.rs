@@ -1,8 +1,8 @@
 //! Which copies count and lead, and what protects their consumer offsets. Node 0 leads at first.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem, values};
-use crate::node::until;
 use crate::replication::{LONG, SHORT, assign, catch_up, compact, exchange, poll, replicating, topic};
 use crate::replication_rules::Pair;
 use std::os::unix::fs::FileExt;

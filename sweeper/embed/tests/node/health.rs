@@ -43,7 +43,7 @@ fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
     std::fs::remove_file(segment_file(&copy, 0)).expect("removed");
     let node = Node::open(Options::new(Config::new(&copy))).expect("a node");
     assert!(codes(&node.failures()).contains(&"log_failed"), "{:?}", node.failures());
-    node.store().delete_topic(&crate::server::topic("t")).expect("deleted");
+    node.store().delete_topic(&strandline::Topic::new("t").expect("a name")).expect("deleted");
     assert!(!codes(&node.failures()).contains(&"log_failed"));
 }
 

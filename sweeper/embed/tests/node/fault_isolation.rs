@@ -1,7 +1,7 @@
 //! A drive fault is contained: every call returns, and calls on a healthy drive succeed.
 
+use crate::common::until;
 use crate::host::{ALL, Host, fill, is_online};
-use crate::node::until;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};

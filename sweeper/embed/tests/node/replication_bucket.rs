@@ -1,11 +1,11 @@
 //! Replication of partitions with tiered storage.
 
 use crate::atomic::batch;
+use crate::common::until;
 use crate::host::{Host, values};
-use crate::node::until;
 use crate::replication::{LONG, assign, catch_up, exchange, poll, topic};
 use crate::replication_rules::Pair;
-use axum::body::Bytes;
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use std::ops::Range;
 use std::pin::pin;

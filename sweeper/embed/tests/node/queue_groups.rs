@@ -1,7 +1,7 @@
 //! A queue's groups belong to its topic, whatever happens to roles, copies and drives.
 
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem, is_online};
-use crate::node::until;
 use crate::queues::{fill, queue, starts};
 use crate::replication::{assign, catch_up, exchange, poll, replicating};
 use std::time::Duration;
@@ -394,7 +394,7 @@ fn a_store_that_joins_as_a_drive_brings_its_groups() {
 /// declared and has no row, `busy` has committed 6 in partition 0, and `other` has committed 2 in partition 1.
 #[test]
 fn a_node_of_format_7_opens_with_the_members_of_its_queue() {
-    let host = crate::drive_backups::unpack("node-7");
+    let host = crate::host::unpack("node-7");
     let node = host.open(&ALL[..2]);
     assert_eq!(groups(&node), ["busy", "idle", "other"]);
     let logs = create(&node, 2, &[]);

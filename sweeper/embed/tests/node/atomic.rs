@@ -3,8 +3,8 @@
 #[path = "../../../../tests/powercut/src/drives/transfers.rs"]
 mod transfers;
 
+use crate::common::until;
 use crate::host::{ALL, Host, has_problem, is_online, values};
-use crate::node::until;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

@@ -1,0 +1,10 @@
+//! Starts the `strandline` program.
+
+use std::process::Command;
+
+/// What the program prints before a command's own output.
+pub const PREAMBLE: &str = "";
+
+pub fn command() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_strandline"))
+}
