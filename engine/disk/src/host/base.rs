@@ -2,6 +2,7 @@
 
 use super::counters::DiskCounters;
 use super::file_size::FileSize;
+use super::overlay::Diverter;
 use super::root::RootLock;
 use crate::BLOCK;
 use crate::buffer::Pool;
@@ -50,6 +51,8 @@ pub struct Base {
     pub(crate) counters: Arc<DiskCounters>,
     pub(crate) clock: HostClock,
     file_size: FileSize,
+    /// Present in a dry run.
+    pub(super) diverter: Option<Diverter>,
     /// Whether each flush must be followed by a syncfs, because fsync may not flush the drive on this host.
     pub(super) needs_syncfs: bool,
     pub(super) commits_in_order: bool,
@@ -78,6 +81,7 @@ impl Base {
         Ok(Base {
             needs_syncfs: super::flush::fsync_skips_flush(kernel, filesystem, drive),
             commits_in_order: crate::barrier::commits_in_order(filesystem, direct, lock.host().block_bytes),
+            diverter: lock.overlay().map(|overlay| Diverter::new(overlay, lock.clone(), handles.clone())),
             slots: Slots::default(),
             pool,
             queue: RefCell::default(),
@@ -105,7 +109,12 @@ impl Base {
 
     pub(crate) fn start(&self, operation: Operation) -> InFlight {
         let (token, in_flight) = self.slots.begin(operation);
-        self.queue.borrow_mut().push_back(token);
+        let diverted =
+            self.diverter.as_ref().and_then(|diverter| self.slots.with(token, |operation| diverter.execute(operation)));
+        match diverted.flatten() {
+            Some(result) => self.finish(token, result),
+            None => self.queue.borrow_mut().push_back(token),
+        }
         in_flight
     }
 
@@ -137,7 +146,13 @@ impl Base {
 
     /// Takes the number of a dropped handle to close.
     pub(crate) fn take_released(&self) -> Option<u32> {
-        self.handles.take()
+        let is_diverted = |number| self.diverter.as_ref().is_some_and(|diverter| diverter.close(number));
+        std::iter::from_fn(|| self.handles.take()).find(|number| !is_diverted(*number))
+    }
+
+    /// The diverter of a dry run, unless `path` is exempt from it.
+    pub(super) fn diverter_of(&self, path: &str) -> Option<&Diverter> {
+        self.diverter.as_ref().filter(|diverter| !diverter.is_exempt(path))
     }
 
     /// Records the result of a turn. After the first failure, no operation completes.

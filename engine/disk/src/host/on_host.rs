@@ -53,7 +53,7 @@ fn change_allocation(
     (number, path): (u32, &Arc<str>),
     change: impl FnOnce(BorrowedFd<'_>) -> Result<(), Errno>,
 ) -> Result<(), DiskError> {
-    if !disk.base().capabilities.filesystem.is_ext4_without_journal() {
+    if !disk.base().capabilities.filesystem.is_ext4_without_journal() || disk.base().diverter_of(path).is_some() {
         return Ok(());
     }
     disk.with_descriptor(number, change).map_err(|errno| DiskError::new(OperationKind::Allocate, path.clone(), errno))
@@ -108,6 +108,9 @@ impl<T: OnHost> Disk for T {
     }
 
     fn unshare(&self, file: &File) -> Result<(), DiskError> {
+        if self.base().diverter_of(file.path()).is_some() {
+            return Ok(());
+        }
         let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
         match self.with_descriptor(file.number(), |descriptor| fallocate(descriptor, flags, 0, file.length().max(1))) {
             Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
@@ -121,13 +124,20 @@ impl<T: OnHost> Disk for T {
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
         let list = if self.base().is_root(directory) { inspect::list } else { inspect::list_own };
-        self.with_descriptor(directory.number(), list)
-            .map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
+        let listed = match self.base().diverter_of(directory.path()) {
+            Some(diverter) => diverter.list(directory),
+            None => self.with_descriptor(directory.number(), list),
+        };
+        listed.map_err(|errno| DiskError::new(OperationKind::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        self.with_descriptor(directory.number(), |directory| inspect::stat(directory, name.as_c_str()))
-            .map_err(|errno| DiskError::new(OperationKind::Stat, directory.path_of(name.as_str()), errno))
+        let path = directory.path_of(name.as_str());
+        let found = match self.base().diverter_of(&path) {
+            Some(diverter) => diverter.stat(directory, name),
+            None => self.with_descriptor(directory.number(), |directory| inspect::stat(directory, name.as_c_str())),
+        };
+        found.map_err(|errno| DiskError::new(OperationKind::Stat, path, errno))
     }
 
     fn space(&self) -> Result<Space, DiskError> {

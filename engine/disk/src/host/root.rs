@@ -1,5 +1,6 @@
 //! Opens and locks the root directory, independently of the I/O backend.
 
+use super::overlay::Overlay;
 use super::probe::Host;
 use super::setup_error::SetupError;
 use crate::error::{DiskError, OperationKind};
@@ -30,6 +31,7 @@ pub struct RootLock {
     process: rustix::process::Pid,
     host: OnceLock<Host>,
     warned: Once,
+    overlay: OnceLock<Arc<Overlay>>,
 }
 
 impl RootLock {
@@ -49,6 +51,7 @@ impl RootLock {
             process,
             host: OnceLock::new(),
             warned: Once::new(),
+            overlay: OnceLock::new(),
         }))
     }
 
@@ -62,6 +65,16 @@ impl RootLock {
     #[must_use]
     pub fn is_forked(&self) -> bool {
         rustix::process::getpid() != self.process
+    }
+
+    /// Makes the disks that are opened from now on keep their changes in memory, up to `bytes_max`. Only those within
+    /// the directory `exempt` reach the drive.
+    pub fn divert_changes(&self, exempt: &'static str, bytes_max: u64) -> Arc<Overlay> {
+        self.overlay.get_or_init(|| Arc::new(Overlay::new(exempt, bytes_max))).clone()
+    }
+
+    pub(crate) fn overlay(&self) -> Option<Arc<Overlay>> {
+        self.overlay.get().cloned()
     }
 
     pub(crate) fn directory(&self) -> BorrowedFd<'_> {

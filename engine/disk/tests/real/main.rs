@@ -3,6 +3,7 @@
 
 mod barriers;
 mod closing;
+mod dry_run;
 mod flushes;
 mod killed;
 mod limits;
