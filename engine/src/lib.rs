@@ -67,6 +67,7 @@ pub use host::{
 pub use id::{Cleaned, LogId, Offset, RangeNumber, Topic};
 pub use log::shared::Bounds;
 pub use log::{Level, Receipt};
+pub use manifest::FORMAT;
 pub use pending::{Pending, Unfinished};
 pub use policy::{Bound, Cleanup, Fields, Gate, Policies, Policy, PolicyName, TopicPolicy};
 pub use removal::reclaim::evidence::{Evidence, FileHeader};
@@ -102,6 +103,7 @@ pub use strandline_disk::cooperate;
 pub use strandline_disk::host::since_thread_shortage;
 pub use strandline_disk::host::{Backend, set_io_threads_max};
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
+pub use view::needs_migration;
 #[doc(hidden)]
 pub use {claimant::Claimant, log::access::Reservation, role::StoredRole, shard::protocol::Room};
 

@@ -71,7 +71,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Whether any compaction field is set. These need field level 2.
+    /// Whether any compaction field is set.
     #[must_use]
     pub fn speaks_of_compaction(&self) -> bool {
         let bounds = [

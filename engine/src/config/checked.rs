@@ -353,6 +353,12 @@ impl CheckedConfig {
         self.1.route_changes
     }
 
+    /// Whether changes stay in memory, and are dropped when the store closes.
+    #[must_use]
+    pub fn is_dry_run(&self) -> bool {
+        self.1.is_dry_run
+    }
+
     /// The feature levels of a store that is created.
     pub(crate) fn new_levels(&self) -> Levels {
         #[cfg(feature = "simulation")]

@@ -86,6 +86,7 @@ pub(super) struct Extras {
     pub io_threads_max: Option<usize>,
     pub drives: usize,
     pub is_restoring: bool,
+    pub is_dry_run: bool,
     pub bucket: Option<ByAddress<dyn Bucket>>,
     pub keys: Option<ByAddress<dyn KeyProvider>>,
     #[cfg(feature = "simulation")]
@@ -136,6 +137,14 @@ impl Options {
     #[doc(hidden)]
     pub fn restoring(mut self, is_restoring: bool) -> Options {
         self.extras.is_restoring = is_restoring;
+        self
+    }
+
+    /// Keeps every change in memory, and drops it when the store closes. Only snapshots are written. Recovery and the
+    /// migration run as usual, so tools can inspect and back up a store of any format without changing it.
+    #[doc(hidden)]
+    pub fn dry_run(mut self, is_dry_run: bool) -> Options {
+        self.extras.is_dry_run = is_dry_run;
         self
     }
 

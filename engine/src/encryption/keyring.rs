@@ -225,9 +225,9 @@ impl Keyring {
         let keys = self.read();
         let own = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.is_own);
         match own.and_then(|stored| stored.key.clone()) {
-            None if !keys.masters.is_empty() => Err(KeyError::new(
-                "the topic's key could not be stored yet: free disk space or run `strandline upgrade --finalize`, and retry",
-            )),
+            None if !keys.masters.is_empty() => {
+                Err(KeyError::new("the topic's key could not be stored yet: free disk space and retry"))
+            }
             None if keys.has_own || keys.topics.contains_key(topic) => {
                 Err(KeyError::new("the store is encrypted, so appends need its master key: set encryption.key_file"))
             }

@@ -2,8 +2,8 @@
 
 use strandline_disk::DiskError;
 
-pub(super) const FULL_REMEDY: &str = "free disk space so that the manifest can grow beyond manifest_bytes (a format-1 \
-    store also needs `strandline upgrade --finalize`), or delete unused topics and policies";
+pub(super) const FULL_REMEDY: &str = "free disk space so that the manifest can grow beyond manifest_bytes, or delete \
+    unused topics and policies";
 
 /// Like [`DiskError::remedy`], but recognizes a full manifest, which appends report as ENOSPC on its directory.
 pub(super) fn remedy(source: &DiskError) -> &'static str {

@@ -87,6 +87,12 @@ pub enum OpenError {
     /// The store was fully created, but neither manifest copy is readable.
     #[error("neither copy of the manifest has a valid region: restore manifest/a or manifest/b; nothing was changed")]
     ManifestLost,
+    /// A dry run cannot recover the store within its limit on memory.
+    #[error("{} needs a recovery that does not fit in memory: run `strandline upgrade` first; nothing was changed", root.display())]
+    NeedsUpgrade {
+        /// The store's directory.
+        root: PathBuf,
+    },
     /// The manifest has outgrown its files.
     #[error("the manifest is full: it needs {needed} bytes but a region holds {room}; {FULL_REMEDY}")]
     ManifestFull {

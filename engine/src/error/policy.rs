@@ -49,18 +49,6 @@ pub enum PolicyError {
         /// The topic.
         topic: Topic,
     },
-    /// The change needs a finalized upgrade, because older releases cannot read it.
-    #[error(
-        "{what} needs level {needed} and the store is at {level}: finish the upgrade with `strandline upgrade --finalize` once you no longer need to roll back to an older release"
-    )]
-    NotFinalized {
-        /// The attempted change.
-        what: &'static str,
-        /// The required feature level.
-        needed: u32,
-        /// The store's feature level.
-        level: u32,
-    },
     /// The store has the maximum number of policies.
     #[error("the store has reached its limit of {limit} policies: delete one, or share policies between topics")]
     TooManyPolicies {
@@ -113,14 +101,12 @@ impl PolicyError {
     pub fn code(&self) -> &'static str {
         match self {
             PolicyError::Name(_) => "bad_policy_name",
-            PolicyError::Field(FieldError::Unsupported { .. }) => "unsupported_policy_field",
             PolicyError::Field(_) => "bad_policy_field",
             PolicyError::NoSuchPolicy { .. } => "no_such_policy",
             PolicyError::NoSuchTopic { .. } => "no_such_topic",
             PolicyError::InUse { .. } => "policy_in_use",
             PolicyError::BindingsUnavailable(_) => "bindings_unavailable",
             PolicyError::HostKeepsBindings { .. } => "host_keeps_bindings",
-            PolicyError::NotFinalized { .. } => "not_finalized",
             PolicyError::TooManyPolicies { .. } => "too_many_policies",
             PolicyError::Manifest(_) => "manifest",
             PolicyError::Overloaded { .. } => "overloaded",

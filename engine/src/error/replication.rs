@@ -7,9 +7,6 @@ use crate::id::Offset;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicationError {
-    /// The store is at format 1.
-    #[error("leader epochs, high watermarks and copied gaps need format 2: run `strandline upgrade --finalize`")]
-    NeedsUpgrade,
     /// The log has seen a later leader.
     #[error("leader epoch {epoch} is stale: the log is at epoch {current}")]
     StaleEpoch {

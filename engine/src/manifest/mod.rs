@@ -12,6 +12,7 @@ pub mod flush_watch;
 pub mod identity;
 pub(crate) mod key_files;
 pub mod load;
+mod migrate;
 pub mod page;
 pub mod policies;
 mod published;
@@ -25,5 +26,6 @@ mod times;
 
 pub use crate::error::ManifestError;
 pub use edits::Edits;
+pub use migrate::FORMAT;
 pub use published::PublishedPolicies;
 pub use runtime::{Manifest, ManifestCommit};

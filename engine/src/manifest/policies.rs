@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
-    /// The state of a new store. It starts at the current feature levels, since no older release has used it.
+    /// The state of a new store.
     #[must_use]
     pub fn of_a_new_store() -> State {
         State { policies: Arc::new(Policies { levels: Levels::CURRENT, ..Policies::default() }), ..State::default() }
@@ -28,7 +28,7 @@ impl State {
                 let known = Levels::CURRENT;
                 if after.fields > known.fields || after.bindings > known.bindings {
                     return Err(format!(
-                        "a newer release finalized this store at {after:?}, but this one supports {known:?}: upgrade"
+                        "a newer release has migrated this store to {after:?}, but this one supports {known:?}: upgrade"
                     ));
                 }
             }
@@ -96,7 +96,7 @@ impl State {
         edits.into_iter().map(Edit::Policy).collect()
     }
 
-    /// The checkpoint bytes reserved for policies. They always include the edit that finalizes an upgrade.
+    /// The checkpoint bytes reserved for policies. They always include the edit of a migration.
     pub(super) fn policies_bytes(&self) -> usize {
         let finalized = bytes(PolicyEdit::Finalized { levels: Levels::CURRENT });
         let edits = self.policy_edits();
@@ -215,9 +215,9 @@ mod tests {
         let other = PolicyName::new("other").expect("a name");
         let contradictions = [
             (PolicyEdit::Deleted { name: other }, "is not defined"),
-            (PolicyEdit::Finalized { levels: Levels { fields: 9, bindings: 0 } }, "back to"),
+            (PolicyEdit::Finalized { levels: Levels { fields: 99, bindings: 0 } }, "back to"),
             (PolicyEdit::Finalized { levels: Levels { fields: 0, bindings: 9 } }, "back to"),
-            (PolicyEdit::Finalized { levels: Levels { fields: 9, bindings: 9 } }, "a newer release"),
+            (PolicyEdit::Finalized { levels: Levels { fields: 99, bindings: 9 } }, "a newer release"),
         ];
         for (edit, words) in contradictions {
             let before = state.clone();

@@ -1,7 +1,7 @@
 //! The open manifest, which writes submitted edits as frames to both copies.
 //!
 //! Before a region is full, a checkpoint goes to the other one in the background, followed by the edits made meanwhile.
-//! Edits wait for a checkpoint only at open, at format 1, and when they do not fit.
+//! Edits wait for a checkpoint only at open and when they do not fit.
 //!
 //! Edits that arrive while a frame is being written go into the next one together. After a failed write, no edit is
 //! acknowledged until the store is reopened.
@@ -20,7 +20,6 @@ use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::format::manifest::{self as format};
 use crate::id::StoreId;
-use crate::policy::JOURNAL_LEVEL;
 use crate::scheduler::Scheduler;
 use futures_channel::oneshot;
 use std::cell::Cell;
@@ -146,13 +145,9 @@ impl<D: Disk> Manifest<D> {
     /// Starts a background checkpoint soon, and reports when it has finished.
     pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditResult> {
         let (sender, receiver) = oneshot::channel();
-        self.checkpoint_waiters.extend((self.is_format_2() && self.inbox.latched().is_none()).then_some(sender));
+        self.checkpoint_waiters.extend(self.inbox.latched().is_none().then_some(sender));
         self.checkpoint_at = Position(0);
         receiver
-    }
-
-    fn is_format_2(&self) -> bool {
-        self.state.policies.levels.fields >= JOURNAL_LEVEL
     }
 
     /// The state, including edits that are not yet durable.
@@ -375,7 +370,7 @@ impl<D: Disk> Manifest<D> {
 
     /// Starts a background checkpoint if the region is filling up or the manifest has to grow.
     fn plan_checkpoint(&mut self) -> Option<Step<D>> {
-        if self.checkpoint.is_some() || self.page.number == 0 || !self.is_format_2() {
+        if self.checkpoint.is_some() || self.page.number == 0 {
             return None;
         }
         let grows = self.checkpoint_at > Position(0) && self.should_grow();

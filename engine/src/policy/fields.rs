@@ -2,8 +2,8 @@
 //! share these checks. Validation is strict, and each error names the field, its value and the fix.
 
 use super::{
-    BACKLOG_FIELD, Bound, CONSUMED_FIELD, Cleanup, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_6_LEVEL, Policy, RATIO_MAX,
-    RULES_FIELD, Ratio, TIERING_FIELDS, rules, tiering,
+    BACKLOG_FIELD, Bound, CONSUMED_FIELD, Cleanup, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules,
+    tiering,
 };
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -30,30 +30,18 @@ const MIN_LAG_MS: &str = "min_compaction_lag_ms";
 const MAX_LAG_MS: &str = "max_compaction_lag_ms";
 const DELETE_RETENTION_MS: &str = "delete_retention_ms";
 
-/// The built-in fields, each with the feature level that it needs.
-const OWN: [(&str, u32); 8] = [
-    (MAX_AGE_MS, 1),
-    (MAX_BYTES, 1),
-    (SEGMENT_MAX_AGE_MS, 1),
-    (CLEANUP, 2),
-    (DIRTY_RATIO, 2),
-    (MIN_LAG_MS, 2),
-    (MAX_LAG_MS, 2),
-    (DELETE_RETENTION_MS, 2),
-];
+/// The built-in fields that are members of [`Policy`].
+const OWN: [&str; 8] =
+    [MAX_AGE_MS, MAX_BYTES, SEGMENT_MAX_AGE_MS, CLEANUP, DIRTY_RATIO, MIN_LAG_MS, MAX_LAG_MS, DELETE_RETENTION_MS];
 
-fn own_fields<'a>() -> impl Iterator<Item = (&'a str, u32)> {
-    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([
-        (RULES_FIELD, FORMAT_4_LEVEL),
-        (CONSUMED_FIELD, FORMAT_6_LEVEL),
-        (BACKLOG_FIELD, FORMAT_6_LEVEL),
-    ])
+fn own_fields<'a>() -> impl Iterator<Item = &'a str> {
+    OWN.into_iter().chain(TIERING_FIELDS).chain([RULES_FIELD, CONSUMED_FIELD, BACKLOG_FIELD])
 }
 
 /// Whether `name` is a built-in policy field other than the [`TIERING_FIELDS`].
 #[must_use]
 pub fn is_own_field(name: &str) -> bool {
-    OWN.iter().any(|(own, _)| *own == name)
+    OWN.contains(&name)
 }
 
 /// The set of fields that a store accepts in policies.
@@ -200,20 +188,6 @@ pub enum FieldError {
         /// The minimum.
         floor: u64,
     },
-    /// The field needs a higher feature level than the store has.
-    #[error(
-        "policy field {field} = {value} needs field level {needed} and the store is at {level} (unsupported_policy_field): finish the upgrade to a release that supports it, then finalize with `strandline upgrade --finalize`"
-    )]
-    Unsupported {
-        /// The field.
-        field: String,
-        /// Its value.
-        value: String,
-        /// The required feature level.
-        needed: u32,
-        /// The store's feature level.
-        level: u32,
-    },
 }
 
 /// Error messages truncate names and values to this many characters.
@@ -246,8 +220,7 @@ impl Fields {
         let mut policy = Policy::default();
         for (index, (name, value)) in self.0.iter().enumerate() {
             let is_host = vocabulary.host_fields.contains(name);
-            // Applications could declare the names of the tiering fields before those existed.
-            let own = own_fields().find(|(own, level)| own == name && !(is_host && *level >= FORMAT_3_LEVEL));
+            let own = own_fields().find(|own| own == name && (!is_host || is_own_field(own)));
             let field = || shown(name);
             if own.is_none() && !is_host {
                 let known = known(vocabulary);
@@ -258,17 +231,11 @@ impl Fields {
             }
             match own {
                 None => drop(policy.host.insert(name.clone(), text(name, value)?)),
-                Some((_, needed)) if needed > vocabulary.level => {
-                    let (value, needed, level) = (shown(&value.to_string()), needed, vocabulary.level);
-                    return Err(FieldError::Unsupported { field: field(), value, needed, level });
-                }
-                Some((CLEANUP, _)) => policy.cleanup = Some(cleanup(name, value)?),
-                Some((DIRTY_RATIO, _)) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
-                Some((RULES_FIELD, _)) => drop(policy.host.insert(name.clone(), rules::parse(value)?)),
-                Some((_, FORMAT_3_LEVEL | FORMAT_6_LEVEL)) => {
-                    drop(policy.host.insert(name.clone(), tiering::parse(name, value)?))
-                }
-                Some((own, _)) => *bound_of(&mut policy, own) = bound(name, value)?,
+                Some(CLEANUP) => policy.cleanup = Some(cleanup(name, value)?),
+                Some(DIRTY_RATIO) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
+                Some(RULES_FIELD) => drop(policy.host.insert(name.clone(), rules::parse(value)?)),
+                Some(own) if is_own_field(own) => *bound_of(&mut policy, own) = bound(name, value)?,
+                Some(_) => drop(policy.host.insert(name.clone(), tiering::parse(name, value)?)),
             }
         }
         check_constraints(policy)
@@ -357,8 +324,7 @@ pub(super) fn shown(text: &str) -> String {
 
 /// Lists the accepted field names, for an error message.
 fn known(vocabulary: Vocabulary<'_>) -> String {
-    let own = own_fields().filter(|(_, level)| *level <= vocabulary.level).map(|(name, _)| name);
-    own.chain(vocabulary.host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
+    own_fields().chain(vocabulary.host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
 }
 
 impl From<Policy> for Fields {
@@ -518,13 +484,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn parse_at(level: u32, json: &str) -> Result<Policy, FieldError> {
-        let fields: Fields = serde_json::from_str(json).expect("a map");
-        fields.policy(Vocabulary { host_fields: &["spread_by".to_owned()], level })
-    }
-
     fn parse(json: &str) -> Result<Policy, FieldError> {
-        parse_at(FIELD_LEVEL, json)
+        let fields: Fields = serde_json::from_str(json).expect("a map");
+        fields.policy(Vocabulary { host_fields: &["spread_by".to_owned()], level: FIELD_LEVEL })
     }
 
     #[test]
@@ -651,15 +613,6 @@ mod tests {
             output.contains("min_compaction_lag_ms = 8") && output.contains("max_compaction_lag_ms = 7"),
             "{output}"
         );
-    }
-
-    #[test]
-    fn a_field_of_a_later_format_version_is_rejected_until_the_upgrade_is_finished() {
-        for (field, needed) in OWN {
-            let refused = parse_at(needed - 1, &format!(r#"{{"{field}": null}}"#)).expect_err(field);
-            assert!(matches!(refused, FieldError::Unsupported { .. }), "{refused}");
-            assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
-        }
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Protects the topics in which the Kafka broker and Raft keep their state. The rules need only the stored policies, so
 //! they also hold while the application is stopped.
 
-use super::{Cleanup, FORMAT_6_LEVEL, Policies, PolicyName};
+use super::{Cleanup, Policies, PolicyName};
 use crate::id::Topic;
 use std::ops::Bound::{Excluded, Included};
 
@@ -38,7 +38,7 @@ impl Policies {
     #[doc(hidden)]
     #[must_use]
     pub fn loss_marker(&self, topic: &Topic) -> Option<PolicyName> {
-        let is_needed = topic.as_bytes() == TOPICS[0].as_bytes() && self.levels.fields >= FORMAT_6_LEVEL;
+        let is_needed = topic.as_bytes() == TOPICS[0].as_bytes();
         is_needed.then(|| PolicyName::new(LOST_OFFSETS).expect("a valid name"))
     }
 

@@ -37,12 +37,12 @@ pub const FORMAT_6_LEVEL: u32 = 7;
 #[doc(hidden)]
 pub const FORMAT_7_LEVEL: u32 = 8;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 8;
+pub const FIELD_LEVEL: u32 = 9;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;
 
-/// While a policy of this name is defined, nothing expires by age or size. It needs format 4.
+/// While a policy of this name is defined, nothing expires by age or size.
 pub const RETENTION_HOLD: &str = "strandline:hold";
 
 /// A validated policy name.
@@ -119,7 +119,7 @@ impl Serialize for PolicyName {
     }
 }
 
-/// A store's finalized feature levels. At level 0 it can still be opened by a release without policies.
+/// The version of a manifest, as it is stored. Those of an open store are always [`Levels::CURRENT`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Levels {
     /// The highest accepted level of policy fields and definitions.
@@ -131,16 +131,6 @@ pub struct Levels {
 impl Levels {
     /// The levels of a store created by this release.
     pub const CURRENT: Levels = Levels { fields: FIELD_LEVEL, bindings: BINDING_LEVEL };
-
-    /// The levels after finalizing `gate`.
-    #[must_use]
-    pub fn opened(self, gate: Gate) -> Levels {
-        let bindings = match gate {
-            Gate::Definitions => self.bindings,
-            Gate::Bindings => self.bindings.max(BINDING_LEVEL),
-        };
-        Levels { fields: self.fields.max(FIELD_LEVEL), bindings }
-    }
 }
 
 /// The features that finalizing an upgrade enables. Older releases cannot open the store afterwards.
@@ -156,7 +146,7 @@ pub enum Gate {
 /// A consistent snapshot of a store's policies and bindings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// The finalized feature levels.
+    /// The version of the manifest that holds them.
     pub levels: Levels,
     /// The values that policies inherit. Fields unset here fall back to the configuration.
     pub global: Policy,
@@ -243,13 +233,5 @@ mod tests {
         assert_eq!(policies.bound_to(&name), std::slice::from_ref(&topic));
         policies.definitions.insert(name, Policy::default());
         assert!(!policies.get(&topic).undefined);
-    }
-
-    #[test]
-    fn finalizing_raises_only_its_own_levels_and_lowers_none() {
-        assert_eq!(Levels::default().opened(Gate::Definitions), Levels { fields: FIELD_LEVEL, bindings: 0 });
-        assert_eq!(Levels::default().opened(Gate::Bindings), Levels::CURRENT);
-        let later = Levels { fields: 9, bindings: 9 };
-        assert_eq!(later.opened(Gate::Bindings), later);
     }
 }

@@ -1,6 +1,6 @@
 //! The policy fields of queues, kept as text in [`Policy::host`].
 
-use super::{Bound, FORMAT_6_LEVEL, Policies, Policy, RETENTION_HOLD};
+use super::{Bound, Policies, Policy, RETENTION_HOLD};
 use crate::id::Topic;
 
 /// The name of the field that expires records once every consumer group has committed past them.
@@ -60,7 +60,7 @@ impl Policies {
         let is_internal =
             super::has_internal_name(topic) || matches!(topic.as_bytes(), b"strandline:atomic" | b"strandline:offsets");
         let is_exempt = is_internal || self.cleanup(topic).compacts() || self.is_raft(topic);
-        (!is_exempt && self.levels.fields >= FORMAT_6_LEVEL).then_some(policy)
+        (!is_exempt).then_some(policy)
     }
 
     /// Whether a topic has retention by consumption. Compacted, internal and Raft topics never do.

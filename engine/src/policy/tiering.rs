@@ -163,7 +163,7 @@ impl Policies {
         }
     }
 
-    /// Whether the topic is compacted and has a copy in the bucket, from format 4 on. Its segments are never evicted.
+    /// Whether the topic is compacted and has a copy in the bucket. Its segments are never evicted.
     #[must_use]
     pub fn is_copied(&self, topic: &Topic, defaults: DefaultRetention) -> bool {
         let is_wanted = match topic.as_bytes() {
@@ -175,7 +175,7 @@ impl Policies {
             }
             _ => self.uploads(topic, defaults.tiering),
         };
-        is_wanted && self.levels.fields >= super::FORMAT_4_LEVEL && self.cleanup(topic).compacts()
+        is_wanted && self.cleanup(topic).compacts()
     }
 
     fn uploads(&self, topic: &Topic, defaults: Tiering) -> bool {

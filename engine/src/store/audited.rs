@@ -145,6 +145,14 @@ impl Store {
         }
     }
 
+    /// Audits the migration of the open that is under way. A failure is logged.
+    pub(super) fn audit_migration(&self, from: u32) {
+        let reason = format!("migrated from format {from} to format {}", crate::FORMAT);
+        tracing::info!("store {reason}");
+        let (event, actor, reason) = ("upgrade_finalized", "store".to_owned(), Some(reason));
+        _ = self.audit_all(vec![AuditRecord { event, actor, reason, ..AuditRecord::default() }]);
+    }
+
     /// Runs `act` on behalf of `actor` and audits the outcome. `event` describes the action, given its result if any.
     ///
     /// # Errors

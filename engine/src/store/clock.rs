@@ -6,7 +6,6 @@ use super::store::Store;
 use crate::error::OperationError;
 use crate::id::SegmentId;
 use crate::pending::{Answer, Pending, Unanswered, pair};
-use crate::policy::DEFINITION_LEVEL;
 use crate::shard::clock::StoreClock;
 use crate::shard::protocol::{Admitted, Class, Command, Operation, OperationResult, Queue, Restamped};
 use strandline_disk::Now;
@@ -30,15 +29,11 @@ impl Store {
         self.clock().confirm(self.now());
     }
 
-    /// Persists a trusted wall time (Unix milliseconds) for the next open to check the clock against. Does nothing
-    /// until the store's upgrade is finalized, because older releases cannot read the value.
+    /// Persists a trusted wall time (Unix milliseconds) for the next open to check the clock against.
     ///
     /// # Errors
     /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
     pub fn keep_sure_time(&self, wall_ms: u64) -> Result<(), OperationError> {
-        if !self.is_finalized_at(DEFINITION_LEVEL) {
-            return Ok(());
-        }
         let queue = self.manifest_queue();
         request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::SureTime {
             wall_ms,
@@ -53,7 +48,7 @@ impl Store {
     ///
     /// # Errors
     /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::NotSealed`], [`OperationError::ClockHeld`],
-    /// [`OperationError::SealTimeNotAhead`], [`OperationError::NotFinalized`]. After a manifest error, either time may apply.
+    /// [`OperationError::SealTimeNotAhead`]. After a manifest error, either time may apply.
     pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, OperationError> {
         let event = |done: Option<&Restamped>| AuditEvent::SealRestamped {
             segment: segment.clone(),
@@ -64,21 +59,12 @@ impl Store {
     }
 
     fn restamp(&self, segment: &SegmentId) -> OperationResult<Restamped> {
-        if !self.is_finalized_at(DEFINITION_LEVEL) {
-            return Err(OperationError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
-        }
         self.log_of(segment)?.request(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
     }
 
     pub(super) fn log_of(&self, segment: &SegmentId) -> OperationResult<Log> {
         let log = self.find(&segment.log.topic, segment.log.range)?;
         log.ok_or_else(|| OperationError::NoSuchLog { log: segment.log.clone() })
-    }
-
-    /// Whether the upgrade is finalized at field level `level` or higher. Releases below that level can then no longer
-    /// open the store, so the manifest may hold edits that they cannot read.
-    pub(super) fn is_finalized_at(&self, level: u32) -> bool {
-        self.published_policies().is_some_and(|policies| policies.read().levels.fields >= level)
     }
 }
 

@@ -8,7 +8,6 @@ use crate::error::OperationError;
 use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
-use crate::policy::COMPACTION_LEVEL;
 use crate::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask, Written};
 use crate::segment::filter::{Merge, Rewritten, SharedFilter, Sifted};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
@@ -28,11 +27,8 @@ impl Store {
     /// Starts compacting a log. Also returns the log's current state.
     ///
     /// # Errors
-    /// [`OperationError::NoSuchLog`]; [`OperationError::NotFinalized`] while an older release can still open the store.
+    /// [`OperationError::NoSuchLog`].
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), OperationError> {
-        if !self.is_finalized_at(COMPACTION_LEVEL) {
-            return Err(OperationError::NotFinalized { log: log.clone(), what: "compacted segments" });
-        }
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| OperationError::NoSuchLog { log: log.clone() })?;
         let info: LogInfo = found.request(|answer| Operation::Stats { answer }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };

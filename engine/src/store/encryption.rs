@@ -5,13 +5,12 @@ use crate::audit::AuditRecord;
 use crate::batch::{Batch, StoredBatch};
 use crate::encryption::{KeyError, KeyId, Keyring};
 use crate::error::{AppendError, OperationError, Overloaded};
-use crate::format::batch::{ENCRYPTED, PAYLOAD_BYTES_MAX};
-use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
+use crate::format::batch::ENCRYPTED;
+use crate::format::key::WrappedKey;
 use crate::id::Topic;
 use crate::log::AppendPosition;
 use crate::outlined;
 use crate::pending::{Pending, pair};
-use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::protocol::{Class, Command, KeyChange, OperationResult, Queue};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,9 +54,8 @@ impl Log {
     #[inline]
     pub(super) fn prepare(&self, batch: &mut Batch, place: AppendPosition) -> Option<AppendError> {
         self.check(batch, place).or_else(|| match self.keyring() {
-            Some(_) if matches!(place, AppendPosition::Copy { .. }) => self.exceeds_format(batch.payload().len()),
-            Some(keyring) => self.encrypt(keyring, batch).err(),
-            None => None,
+            Some(keyring) if !matches!(place, AppendPosition::Copy { .. }) => self.encrypt(keyring, batch).err(),
+            _ => None,
         })
     }
 
@@ -69,17 +67,8 @@ impl Log {
                 None => return Ok(()),
             },
         };
-        self.exceeds_format(batch.payload().len() + OVERHEAD_BYTES).map_or(Ok(()), Err)?;
         key.encrypt_batch(batch);
         Ok(())
-    }
-
-    /// Releases before format 4 treat a payload as corrupt if encryption lengthens it past the format's limit.
-    fn exceeds_format(&self, stored_bytes: usize) -> Option<AppendError> {
-        (stored_bytes > PAYLOAD_BYTES_MAX as usize && self.key_rule.field_level() < FORMAT_4_LEVEL).then(|| {
-            let message = "an encrypted batch of 64 MiB needs format 4: run `strandline upgrade --finalize`";
-            AppendError::Prepare { log: self.id().clone(), source: KeyError::new(message).into_disk_error() }
-        })
     }
 
     #[cold]

@@ -74,10 +74,6 @@ impl KeyRule {
         Arc::new(KeyRule { rules, known: AtomicU64::new(u64::MAX) })
     }
 
-    pub(super) fn field_level(&self) -> u32 {
-        self.rules.policies.as_ref().map_or(crate::policy::FIELD_LEVEL, |policies| policies.read().levels.fields)
-    }
-
     /// The topic's cleanup policy, if it includes compaction.
     pub(super) fn compaction(&self, topic: &Topic) -> Option<Cleanup> {
         // Read before the policies, so that a change in between invalidates the cached value.

@@ -45,7 +45,7 @@ impl PolicyAdmin<'_> {
     /// ```
     ///
     /// # Errors
-    /// [`PolicyError::Name`], [`PolicyError::Field`], [`PolicyError::NotFinalized`], [`PolicyError::TooManyPolicies`],
+    /// [`PolicyError::Name`], [`PolicyError::Field`], [`PolicyError::TooManyPolicies`],
     /// [`PolicyError::Manifest`].
     pub fn define(&self, name: &str, fields: impl Into<Fields>, actor: &str) -> PolicyAnswer {
         self.change(PolicyChange::Define { name: name.to_owned(), fields: fields.into() }, actor).wait()
@@ -56,8 +56,7 @@ impl PolicyAdmin<'_> {
     /// # Errors
     /// [`PolicyError::Field`].
     pub fn check(&self, fields: &Fields) -> Result<(), PolicyError> {
-        let now = self.store.published_policies().map(PublishedPolicies::read).unwrap_or_default();
-        policy_of(self.store.config(), &now, fields).map(drop)
+        policy_of(self.store.config(), fields).map(drop)
     }
 
     /// Durably deletes a policy. `forced` allows this while topics are bound to it; their data then stops expiring.
@@ -72,7 +71,7 @@ impl PolicyAdmin<'_> {
     /// Durably binds a topic to a policy, replacing any previous binding. Deleting its last partition unbinds it.
     ///
     /// # Errors
-    /// [`PolicyError::NoSuchPolicy`], [`PolicyError::NoSuchTopic`], [`PolicyError::NotFinalized`],
+    /// [`PolicyError::NoSuchPolicy`], [`PolicyError::NoSuchTopic`],
     /// [`PolicyError::HostKeepsBindings`], [`PolicyError::BindingsUnavailable`], [`PolicyError::Manifest`].
     pub fn bind(&self, topic: &Topic, name: &str, actor: &str) -> PolicyAnswer {
         self.change(PolicyChange::Bind { topic: topic.clone(), name: name.to_owned() }, actor).wait()
@@ -89,7 +88,7 @@ impl PolicyAdmin<'_> {
     /// Durably replaces all global values, which policies inherit. Omitted fields fall back to the configuration.
     ///
     /// # Errors
-    /// [`PolicyError::Field`], [`PolicyError::NotFinalized`], [`PolicyError::Manifest`].
+    /// [`PolicyError::Field`], [`PolicyError::Manifest`].
     pub fn set_global(&self, fields: impl Into<Fields>, actor: &str) -> PolicyAnswer {
         self.change(PolicyChange::SetGlobal { fields: fields.into() }, actor).wait()
     }

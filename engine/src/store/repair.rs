@@ -6,7 +6,6 @@ use crate::error::OperationError;
 use crate::format::object::Objects;
 use crate::id::SegmentId;
 use crate::outlined;
-use crate::policy::COMPACTION_LEVEL;
 use crate::segment::salvage::Predecessors;
 use crate::shard::protocol::{Loss, Operation, OperationResult, Repaired};
 
@@ -17,7 +16,7 @@ impl Store {
     /// reachable. Audited under `actor`.
     ///
     /// # Errors
-    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::NotFinalized`], [`OperationError::Latched`],
+    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::Latched`],
     /// [`OperationError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
     pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, OperationError> {
         self.repair_segment_from(segment, None, actor)
@@ -53,9 +52,6 @@ impl Store {
     }
 
     fn repair(&self, segment: &SegmentId, published: Option<Objects>) -> OperationResult<Repaired> {
-        if !self.is_finalized_at(COMPACTION_LEVEL) {
-            return Err(OperationError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
-        }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
         let predecessors = Box::new(Predecessors { published, candidates: self.predecessors(segment)? });
         let request = || {

@@ -6,7 +6,6 @@ use crate::format::provenance::{Provenance, ProvenanceChange};
 use crate::id::Offset;
 use crate::log::SharedLog;
 use crate::log::waiters::{Waiter, WaiterKey};
-use crate::policy::FORMAT_6_LEVEL;
 use crate::role::StoredRole;
 use crate::shard::protocol::{Class, Command, LogInfo, Operation, ReplicaChange, SealAge};
 use std::sync::Arc;
@@ -26,17 +25,17 @@ impl Log {
     }
 
     pub fn has_format_6(&self) -> bool {
-        self.key_rule.field_level() >= FORMAT_6_LEVEL
+        true
     }
 
     pub fn provenance(&self) -> Provenance {
         self.shared.replica.with(|replica| replica.provenance())
     }
 
-    /// Durably makes a change, unless it has no effect or the store's format cannot hold it.
+    /// Durably makes a change, unless it has no effect.
     pub async fn change_provenance(&self, change: ProvenanceChange) -> Result<(), ReplicationError> {
         let old = self.provenance();
-        if old.changed(change, self.latest()) != old && self.has_format_6() {
+        if old.changed(change, self.latest()) != old {
             self.change_replica(ReplicaChange::Provenance(change)).await?;
         }
         Ok(())
@@ -54,7 +53,7 @@ impl Log {
     /// log ends where one of those does, it is sealed there, so that younger records get a segment of their own.
     pub async fn backdate(&self, ages: &[SealAge]) -> Result<(), OperationError> {
         assert!(self.stored_role().is_some_and(|role| role.is_replica), "only a copy of {} is backdated", self.id());
-        if ages.is_empty() || !self.has_format_6() {
+        if ages.is_empty() {
             return Ok(());
         }
         if ages.iter().any(|age| age.end == self.latest() && age.age_ms > SealAge::TOLERANCE_MS) {

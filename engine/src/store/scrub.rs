@@ -7,7 +7,6 @@ use crate::error::OperationError;
 use crate::format::manifest::ScrubCursor;
 use crate::id::SegmentId;
 use crate::pending::pair;
-use crate::policy::DEFINITION_LEVEL;
 use crate::removal::workers::scrubber::ScrubRequest;
 use crate::segment::scrub::{ScrubResult, Target};
 use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
@@ -68,16 +67,11 @@ impl Store {
         self.common().scrub.cursor()
     }
 
-    /// Persists scrub progress so that the round resumes after a restart. Kept only in memory until the store's upgrade
-    /// is finalized, because older releases cannot read it.
+    /// Persists scrub progress so that the round resumes after a restart.
     ///
     /// # Errors
     /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
     pub fn keep_scrub_cursor(&self, cursor: ScrubCursor) -> Result<(), OperationError> {
-        if !self.is_finalized_at(DEFINITION_LEVEL) {
-            self.common().scrub.note(cursor);
-            return Ok(());
-        }
         let queue = self.manifest_queue();
         request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
             cursor,

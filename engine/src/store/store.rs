@@ -31,6 +31,9 @@ use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, OperationKind};
 const TWO_THREADS_MEMORY_MIN: u64 = 256 << 20;
 const TWO_THREADS_FILES_MIN: u64 = 256;
 
+/// The memory that the changes of a dry run may take.
+const DRY_RUN_BYTES_MAX: u64 = 1 << 30;
+
 /// An open store. Dropping it closes it; call [`Store::close`] to see any error.
 #[derive(Debug)]
 pub struct Store {
@@ -234,8 +237,15 @@ impl Store {
         let has_few_resources = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
             || self.open_files_limit.is_some_and(|limit| limit / (config.drives() as u64) < TWO_THREADS_FILES_MIN);
         let jobs: &[Job] = if has_few_resources { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
+        let overlay =
+            config.is_dry_run().then(|| lock.divert_changes(crate::layout::SNAPSHOTS_DIRECTORY, DRY_RUN_BYTES_MAX));
         let start = Start { config, lock, queues: self.queues.clone(), reopen_state: self.reopen_state.clone(), jobs };
-        let Started { shards, mut capabilities, mut report, common, session } = serve::start(start, assign)?;
+        let started = serve::start(start, assign);
+        let has_overflowed = overlay.is_some_and(|overlay| overlay.has_overflowed());
+        let needs_upgrade = || OpenError::NeedsUpgrade { root: self.config.root.clone() };
+        let Started { shards, mut capabilities, mut report, common, session } =
+            started.map_err(|error| if has_overflowed { needs_upgrade() } else { error })?;
+        let migrated_from = report.migrated_from;
         let [less_memory, fewer_descriptors] = self.warnings.clone();
         capabilities.warnings.extend(less_memory);
         report.warnings.extend(fewer_descriptors);
@@ -249,7 +259,13 @@ impl Store {
         self.shards.store(Arc::new(shards));
         self.common.store(common);
         *self.session() = Some(session);
+        if has_overflowed {
+            return Err(needs_upgrade());
+        }
         self.queues().for_each(|queue| queue.begin_preparing());
+        if let Some(format) = migrated_from {
+            self.audit_migration(format);
+        }
         self.finish_deletions();
         Ok(())
     }

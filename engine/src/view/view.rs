@@ -87,6 +87,12 @@ pub struct StoreListing {
     pub damage: Vec<String>,
 }
 
+/// Whether `root` holds a store or snapshot of an earlier format, which opening the store would migrate.
+#[must_use]
+pub fn needs_migration(root: &Path) -> bool {
+    View::open(root).and_then(|view| view.read()).is_ok_and(|listing| listing.state.migration().is_some())
+}
+
 impl View {
     /// Opens the store or snapshot at `root`.
     ///

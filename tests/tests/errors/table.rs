@@ -182,11 +182,6 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("OperationError::SealTimeNotAhead", CLOCK, "an_invalid_restamp_is_rejected_with_the_seal_time_and_advice"),
     ("OperationError::ClockHeld", CLOCK, "an_invalid_restamp_is_rejected_with_the_seal_time_and_advice"),
     (
-        "OperationError::NotFinalized",
-        RESTARTS,
-        "a_store_of_an_older_release_keeps_no_time_and_restamps_nothing_until_its_upgrade_is_finished",
-    ),
-    (
         "OperationError::SegmentChanged",
         OPERATIONS,
         "only_the_oldest_sealed_segment_is_deleted_and_one_that_is_gone_is_no_error",
@@ -248,11 +243,6 @@ const REACHED: &[(&str, &str, &str)] = &[
     ),
     ("BindingsUnavailable", POLICY_REFUSALS, "host_bindings_are_read_only_and_block_policy_deletion_while_unavailable"),
     (
-        "PolicyError::NotFinalized",
-        POLICY_REFUSALS,
-        "a_store_of_an_older_release_takes_no_policy_until_its_upgrade_is_finished",
-    ),
-    (
         "PolicyError::TooManyPolicies",
         POLICY_REFUSALS,
         "policies_beyond_the_limit_or_the_manifests_capacity_are_rejected",
@@ -271,11 +261,6 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("FieldError::NotAText", FIELDS_UNIT, "a_non_text_value_is_rejected_with_the_field_and_the_value"),
     ("FieldError::TooLong", FIELDS_UNIT, "a_non_text_value_is_rejected_with_the_field_and_the_value"),
     ("FieldError::BelowFloor", FIELDS_UNIT, "the_roll_age_is_accepted_at_its_minimum_and_rejected_below_it"),
-    (
-        "FieldError::Unsupported",
-        FIELDS_UNIT,
-        "a_field_of_a_later_format_version_is_rejected_until_the_upgrade_is_finished",
-    ),
     (
         "PolicyNameError::Empty",
         NAMED_UNIT,
@@ -338,6 +323,7 @@ const REACHED: &[(&str, &str, &str)] = &[
 
 /// Variants that no test can reach on one machine, each with the reason why it exists.
 const NOT_REACHED: &[(&str, &str)] = &[
+    ("OpenError::NeedsUpgrade", "the journals must hold over 1 GiB; the disk's tests reach a lower limit"),
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
     ("OpenError::NoBarrier", "released, and never returned because the store needs no barriers"),
 ];

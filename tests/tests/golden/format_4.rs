@@ -4,7 +4,7 @@ use super::store::tar;
 use std::path::Path;
 use std::sync::Arc;
 use strandline::encryption::{KeyError, KeyProvider, MasterKey};
-use strandline::policy::{FORMAT_4_LEVEL, RetentionRules};
+use strandline::policy::RetentionRules;
 use strandline::{Config, Options, Policy, Store};
 use strandline_tests::real::{append, log_of, small, temp_dir, values};
 
@@ -30,7 +30,7 @@ fn a_store_of_format_4_opens_whole() {
     tar(&["-xzf"], Path::new(ARCHIVE), dir.path());
     let store = open(dir.path(), &[2]);
     let policies = store.policies().stored();
-    assert_eq!((policies.levels.fields, policies.global.rules()), (FORMAT_4_LEVEL, Some(RetentionRules::Kafka)));
+    assert_eq!((store.report().migrated_from, policies.global.rules()), (Some(4), Some(RetentionRules::Kafka)));
     assert_eq!(values(&log_of(&store, "events")), [b"before", b"behind"]);
 }
 

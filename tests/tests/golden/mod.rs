@@ -10,6 +10,7 @@ mod blocks;
 mod format_3;
 mod format_4;
 mod manifest;
+mod migration;
 mod released;
 mod store;
 

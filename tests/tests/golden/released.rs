@@ -10,9 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use strandline::{
-    Batch, Bound, Cleanup, Codec, Config, Gate, Header, Level, Log, Offset, Options, Policy, Record, Store,
-};
+use strandline::{Batch, Bound, Cleanup, Codec, Config, Header, Level, Log, Offset, Options, Policy, Record, Store};
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
@@ -123,12 +121,8 @@ fn check(archive: &str) {
     assert_eq!(log_of(&store, "fenced").stats().wait().expect("stats").fence, Some(Offset(5)));
     log_of(&store, "fenced").unfence().wait().expect("unfenced");
 
-    for round in 0..3 {
-        let has_journal = root.path().join("journal").exists();
-        assert_eq!(has_journal, round > 1 || [CLOSED_2, KILLED_2].contains(&archive));
-        if round == 1 {
-            store.policies().finalize(Gate::Definitions, "golden").expect("finalized");
-        }
+    for _ in 0..3 {
+        assert!(root.path().join("journal").exists());
         assert!(store.report().damaged.is_empty() && store.report().strays.is_empty(), "{:?}", store.report());
         assert_eq!(store.topics().expect("topics").into_keys().collect::<Vec<_>>(), LOGS.map(|log| topic(log.0)));
         assert_eq!(store.policies().list().expect("policies").global, global_policy());

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strandline::{Bound, Config, Gate, Log, Offset, Policy, PolicyName, Store};
+use strandline::{Bound, Config, Log, Offset, Policy, PolicyName, Store};
 use strandline_tests::real::{append, log_of, open, small, temp_dir, topic, values, values_from};
 
 /// The records of the log `events`. The first 20 were trimmed, and the next 40 are in a sealed segment.
@@ -59,10 +59,7 @@ fn week() -> Policy {
 fn check(root: &Path) {
     for end in [RECORDS, RECORDS + 10, RECORDS + 20] {
         let store = open(config(root));
-        assert_eq!(root.join("journal").exists(), end == RECORDS + 20);
-        if end == RECORDS + 10 {
-            store.policies().finalize(Gate::Definitions, "golden").expect("finalized");
-        }
+        assert!(root.join("journal").exists());
         let log = log_of(&store, "events");
         assert_eq!((log.earliest(), log.latest()), (Offset(START), Offset(end)));
         assert_eq!(values_from(&log, Offset(START)), (START..end).map(value).collect::<Vec<_>>());

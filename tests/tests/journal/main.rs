@@ -27,5 +27,4 @@ mod shared_flush;
 mod spill;
 mod tail;
 mod tiering;
-mod upgrade;
 mod view;

@@ -1,13 +1,12 @@
-//! A format-2 manifest doubles before it is full, and survives a crash or an error at any point of that.
+//! A manifest doubles before it is full, and survives a crash or an error at any point of that.
 
 use crate::fixture::*;
 use crate::view::export;
 use strandline::error::ManifestError;
-use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::format::manifest::Edit;
 use strandline::id::{Life, StoreId};
 use strandline::manifest::flush_watch::FlushWatch;
 use strandline::manifest::{Manifest, load};
-use strandline::policy::{JOURNAL_LEVEL, Levels};
 use strandline::view::View;
 use strandline::{LogId, RangeNumber, layout};
 use strandline_disk::DiskError;
@@ -22,10 +21,9 @@ const INITIAL_BYTES: u64 = 64 << 10;
 const COPIES: [&str; 2] = ["manifest/a", "manifest/b"];
 const LOGS_PER_COMMIT: usize = 2;
 
-/// An empty store at this policy field level, which determines its format.
-pub fn store_at(fields: u32) -> SimWorld {
+fn empty_store() -> SimWorld {
     let world = world();
-    create_store(&world, STORE, fields, INITIAL_BYTES);
+    create_store(&world, STORE, INITIAL_BYTES);
     world
 }
 
@@ -108,12 +106,12 @@ fn check_recovery(world: SimWorld, logs: usize) {
 }
 
 fn about_to_grow() -> SimWorld {
-    Driver::open(store_at(JOURNAL_LEVEL)).grow().expect("a growth")
+    Driver::open(empty_store()).grow().expect("a growth")
 }
 
 #[test]
 fn a_crash_at_any_turn_of_two_growths_loses_nothing() {
-    let mut original = Driver::open(store_at(JOURNAL_LEVEL));
+    let mut original = Driver::open(empty_store());
     for bytes in [2 * INITIAL_BYTES, 4 * INITIAL_BYTES] {
         let before = original.grow().expect("a growth");
         // Every open switches between the odd and the even region.
@@ -184,7 +182,7 @@ fn a_failed_flush_of_another_file_at_any_turn_of_a_growth_loses_nothing() {
 #[test]
 fn a_copy_that_missed_the_last_write_of_two_growths_does_not_set_the_size() {
     for copy in COPIES {
-        let mut driver = Driver::open(store_at(JOURNAL_LEVEL));
+        let mut driver = Driver::open(empty_store());
         let old = driver.world.read_file(copy).expect("a copy");
         driver.grow().and_then(|_| driver.grow()).expect("two growths");
         driver.world.stale(copy, 0, &old[..BLOCK]);
@@ -194,7 +192,7 @@ fn a_copy_that_missed_the_last_write_of_two_growths_does_not_set_the_size() {
 
 #[test]
 fn growth_on_a_full_disk_takes_no_space_and_is_retried() {
-    let mut driver = Driver::open(store_at(JOURNAL_LEVEL));
+    let mut driver = Driver::open(empty_store());
     driver.world.set_capacity(3 * INITIAL_BYTES + INITIAL_BYTES / 2); // Enough for one copy to grow.
     let free = driver.world.free_bytes();
     assert!(matches!(driver.grow(), Err(ManifestError::Full { .. })));
@@ -204,17 +202,6 @@ fn growth_on_a_full_disk_takes_no_space_and_is_retried() {
     driver.world.let_pass(2_000);
     driver.grow().expect("a growth");
     check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
-}
-
-#[test]
-fn a_format_1_manifest_grows_only_after_the_upgrade() {
-    let mut driver = Driver::open(store_at(JOURNAL_LEVEL - 1));
-    assert!(matches!(driver.grow(), Err(ManifestError::Full { .. })));
-    assert_eq!(driver.world.read_file(COPIES[0]).map(|copy| copy.len() as u64), Some(INITIAL_BYTES));
-    driver
-        .commit(vec![Edit::Policy(PolicyEdit::Finalized { levels: Levels::CURRENT })], &mut |_| {})
-        .expect("finalized");
-    driver.grow().expect("a growth");
 }
 
 #[test]
@@ -242,7 +229,7 @@ fn log_id(number: usize) -> LogId {
 /// A manifest with space to spare, and `logs` logs.
 fn large(bytes: u64, logs: usize) -> Driver {
     let world = world();
-    create_store(&world, STORE, JOURNAL_LEVEL, bytes);
+    create_store(&world, STORE, bytes);
     let mut driver = Driver { logs, ..Driver::open(world) };
     driver
         .commit((0..logs).map(|number| Edit::LogCreated { log: log_id(number) }).collect(), &mut |_| {})

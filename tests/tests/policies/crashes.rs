@@ -4,7 +4,7 @@ use super::fixture::{PolicyFixture, age, bind, define, delete, small, topic, unb
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldValue;
-use strandline::{Fields, Gate, Level, Policies, PolicyChange, PolicyError};
+use strandline::{Fields, Level, Policies, PolicyChange, PolicyError};
 use strandline_disk::sim::{FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
@@ -183,14 +183,13 @@ fn a_full_disk_blocks_neither_a_change_nor_its_audit_line() {
 }
 
 #[test]
-fn a_finalized_upgrade_survives_a_crash_and_enables_policies() {
+fn a_store_from_before_policies_takes_them_once_it_is_opened() {
     let fixture = PolicyFixture::new(5);
-    let mut fixture = fixture.reopen_after(|world| {
+    let fixture = fixture.reopen_after(|world| {
         world.kill();
         world.land_strays();
         super::fixture::make_old(world);
     });
-    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Bindings });
     let mut fixture = fixture.reopen_after(|world| world.power_failure(Loss::DropAll));
     fixture.log("t", 0).expect("a log");
     fixture.apply_ok(define("short", age(1)));

@@ -10,7 +10,7 @@ use strandline::manifest::PublishedPolicies;
 use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::policy::{FieldValue, Levels};
+use strandline::policy::FieldValue;
 use strandline::shard::protocol::{
     AppendAnswer, AppendPosition, Class, Command, LogNumber, Operation, PolicyAnswer, PolicyRequest, Queue,
 };
@@ -62,13 +62,7 @@ pub fn delete(name: &str, forced: bool) -> PolicyChange {
 
 /// Replaces the manifest with one from a release without policies.
 pub fn make_old(world: &SimWorld) {
-    make_of_levels(world, Levels::default());
-}
-
-/// Replaces the manifest with one at these levels, without logs or policies.
-pub fn make_of_levels(world: &SimWorld, levels: Levels) {
-    let policies = Arc::new(Policies { levels, ..Policies::default() });
-    let state = State { policies, ..State::default() };
+    let state = State::default();
     let block = world.read_file("strandline.id").expect("an identity");
     let store = StoreIdentity::decode(&block).expect("an identity").store;
     for path in ["manifest/a", "manifest/b"] {

@@ -1,16 +1,13 @@
 //! A rejected policy change gives its reason, changes nothing, and is audited.
 
-use super::fixture::{PolicyFixture, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
+use super::fixture::{PolicyFixture, age, bind, define, delete, small, topic, unbind};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use strandline::id::SegmentId;
 use strandline::pending::Answer;
-use strandline::policy::{FieldError, FieldValue, Levels, PolicyName, PolicyNameError};
-use strandline::{
-    BindingsUnavailable, Cleanup, Config, Fields, Gate, Host, HostBindings, PolicyChange, PolicyError, Refusal,
-    SharedHost,
-};
+use strandline::policy::{FieldError, FieldValue, PolicyName, PolicyNameError};
+use strandline::{BindingsUnavailable, Config, Fields, Host, HostBindings, PolicyError, Refusal, SharedHost};
 use strandline_disk::sim::{FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
@@ -55,60 +52,6 @@ fn rejected_changes_give_a_reason_change_nothing_and_are_audited() {
         entry("topic_policy_unbound", "done", None),
     ];
     assert_eq!(fixture.audit_lines(), expected);
-}
-
-#[test]
-fn a_store_of_an_older_release_takes_no_policy_until_its_upgrade_is_finished() {
-    let mut fixture = PolicyFixture::new(2).reopen_after(|world: &SimWorld| {
-        world.kill();
-        world.land_strays();
-        make_old(world);
-    });
-    fixture.log("t", 0).expect("a log");
-    let manifests = |fixture: &PolicyFixture| fixture.world.read_file("manifest/a");
-    let before = manifests(&fixture);
-    let fields = age(1);
-    let closed = [define("short", age(1)), PolicyChange::SetGlobal { fields }, bind("t", "short")];
-    for change in closed {
-        let refused = fixture.refused(change);
-        assert!(matches!(refused, PolicyError::NotFinalized { level: 0, needed: 1, .. }), "{refused}");
-        assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
-    }
-    assert_eq!(manifests(&fixture), before, "nothing that an older release could not read");
-    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Definitions });
-    fixture.apply_ok(define("short", age(1)));
-    let refused = fixture.refused(bind("t", "short"));
-    assert!(matches!(refused, PolicyError::NotFinalized { what: "binding a topic to a policy", .. }), "{refused}");
-    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Bindings });
-    fixture.apply_ok(bind("t", "short"));
-    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Definitions });
-    fixture.apply_ok(bind("t", "short"));
-}
-
-/// The operator may roll back to the older release, which cannot read compaction fields.
-#[test]
-fn only_compaction_fields_wait_for_the_upgrade_from_a_release_without_compaction() {
-    let mut fixture = PolicyFixture::new(8).reopen_after(|world: &SimWorld| {
-        world.kill();
-        world.land_strays();
-        make_of_levels(world, Levels { fields: 1, bindings: 1 });
-    });
-    fixture.log("t", 0).expect("a log");
-    fixture.apply_ok(define("short", age(1)));
-    fixture.apply_ok(bind("t", "short"));
-    let compacted = || Fields::new().with("cleanup", FieldValue::Text("compact".to_owned()));
-    for change in [define("keyed", compacted()), PolicyChange::SetGlobal { fields: compacted() }] {
-        let refused = fixture.refused(change);
-        assert_eq!(refused.code(), "unsupported_policy_field");
-        assert!(refused.to_string().contains("needs field level 2 and the store is at 1"), "{refused}");
-        assert!(refused.to_string().contains("finish the upgrade"), "{refused}");
-    }
-    fixture.apply_ok(PolicyChange::Finalize { gate: Gate::Definitions });
-    fixture.apply_ok(define("keyed", compacted()));
-    fixture.apply_ok(PolicyChange::SetGlobal { fields: compacted() });
-    let held = fixture.read();
-    assert_eq!((held.levels, held.cleanup(&topic("t"))), (Levels::CURRENT, Cleanup::Compact));
-    assert_eq!(fixture.reopen_after(|world| world.power_failure(Loss::DropAll)).read(), held);
 }
 
 #[test]

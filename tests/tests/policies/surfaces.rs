@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldError;
-use strandline::{Bound, Config, Fields, Gate, Offset, Policy, PolicyChange, PolicyError, SharedFieldRule};
+use strandline::{Bound, Config, Fields, Offset, Policy, PolicyChange, PolicyError, SharedFieldRule};
 use strandline_tests::real::{append, log_of, open, small, temp_dir, topic};
 
 fn fields(json: &str) -> Fields {
@@ -78,7 +78,6 @@ fn every_policy_operation_works_with_several_shards() {
     let names = ["a", "b", "c", "d"].map(topic);
     names.iter().for_each(|topic| drop(store.create_topic(topic, 3).expect("a topic")));
     let policies = store.policies();
-    policies.finalize(Gate::Bindings, "ops").expect("already finalized");
     policies.define("short", &Policy { max_bytes: Bound::Is(9), ..Policy::default() }, "ops").expect("defined");
     names.iter().for_each(|topic| drop(policies.bind(topic, "short", "ops").expect("bound")));
     let used = policies.delete("short", false, "ops").expect_err("it is bound");

@@ -1,15 +1,12 @@
 //! Reopening after a close or a drop or with other settings, and opens that must fail.
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use std::fs;
 use std::time::{Duration, Instant};
 use strandline::config::ConfigError;
-use strandline::id::StoreId;
-use strandline::policy::COMPACTION_LEVEL;
-use strandline::{AppendError, Config, LogError, Offset, OpenError, RangeNumber, Store, Topic};
+use strandline::{AppendError, Config, LogError, Offset, OpenError, RangeNumber, Store, SyncMode, Topic};
 use strandline_disk::host::SetupError;
-use strandline_disk::sim::SimWorld;
-use strandline_tests::harness::edits::create_store;
-use strandline_tests::harness::files::export_to;
+use strandline_testkit::child::child_with;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, values};
 
 #[test]
@@ -147,12 +144,18 @@ fn settings_may_change_between_opens() {
 
 #[test]
 fn a_full_manifest_is_reported() {
-    let dir = temp_dir();
-    let config = Config { manifest_bytes: 64 << 10, ..small(dir.path()) };
-    // Only at format 1 can the manifest not grow.
-    let world = SimWorld::new(1);
-    create_store(&world, StoreId(1), COMPACTION_LEVEL, config.manifest_bytes);
-    export_to(&world, &config.root);
+    let Some(root) = child_with("open::a_full_manifest_is_reported", false, |child| child) else { return };
+    // The manifest cannot double within the limit on file sizes, which segments fit.
+    let limit = Some(96 << 10);
+    setrlimit(Resource::Fsize, Rlimit { current: limit, maximum: limit }).expect("a lower limit");
+    let config = Config {
+        manifest_bytes: 64 << 10,
+        segment_bytes: 96 << 10,
+        reserve_bytes: 0,
+        audit_bytes: 64 << 10,
+        sync: SyncMode::Dsync,
+        ..small(&root)
+    };
     let store = open(config.clone());
     let name = |number: usize| format!("{number:0231}");
     let refused = (0..200)
@@ -165,7 +168,7 @@ fn a_full_manifest_is_reported() {
     let value = bytes_of(1, 30 << 10);
     let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("capacity").wait().err());
     assert!(matches!(&full, Some(AppendError::DiskFull { .. })), "{full:?}");
-    assert!(full.is_some_and(|error| error.to_string().contains("strandline upgrade --finalize")));
+    assert!(full.is_some_and(|error| error.to_string().contains("so that the manifest can grow")));
     let kept = values(&log);
     drop(store);
     // Opening needs no additional manifest space, so a full manifest still opens.

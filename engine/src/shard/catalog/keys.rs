@@ -7,7 +7,6 @@ use crate::format::key::{KeyRecord, WrappedKey};
 use crate::id::Topic;
 use crate::manifest::key_files::KeyFiles;
 use crate::pending::Answer;
-use crate::policy::FORMAT_3_LEVEL;
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{Admitted, KeyChange, OperationResult};
@@ -25,9 +24,6 @@ async fn with_files<D: Disk, T>(
 ) -> Result<T, DiskError> {
     let keyring = &env.common.services.keyring;
     let _lock = keyring.files.lock().await;
-    if env.common.policies.as_ref().is_some_and(|policies| policies.read().levels.fields < FORMAT_3_LEVEL) {
-        return Err(KeyError::new("encryption needs format 3: run `strandline upgrade --finalize`").into_disk_error());
-    }
     let _permit = env.descriptors.reserve(5).await?;
     let result =
         async { change(&KeyFiles::open(&env.disk, env, env.store, &env.disk.root()).await?, keyring).await }.await;

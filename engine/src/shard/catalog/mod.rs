@@ -13,7 +13,6 @@ use crate::id::SegmentId;
 use crate::manifest::state::State;
 use crate::manifest::{Manifest, ManifestCommit};
 use crate::pending::Answer;
-use crate::policy::JOURNAL_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Command, OperationResult, OrphanAnswer, SnapshotAnswer};
@@ -154,11 +153,7 @@ impl<D: Disk> Catalog<D> {
             CatalogCompletion::Committed(commit) => {
                 self.manifest.settle(commit);
                 core.cx.common.manifest_commits.fetch_add(1, Ordering::Relaxed);
-                // Only once the upgrade is durable: an older release would ignore the journal.
                 core.cx.common.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
-                if self.manifest.policies().read().levels.fields >= JOURNAL_LEVEL {
-                    core.cx.common.is_format_2.store(true, Ordering::Relaxed);
-                }
             }
             CatalogCompletion::Saved(progress, result, answer, admitted) => {
                 match (&result, progress) {

@@ -11,10 +11,7 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::outlined::boxed;
 use crate::pending::pair;
-use crate::policy::{
-    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FORMAT_4_LEVEL, FieldError, Fields, GROUP_MARKER, Policies, Policy,
-    PolicyName, RULES_FIELD, Vocabulary,
-};
+use crate::policy::{Cleanup, FIELD_LEVEL, FieldError, Fields, GROUP_MARKER, Policies, Policy, PolicyName, Vocabulary};
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{AuditRequest, Changed, Class, Command, PolicyChange, PolicyRequest};
 use futures_util::future::join_all;
@@ -151,29 +148,18 @@ impl<D: Disk> PolicyWorker<D> {
                 PolicyEdit::Unbound { topic: topic.clone() }
             }
             PolicyChange::SetGlobal { fields } => {
-                require_level("setting global policy values", DEFINITION_LEVEL, now.levels.fields)?;
-                let policy = policy_of(&self.env.config, &now, fields)?;
+                let policy = policy_of(&self.env.config, fields)?;
                 now.definitions.values().try_for_each(|defined| defined.check_tiering(policy.cleanup))?;
                 PolicyEdit::Global { policy }
             }
-            PolicyChange::Finalize { gate } => {
-                let levels = now.levels.opened(*gate);
-                if levels == now.levels {
-                    return Ok(());
-                }
-                PolicyEdit::Finalized { levels }
-            }
+            PolicyChange::Finalize { .. } => return Ok(()),
         };
         self.submit(edit).await
     }
 
     fn define(&self, now: &Policies, name: &str, fields: &Fields) -> Result<PolicyEdit, PolicyError> {
         let name = PolicyName::new(name)?;
-        require_level("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
-        if name.as_str() == crate::policy::RETENTION_HOLD {
-            require_level("holding retention", FORMAT_4_LEVEL, now.levels.fields)?;
-        }
-        let policy = policy_of(&self.env.config, now, fields)?;
+        let policy = policy_of(&self.env.config, fields)?;
         policy.check_tiering(now.global.cleanup)?;
         let limit = self.policies.limit(now);
         if now.definitions.len() >= limit && !now.definitions.contains_key(&name) {
@@ -204,7 +190,6 @@ impl<D: Disk> PolicyWorker<D> {
 
     async fn bind(&self, now: &Policies, topic: &Topic, name: &str) -> Result<(), PolicyError> {
         let name = PolicyName::new(name)?;
-        require_level("binding a topic to a policy", BINDING_LEVEL, now.levels.bindings)?;
         self.check_owns_bindings(topic).await?;
         if !now.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name });
@@ -292,14 +277,8 @@ impl<D: Disk> PolicyWorker<D> {
 }
 
 /// Validates fields against the store's and the application's rules.
-pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields) -> Result<Policy, PolicyError> {
-    let parse = |level| fields.policy(Vocabulary { host_fields: &config.host_fields, level });
-    let policy = match parse(now.levels.fields) {
-        Err(FieldError::Unsupported { field, .. }) if field == RULES_FIELD && now.has_unprotected_rules() => {
-            parse(FORMAT_4_LEVEL)
-        }
-        parsed => parsed,
-    }?;
+pub(crate) fn policy_of(config: &CheckedConfig, fields: &Fields) -> Result<Policy, PolicyError> {
+    let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: FIELD_LEVEL })?;
     for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
         if let Some(rule) = config.field_rule.as_ref().filter(|_| config.host_fields.contains(field)) {
             let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };
@@ -311,7 +290,7 @@ pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields)
 
 /// Refuses a change after which an internal topic could expire, or that would interfere with a deletion.
 fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange) -> Result<(), PolicyError> {
-    let expires = |fields| policy_of(config, now, fields).is_ok_and(|policy| policy.cleanup != Some(Cleanup::Compact));
+    let expires = |fields| policy_of(config, fields).is_ok_and(|policy| policy.cleanup != Some(Cleanup::Compact));
     let topic = match change {
         PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } if now.deleted_at_ms(topic).is_some() => {
             return Err(PolicyError::NoSuchTopic { topic: topic.clone() });
@@ -335,10 +314,6 @@ fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange)
         PolicyChange::SetGlobal { .. } | PolicyChange::Finalize { .. } => None,
     };
     topic.map_or(Ok(()), |topic| Err(PolicyError::HostKeepsBindings { topic }))
-}
-
-fn require_level(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyError> {
-    if level < needed { Err(PolicyError::NotFinalized { what, needed, level }) } else { Ok(()) }
 }
 
 fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) -> AuditRecord {

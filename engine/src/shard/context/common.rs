@@ -25,8 +25,6 @@ pub struct CommonState {
     pub(crate) routing: crate::route::Routing,
     /// What journal replay found, for the recovery of the logs.
     pub(crate) replayed: Mutex<Replayed>,
-    /// Whether the manifest durably records format 2.
-    pub(crate) is_format_2: AtomicBool,
     /// State shared with the background threads, including the I/O scheduler and the keyring.
     pub services: Arc<StoreServices>,
     claimed: Mutex<BTreeSet<SegmentId>>,

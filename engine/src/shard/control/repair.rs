@@ -12,7 +12,6 @@ use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Offset, Seq};
 use crate::manifest::ManifestError;
-use crate::policy::FORMAT_6_LEVEL;
 use crate::removal::workers::successor::Successor;
 use crate::role::StoredRole;
 use crate::segment::aside;
@@ -171,10 +170,10 @@ impl<D: Disk> RepairTask<D> {
         Ok(Some(Rebuilt { next, found, aside, provenance }))
     }
 
-    /// The mark of a replicated log that loses records, if the store's format can hold it.
+    /// The mark of a replicated log that loses records.
     fn provenance_after(&self, found: &Diagnosis) -> Option<Provenance> {
         let loses_records = found.damage.iter().any(|damage| damage.from.max(self.start) < damage.to);
-        if !loses_records || self.env.common.policies.as_ref()?.read().levels.fields < FORMAT_6_LEVEL {
+        if !loses_records {
             return None;
         }
         Some(self.provenance?.changed(ProvenanceChange::Damaged, self.start))

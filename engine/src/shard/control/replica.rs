@@ -54,9 +54,6 @@ impl<D: Disk> Runner<'_, D> {
         let (log, end, current) =
             (self.log().id.clone(), self.log().appends.staged_end(), self.log().shared.replica.epoch());
         let entry = match change {
-            _ if !self.core.cx.common.is_format_2.load(Ordering::Relaxed) => {
-                return self.refuse_replica(ReplicationError::NeedsUpgrade, answer);
-            }
             ReplicaChange::Copy(_, expected) if expected != end => {
                 return self.refuse_replica(ReplicationError::StaleUpdate { end }, answer);
             }

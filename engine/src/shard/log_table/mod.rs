@@ -11,7 +11,6 @@ use crate::log::lineage::Origin;
 use crate::log::{Log, Meta, SharedLog};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
-use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::protocol::{Admitted, LogAnswer, LogNumber, OpenedLog};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -200,8 +199,7 @@ impl LogTable {
             if options.begins_at > Offset(0) {
                 edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
             }
-            let level = cx.common.policies.as_ref().map_or(0, |policies| policies.read().levels.fields);
-            let incarnation = (level >= FORMAT_4_LEVEL).then(|| NonZeroU64::MIN | cx.disk.random() as u64);
+            let incarnation = Some(NonZeroU64::MIN | cx.disk.random() as u64);
             let last = incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
             // Must be durable first: the edit of the log's first segment refers to it.
             let durable = cx.edits.submit_entries(edits.into_iter().map(Entry::Edit).chain(last).collect());

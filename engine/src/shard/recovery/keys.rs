@@ -4,7 +4,6 @@ use crate::config::CheckedConfig;
 use crate::encryption::{KeyError, Keyring, MasterKey};
 use crate::manifest::key_files::{self, KeyFiles, Others};
 use crate::manifest::state::State;
-use crate::policy::FORMAT_3_LEVEL;
 use strandline_disk::{Disk, DiskError};
 
 /// Fetches the master keys from the provider. If that fails, a reopened store keeps those that it has in memory.
@@ -38,15 +37,10 @@ pub(super) async fn load<D: Disk>(
 /// Returns warnings. `state` must be durable.
 pub(super) async fn recover<D: Disk>(
     disk: &D,
-    config: &CheckedConfig,
     (keyring, others): (&Keyring, Others),
     (store, state): (crate::id::StoreId, &State),
 ) -> Result<Vec<String>, DiskError> {
     let (mut warnings, all) = (others.damage, keyring.all());
-    if config.key_provider().is_some() && state.policies.levels.fields < FORMAT_3_LEVEL {
-        warnings
-            .push("encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`".to_owned());
-    }
     if all.is_empty() && others.remains.is_empty() {
         return Ok(warnings);
     }

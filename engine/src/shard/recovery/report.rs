@@ -27,6 +27,8 @@ pub struct OpenReport {
     pub descriptors_max: Option<usize>,
     /// After a fallback to the POSIX backend, why io_uring is unavailable and how to enable it.
     pub fallback: Option<String>,
+    /// The format that the store had, if this open has migrated it.
+    pub migrated_from: Option<u32>,
     /// Other warnings for the operator.
     pub warnings: Vec<String>,
 }
@@ -43,6 +45,7 @@ impl OpenReport {
         self.damaged.extend(part.damaged);
         self.strays.extend(part.strays);
         self.fallback = self.fallback.take().or(part.fallback);
+        self.migrated_from = self.migrated_from.or(part.migrated_from);
         self.warnings.extend(part.warnings);
     }
 }

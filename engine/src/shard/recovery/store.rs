@@ -11,7 +11,6 @@ use crate::journal::replay::replay;
 use crate::manifest::state::{self, LogRecord};
 use crate::manifest::{Edits, Manifest, ManifestError};
 use crate::outlined::{self, boxed};
-use crate::policy::JOURNAL_LEVEL;
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::evidence;
@@ -62,7 +61,7 @@ pub struct Opened<D> {
     pub report: OpenReport,
 }
 
-/// Loads the manifest and durably starts a new incarnation.
+/// Loads the manifest, migrates it if it has an earlier format, and durably starts a new incarnation.
 ///
 /// # Errors
 /// [`OpenError`].
@@ -124,21 +123,22 @@ async fn try_open_manifest<D: Disk>(
     common.flushes = Flushes::new(config.shards);
     let url = manifest.state().remote.claim.as_ref().map_or("", |claim| &claim.url);
     common.remote = Arc::new(RemoteCache::new(config.bucket().cloned(), url));
-    common.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let common = Arc::new(common.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &common);
     manifest.leave_free(Claimant::Producer.least_left(common.services.gauge.read().marks.hard));
 
-    // Durable before any write, so that no two incarnations share a number.
+    // Durable before any write, so that no two incarnations share a number, and every write has the current format.
     let gone = trash.gone.into_iter().chain(replaced_files(manifest.state())).map(|uid| Edit::Gone { uid });
-    let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(gone).collect());
+    let migration = manifest.state().migration();
+    let migrated_from = migration.is_some().then(|| manifest.state().format());
+    let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(migration).chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     // After the commit above, so that what decides which entries apply is durable.
     let mut replayed =
         replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
-    replayed.warnings.extend(
-        super::keys::recover(disk, config, (&reopen_state.keyring, key_files), (store, manifest.state())).await?,
-    );
+    replayed
+        .warnings
+        .extend(super::keys::recover(disk, (&reopen_state.keyring, key_files), (store, manifest.state())).await?);
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
     let released = removable(disk, config, &common, manifest.state());
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
@@ -150,8 +150,8 @@ async fn try_open_manifest<D: Disk>(
         .chain(replayed.warnings.drain(..))
         .chain(super::unapplied::warnings(disk, config, &manifest))
         .collect();
-    let report =
-        OpenReport { warnings, strays, took, damaged: std::mem::take(&mut replayed.damage), ..OpenReport::default() };
+    let damaged = std::mem::take(&mut replayed.damage);
+    let report = OpenReport { warnings, strays, took, damaged, migrated_from, ..OpenReport::default() };
     common.services.retained.set(std::mem::take(&mut replayed.kept), replayed.failed.keys().copied(), manifest.state());
     *common.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, common, report })

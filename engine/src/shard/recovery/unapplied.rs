@@ -3,21 +3,17 @@
 use crate::config::{CheckedConfig, Config};
 use crate::layout;
 use crate::manifest::Manifest;
-use crate::policy::JOURNAL_LEVEL;
 use strandline_disk::{Disk, Name};
 
 pub(super) fn warnings<D: Disk>(disk: &D, config: &CheckedConfig, manifest: &Manifest<D>) -> Vec<String> {
-    const UPGRADE: &str = "after `strandline upgrade --finalize`";
     let (defaults, state, mut warnings) = (Config::new(""), manifest.state(), Vec::new());
-    let is_format_1 = state.policies.levels.fields < JOURNAL_LEVEL;
     let (wanted, actual) = (config.manifest_bytes, manifest.bytes());
     // A manifest that outgrew its initial size has followed the setting.
-    let has_grown = wanted < actual && !is_format_1 && 4 * state.reserved_bytes() as u64 > wanted;
+    let has_grown = wanted < actual && 4 * state.reserved_bytes() as u64 > wanted;
     if wanted != defaults.manifest_bytes && wanted != actual && !has_grown {
-        let when = if is_format_1 { UPGRADE } else { "automatically" };
         warnings.push(format!(
             "manifest_bytes = {wanted} applies only to a new store: this manifest has {actual} bytes, never shrinks, \
-             and grows {when}"
+             and grows automatically"
         ));
     }
     let [directory, file] = [layout::AUDIT_DIRECTORY, "0.jsonl"].map(|name| Name::new(name).expect("a plain name"));
@@ -30,9 +26,6 @@ pub(super) fn warnings<D: Disk>(disk: &D, config: &CheckedConfig, manifest: &Man
             "audit_bytes = {wanted} is not applied: the audit log has {} bytes and never shrinks",
             4 * quarter.bytes
         ));
-    }
-    if config.journal_bytes().is_some() && is_format_1 {
-        warnings.push(format!("journal_bytes is not applied: this store gets a journal only {UPGRADE}"));
     }
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     warnings

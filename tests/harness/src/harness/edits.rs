@@ -3,11 +3,10 @@
 use super::files::Disk;
 use super::violation::{Checked, Violation};
 use strandline::config::CheckedConfig;
-use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::format::manifest::Edit;
 use strandline::id::StoreId;
 use strandline::manifest::state::{LogRecord, Stage, State};
 use strandline::manifest::{ManifestError, identity, load};
-use strandline::policy::Levels;
 use strandline::{LogId, OpenError, layout};
 use strandline_disk::sim::{Driven, SimWorld, drive, drive_steps};
 use strandline_disk::{Disk as _, Name, transfer};
@@ -15,13 +14,13 @@ use strandline_disk::{Disk as _, Name, transfer};
 /// The most event loop iterations ("turns") that committing edits may take.
 const TURNS_MAX: usize = 10_000;
 
-/// Creates an empty store as a release with this field level would.
+/// Creates an empty store.
 ///
 /// # Panics
-/// If the level is unknown or the disk fails.
-pub fn create_store(world: &SimWorld, store: StoreId, fields: u32, manifest_bytes: u64) {
-    let (mut state, levels, disk) = (State::default(), Levels { fields, ..Levels::CURRENT }, world.open());
-    state.apply(&Edit::Policy(PolicyEdit::Finalized { levels })).expect("known levels");
+/// If the disk fails.
+pub fn create_store(world: &SimWorld, store: StoreId, manifest_bytes: u64) {
+    let state = State::of_a_new_store();
+    let disk = world.open();
     drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, manifest_bytes)))
         .expect("a store");
 }

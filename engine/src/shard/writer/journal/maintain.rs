@@ -8,7 +8,6 @@ use crate::removal::space::pressure::Stage;
 use crate::route::Destination;
 use crate::shard::context::{Context, Env, Mailbox};
 use crate::shard::core::Core;
-use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, transfer};
 
 /// After a failure, the first commit that is this much later triggers another attempt.
@@ -68,7 +67,7 @@ impl Journal {
         cx: &Context<D>,
         is_serving: bool,
     ) -> Option<impl Future<Output = JournalCompletion> + use<D>> {
-        if !cx.config.wants_journal() || !cx.common.is_format_2.load(Ordering::Relaxed) {
+        if !cx.config.wants_journal() {
             return None;
         }
         let (env, replayed) = (cx.env(), cx.common.replayed().reusable.pop());
