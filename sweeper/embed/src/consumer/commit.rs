@@ -5,7 +5,6 @@ use super::{Consumer, Output};
 use crate::{AtomicWrite, Error, ErrorKind, Result};
 use std::ops::Range;
 use strandline::pending::block_on;
-use strandline::policy::FORMAT_5_LEVEL;
 
 /// One commit records the start of at most this many partitions that have delivered nothing.
 const STARTS_MAX: usize = 256;
@@ -142,12 +141,7 @@ impl Consumer {
             position.attempted = is_alone.then_some(position.next);
         }
         self.in_doubt = partitions;
-        let has_atomic_writes = self.store.node()?.stored_policies().levels.fields >= FORMAT_5_LEVEL;
-        let result = if is_alone && !has_atomic_writes {
-            self.write_one_by_one().await.map(|()| Vec::new())
-        } else {
-            self.write_together(output.unwrap_or_default()).await
-        };
+        let result = self.write_together(output.unwrap_or_default()).await;
         match &result {
             Ok(_) => {
                 for partition in std::mem::take(&mut self.in_doubt) {
@@ -180,13 +174,5 @@ impl Consumer {
             write.commit(&self.group, &position.log, position.next);
         }
         self.store.write_async(write).await
-    }
-
-    async fn write_one_by_one(&mut self) -> Result<()> {
-        for partition in &self.in_doubt {
-            let position = &self.partitions[partition];
-            self.store.commit_async(&self.group, &position.log, position.next).await?;
-        }
-        Ok(())
     }
 }
