@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
-use strandline_embed::{Header, Log, Policy, Record, Strandline};
+use strandline_embed::{ErrorKind, Header, Log, Policy, Record, Strandline};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -84,7 +84,7 @@ async fn consume(log: Log) -> Result<u32> {
             consumer.commit_async().await
         };
         match step.await {
-            Err(error) if error.is_closed() => return Ok(processed),
+            Err(error) if error.kind() == ErrorKind::Closed => return Ok(processed),
             result => result?,
         }
     }

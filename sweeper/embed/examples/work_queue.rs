@@ -3,7 +3,7 @@
 //! It loses its leader halfway, and finishes every job on the other node. A thread stands in for the network.
 
 use std::time::Duration;
-use strandline_embed::{AtomicWrite, Consumer, Log, Policy, Record, Result, Strandline, Table};
+use strandline_embed::{AtomicWrite, Consumer, ErrorKind, Log, Policy, Record, Result, Strandline, Table};
 
 const GROUP: &str = "workers";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +78,7 @@ fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
     // This job is taken, but never finished on the first node.
     first.worker.recv()?;
     first.store.close()?;
-    assert!(network.join().is_ok_and(|ended| ended.is_err_and(|error| error.is_closed())));
+    assert!(network.join().is_ok_and(|ended| ended.is_err_and(|error| error.kind() == ErrorKind::Closed)));
 
     let inherited = Vec::from_iter(second.partitions());
     second.store.become_leader_of(&Vec::from_iter(inherited.iter().map(|log| (log, 2, &[][..]))))?;

@@ -90,19 +90,28 @@ impl AtomicWrite {
         self.expected_commits.push((group.to_owned(), log.inner.clone(), offset));
         self
     }
+
+    /// The logs that it changes or has conditions on, with repetitions.
+    fn logs(&self) -> impl Iterator<Item = &strandline::Log> {
+        let appended = self.appends.iter().map(|(log, _)| log);
+        let tables = self.rows.iter().chain(&self.expected_rows).map(|(table, _)| table.log());
+        let committed = self.commits.iter().map(|(_, log, _)| &log.inner);
+        let expected_ends = self.expected_ends.iter().map(|(log, _)| log);
+        let expected_commits = self.expected_commits.iter().map(|(_, log, _)| log);
+        appended.chain(tables).chain(committed).chain(expected_ends).chain(expected_commits)
+    }
 }
 
 impl Strandline {
-    /// Durably makes all changes or none, also across a crash, and returns the offsets of the appends. If a condition
-    /// does not hold, the error [`is_conflict`](crate::Error::is_conflict). Partitions with a [role](Log::role) must be
-    /// leaders, and the call waits for their replicas.
+    /// Durably makes all changes or none, also across a crash, and returns the offsets of the appends. Partitions with
+    /// a [role](Log::role) must be leaders, and the call waits for their replicas.
     ///
     /// A reader can see one log's part a moment before another's. After
     /// [`Error::Unconfirmed`](crate::Error::Unconfirmed), a close or a cancellation, the write may still take effect,
     /// and an empty write waits until it has been tried. After any other error it never does.
     ///
     /// ```
-    /// # use strandline_embed::{AtomicWrite, Record, Strandline};
+    /// # use strandline_embed::{AtomicWrite, ErrorKind, Record, Strandline};
     /// # let directory = tempfile::tempdir()?;
     /// # let store = Strandline::builder(directory.path().join("data")).open()?;
     /// # let log = store.log("events", 0)?;
@@ -112,7 +121,7 @@ impl Strandline {
     /// let mut write = AtomicWrite::default();
     /// write.expect_row(&seen, "request-7", None).put(&seen, "request-7", "yes").append(&log, batch);
     /// assert_eq!(store.write(write.clone())?[0], 0..1);
-    /// assert!(store.write(write).unwrap_err().is_conflict());
+    /// assert_eq!(store.write(write).unwrap_err().kind(), ErrorKind::Conflict);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -128,6 +137,15 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::write`]. Concurrent calls share their disk writes.
     pub async fn write_async(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
+        let replica = write.logs().find(|log| log.check_leader().is_err()).cloned();
+        let result = self.write_on_leader(write).await;
+        match replica {
+            Some(log) => result.map_err(|error| self.redirect(&log, error)),
+            None => result,
+        }
+    }
+
+    async fn write_on_leader(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
         let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = write;
         let mut changes =
             AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };

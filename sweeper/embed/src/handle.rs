@@ -6,7 +6,8 @@ use strandline_sweeper::node::Node;
 
 use crate::monitoring::Exporters;
 use crate::root::Claim;
-use crate::{Error, Result};
+use crate::{Error, Leader, Result};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::Store;
@@ -63,6 +64,8 @@ type Open = Option<(Claim, Arc<Services>)>;
 struct State {
     open: Mutex<Open>,
     calls: Calls,
+    /// The nodes that have a name, by their IDs.
+    addresses: Mutex<HashMap<u64, Leader>>,
 }
 
 impl Drop for State {
@@ -82,7 +85,8 @@ pub struct Strandline(Arc<State>);
 
 impl Strandline {
     pub(crate) fn new(claim: Claim, services: Services) -> Strandline {
-        Strandline(Arc::new(State { open: Mutex::new(Some((claim, Arc::new(services)))), calls: Calls::default() }))
+        let open = Mutex::new(Some((claim, Arc::new(services))));
+        Strandline(Arc::new(State { open, calls: Calls::default(), addresses: Mutex::default() }))
     }
 
     /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it. Of several
@@ -104,16 +108,16 @@ impl Strandline {
     }
 
     /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`].
-    /// Streams from [`Log::follow`](crate::Log::follow) end, and other calls fail with an error that
-    /// [`Error::is_closed`]. In an `on_ready` callback it returns at once, and the store closes in the background.
+    /// Streams from [`Log::follow`](crate::Log::follow) end, and other calls fail with
+    /// [`Closed`](crate::ErrorKind::Closed). In an `on_ready` callback it returns at once, and the store closes in the background.
     ///
     /// ```
-    /// # use strandline_embed::Strandline;
+    /// # use strandline_embed::{ErrorKind, Strandline};
     /// # let directory = tempfile::tempdir()?;
     /// # let store = Strandline::builder(directory.path().join("data")).open()?;
     /// # let log = store.log("events", 0)?;
     /// store.close()?;
-    /// assert!(log.append("late").unwrap_err().is_closed());
+    /// assert_eq!(log.append("late").unwrap_err().kind(), ErrorKind::Closed);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -162,6 +166,10 @@ impl Strandline {
     #[doc(hidden)]
     pub fn node(&self) -> Result<Node> {
         Ok(self.services()?.node.without_workers())
+    }
+
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, HashMap<u64, Leader>> {
+        crate::calls::lock(&self.0.addresses)
     }
 
     fn take(&self) -> Result<Arc<Services>> {

@@ -92,7 +92,10 @@
 //!
 //! The `# Errors` section of each call names its usual kinds. Besides those, a call can fail with [`ErrorKind::Closed`]
 //! after a close, [`ErrorKind::Unavailable`] while its drive is offline, and [`ErrorKind::Deleted`] on a handle of a
-//! deleted topic. An append that was in flight when its drive failed may have been stored, so a retry can duplicate it.
+//! deleted topic.
+//!
+//! Before you repeat a write, [`Error::may_have_taken_effect`] says whether that could store it twice, as when its drive
+//! failed while it was in flight. After [`ErrorKind::NotLeader`], [`Error::leader`] names the node to send it to.
 //!
 //! # Other tasks
 //!
@@ -166,7 +169,6 @@ mod entry;
 mod error;
 mod fetch;
 mod handle;
-mod kind;
 mod log;
 mod monitoring;
 mod multi;
@@ -188,9 +190,8 @@ pub use builder::Builder;
 pub use consumer::{Consumer, ConsumerRecord};
 pub use consumers::Lag;
 pub use entry::{Entries, Entry};
-pub use error::{Error, Result};
+pub use error::{Error, ErrorKind, ErrorReport, Leader, Redirect, Result};
 pub use handle::Strandline;
-pub use kind::ErrorKind;
 pub use log::Log;
 pub use records::{Follow, Records};
 pub use roles::Role;

@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::Level;
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, BatchError, Offset, OperationError, Overloaded, ReadError, Record, Time};
+use strandline::{
+    AppendError, Appending, BatchError, Offset, OperationError, Overloaded, ReadError, Receipt, Record, Time,
+};
 
 /// One partition of a topic. Cheap to clone. Concurrent appends share their disk writes.
 #[derive(Clone, Debug)]
@@ -80,12 +82,12 @@ impl Log {
     ///
     /// Those of [`Log::append`].
     pub fn append_record(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_blocking(self.batch_of_one(record)?)?.first.0)
+        Ok(self.offsets_of(self.inner.append_blocking(self.batch_of_one(record)?))?.start)
     }
 
     /// The non-blocking form of [`Log::append_record`].
     pub async fn append_record_async(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_when_room(self.batch_of_one(record)?).await?.first.0)
+        Ok(self.offsets_of(self.inner.append_when_room(self.batch_of_one(record)?).await)?.start)
     }
 
     /// Starts an append, for pipelining. If too many are in flight, the error
@@ -138,14 +140,12 @@ impl Log {
     ///
     /// Those of [`Log::append`], and [`Invalid`](crate::ErrorKind::Invalid) for an empty batch.
     pub fn append_batch(&self, batch: Batch) -> Result<Range<u64>> {
-        let receipt = self.inner.append_blocking(batch.build()?)?;
-        Ok(receipt.first.0..receipt.end.0)
+        self.offsets_of(self.inner.append_blocking(batch.build()?))
     }
 
     /// The non-blocking form of [`Log::append_batch`]. If it is cancelled, the batch is stored whole or not at all.
     pub async fn append_batch_async(&self, batch: Batch) -> Result<Range<u64>> {
-        let receipt = self.inner.append_when_room(batch.build()?).await?;
-        Ok(receipt.first.0..receipt.end.0)
+        self.offsets_of(self.inner.append_when_room(batch.build()?).await)
     }
 
     /// Like [`Log::append_batch`], but returns at a weaker `level`. The records become durable, and only then readable,
@@ -173,8 +173,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::append_with`].
     pub async fn append_with_async(&self, batch: Batch, level: Level) -> Result<Range<u64>> {
-        let receipt = self.inner.append_with_when_room(batch.build()?, level).await?;
-        Ok(receipt.first.0..receipt.end.0)
+        self.offsets_of(self.inner.append_with_when_room(batch.build()?, level).await)
     }
 
     /// Makes all earlier appends durable, and returns the log's durable end. A full disk can drop appends that were
@@ -197,18 +196,17 @@ impl Log {
         }
     }
 
-    /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`. Otherwise the error
-    /// [`is_conflict`](crate::Error::is_conflict).
+    /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`.
     ///
     /// ```
-    /// # use strandline_embed::{Record, Strandline};
+    /// # use strandline_embed::{ErrorKind, Record, Strandline};
     /// # let directory = tempfile::tempdir()?;
     /// # let store = Strandline::builder(directory.path().join("data")).open()?;
     /// # let log = store.log("events", 0)?;
     /// let mut batch = log.batch();
     /// batch.push(&Record::new("created"))?;
     /// assert_eq!(log.append_at(0, batch.clone())?, 0..1);
-    /// assert!(log.append_at(0, batch).unwrap_err().is_conflict());
+    /// assert_eq!(log.append_at(0, batch).unwrap_err().kind(), ErrorKind::Conflict);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -222,8 +220,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::append_at`].
     pub async fn append_at_async(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
-        let receipt = self.inner.append_at(Offset(expected), batch.build()?).await?;
-        Ok(receipt.first.0..receipt.end.0)
+        self.offsets_of(self.inner.append_at(Offset(expected), batch.build()?).await)
     }
 
     /// Like [`Log::submit`], for a batch. Clone the batch first to be able to retry.
@@ -352,7 +349,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::trim`].
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
-        self.inner.check_leader()?;
+        self.inner.check_leader().map_err(|error| self.redirect(error))?;
         if let Some(store) = &self._store {
             store.node()?.check_trim_to(&self.inner, Offset(before))?;
         }
@@ -364,6 +361,15 @@ impl Log {
     #[must_use]
     pub fn engine(&self) -> &strandline::Log {
         &self.inner
+    }
+
+    /// The offsets or the error of an append.
+    #[inline]
+    pub(crate) fn offsets_of(&self, outcome: std::result::Result<Receipt, AppendError>) -> Result<Range<u64>> {
+        match outcome {
+            Ok(receipt) => Ok(receipt.first.0..receipt.end.0),
+            Err(error) => Err(self.redirect(error)),
+        }
     }
 
     async fn find(&self, time: Time) -> Result<u64> {

@@ -3,7 +3,7 @@
 use crate::{Batch, Log, Result, Strandline};
 use std::ops::Range;
 use strandline::pending::block_on;
-use strandline::{Level, MultiAppend, Receipt};
+use strandline::{Level, MultiAppend};
 
 impl Strandline {
     /// Durably appends batches to any number of logs, with one handoff per shard. Returns each batch's offsets or
@@ -38,30 +38,29 @@ impl Strandline {
         &self,
         batches: impl IntoIterator<Item = (&'a Log, Batch)>,
     ) -> Vec<Result<Range<u64>>> {
-        let offsets = |receipt: Receipt| receipt.first.0..receipt.end.0;
         let (mut results, mut waiting) = (Vec::new(), Vec::new());
         for (index, (log, batch)) in batches.into_iter().enumerate() {
             match batch.build() {
-                Ok(batch) => waiting.push((index, log.engine(), batch)),
+                Ok(batch) => waiting.push((index, log, batch)),
                 Err(error) => results.push((index, Err(error))),
             }
         }
         while !waiting.is_empty() {
             let (mut appends, mut targets) = (MultiAppend::with_capacity(waiting.len()), Vec::new());
             for (index, log, batch) in std::mem::take(&mut waiting) {
-                appends.push(log, batch, Level::Durable);
+                appends.push(&log.inner, batch, Level::Durable);
                 targets.push((index, log));
             }
             for (submitted, (index, log)) in appends.submit().zip(targets) {
                 match submitted {
-                    Ok(append) => results.push((index, log.outcome(append).await.map(offsets).map_err(Into::into))),
+                    Ok(append) => results.push((index, log.offsets_of(log.inner.outcome(append).await))),
                     Err(overloaded) => waiting.push((index, log, overloaded.batch)),
                 }
             }
             // Wait for one append, so that this loop does not spin while other callers fill the queue.
             if !waiting.is_empty() {
                 let (index, log, batch) = waiting.remove(0);
-                results.push((index, log.append_when_room(batch).await.map(offsets).map_err(Into::into)));
+                results.push((index, log.offsets_of(log.inner.append_when_room(batch).await)));
             }
         }
         results.sort_by_key(|(index, _)| *index);

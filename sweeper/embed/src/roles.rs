@@ -122,7 +122,7 @@ impl Log {
     pub async fn append_replicated_async(&self, batch: Batch, timeout: Duration) -> Result<Range<u64>> {
         let replication = self.store()?.replication()?;
         let batch = if batch.is_empty() { None } else { Some(batch.build()?) };
-        Ok(replication.append(&self.inner, batch, timeout).await?)
+        replication.append(&self.inner, batch, timeout).await.map_err(|error| self.redirect(error))
     }
 
     /// On a leader: by how many offsets each replica is behind, whether it is in sync or not. A replica is listed once its
@@ -183,7 +183,7 @@ impl Strandline {
             return Ok(None);
         }
         let mut confirmation = self.replication()?.confirmation();
-        confirmation.add(log)?;
+        confirmation.add(log).map_err(|error| self.redirect(log, error))?;
         Ok(Some(confirmation))
     }
 

@@ -181,14 +181,11 @@ impl Table {
     /// The non-blocking form of [`Table::delete`].
     pub async fn delete_async(&self, key: impl AsRef<[u8]>) -> Result<()> {
         match self.set(key.as_ref(), None).await {
-            Err(Error::Append(full)) if full.is_out_of_space() => {
-                // An atomic write that only deletes may use the reserve. Older formats have none.
+            Err(Error::Append(error)) if error.is_out_of_space() => {
+                // An atomic write that only deletes may use the reserve.
                 let mut write = AtomicWrite::default();
                 write.delete(self, key.as_ref());
-                match self.store.write_async(write).await {
-                    Err(Error::Invalid(_)) => Err(full.into()),
-                    result => result.map(drop),
-                }
+                self.store.write_async(write).await.map(drop)
             }
             result => result,
         }
@@ -257,6 +254,6 @@ impl Table {
 
     async fn await_readable(&self) -> Result<()> {
         let Some(readable) = self.store.until_readable(self.inner.log())? else { return Ok(()) };
-        readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log())))
+        readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log()).into()))
     }
 }

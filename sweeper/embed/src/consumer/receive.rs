@@ -15,8 +15,9 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// - [`Error::Expired`] once for records that were deleted before the group read them. The next call continues
-    ///   after them, and so does a new consumer unless this one has earlier records to commit.
+    /// - [`Expired`](crate::ErrorKind::Expired) once for records that were deleted before the group read them.
+    ///   [`Error::Expired`] has their offsets. The next call continues after them, and so does a new consumer unless
+    ///   this one has earlier records to commit.
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data, until that is repaired.
     /// - [`OutOfRange`](crate::ErrorKind::OutOfRange) if the group has committed an offset past the log's end.
     /// - [`Closed`](crate::ErrorKind::Closed) and [`Deleted`](crate::ErrorKind::Deleted), which are final.

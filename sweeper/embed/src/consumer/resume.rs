@@ -132,7 +132,7 @@ impl Consumer {
             self.store.node()?;
             return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
         }
-        log.inner.check_leader()?;
+        log.inner.check_leader().map_err(|error| log.redirect(error))?;
         let store = self.store.clone();
         let loaded = log.clone();
         self.position(partition).loading.run(basis, async move { store.load_offsets_async(&loaded).await }).await?;

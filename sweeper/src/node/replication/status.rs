@@ -89,6 +89,13 @@ pub struct ReplicationStatus {
 }
 
 impl Replication {
+    /// The node that a replica follows. `None` for any other log.
+    #[must_use]
+    pub fn leader_of(&self, log: &Log) -> Option<u64> {
+        let partition = lock(&self.partitions).get(log.id()).cloned()?;
+        partition.state().following.as_ref().map(|following| following.leader)
+    }
+
     /// `None` for a log without a role. Does not block.
     pub(in crate::node) fn status(&self, log: &Log, now: Instant) -> Option<ReplicationStatus> {
         let mut status = ReplicationStatus {

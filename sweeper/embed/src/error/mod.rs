@@ -1,20 +1,36 @@
 //! One error type for all calls.
 
+mod kind;
+mod leader;
+mod report;
+
+pub use kind::ErrorKind;
+pub use leader::{Leader, Redirect};
+pub use report::ErrorReport;
 use strandline::error::ManifestError;
-use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError, StoredRole};
+use strandline::{AppendError, DiskError, LogError, OperationError, PolicyError, ReadError, StoredRole};
 use strandline_sweeper::node::{NodeError, Reason};
 
 /// A result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a call failed.
+/// Why a call of a store or a cluster has failed.
+///
+/// [`Error::kind`] says what to do, [`Error::may_have_taken_effect`] whether repeating a write can store it twice, and
+/// [`Error::leader`] where to send it instead. The variants carry the details.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A name, number or setting is invalid, a topic was deleted, or a limit is reached. [`Error::kind`] says which.
+    /// A name, number or setting is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The store was closed through this handle or a clone. Test with [`Error::is_closed`], which also covers logs.
+    /// The topic was deleted.
+    #[error("{0}")]
+    Deleted(String),
+    /// There are too many topics or consumer groups.
+    #[error("{0}")]
+    Limit(String),
+    /// The store was closed through this handle or a clone. [`ErrorKind::Closed`] also covers the calls of its logs.
     #[error("the store is closed")]
     Closed,
     /// This process has the store open already.
@@ -65,12 +81,13 @@ pub enum Error {
     DriveOffline(String),
     /// The partition is a replica, or has seen a later epoch. Nothing was written.
     #[error("{0}")]
-    NotLeader(String),
+    NotLeader(Redirect),
     /// A condition of an atomic write does not hold, or a replica contradicts its leader. Nothing was written.
     #[error("{0}")]
     Conflict(String),
-    /// The replicas have not confirmed a write, or a drive has failed during an atomic one.
-    #[error("{0}: the write may or may not take effect")]
+    /// The replicas have not confirmed a write, or a drive has failed during an atomic one. It may or may not take
+    /// effect.
+    #[error("{0}")]
     Unconfirmed(String),
     /// The settings of the bucket are invalid.
     #[error(transparent)]
@@ -105,13 +122,16 @@ pub enum Error {
         /// The offsets that the group has missed.
         offsets: std::ops::Range<u64>,
     },
+    /// The error comes from another process, the cluster or [`Error::new`], and no other variant can hold it.
+    #[error(transparent)]
+    Reported(Box<ErrorReport>),
 }
 
 impl From<AppendError> for Error {
     fn from(error: AppendError) -> Error {
         match error {
             AppendError::Fenced { until, .. } if StoredRole::from_fence(until).is_some() => {
-                Error::NotLeader(error.to_string())
+                Error::NotLeader(error.to_string().into())
             }
             error if error.is_backlog_full() => Error::BacklogFull(error),
             error => Error::Append(error),
@@ -132,37 +152,95 @@ impl From<NodeError> for Error {
             NodeError::Read(error) => error.into(),
             NodeError::Io(error) => error.into(),
             NodeError::Refused(Reason::DriveOffline, why) => Error::DriveOffline(why),
-            NodeError::Refused(Reason::NotLeader, why) => Error::NotLeader(why),
+            NodeError::Refused(Reason::NotLeader, why) => Error::NotLeader(why.into()),
             NodeError::Refused(Reason::Conflict, why) => Error::Conflict(why),
-            NodeError::Refused(Reason::Unconfirmed, why) => Error::Unconfirmed(why),
+            NodeError::Refused(Reason::Unconfirmed, why) => {
+                Error::Unconfirmed(format!("{why}: the write may or may not take effect"))
+            }
             NodeError::Refused(Reason::TooFewCopies, why) => Error::TooFewCopies(why),
+            NodeError::Refused(Reason::NoSuchTopic, why) => Error::Deleted(why),
+            NodeError::Refused(Reason::Limit, why) => Error::Limit(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }
 }
 
 impl Error {
-    /// Whether [`Log::append_at`](crate::Log::append_at) found the log at another offset, or this is [`Error::Conflict`].
+    /// Whether the failed call may have changed the store, or may still do so. If this is false, nothing was written, and
+    /// repeating the call cannot store anything twice.
+    ///
+    /// It is always true for [`ErrorKind::Unconfirmed`]. Otherwise it is true if a drive has failed, the store has closed
+    /// or a response was lost while the call may have been in flight.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        match self {
+            Error::Reported(report) => report.may_have_taken_effect || report.kind == ErrorKind::Unconfirmed,
+            Error::Unconfirmed(_) | Error::Closed | Error::Close(_) | Error::DriveOffline(_) | Error::Io(_) => true,
+            Error::Append(error) => matches!(error, AppendError::Failed { .. } | AppendError::ShardGone),
+            Error::Log(error) => matches!(error, LogError::Manifest(_) | LogError::ShardGone),
+            Error::Policy(error) => matches!(
+                error,
+                PolicyError::Manifest(ManifestError::Disk(_) | ManifestError::Gone) | PolicyError::ShardGone
+            ),
+            Error::Operation(error) => matches!(
+                error,
+                OperationError::Manifest(ManifestError::Disk(_) | ManifestError::Gone)
+                    | OperationError::Disk(_)
+                    | OperationError::ShardGone
+            ),
+            Error::Invalid(_)
+            | Error::Deleted(_)
+            | Error::Limit(_)
+            | Error::AlreadyOpen { .. }
+            | Error::NotFound { .. }
+            | Error::Open(_)
+            | Error::Record(_)
+            | Error::Read(_)
+            | Error::Decode(_)
+            | Error::NotLeader(_)
+            | Error::Conflict(_)
+            | Error::Remote(_)
+            | Error::NotReadable(_)
+            | Error::BacklogFull(_)
+            | Error::TooFewCopies(_)
+            | Error::Expired { .. } => false,
+        }
+    }
+
+    /// The partition's leader, if the kind is [`ErrorKind::NotLeader`] and this node follows one.
+    ///
+    /// ```
+    /// # use strandline_embed::Strandline;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let store = Strandline::builder(directory.path().join("data")).open()?;
+    /// # let log = store.log("events", 0)?;
+    /// log.become_replica(1, 7)?; // epoch and leader
+    /// let error = log.append("hello").unwrap_err();
+    /// assert_eq!(error.leader().map(|leader| leader.node), Some(7));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn leader(&self) -> Option<&Leader> {
+        match self {
+            Error::NotLeader(redirect) => redirect.leader.as_deref(),
+            Error::Reported(report) => report.leader.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Whether its kind is [`ErrorKind::Conflict`].
     #[must_use]
     pub fn is_conflict(&self) -> bool {
-        matches!(self, Error::Append(AppendError::OutOfSync { .. }) | Error::Conflict(_))
+        self.kind() == ErrorKind::Conflict
     }
 
-    /// Whether the call failed because the store was closed, whichever call it was.
+    /// Whether its kind is [`ErrorKind::Closed`].
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        matches!(
-            self,
-            Error::Closed
-                | Error::Log(LogError::Closed)
-                | Error::Append(AppendError::Closed)
-                | Error::Read(ReadError::Closed)
-                | Error::Policy(PolicyError::Closed)
-                | Error::Operation(OperationError::Closed)
-        )
+        self.kind() == ErrorKind::Closed
     }
 
-    /// Whether too many requests were in flight. The call can be repeated.
+    /// Whether too many requests were in flight, which is one cause of [`ErrorKind::Unavailable`].
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
         matches!(
@@ -175,45 +253,34 @@ impl Error {
         )
     }
 
-    /// Whether the same call may succeed later: the store is overloaded, a backlog is full, a drive is being recovered, or a read needs a
-    /// bucket that is unavailable. An append that was in flight when its drive failed may have been stored even so. A disk
-    /// that is almost full does not count, since someone has to free space.
+    /// Whether the same call may succeed later without an operator: its kind is [`ErrorKind::Unavailable`] or
+    /// [`ErrorKind::BacklogFull`], or a write has run out of space and the drive is being recovered. A disk that is almost
+    /// full does not count, since someone has to free space.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        let is_device = |error: &strandline::DiskError| error.is_device_failure() || error.is_full();
+        matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::BacklogFull)
+            || self.failed_write().is_some_and(DiskError::is_full)
+    }
+
+    /// Whether its kind is [`ErrorKind::OutOfRange`] or [`ErrorKind::Expired`].
+    #[must_use]
+    pub fn is_out_of_range(&self) -> bool {
+        matches!(self.kind(), ErrorKind::OutOfRange | ErrorKind::Expired)
+    }
+
+    /// The I/O error of an open store's write.
+    fn failed_write(&self) -> Option<&DiskError> {
         match self {
-            Error::Read(error) => error.is_retryable() || error.is_device_error(),
             Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })
-            | Error::Operation(OperationError::Latched { latch, .. }) => is_device(&latch.source),
+            | Error::Operation(OperationError::Latched { latch, .. }) => Some(&latch.source),
             Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })
             | Error::Log(LogError::Manifest(source))
             | Error::Operation(OperationError::Disk(source))
             | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source)))
             | Error::Operation(OperationError::Manifest(
                 ManifestError::Disk(source) | ManifestError::Latched(source),
-            )) => is_device(source),
-            Error::DriveOffline(_)
-            | Error::NotReadable(_)
-            | Error::BacklogFull(_)
-            | Error::TooFewCopies(_)
-            | Error::Append(AppendError::ShardGone)
-            | Error::Log(LogError::ShardGone)
-            | Error::Policy(PolicyError::ShardGone)
-            | Error::Operation(OperationError::ShardGone) => true,
-            // The process is at its limit on threads.
-            Error::Io(error) => error.kind() == std::io::ErrorKind::WouldBlock,
-            other => other.is_overloaded(),
+            )) => Some(source),
+            _ => None,
         }
-    }
-
-    /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.
-    #[must_use]
-    pub fn is_out_of_range(&self) -> bool {
-        matches!(
-            self,
-            Error::Read(ReadError::OutOfRange { .. })
-                | Error::Operation(OperationError::OutOfRange { .. })
-                | Error::Expired { .. }
-        )
     }
 }
