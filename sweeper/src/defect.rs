@@ -17,7 +17,7 @@ pub enum Defect {
     IgnoreConflicts,
     /// Keep a copy that may have missed a tombstone.
     IgnoreTombstones,
-    /// Read the policies as of format 4, which hides queues from the expiry of idle groups.
+    /// Expire an idle group although it holds a queue.
     ExpireIdleGroups,
     /// Let a queue wait only for the groups that have offset rows.
     IgnoreMembers,

@@ -67,8 +67,6 @@ pub enum Reason {
     BadGroup,
     /// There are too many topics or groups.
     Limit,
-    /// The store needs a newer format.
-    NotFinalized,
     /// The change would end a topic's compaction.
     EndsCompaction,
     /// A drive that the request needs is offline. It can be repeated. A change that the failure has interrupted may
@@ -88,24 +86,12 @@ pub enum Reason {
     TooFewCopies,
 }
 
-/// How every message of these reasons starts.
-const MESSAGE_PREFIXES: [(Reason, &str); 2] = [(Reason::NoSuchTopic, "no topic "), (Reason::Limit, "the limit of ")];
 
 impl Reason {
     pub(super) fn because(self, message: impl Into<String>) -> NodeError {
-        let message = message.into();
-        for (reason, prefix) in MESSAGE_PREFIXES {
-            assert!(self != reason || message.starts_with(prefix), "{message:?} does not show its reason");
-        }
-        NodeError::Refused(self, message)
+        NodeError::Refused(self, message.into())
     }
 
-    /// The reason that a refusal's message shows, for error types that were released with only the message.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_message(message: &str) -> Option<Reason> {
-        MESSAGE_PREFIXES.into_iter().find(|(_, prefix)| message.starts_with(prefix)).map(|(reason, _)| reason)
-    }
 }
 
 impl AuditedRefusal for NodeError {
@@ -121,7 +107,6 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::NotATable, _) => "not_a_table",
             NodeError::Refused(Reason::BadGroup, _) => "bad_group",
             NodeError::Refused(Reason::Limit, _) => "limit_reached",
-            NodeError::Refused(Reason::NotFinalized, _) => "not_finalized",
             NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
             NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
             NodeError::Refused(Reason::BadDrive, _) => "drive_refused",

@@ -8,7 +8,7 @@ use siphasher::sip128::SipHasher24;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use strandline::format::manifest::PolicyEdit;
-use strandline::policy::{FORMAT_6_LEVEL, FORMAT_7_LEVEL, GROUP_MARKER, HOST_VALUE_BYTES_MAX};
+use strandline::policy::{GROUP_MARKER, HOST_VALUE_BYTES_MAX};
 use strandline::{Log, Policies, Policy, PolicyName, Topic};
 
 /// What the starts may take of a marker's fields, beside the longest names.
@@ -82,10 +82,6 @@ impl Roster {
         }
     }
 
-    /// The roster once all groups with offsets are members. A release of format 6 may commit without adding any.
-    pub fn after_adopting_all(policies: &Policies) -> Roster {
-        if needs_rows(policies) { Roster::Partial } else { Roster::Complete }
-    }
 
     pub fn define(self, topic: &Topic) -> PolicyEdit {
         let mut policy = marker_of(topic);
@@ -146,15 +142,7 @@ fn all_markers(policies: &Policies) -> impl Iterator<Item = (&PolicyName, &Polic
     markers(policies, GROUP_MARKER.to_owned())
 }
 
-/// Whether the store's format has queues, and so members.
-pub(super) fn are_stored(policies: &Policies) -> bool {
-    policies.levels.fields >= FORMAT_6_LEVEL
-}
 
-/// Whether a release may open the store that knows a group only by its offset rows.
-pub(super) fn needs_rows(policies: &Policies) -> bool {
-    policies.levels.fields < FORMAT_7_LEVEL
-}
 
 /// Whether a commit makes its group a member of the topic.
 pub(super) fn follow_commits(policies: &Policies, topic: &Topic) -> bool {
@@ -233,7 +221,7 @@ pub(super) fn for_new_topic(policies: &Policies, topic: &Topic, groups: &[String
         edits.push(Member::joining([], true).define(topic, group));
     }
     if !groups.is_empty() {
-        edits.push(Roster::after_adopting_all(policies).define(topic));
+        edits.push(Roster::Complete.define(topic));
     }
     edits
 }

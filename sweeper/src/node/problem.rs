@@ -25,7 +25,6 @@ impl Problem {
                 | "disk_full"
                 | "shard_gone"
                 | "worker_unhealthy"
-                | "encryption_unavailable"
                 | "certificate_expired"
                 | "cluster_joining"
                 | "cluster_no_quorum"

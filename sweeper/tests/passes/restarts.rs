@@ -3,14 +3,10 @@
 use super::common::*;
 use std::sync::Arc;
 use strandline::config::Sabotage;
-use strandline::format::block::StoreIdentity;
-use strandline::format::manifest::RegionHeader;
 use strandline::id::{SegmentId, Seq};
-use strandline::manifest::page::Page;
-use strandline::manifest::state::State;
 use strandline::policy::{Bound, Policy};
-use strandline::{Config, Gate, Offset, OperationError, Store};
-use strandline_disk::{BLOCK, HostClock};
+use strandline::{Config, Offset, OperationError, Store};
+use strandline_disk::HostClock;
 use strandline_sweeper::decide::Hold;
 use strandline_sweeper::pass::Limits;
 use strandline_sweeper::report::Report;
@@ -226,38 +222,3 @@ fn the_engine_rolls_by_age_again_when_the_time_is_confirmed_to_the_sweeper() {
     assert_eq!(next_report(&start(&store)).clock_held, None);
 }
 
-#[test]
-fn a_store_of_an_older_release_keeps_no_time_and_restamps_nothing_until_its_upgrade_is_finished() {
-    let root = tempfile::tempdir().expect("a directory");
-    let clock = HostClock::ahead_by(0);
-    close(open(root.path(), &clock));
-    make_old(&root.path().join("store"));
-    let store = open(root.path(), &clock);
-    append(&store, "t");
-    clock.set_ahead(365 * DAY as i64);
-    log(&store, "t").seal().wait().expect("sealed");
-    clock.set_ahead(0);
-    store.keep_sure_time(5).expect("nothing to do");
-    assert_eq!(store.clock().sure_ms(), None);
-    let refused = store.restamp_seal(&segment("t", 0), "ops").expect_err("an older release could not read it");
-    assert!(matches!(refused, OperationError::NotFinalized { .. }), "{refused}");
-    store.policies().finalize(Gate::Definitions, "ops").expect("finished");
-    store.keep_sure_time(5).expect("kept");
-    assert_eq!(store.clock().sure_ms(), Some(5));
-    store.restamp_seal(&segment("t", 0), "ops").expect("restamped");
-}
-
-/// Writes an empty store's manifest in the format of a release without policies.
-fn make_old(store: &std::path::Path) {
-    let block = std::fs::read(store.join("strandline.id")).expect("an identity");
-    let id = StoreIdentity::decode(&block).expect("an identity").store;
-    for path in ["manifest/a", "manifest/b"] {
-        let length = std::fs::metadata(store.join(path)).expect("a copy").len() as usize;
-        let (sequence, region_bytes, mut bytes) = (1, length as u64 / 2, vec![0; length]);
-        let start = region_bytes as usize;
-        bytes[start..start + BLOCK].copy_from_slice(&RegionHeader { store: id, sequence, region_bytes }.encode());
-        let page = Page::snapshot(id, sequence, &State::default());
-        bytes[start + BLOCK..start + BLOCK + page.bytes.len()].copy_from_slice(&page.bytes);
-        std::fs::write(store.join(path), bytes).expect("written");
-    }
-}

@@ -15,7 +15,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::pending::block_on;
-use strandline::policy::FORMAT_5_LEVEL;
 use strandline::{AppendError, Batch, Log, Offset};
 
 const RETRY_DELAY: Duration = Duration::from_millis(2);
@@ -123,8 +122,8 @@ struct Conditions {
 
 #[doc(hidden)]
 impl Node {
-    /// The drive of a log, which must be of this node and have format 5.
-    pub(super) fn drive_in_format_5(&self, log: &Log) -> Result<Drive> {
+    /// The drive of a log, which must be of this node and online.
+    pub(super) fn online_drive_of(&self, log: &Log) -> Result<Drive> {
         check_undeleted(log)?;
         let drive = self.controller.drives().iter().find(|drive| drive.store.owns(log)).cloned();
         let drive = drive.ok_or_else(|| match log.is_available() {
@@ -134,10 +133,6 @@ impl Node {
         })?;
         if !drive.store.is_available() {
             return Err(drive.offline());
-        }
-        if drive.store.policies().stored().levels.fields < FORMAT_5_LEVEL {
-            return Err(Reason::NotFinalized
-                .because("atomic writes and roles need format 5: run `strandline upgrade --finalize`"));
         }
         Ok(drive)
     }
@@ -182,13 +177,12 @@ impl Node {
     }
 
     async fn plan_links(&self, plan: &mut Plan, changes: &AtomicChanges) -> Result<()> {
-        let has_changes = !plan.parts.is_empty() || !changes.commits.is_empty();
-        if !has_changes || !plan.replicated.all.iter().all(Log::has_format_6) {
+        if plan.parts.is_empty() && changes.commits.is_empty() {
             return Ok(());
         }
         for log in plan.replicated.all.clone() {
             let Some(term) = self.replication().term_of(&log)? else { continue };
-            let drive = self.drive_in_format_5(&log)?;
+            let drive = self.online_drive_of(&log)?;
             let offsets = plan.add_offsets_of(&drive, &log).await?;
             let index = plan.logs.indexes.get(&log.handle_id()).copied();
             plan.members.push(Member {
@@ -348,7 +342,7 @@ impl Node {
         let mut checked: Vec<Drive> = Vec::new();
         for log in logs {
             if !checked.iter().any(|drive| drive.store.owns(log)) {
-                checked.push(self.drive_in_format_5(log)?);
+                checked.push(self.online_drive_of(log)?);
             }
         }
         for drive in checked.iter().filter(|drive| !drive.intents().is_open()) {

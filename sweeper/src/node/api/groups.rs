@@ -18,14 +18,10 @@ impl Node {
     #[doc(hidden)]
     pub fn declare_groups(&self, topic: &Topic, groups: &[String]) -> Result<()> {
         self.check_groups(groups)?;
-        let logs = &self.controller.logs_of(topic)?;
+        let logs = self.controller.logs_of(topic)?;
         let log = logs.first().ok_or_else(|| no_such_topic(topic))?;
-        if !members::are_stored(&self.stored_policies()) {
-            return self.controller.add_rows(groups, logs);
-        }
         let joining = Joining { log: log.clone(), groups: groups.to_vec(), is_declared: true };
         block_on(self.controller.add_members(joining))?;
-        self.controller.add_rows(&self.controller.without_rows(topic, logs), logs)?;
         if Roster::of(&self.stored_policies(), topic) == Roster::Absent {
             self.adopt_groups_of([topic.clone()]);
         }

@@ -99,7 +99,7 @@ impl Node {
         self.try_each(Drive::prepare_offsets).map(|()| self.controller.session().sync())
     }
 
-    /// Gives existing topics with internal names their policy, which an earlier release may have left out.
+    /// Gives existing topics with internal names their policy, if they lack it.
     pub fn protect_internal_topics(&self) -> Result<()> {
         self.try_each(Drive::protect_internal_topics)
     }

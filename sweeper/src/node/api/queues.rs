@@ -149,10 +149,10 @@ impl Node {
     /// Whether a group reads a topic with retention by consumption, and so must not expire. Does not block.
     #[must_use]
     pub fn holds_queue(&self, group: &str) -> bool {
-        let mut policies = self.stored_policies();
         if Defect::ExpireIdleGroups.is_injected() {
-            std::sync::Arc::make_mut(&mut policies).levels = crate::node::layout::policies::LEVELS;
+            return false;
         }
+        let policies = self.stored_policies();
         self.committed_by(group).iter().any(|(log, _)| may_be_queue(&policies, &log.id().topic))
             || members::topics_of(&policies, group).any(|topic| may_be_queue(&policies, &topic))
     }

@@ -129,6 +129,6 @@ impl Node {
 
     fn check_replicable(&self, log: &Log) -> Result<()> {
         self.check_unprotected(&log.id().topic)?;
-        self.drive_in_format_5(log).map(drop)
+        self.online_drive_of(log).map(drop)
     }
 }

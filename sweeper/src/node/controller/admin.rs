@@ -18,7 +18,7 @@ use strandline::audit::{self, AuditRecord};
 use strandline::format::manifest::PolicyEdit;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
-use strandline::policy::{FORMAT_4_LEVEL, Levels, RETENTION_HOLD};
+use strandline::policy::{Levels, RETENTION_HOLD};
 use strandline::{Audited, OpenError, Options, Policies, Store};
 
 impl Controller {
@@ -103,16 +103,16 @@ impl Controller {
         path.to_str().ok_or_else(|| refusal(&path, "its name is not UTF-8"))?;
         create_directories(&path)?;
         let record = DriveRecord { path: path.clone(), ..DriveRecord::default() };
-        // Create the new drive in the others' format, so that an older release can still open it.
-        let lowest = self.online().iter().map(|drive| drive.store.policies().stored().levels.fields).min();
-        if store.is_none()
-            && let Some(level) = lowest.filter(|level| *level < Levels::CURRENT.fields)
-        {
-            create_at_level(self.options_for(&record, 1)?, crate::passes::tiering::random(), level)?;
+        let admit = |store: u128, state: &State| {
+            let record = record_of(store, &path, state, false);
+            conflict(layout, &record, state).map_or(Ok(record), |why| Err(refusal(&path, &why)))
+        };
+        // Opening migrates a store, which a refusal must not do.
+        if let Some(store) = store {
+            admit(store, &read_state(&path)?)?;
         }
         let (id, state) = self.with_store(&record, |store| Ok(store.tiers().state().wait()?))?;
-        let record = record_of(id.0, &path, &state, false)?;
-        conflict(layout, &record, &state).map_or(Ok(record), |why| Err(refusal(&path, &why)))
+        admit(id.0, &state)
     }
 
     /// Opens a directory's store for one call.
@@ -125,16 +125,11 @@ impl Controller {
     }
 }
 
-/// Creates a store of format 4 with this ID.
+/// Creates an empty store with this ID.
 pub fn create_empty(options: Options, store: u128) -> Result<()> {
-    create_at_level(options, store, FORMAT_4_LEVEL)
-}
-
-fn create_at_level(options: Options, store: u128, level: u32) -> Result<()> {
-    let levels = Levels { fields: level.max(FORMAT_4_LEVEL), ..policies::LEVELS };
     let config = options.check().map_err(OpenError::from)?;
     create_directories(&config.root)?;
-    let state = State { policies: Arc::new(Policies { levels, ..Policies::default() }), ..State::default() };
+    let state = State { policies: Arc::new(Policies { levels: Levels::CURRENT, ..Policies::default() }), ..State::default() };
     Ok(strandline::create_from_state(&config, || Ok::<_, OpenError>((StoreId(store), state)))?)
 }
 
@@ -145,7 +140,7 @@ fn sole_layout(drive: &Drive) -> Result<Layout> {
         return Err(Reason::BadDrive.because("a store with a `host` or with driven shards cannot have several drives"));
     }
     let state = store.tiers().state().wait()?.1;
-    let mut first = record_of(store.id().0, &store.config().root.canonicalize()?, &state, true)?;
+    let mut first = record_of(store.id().0, &store.config().root.canonicalize()?, &state, true);
     // A restored drive may have become a node of its own.
     if store.config().bucket().is_some_and(|bucket| bucket.url().trim_end_matches('/').ends_with(&first.prefix)) {
         first.prefix.clear();
@@ -172,18 +167,13 @@ pub(super) fn read_state(path: &Path) -> Result<State> {
     Ok(listing.map_err(|error| refusal(path, &error.to_string()))?.state)
 }
 
-fn record_of(store: u128, path: &Path, state: &State, is_first: bool) -> Result<DriveRecord> {
-    if state.policies.levels.fields < FORMAT_4_LEVEL || state.policies.levels.bindings < policies::LEVELS.bindings {
-        let root = path.display();
-        return Err(Reason::NotFinalized
-            .because(format!("several drives need format 4: run `strandline --root {root} upgrade --finalize`")));
-    }
+fn record_of(store: u128, path: &Path, state: &State, is_first: bool) -> DriveRecord {
     let own = format!("drives/{:016x}", store >> 64);
     // A restored drive keeps the prefix that it had.
     let has_own =
         state.remote.claim.as_ref().map_or(!is_first, |claim| claim.url.trim_end_matches('/').ends_with(&own));
     let prefix = if has_own { own } else { String::new() };
-    Ok(DriveRecord { store, path: path.to_owned(), prefix, ..DriveRecord::default() })
+    DriveRecord { store, path: path.to_owned(), prefix, ..DriveRecord::default() }
 }
 
 /// Why a store with data cannot join. The restored drives of one node can.

@@ -37,7 +37,7 @@ impl Directory {
         Directory { error, ..found }
     }
 
-    /// Releases up to 0.1.3 could record a relative path, or one with symbolic links.
+    /// A stored path may be relative, or have symbolic links.
     fn has_moved(&self, drive: &DriveRecord) -> bool {
         let is_same = || read_all(std::slice::from_ref(&drive.path)).iter().all(|recorded| recorded.path == self.path);
         self.path != drive.path && drive.path.is_absolute() && !is_same()

@@ -38,7 +38,7 @@ impl Joining {
     }
 
     pub fn is_done(&self, policies: &Policies) -> bool {
-        !members::are_stored(policies) || !self.groups.iter().any(|group| self.lacks(policies, group))
+        !self.groups.iter().any(|group| self.lacks(policies, group))
     }
 }
 
@@ -96,8 +96,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Adopts what no call has: the groups of an earlier release, of cancelled commits, and of topics that have become
-    /// queues through the global values.
+    /// Adopts what no call has: the groups of cancelled commits, of a drive that has returned, and of topics that have
+    /// become queues through the global values.
     pub fn adopt_all_groups(&self) -> Result<()> {
         let policies = self.stored_policies();
         if !policies.has_queues() && !members::exist(&policies) {
@@ -111,7 +111,7 @@ impl Controller {
         // Most are up to date, which takes no session to see.
         topics.retain(|topic| {
             let logs = Vec::from_iter(catalog.get(topic).iter().flat_map(|entry| entry.partitions.values().cloned()));
-            !self.plan_members(&policies, topic, &logs, &[]).is_empty() || !self.without_rows(topic, &logs).is_empty()
+            !self.plan_members(&policies, topic, &logs, &[]).is_empty()
         });
         drop(policies);
         self.adopt_groups(topics)
@@ -146,7 +146,7 @@ impl Controller {
         // The edits must follow from the latest layout.
         session.sync();
         let mut edits = Vec::new();
-        let mut listed = Vec::new();
+        let mut changed = Vec::new();
         for (topic, requests) in topics {
             // Its deletion removes its members.
             if session.is_reserved(topic) {
@@ -155,17 +155,14 @@ impl Controller {
             session.include(topic)?;
             let logs = session.logs_of(topic)?;
             let own = session.plan_members(&session.stored_policies(), topic, &logs, requests);
-            listed.push((topic, logs, !own.is_empty()));
+            if !own.is_empty() {
+                changed.extend(logs);
+            }
             edits.extend(own);
         }
         session.edit_members(edits)?;
         drop(session);
-        for (topic, logs, has_changed) in listed {
-            if has_changed {
-                self.resend_groups(&logs);
-            }
-            self.add_rows(&self.without_rows(topic, &logs), &logs)?;
-        }
+        self.resend_groups(&changed);
         block_on(self.await_passes());
         Ok(())
     }
@@ -181,7 +178,7 @@ impl Controller {
         if members::follow_commits(policies, topic) {
             let (groups, are_all) = self.groups_with_offsets(topic, logs, &mut Default::default());
             wanted.extend(groups.into_iter().map(|group| (group, false)));
-            roster = if are_all { Roster::after_adopting_all(policies) } else { Roster::Partial };
+            roster = if are_all { Roster::Complete } else { Roster::Partial };
         }
         if policies.is_queue(topic) {
             for (group, _) in lock(&self.assigned).iter().filter(|(_, topics)| topics.contains(topic)) {
@@ -210,21 +207,9 @@ impl Controller {
         edits
     }
 
-    /// The declared members that a release of format 6 would not know.
-    pub fn without_rows(&self, topic: &Topic, logs: &[Log]) -> Vec<String> {
-        let policies = self.stored_policies();
-        if !members::needs_rows(&policies) {
-            return Vec::new();
-        }
-        let (known, _) = self.groups_with_offsets(topic, logs, &mut Default::default());
-        members::declared(&policies, topic).filter(|group| !known.contains(group)).collect()
-    }
 
     /// Durably gives groups a row without an offset in those of the partitions that are online and have none.
     pub fn add_rows(&self, groups: &[String], logs: &[Log]) -> Result<()> {
-        if groups.is_empty() {
-            return Ok(());
-        }
         for drive in self.online() {
             let own = Vec::from_iter(logs.iter().filter(|log| log.is_open() && drive.store.owns(log)).cloned());
             let groups = groups.to_vec();

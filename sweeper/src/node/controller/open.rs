@@ -49,12 +49,6 @@ pub(super) fn check_complete(path: &Path) -> Result<()> {
 fn open_store(options: Options) -> Result<Opened> {
     create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
     let (owner, drive) = attach(Arc::new(Store::open_with(options.clone())?));
-    if drive.has_unusable_key() {
-        drive.store.policies().note_enforced(); // Or closing would warn of a missing sweeper.
-        return Err(Reason::NotFinalized.because(
-            "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",
-        ));
-    }
     *owner.options.lock() = Some(options);
     // An append could otherwise take the offsets of an unfinished write.
     owner.load_atomic_writes(&drive)?;

@@ -9,7 +9,6 @@ use crate::passes::inputs::policy::{deletion_policy, in_force};
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Weak};
 use strandline::outlined::boxed_send;
-use strandline::policy::FORMAT_6_LEVEL;
 use strandline::{Log, LogId, OperationError, Policies, Topic};
 
 impl Host for Weak<Controller> {
@@ -33,10 +32,6 @@ impl Host for Weak<Controller> {
         self.upgrade().map(|controller| controller.version()).unwrap_or_default()
     }
 
-    fn drives_in_format_6(&self) -> usize {
-        let drives = self.upgrade().map(|controller| controller.drives()).unwrap_or_default();
-        drives.iter().filter(|drive| drive.store.policies().stored().levels.fields >= FORMAT_6_LEVEL).count()
-    }
 
     fn policies(&self) -> Arc<Policies> {
         self.upgrade().map(|controller| controller.stored_policies()).unwrap_or_default()

@@ -42,7 +42,7 @@ impl SavedLayout {
         }
     }
 
-    /// Whether a bucket holds further drives below this URL. Releases up to 0.1.3 uploaded no layout.
+    /// Whether a bucket holds further drives below this URL. It may have them without a layout.
     pub fn has_drives_below(bucket: &dyn Bucket) -> bool {
         block_on(bucket.list("drives").next()).is_some_and(|object| object.is_ok())
     }

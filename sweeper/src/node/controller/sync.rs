@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, MutexGuard};
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
-use strandline::policy::{FORMAT_5_LEVEL, RETENTION_HOLD};
+use strandline::policy::RETENTION_HOLD;
 use strandline::{LogId, LogOptions, Store, Topic};
 
 #[derive(Debug, Default)]
@@ -112,10 +112,10 @@ impl Session<'_> {
     /// Stores a change on all drives at once, and applies it if enough have it.
     pub(super) fn commit(&mut self, mut change: Change) -> Result<()> {
         self.layout().number_next(&mut change);
-        let is_bookkeeping = self.layout().is_same_in_format_4(&change);
+        let is_bookkeeping = self.layout().is_bookkeeping(&change);
         let mut stored = Vec::new();
         let mut failure = no_majority();
-        for (drive, result) in self.store(&change, is_bookkeeping)? {
+        for (drive, result) in self.store(&change)? {
             match result {
                 Ok(tail) => {
                     self.progress(&drive).tail = Some(tail);
@@ -132,7 +132,7 @@ impl Session<'_> {
         is_committed.then_some(()).ok_or(failure)
     }
 
-    fn store(&mut self, change: &Change, is_bookkeeping: bool) -> Result<Vec<(Drive, Result<files::Tail>)>> {
+    fn store(&mut self, change: &Change) -> Result<Vec<(Drive, Result<files::Tail>)>> {
         let layout = self.layout();
         let json: Arc<str> = serde_json::to_string(change).map_err(std::io::Error::from)?.into();
         let number = (change.term, change.version);
@@ -143,9 +143,7 @@ impl Session<'_> {
                 continue;
             }
             let tail = self.progress(&drive).tail.take().filter(|tail| tail.number == layout.number());
-            // A release of format 4 reads only the checkpoint.
-            let may_append = is_bookkeeping || drive.store.policies().stored().levels.fields >= FORMAT_5_LEVEL;
-            let appends = may_append && tail.as_ref().is_some_and(|tail| tail.has_space(&json));
+            let appends = tail.as_ref().is_some_and(|tail| tail.has_space(&json));
             if !appends && checkpoint.is_none() {
                 let mut next = Layout::clone(&layout);
                 next.apply(change);
@@ -283,7 +281,7 @@ impl Session<'_> {
     }
 
     /// Switches to a layout that was read from disk, adding and removing drives to match.
-    pub(super) fn install(&mut self, mut layout: Layout) -> Result<()> {
+    pub(super) fn install(&mut self, layout: Layout) -> Result<()> {
         for drive in self.drives().iter() {
             if !layout.active().any(|(number, record)| (number, record.store) == (drive.number, drive.store.id().0)) {
                 self.remove_drive(drive.number);
@@ -291,7 +289,6 @@ impl Session<'_> {
         }
         self.state.drives.values_mut().for_each(|progress| progress.followed = None);
         self.state.dirty = None;
-        layout.raise_level(self.layout().policies.levels.fields);
         let layout = Arc::new(layout);
         *self.layout.lock() = layout.clone();
         let missing = Vec::from_iter(layout.active().filter(|(number, _)| self.drive(*number).is_err()));

@@ -229,18 +229,12 @@ impl Session<'_> {
     /// Has one drive check, audit and make the change, and then commits it for all.
     pub fn change_policy(&mut self, change: PolicyChange, actor: &str) -> Result<Changed> {
         let actor = actor.to_owned();
-        let is_local = self.only().is_some() || matches!(change, PolicyChange::Finalize { .. });
-        let drives = if is_local { Vec::new() } else { self.begin().and_then(|_| self.drives_for(&change))? };
-        let make = move |drive: &Drive| Ok(drive.store.policies().change(change, &actor).wait()?);
-        if is_local {
-            // Finalizing cannot be undone, and half of a node would no longer open in the older release.
-            if let Some(drive) = self.drives().iter().find(|drive| !drive.store.is_available()) {
-                return Err(drive.offline());
-            }
-            let results = Vec::from_iter(self.drives().iter().map(|drive| drive.call(make.clone())));
-            self.sync();
-            return results.into_iter().reduce(|all, next| all.and(next)).unwrap_or_else(|| Err(no_majority()));
+        if let Some(drive) = self.only() {
+            return Ok(drive.store.policies().change(change, &actor).wait()?);
         }
+        self.begin()?;
+        let drives = self.drives_for(&change)?;
+        let make = move |drive: &Drive| Ok(drive.store.policies().change(change, &actor).wait()?);
         let ready = drives.iter().find(|drive| drive.failure().is_none() && self.followed(drive).is_some());
         let drive = ready.ok_or_else(|| drives.first().map_or_else(no_majority, Drive::offline))?;
         // Suspend passes, so that nothing expires under a change that may yet be rolled back.
@@ -288,8 +282,7 @@ impl Session<'_> {
 
     fn parse(&self, fields: &Fields) -> std::result::Result<Policy, FieldError> {
         let host_fields = &self.drives()[0].store.config().host_fields.clone();
-        let lowest = self.online().iter().map(|drive| drive.store.policies().stored().levels.fields).min();
-        fields.policy(Vocabulary { host_fields, level: lowest.unwrap_or(0).max(policies::LEVELS.fields) })
+        fields.policy(Vocabulary { host_fields, level: strandline::policy::FIELD_LEVEL })
     }
 
     /// Finds a drive that lacks the space to compact its evicted data after `edits`. All that hold some must be online.

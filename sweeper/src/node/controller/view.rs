@@ -67,20 +67,10 @@ impl Controller {
 }
 
 impl Session<'_> {
-    /// A policy field counts for the node as soon as one drive acts on it.
-    fn follow_format(&self) {
-        for drive in self.drives().iter() {
-            let level = drive.store.policies().stored().levels.fields;
-            if self.stored_policies().levels.fields < level {
-                Arc::make_mut(&mut self.layout.lock()).raise_level(level);
-            }
-        }
-    }
 
     /// Replaces the view if anything has changed.
     pub(super) fn publish(&mut self) {
         let Some(defaults) = self.drives().first().map(|drive| drive.defaults()) else { return };
-        self.follow_format();
         let old = self.view();
         let dirty = self.state.dirty.replace(BTreeSet::new()).filter(|_| old.catalog.defaults == defaults);
         match &dirty {

@@ -92,12 +92,6 @@ impl Drive {
             "recovery_incomplete",
             unfinished.map(|why| format!("An atomic write is unfinished; retrying: {why}.")),
         );
-        all.add(
-            "offsets_backup",
-            lock(&self.state.backup_error)
-                .iter()
-                .map(|error| format!("Consumer offsets are not reaching the bucket: {error}")),
-        );
         if counters.descriptors_refused > 0 {
             let requests = count(counters.descriptors_refused, "request");
             all.add(
@@ -111,12 +105,6 @@ impl Drive {
 
     fn add_keys(&self, all: &mut Problems) {
         let store = &self.store;
-        if self.has_unusable_key() {
-            all.add(
-                "encryption_unavailable",
-                ["Encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`."],
-            );
-        }
         if store.lacks_master_key() {
             all.add(
                 "master_key_missing",

@@ -1,6 +1,6 @@
 //! Records a topic's creation or deletion before it starts, so that the next open can complete or undo it.
 //!
-//! An intent is a marker policy. It needs no free space and no new format, and goes into snapshots and the bucket's
+//! An intent is a marker policy. It needs no free space, and goes into snapshots and the bucket's
 //! catalog with the logs. A topic that is being deleted is bound to its marker. That binding ends with its last log, so a
 //! later topic of the same name is never taken for it.
 
@@ -10,7 +10,7 @@ use crate::topic_text;
 use siphasher::sip128::SipHasher24;
 use std::ops::Bound::{Excluded, Included};
 use strandline::format::manifest::PolicyEdit;
-use strandline::policy::{BINDING_LEVEL, HOST_VALUE_BYTES_MAX};
+use strandline::policy::HOST_VALUE_BYTES_MAX;
 use strandline::{Bound, OperationError, Policies, Policy, PolicyName, RangeNumber, Store, Topic};
 
 const DELETED: &str = strandline::policy::DELETION_MARKER;
@@ -95,9 +95,6 @@ impl Intent {
 
     /// Defining the marker first makes `then` valid in any state.
     async fn edit(&self, store: &Store, topic: &Topic, then: Option<PolicyEdit>) -> Result<(), OperationError> {
-        if store.policies().stored().levels.bindings < BINDING_LEVEL {
-            return Ok(());
-        }
         let mut policy = self.encode(topic);
         policy.host.insert("at_ms".to_owned(), Some(store.now().wall_ms.to_string()));
         let defined = PolicyEdit::Defined { name: self.name(topic), policy };

@@ -1,8 +1,7 @@
 //! A drive's sweeper, and its thread that retries recovery, releases queues, rolls short-lived segments and backs up offsets.
 
-use super::backup::Backup;
 use super::rolling::Followed;
-use super::{Drive, intent};
+use super::{Drive, backup, intent, migrate};
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
 use crate::node::error::Result;
@@ -57,7 +56,6 @@ impl Drive {
             tick_at: clock::now() + TICK,
             release_at: None,
             followed,
-            backup: Backup::default(),
         })?;
         lock(&self.state.workers).maintenance = Some(thread);
         Ok(self.watch()?)
@@ -79,7 +77,6 @@ struct Maintenance {
     tick_at: Instant,
     release_at: Option<Instant>,
     followed: Followed,
-    backup: Backup,
 }
 
 impl Worker for Maintenance {
@@ -104,7 +101,7 @@ impl Worker for Maintenance {
     }
 
     fn finish(&mut self) {
-        if let Err(error) = self.backup.step(&self.drive, true) {
+        if let Err(error) = backup::upload_last(&self.drive) {
             tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
         }
     }
@@ -136,9 +133,8 @@ impl Maintenance {
         if let Err(error) = drive.follow_policies(&mut self.followed) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }
-        if retries || lock(&drive.state.backup_error).is_none() {
-            let error = self.backup.step(drive, false).err().filter(|_| drive.store.config().bucket().is_some());
-            *lock(&drive.state.backup_error) = error.map(|error| error.to_string());
+        if let Err(error) = migrate::discard_offset_copies(drive) {
+            tracing::debug!(%error, "cannot delete the copies of the consumer offsets; retrying");
         }
         drive.roll_early(&Vec::from_iter(self.followed.short.values().flatten().cloned()));
     }

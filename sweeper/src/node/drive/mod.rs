@@ -7,6 +7,7 @@ mod intent;
 mod lifecycle;
 mod listing;
 mod maintenance;
+mod migrate;
 mod missing;
 mod offsets;
 mod problems;
@@ -34,7 +35,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
-use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{Store, Topic};
 
 /// A single thread that runs calls in order, which exits after 20 ms without one.
@@ -66,8 +66,6 @@ pub(super) struct DriveState {
     key_error: Mutex<Option<String>>,
     /// Whether the file system had no free inodes at the last check.
     lacked_inodes: Mutex<bool>,
-    /// Why the last backup of the offsets failed.
-    backup_error: Mutex<Option<String>>,
     /// The segment sizes that policies have set.
     segment_bytes: Mutex<HashMap<Topic, u64>>,
     /// These calls stay in order even if their caller has stopped waiting.
@@ -113,10 +111,6 @@ impl Drive {
         Reason::DriveOffline.because(format!("{} is offline: {cause}", self.name()))
     }
 
-    /// Whether a key is set although the store's format has no encryption.
-    pub(super) fn has_unusable_key(&self) -> bool {
-        self.store.config().key_provider().is_some() && self.store.policies().stored().levels.fields < FORMAT_3_LEVEL
-    }
 
     /// Runs a blocking call, and stops waiting for it if the drive is taken offline.
     pub fn call<T: Send + 'static>(&self, call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Result<T> {

@@ -7,7 +7,7 @@ use crate::passes::decide::{LogExplained, WhyHeld, stamp_ahead};
 use crate::passes::inputs::clock::{SharedClock, read_of};
 use crate::passes::schedule::{Schedule, Sweeper};
 use crate::units::{bytes, duration};
-use strandline::policy::{Levels, RETENTION_HOLD};
+use strandline::policy::RETENTION_HOLD;
 use strandline::{LogInfo, ReclaimStatus};
 
 /// A file that is pending removal for this long is reported.
@@ -56,16 +56,6 @@ impl Drive {
         all.add("backup", listed(crate::passes::inputs::backups::abandoned_snapshots(&store.config().root).into_iter()).map(|names| {
             format!("A backup that was killed has left snapshots, which keep deleted data on the disk: {names}. Run it again with the same destination, or remove them from snapshots/.")
         }));
-        if store.policies().stored().levels != Levels::CURRENT {
-            let message = "The store still has an older format, which lacks features and may be slower. When you no longer need to \
-                 roll back, run `strandline upgrade --finalize`.";
-            all.add("old_format", [message]);
-        }
-        if store.policies().stored().has_unprotected_rules() {
-            let message = "A policy sets retention.rules, which releases before 0.1.2 ignore: after a rollback they would delete \
-                 records that those rules keep. Run `strandline upgrade --finalize` to lock them out.";
-            all.add("old_format", [message]);
-        }
         all.add("open", &store.report().warnings);
         for (_, log) in logs {
             all.add("policy", log.warnings.iter().map(|warning| format!("{}: {warning}", name(&log.log))));

@@ -36,15 +36,6 @@ impl Drive {
         Ok(())
     }
 
-    /// Gives existing topics with internal names their policy, which an earlier release may have left out.
-    pub(in crate::node) fn protect_internal_topics(&self) -> Result<()> {
-        for name in [OFFSETS_TOPIC, STATE_TOPIC] {
-            if self.find_internal(name)?.is_some() {
-                self.exclusive().internal_log(name)?;
-            }
-        }
-        Ok(())
-    }
 
     /// Loads the saved states of its partitions, and returns a lookup. Unreadable ones are discarded.
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use strandline::PolicyName;
 use strandline::format::manifest::PolicyEdit;
 use strandline::outlined;
-use strandline::policy::Levels;
 use strandline::{LogId, Policies, RangeNumber, Topic};
 
 /// The most deleted partitions that are remembered.
@@ -193,12 +192,6 @@ impl Layout {
         policies::apply(&mut self.policies, [edit]);
     }
 
-    /// Enables the policy fields of a format. The level is not stored, since it follows from the drives.
-    pub fn raise_level(&mut self, fields: u32) {
-        if self.policies.levels.fields < fields {
-            Arc::make_mut(&mut self.policies).levels = Levels { fields, ..policies::LEVELS };
-        }
-    }
 
     pub fn apply(&mut self, change: &Change) {
         self.term = change.term;
@@ -216,7 +209,6 @@ impl Layout {
             old.iter().flat_map(|old| old.partitions.values()).for_each(|drive| self.counts[*drive] -= 1);
             record.iter().flat_map(|new| new.partitions.values()).for_each(|drive| self.counts[*drive] += 1);
         }
-        self.raise_level(policies::LEVELS.fields);
         for edit in &change.policies {
             self.edit_policy(edit.clone());
         }
@@ -239,7 +231,7 @@ impl Layout {
         }
     }
 
-    /// The changes that build this layout from nothing. The first has only the fields that exist in format 4.
+    /// The changes that build this layout from nothing. The first has its drives, topics and policies.
     pub fn checkpoint(&self) -> [Change; 2] {
         let plain = |drive: &DriveRecord| DriveRecord { seen: Number::default(), bucket_term: 0, ..drive.clone() };
         let base = Change {
@@ -255,9 +247,9 @@ impl Layout {
         [base, Change { tombstones: self.tombstones.iter().copied().collect(), ..self.propose() }]
     }
 
-    /// Whether a change leaves everything that format 4 stores as it is, so that a release of that format can ignore
-    /// it.
-    pub fn is_same_in_format_4(&self, change: &Change) -> bool {
+    /// Whether a change leaves the term, the drives, the topics and the policies as they are, so that the copy in the
+    /// bucket can do without it.
+    pub fn is_bookkeeping(&self, change: &Change) -> bool {
         let is_same = |(old, new): (&DriveRecord, &DriveRecord)| {
             *old == DriveRecord { seen: old.seen, bucket_term: old.bucket_term, ..new.clone() }
         };

@@ -8,11 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
 use strandline::outlined;
-use strandline::policy::{FORMAT_4_LEVEL, Levels};
 use strandline::{Policies, PolicyName, Topic};
 
-/// The format levels that every drive of a multi-drive node has at least.
-pub const LEVELS: Levels = Levels { fields: FORMAT_4_LEVEL, ..Levels::CURRENT };
 
 /// What an edit changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

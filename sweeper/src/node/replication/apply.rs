@@ -1,6 +1,6 @@
 //! Applies one entry of a fetch response to a replica.
 
-use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update};
+use super::messages::{OffsetChanges, Position, Refusal, SentPolicy, Update, UpdateExtension};
 use super::partition::{Failure, Partition};
 use super::rules::copy::{self, LeaderState, ReplicaState, Verdict};
 use super::rules::history::Version;
@@ -19,7 +19,7 @@ use strandline::{EncodedUpdates, Log, Offset, ReplicaUpdate, ReplicationError, R
 /// One entry of a response.
 pub(super) enum Step {
     Update(Update),
-    Watermark(Option<u64>),
+    Watermark(u64),
     Refusal(Refusal),
 }
 
@@ -87,7 +87,7 @@ impl Member {
 
     /// Applies a step that only advances the high watermark, unless it would have to wait.
     pub fn try_apply_now(&self, step: &Step) -> bool {
-        let Step::Watermark(Some(offset)) = *step else { return false };
+        let Step::Watermark(offset) = *step else { return false };
         let Some(_changing) = self.partition.changing.try_lock() else { return false };
         let is_plain = self.is_current() && self.partition.log.reservation() == Reservation::None;
         if is_plain {
@@ -116,10 +116,10 @@ impl Member {
             let next = match step {
                 Step::Update(update) => self.apply_update(replication, update, updates, awaits_trim).await?,
                 Step::Watermark(offset) => {
-                    log.advance_high_watermark(Offset(offset.unwrap_or(u64::MAX)));
+                    log.advance_high_watermark(Offset(offset));
                     Next::Wait
                 }
-                Step::Refusal(refusal) => self.apply_refusal(refusal).await?,
+                Step::Refusal(refusal) => return Err(self.refused(refusal)),
             };
             *changing = false;
             Ok(next)
@@ -127,23 +127,17 @@ impl Member {
         unless_offline(log, apply).await
     }
 
-    async fn apply_refusal(&self, refusal: Refusal) -> Result<Next> {
+    fn refused(&self, refusal: Refusal) -> NodeError {
         let Member { partition, epoch, leader, .. } = self;
         let id = partition.log.id();
         match refusal {
-            Refusal::Reset(start) => {
-                if partition.log.earliest() == partition.log.latest() {
-                    partition.log.reset(Offset(start)).await?;
-                }
-                Ok(Next::Rejoin)
-            }
             Refusal::NotLeader => {
-                Err(Reason::NotLeader.because(format!("node {leader} does not lead log {id} in epoch {epoch}")))
+                Reason::NotLeader.because(format!("node {leader} does not lead log {id} in epoch {epoch}"))
             }
-            Refusal::Recreated => Err(self.conflict()),
+            Refusal::Recreated => self.conflict(),
             Refusal::Failed { is_retryable, cause } => {
                 let reason = if is_retryable { Reason::DriveOffline } else { Reason::BadReplication };
-                Err(reason.because(format!("node {leader} cannot read log {id}: {}", cause.escape_debug())))
+                reason.because(format!("node {leader} cannot read log {id}: {}", cause.escape_debug()))
             }
         }
     }
@@ -151,15 +145,14 @@ impl Member {
     async fn apply_update(
         &self,
         replication: &Replication,
-        mut update: Update,
+        update: Update,
         updates: &EncodedUpdates,
         awaits_trim: bool,
     ) -> Result<Next> {
         let log = &self.partition.log;
         let mut records = updates.decode(update.bytes.clone()).map_err(engine_error)?;
-        let offsets = update.take_offsets();
-        let leader = update.extension.as_ref().map(|extension| &extension.leader);
-        records.complete(leader.map(|leader| Offset(leader.watermark)), leader.map(|leader| leader.prior_epoch));
+        let UpdateExtension { ref leader, offsets } = update.extension;
+        records.complete(Some(Offset(leader.watermark)), Some(leader.prior_epoch));
         self.check_incarnation(update.incarnation)?;
         let compares = update.incarnation.is_some() && is_comparable(log, leader);
         match log.check_update(&records, compares).await {
@@ -194,13 +187,9 @@ impl Member {
         if records.matched().is_some() && log.cuts() != cuts {
             return stored.map(|_| Next::Rejoin);
         }
-        let mut state = self.partition.state();
-        // A leader that sends no policy is of a release that would send the records again at once.
-        let can_pause = state.following.as_ref().is_some_and(|following| following.policy.is_some());
         match stored {
             Err(NodeError::Append(error))
                 if error.is_out_of_space()
-                    && can_pause
                     && records.matched().is_some()
                     && records.end() > log.latest()
                     && log.latest() >= records.first() =>
@@ -209,8 +198,8 @@ impl Member {
             }
             Err(error) => Err(error),
             Ok(has_offsets) => {
-                let is_paused = records.end() == records.first() && leader.is_some_and(|own| own.end > records.end().0);
-                if !is_paused && let Some(following) = &mut state.following {
+                let is_paused = records.end() == records.first() && leader.end > records.end().0;
+                if !is_paused && let Some(following) = &mut self.partition.state().following {
                     following.failure = None;
                 }
                 Ok(Next::Report { position, has_offsets })
@@ -241,10 +230,10 @@ impl Member {
         &self,
         replication: &Replication,
         offsets: Option<&OffsetChanges>,
-        leader: Option<&LeaderState>,
+        leader: &LeaderState,
     ) -> Result<()> {
         if let Some(offsets) = offsets.filter(|offsets| offsets.is_complete)
-            && leader.is_some_and(|leader| leader.id.is_some() && leader.id == self.partition.log.provenance().id)
+            && leader.id.is_some() && leader.id == self.partition.log.provenance().id
             && !Defect::IgnoreConflicts.is_injected()
             && !boxed_send(replication.has_confirmed(&self.partition, offsets)).await?
         {
@@ -253,7 +242,7 @@ impl Member {
         Ok(())
     }
 
-    fn verdict(&self, records: &ReplicaUpdate, leader: Option<&LeaderState>) -> Verdict {
+    fn verdict(&self, records: &ReplicaUpdate, leader: &LeaderState) -> Verdict {
         let log = &self.partition.log;
         let bounds = log.bounds();
         let own = ReplicaState {
@@ -269,9 +258,8 @@ impl Member {
             Verdict::Conflict if Defect::IgnoreConflicts.is_injected() && !own.provenance.is_damaged() => {
                 Verdict::Apply
             }
-            // Before format 6, a copy cannot record that it has begun under the leader's floor.
             Verdict::Recopy | Verdict::RecopyLater | Verdict::RecopyOutsideSet
-                if !log.has_format_6() || Defect::IgnoreTombstones.is_injected() =>
+                if Defect::IgnoreTombstones.is_injected() =>
             {
                 Verdict::Apply
             }
@@ -284,13 +272,13 @@ impl Member {
         &self,
         replication: &Replication,
         verdict: Verdict,
-        leader: Option<&LeaderState>,
+        leader: &LeaderState,
     ) -> Result<()> {
         let log = &self.partition.log;
         let missed = format!("this replica of log {} may have missed deletions, and is copied again once", log.id());
-        match (verdict, leader) {
-            (Verdict::Discard, _) => replication.discard(&self.partition).await,
-            (Verdict::Replace, Some(leader)) => {
+        match verdict {
+            Verdict::Discard => replication.discard(&self.partition).await,
+            Verdict::Replace => {
                 tracing::warn!(log = %log.id(), "the replica has lost records in a repair, and is copied again");
                 let acknowledged = log.high_watermark().unwrap_or_default().max(Offset(leader.watermark));
                 self.partition.restart_catch_up();
@@ -298,7 +286,7 @@ impl Member {
                 log.reset(Offset(0)).await?;
                 self.change(ProvenanceChange::RecopyEnd(Some(acknowledged))).await
             }
-            (Verdict::Recopy, Some(leader)) => {
+            Verdict::Recopy => {
                 assert!(!leader.is_in_sync, "a replica that can be elected keeps its records");
                 tracing::warn!(log = %log.id(), "the replica may have missed a tombstone, and is copied again");
                 self.partition.restart_catch_up();
@@ -307,10 +295,10 @@ impl Member {
                 log.reset(Offset(0)).await?;
                 Ok(())
             }
-            (Verdict::RecopyOutsideSet, _) => {
+            Verdict::RecopyOutsideSet => {
                 Err(Reason::Conflict.because(format!("{missed} you remove it from the in-sync set")))
             }
-            (Verdict::RecopyLater, _) => {
+            Verdict::RecopyLater => {
                 Err(Reason::NotLeader.because(format!("{missed} the new leader's replicas have caught up")))
             }
             _ => Err(self.conflict()),
@@ -322,7 +310,7 @@ impl Member {
         &self,
         replication: &Replication,
         records: &ReplicaUpdate,
-        leader: Option<&LeaderState>,
+        leader: &LeaderState,
         changes: Option<OffsetChanges>,
     ) -> Result<bool> {
         assert!(self.partition.state().term.is_none(), "a leader copies nothing");
@@ -335,14 +323,14 @@ impl Member {
             boxed_send(offsets::store_links(replication, log, changes)).await?;
         }
         if log.latest() == Offset(0)
-            && leader.is_none_or(|leader| leader.id.is_none())
+            && leader.id.is_none()
             && log.provenance().recopy_end.is_none()
         {
             // An ID from an earlier leader says nothing about this one's records.
             self.change(ProvenanceChange::Clear).await?;
         }
         let own = log.provenance();
-        if let Some(leader) = leader.filter(|_| records.matched().is_some()) {
+        if records.matched().is_some() {
             if let Some(id) = leader.id.filter(|id| own.id != Some(*id)) {
                 // A new copy, as on a replaced disk, is no more whole than one that was reset.
                 let is_new = own.id.is_none() && own.recopy_end.is_none() && log.earliest() == log.latest();
@@ -377,9 +365,9 @@ impl Member {
 
     /// Where a copy that is not whole becomes so: all that was acknowledged lies below the end of the leader's first
     /// update, and an in-sync set has waited for the copy since.
-    fn catch_up_end(&self, leader: Option<&LeaderState>) -> Option<Offset> {
+    fn catch_up_end(&self, leader: &LeaderState) -> Option<Offset> {
         let known = self.partition.log.provenance().recopy_end?;
-        let leader_end = Offset(leader.map_or(0, |leader| leader.end));
+        let leader_end = Offset(leader.end);
         Some(known.max(*self.partition.state().following.as_mut()?.catch_up_end.get_or_insert(leader_end)))
     }
 
@@ -400,6 +388,6 @@ impl Member {
 }
 
 /// Evicted records are compared only for lack of an ID, since the other partitions would wait for the bucket.
-fn is_comparable(log: &Log, leader: Option<&LeaderState>) -> bool {
-    log.latest() > log.eviction().evicted_end() || log.provenance().id.and(leader.and_then(|own| own.id)).is_none()
+fn is_comparable(log: &Log, leader: &LeaderState) -> bool {
+    log.latest() > log.eviction().evicted_end() || log.provenance().id.is_none() || leader.id.is_none()
 }

@@ -22,8 +22,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const LANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many partitions are updated concurrently.
 const CONCURRENCY: usize = 512;
-/// An idle request changes its node ID by this, so that release 0.1.4 does not replace the real session with it.
-const IDLE_MASK: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A fetch in flight.
 #[derive(Clone, Copy)]
@@ -41,10 +39,8 @@ type Partitions = HashMap<usize, Arc<Partition>>;
 struct Session {
     /// The header of the next request.
     next: Header,
-    /// Set once a leader has responded that takes several requests at once.
+    /// Set by the leader's first response. Until then, the other lanes send idle requests.
     nonce: Option<u64>,
-    /// It starts over when this rises, so that it gets the IDs and links that it could not store.
-    drives_in_format_6: usize,
     slots: HashMap<Slot, Member>,
     slot_of: HashMap<usize, Slot>,
     slot_count: Slot,
@@ -98,7 +94,7 @@ impl Fetcher {
         fetch.header.session == self.session.next.session
     }
 
-    fn request(&mut self, replica: u64, leader: u64, lane: Option<usize>, drives_in_format_6: usize) -> Request {
+    fn request(&mut self, replica: u64, leader: u64, lane: Option<usize>) -> Request {
         let started = clock::now();
         let awaits_trims = lane.is_none();
         let lane = lane.unwrap_or(0);
@@ -109,12 +105,11 @@ impl Fetcher {
         let has_lost = self.lanes[lane].is_some_and(|fetch| self.is_current(&fetch))
             || self.lanes.iter().flatten().any(is_abandoned);
         let is_outdated = self.session.next.replica != replica
-            || self.session.slot_count > Slot::MAX / 2
-            || self.session.drives_in_format_6 < drives_in_format_6;
+            || self.session.slot_count > Slot::MAX / 2;
         if !self.is_open || has_lost || is_outdated {
             let old = std::mem::replace(
                 &mut self.session,
-                Session { next: first(), drives_in_format_6, ..Session::default() },
+                Session { next: first(), ..Session::default() },
             );
             self.new.extend(old.slots.into_values().map(|member| (member.partition.log.handle_id(), member.partition)));
             self.is_open = true;
@@ -123,7 +118,7 @@ impl Fetcher {
         let mut extension = RequestExtension { lane, is_idle, conflicts: Vec::new(), nonce: self.session.nonce };
         let mut request = Request { header: self.session.next, ..Request::default() };
         if is_idle {
-            request.header = Header { replica: replica ^ IDLE_MASK, ..first() };
+            request.header = first();
         } else {
             self.session.next.sequence += 1;
             request.added = self.join(leader, started);
@@ -133,7 +128,7 @@ impl Fetcher {
             extension.conflicts = std::mem::take(&mut self.session.conflicts);
         }
         self.lanes[lane] = Some(Fetch { header: request.header, started, has_response: false, awaits_trims });
-        Request { extension: Some(extension), ..request }
+        Request { extension, ..request }
     }
 
     /// Gives slots to the partitions that wait for one.
@@ -258,8 +253,7 @@ impl Replication {
         if let Some(lane @ LANES..) = lane {
             return Err(Reason::BadReplication.because(format!("lane {lane} is not below {LANES}")));
         }
-        let drives = self.host().drives_in_format_6();
-        let request = lock(&self.fetchers).entry(leader).or_default().request(replica, leader, lane, drives);
+        let request = lock(&self.fetchers).entry(leader).or_default().request(replica, leader, lane);
         Ok(request.encode())
     }
 

@@ -83,7 +83,7 @@ pub(super) fn is_present(link: &Link, log: &Log) -> bool {
 
 /// What it means that `log`, which this node leads, lacks the link after `previous`.
 pub(super) fn gap(drive: &Drive, log: &Log, previous: &Link) -> Gap {
-    // A copy from before format 6 has no links at all.
+    // A copy that has records but no ID was made without links.
     let has_all_links = log.provenance().id.is_some() || log.latest() == Offset(0);
     if has_all_links && previous.next.2 > last_released(drive, log.id()) { Gap::Missing } else { Gap::Unknown }
 }

@@ -3,8 +3,8 @@
 //! A message is its encoded updates, which have checksums of their own, then its fields in MessagePack, and then their
 //! length, their CRC32C and a magic number.
 //!
-//! A request's extension follows its fields, where release 0.1.4 ignores it. Only a request that has one gets a response
-//! with extensions.
+//! The parts that are marked `serde(skip)` follow the fields, each as a value of its own. A decoder ignores what follows
+//! the parts that it knows, so a new part goes at the end.
 
 use super::rules::copy::LeaderState;
 use super::rules::history::Version;
@@ -42,8 +42,8 @@ pub(super) struct Request {
     pub added: Vec<Added>,
     pub applied: Vec<Applied>,
     #[serde(skip)]
-    pub extension: Option<RequestExtension>,
-    /// Those of the applied slots that had no space for their records. It follows the extension, from release 0.1.6 on.
+    pub extension: RequestExtension,
+    /// Those of the applied slots that had no space for their records.
     #[serde(skip)]
     pub full: Vec<Slot>,
 }
@@ -102,17 +102,16 @@ pub(super) struct Response {
     pub has_session: bool,
     pub updates: Vec<Update>,
     /// For the slots in which only the high watermark has changed.
-    pub watermarks: Vec<(Slot, Option<u64>)>,
+    pub watermarks: Vec<(Slot, u64)>,
     /// The slots that the leader has removed from the session, with the reason.
     pub refusals: Vec<(Slot, Refusal)>,
     /// Differs each time that the leader opens the session, which a late copy of its first request can make it do again.
-    /// Release 0.1.4 neither sends nor gets one.
+    /// `None` without a session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<u64>,
-    /// They follow the other fields, where release 0.1.5 ignores them.
     #[serde(skip)]
     pub policies: Vec<SentPolicy>,
-    /// The versions of the slots' consumer offsets that are now acknowledged. They follow the policies.
+    /// The versions of the slots' consumer offsets that are now acknowledged.
     #[serde(skip)]
     pub confirmed: Vec<(Slot, Version)>,
 }
@@ -133,11 +132,10 @@ pub(super) struct Update {
     pub bytes: Range<usize>,
     /// The incarnation of the leader's log. It is sent until the replica's records have been compared with that log.
     pub incarnation: Option<u64>,
-    /// Without an extension: all consumer offsets of the partition, if they have changed.
-    pub offsets: Option<Vec<GroupOffset>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extension: Option<UpdateExtension>,
-    /// Those of all updates follow the response's confirmed versions, where release 0.1.6 ignores them.
+    /// Always nil. Fields are identified by their position.
+    pub reserved: (),
+    pub extension: UpdateExtension,
+    /// Those of all updates follow the response's confirmed versions.
     #[serde(skip)]
     pub ages: Vec<SealAge>,
 }
@@ -145,19 +143,6 @@ pub(super) struct Update {
 /// A slot, and the end offsets and ages of its segments.
 type SentAges = (Slot, Vec<(u64, u64)>);
 
-impl Update {
-    pub fn take_offsets(&mut self) -> Option<OffsetChanges> {
-        if let Some(extension) = &mut self.extension {
-            return extension.offsets.take();
-        }
-        let complete = OffsetChanges { is_complete: true, ..OffsetChanges::default() };
-        match self.offsets.take() {
-            Some(changed) => Some(OffsetChanges { changed, ..complete }),
-            // This leader has no links, so the replica must have none when it first reports.
-            None => self.incarnation.map(|_| OffsetChanges { has_only_links: true, ..complete }),
-        }
-    }
-}
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct UpdateExtension {
@@ -190,8 +175,6 @@ pub(super) enum Refusal {
     NotLeader,
     /// The replica has records of the leader's own epoch that the leader lacks.
     Recreated,
-    /// The replica is empty, and has to start at this offset.
-    Reset(u64),
     Failed {
         is_retryable: bool,
         cause: String,
@@ -202,9 +185,7 @@ impl Request {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         rmp_serde::encode::write(&mut bytes, self).expect("plain data");
-        if let Some(extension) = &self.extension {
-            rmp_serde::encode::write(&mut bytes, extension).expect("plain data");
-        }
+        rmp_serde::encode::write(&mut bytes, &self.extension).expect("plain data");
         if !self.full.is_empty() {
             rmp_serde::encode::write(&mut bytes, &self.full).expect("plain data");
         }
@@ -214,9 +195,7 @@ impl Request {
     pub fn decode(bytes: &[u8]) -> Result<Request> {
         let decode = |mut fields: &[u8]| {
             let mut request: Request = rmp_serde::from_read(&mut fields).ok()?;
-            if !fields.is_empty() {
-                request.extension = Some(rmp_serde::from_read(&mut fields).ok()?);
-            }
+            request.extension = rmp_serde::from_read(&mut fields).ok()?;
             if !fields.is_empty() {
                 request.full = rmp_serde::from_read(&mut fields).ok()?;
             }
@@ -289,8 +268,8 @@ fn fields_of(bytes: &[u8], magic: [u8; 8]) -> Option<&[u8]> {
 }
 
 fn malformed(kind: &str) -> NodeError {
-    Reason::BadReplication
-        .because(format!("this is not a whole fetch {kind}: it is cut short, corrupt or something else"))
+    let causes = "it is cut short, corrupt, from a release before 0.1.7 or something else";
+    Reason::BadReplication.because(format!("this is not a whole fetch {kind}: {causes}"))
 }
 
 /// Decodes a request or a response, and encodes its fields again. It exists for the fuzz target.

@@ -56,7 +56,7 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
     let mut due = Vec::new();
     for change in all {
         let order = order_of(&drive, log, &change);
-        if is_due(order) && (order == Order::Commit || log.has_format_6()) && !drive.has_copied(log, &change) {
+        if is_due(order) && !drive.has_copied(log, &change) {
             due.push((order, change));
         }
     }

@@ -109,7 +109,7 @@ impl Replication {
         if log.latest() == Offset(0) || (log.stored_role().is_none() && !log.is_replica()) {
             assign_id(log, role.epoch, true).await?;
         }
-        let may_have_links = log.has_format_6() && log.stored_role().is_some();
+        let may_have_links = log.stored_role().is_some();
         partition.store_role(*role).await?;
         partition.check_unreserved()?;
         if may_have_links {

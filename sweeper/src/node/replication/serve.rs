@@ -19,8 +19,6 @@ const HOLD_TIME: Duration = Duration::from_secs(10);
 /// A replica's latest session.
 pub(super) struct Latest {
     id: u64,
-    /// A session starts over when this changes, so that its partitions get their IDs.
-    drives_in_format_6: usize,
     used_at: Option<Instant>,
     session: Arc<Mutex<Session>>,
 }
@@ -30,9 +28,9 @@ impl Replication {
         let request = Request::decode(request)?;
         let fields = Response { header: request.header, ..Response::default() };
         let mut response = Outgoing { fields, bytes: Vec::new(), max_bytes: max_bytes.clamp(1, 1 << 28) };
-        if request.extension.as_ref().is_some_and(|extension| extension.is_idle) {
+        if request.extension.is_idle {
             self.sleep(max_wait.min(IDLE_WAIT)).await;
-        } else if let Some(session) = self.session(request.header, request.extension.is_some()) {
+        } else if let Some(session) = self.session(request.header) {
             response.fields.has_session = lock(&session).receive(self, request, &mut response);
             if response.fields.has_session {
                 // Let the writers that this request has confirmed run first, so that the leader commits while the
@@ -46,19 +44,18 @@ impl Replication {
         Ok(messages::finish(response.bytes, &response.fields))
     }
 
-    fn session(&self, header: Header, is_extended: bool) -> Option<Arc<Mutex<Session>>> {
-        let drives_in_format_6 = self.host().drives_in_format_6();
+    fn session(&self, header: Header) -> Option<Arc<Mutex<Session>>> {
         let used_at = Some(clock::now());
         let mut sessions = lock(&self.sessions);
         if let Some(latest) = sessions.get_mut(&header.replica).filter(|latest| latest.id == header.session) {
             latest.used_at = used_at;
-            return (latest.drives_in_format_6 >= drives_in_format_6).then(|| latest.session.clone());
+            return Some(latest.session.clone());
         }
         if header.sequence > 0 {
             return None;
         }
-        let session = Arc::new(Mutex::new(Session::new(header.replica, is_extended)));
-        let latest = Latest { id: header.session, drives_in_format_6, used_at, session: session.clone() };
+        let session = Arc::new(Mutex::new(Session::new(header.replica)));
+        let latest = Latest { id: header.session, used_at, session: session.clone() };
         let replaced = sessions.insert(header.replica, latest);
         drop(sessions);
         if let Some(replaced) = replaced {

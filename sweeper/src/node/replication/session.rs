@@ -7,7 +7,7 @@ use super::read::{Contents, Read, trusted_time_ms};
 use super::rules::history::Version;
 use super::term::{Offer, Progress};
 use super::turns::{CLASSES, Class, Turns};
-use super::{Replication, Term, is_reserved_group, versions};
+use super::{Replication, Term, versions};
 use crate::node::clock;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
@@ -160,9 +160,7 @@ struct Fetched {
 #[derive(Default)]
 pub(super) struct Session {
     replica: u64,
-    /// Whether the replica is of a later release than 0.1.4.
-    is_extended: bool,
-    nonce: Option<u64>,
+    nonce: u64,
     has_ended: bool,
     /// The lowest sequence number that each lane's next request can have.
     sequences: [u64; LANES],
@@ -181,9 +179,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn new(replica: u64, is_extended: bool) -> Session {
-        let nonce = is_extended.then(|| crate::passes::tiering::random() as u64);
-        Session { replica, is_extended, nonce, ..Session::default() }
+    pub fn new(replica: u64) -> Session {
+        Session { replica, nonce: crate::passes::tiering::random() as u64, ..Session::default() }
     }
 
     /// Completes the requests that still wait, since another session has replaced this one.
@@ -200,11 +197,11 @@ impl Session {
 
     /// Returns false for a repeated request, whose reports would be taken for those of later updates.
     pub fn receive(&mut self, replication: &Replication, request: Request, response: &mut Outgoing) -> bool {
-        let extension = request.extension.unwrap_or_default();
-        if request.header.sequence > 0 && extension.nonce != self.nonce {
+        let extension = request.extension;
+        if request.header.sequence > 0 && extension.nonce != Some(self.nonce) {
             return false;
         }
-        response.fields.nonce = self.nonce;
+        response.fields.nonce = Some(self.nonce);
         match self.sequences.get_mut(extension.lane) {
             Some(next) if *next <= request.header.sequence && !self.has_ended => {
                 *next = request.header.sequence.saturating_add(1)
@@ -274,8 +271,7 @@ impl Session {
     }
 
     fn send_policy(&mut self, replication: &Replication, slot: Slot, response: &mut Outgoing) {
-        if self.is_extended
-            && let Some(member) = self.members.get_mut(&slot)
+        if let Some(member) = self.members.get_mut(&slot)
             && let Some(policy) = replication.host().policy_of(&member.term.log.id().topic)
             && member.policy.replace(policy) != Some(policy)
         {
@@ -325,11 +321,6 @@ impl Session {
         if is_ahead && added.last_epoch == term.epoch && log.has_current_bounds() {
             term.note_conflict(self.replica);
             return Err(Refusal::Recreated);
-        }
-        // An empty replica may have trimmed the records of another log. Later releases check that themselves.
-        let has_trimmed = position.last_epoch.is_none() && position.end > log.earliest();
-        if has_trimmed && !is_ahead && !self.is_extended && log.epoch_before(position.end) != added.last_epoch {
-            return Err(Refusal::Reset(log.earliest().0));
         }
         let member = Member {
             phase: Phase::Turn,
@@ -458,16 +449,15 @@ impl Session {
             response.fields.refusals.push((slot, Refusal::NotLeader));
             return None;
         };
-        if self.is_extended && offer.confirmed > member.confirmed {
+        if offer.confirmed > member.confirmed {
             member.confirmed = offer.confirmed;
             response.fields.confirmed.extend(offer.confirmed.map(|version| (slot, version)));
         }
-        let watermark = if self.is_extended { Some(offer.watermark) } else { log.high_watermark() };
-        let has_moved = std::mem::replace(&mut member.watermark, watermark) != watermark;
+        let has_moved = member.watermark.replace(offer.watermark) != Some(offer.watermark);
         if !member.needs_update(&offer) {
             member.phase = Phase::Change;
             if has_moved {
-                response.fields.watermarks.push((slot, watermark.map(|offset| offset.0)));
+                response.fields.watermarks.push((slot, offer.watermark.0));
             }
             return None;
         }
@@ -482,9 +472,9 @@ impl Session {
             is_verified: member.is_verified,
             is_paused: member.is_paused,
             bytes,
-            now_ms: if self.is_extended { trusted_time_ms(replication, log) } else { None },
+            now_ms: trusted_time_ms(replication, log),
             drive: (member.commits != offer.progress.commits).then(|| replication.drive_of(log.id())),
-            cursor: if self.is_extended { member.cursor } else { None },
+            cursor: member.cursor,
         })
     }
 
@@ -507,21 +497,9 @@ impl Session {
                 let start = response.bytes.len();
                 records.encode(&mut response.bytes);
                 let incarnation = (!member.is_verified).then(|| log.identity().1);
-                let mut update = Update {
-                    slot,
-                    bytes: start..response.bytes.len(),
-                    incarnation,
-                    offsets: None,
-                    extension: None,
-                    ages,
-                };
-                if self.is_extended {
-                    update.extension = Some(UpdateExtension { leader, offsets });
-                } else if let Some(mut offsets) = offsets.filter(|offsets| !offsets.has_only_links) {
-                    offsets.changed.retain(|row| !is_reserved_group(&row.group));
-                    update.offsets = Some(offsets.changed);
-                }
-                response.fields.updates.push(update);
+                let bytes = start..response.bytes.len();
+                let extension = UpdateExtension { leader, offsets };
+                response.fields.updates.push(Update { slot, bytes, incarnation, reserved: (), extension, ages });
                 return;
             }
         };

@@ -44,7 +44,7 @@ pub(in crate::node) fn next_version_rows(drive: &Drive, terms: &[Arc<Term>]) -> 
         if term.has_ended() {
             return Err(changing_role(&term.log));
         }
-        if term.log.has_format_6() && drive.store.owns(&term.log) {
+        if drive.store.owns(&term.log) {
             let history = serde_json::to_string(&term.advance_history()).expect("plain data");
             rows.push(drive.offset_row(HISTORY, &(term.log.clone(), row(history)), Author::Copy));
         }
@@ -101,7 +101,7 @@ impl Replication {
     async fn save(&self, partition: &Partition, version: Version) -> Result<()> {
         let log = &partition.log;
         let drive = self.drive_of(log.id())?;
-        if log.has_format_6() && !drive.store.is_forked() && stored(&drive, log, CONFIRMED) < Some(version) {
+        if !drive.store.is_forked() && stored(&drive, log, CONFIRMED) < Some(version) {
             let change = (CONFIRMED.to_owned(), row(serde_json::to_string(&version).expect("plain data")));
             // The copy may have been emptied since.
             let check =

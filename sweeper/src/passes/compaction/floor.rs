@@ -1,7 +1,7 @@
 //! Starts a log's tombstone floor, below which a replica may have missed deletions.
 //!
-//! Every rewrite leaves a floor of at least 1, so a floor of 0 means that nothing was recorded. Up to release 0.1.6,
-//! that is so for all that a log compacted without a role or before format 6.
+//! Every rewrite leaves a floor of at least 1, so a floor of 0 means that nothing was recorded. A stored log may
+//! have been compacted all the same.
 
 use strandline::id::Generation;
 use strandline::{Log, LogInfo, Offset};

@@ -20,7 +20,6 @@ use strandline::OperationError;
 use strandline::format::remote_entry::RemoteEntry;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
-use strandline::policy::FORMAT_3_LEVEL;
 
 /// Runs tiering passes over one store.
 #[derive(Debug)]
@@ -80,8 +79,7 @@ impl TierSweep {
         let mut report = TierReport::default();
         let publish = async {
             let (store, mut state) = self.read_state(input).await?;
-            if state.policies.levels.fields < FORMAT_3_LEVEL
-                || is_read_only(&state)
+            if is_read_only(&state)
                 || self.is_published(input, store, &state)
             {
                 return Ok(());
@@ -95,9 +93,6 @@ impl TierSweep {
 
     async fn steps(&mut self, input: PassInput<'_>, report: &mut TierReport) -> Result<(), TierError> {
         let (store, mut state) = self.read_state(input).await?;
-        if state.policies.levels.fields < FORMAT_3_LEVEL {
-            return Err(TierError::NotFinalized);
-        }
         if is_read_only(&state) {
             while input.tiers.damaged_files().pop().or(input.tiers.unscrubbed_objects().pop()).is_some() {}
             let forgotten = state.remote.deletions.keys().take(16_384).copied().map(RemoteEntry::Deleted);

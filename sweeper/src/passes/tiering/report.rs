@@ -21,9 +21,6 @@ pub enum TierError {
     /// A restored store could not be created.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// An older release can still open the store.
-    #[error("tiered storage needs format 3: run `strandline upgrade --finalize`")]
-    NotFinalized,
     /// The store was opened without a bucket.
     #[error("the store has no bucket: set remote.url")]
     NoBucket,

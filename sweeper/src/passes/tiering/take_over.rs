@@ -13,7 +13,6 @@ use strandline::format::remote_entry::{Claim, RemoteEntry};
 use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::pending::block_on;
-use strandline::policy::FORMAT_3_LEVEL;
 use strandline::remote::{Bucket, RemoteError};
 
 /// Makes a store that was restored from a snapshot the owner of its prefix. No sweeper may be running on it.
@@ -152,9 +151,6 @@ pub fn move_to_bucket(store: &Store) -> Result<u64, TierError> {
     let tiers = store.tiers();
     block_on(async {
         let (id, state) = tiers.state().await?;
-        if state.policies.levels.fields < FORMAT_3_LEVEL {
-            return Err(TierError::NotFinalized);
-        }
         if let Some(owner) = Owner::read(bucket).await? {
             let whose = if owner.store == id.0 { "this store or a copy of it" } else { "another store" };
             return Err(invalid(bucket, format_args!("it belongs to {whose} already; nothing was changed")).into());

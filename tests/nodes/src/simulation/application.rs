@@ -10,7 +10,6 @@ use std::fmt::{Debug, Display};
 use std::sync::OnceLock;
 use std::time::Duration;
 use strandline::config::Defect;
-use strandline::policy::FORMAT_3_LEVEL;
 use strandline_embed::{Cleanup, ErrorKind, Log, Options, Policy, Strandline, Table};
 use strandline_kernel::{Process, now, sleep};
 
@@ -69,13 +68,12 @@ pub struct Application {
 impl Cluster {
     /// What the settings file cannot say.
     pub fn options(&self, node: usize) -> impl FnOnce(Options) -> Options + Send + use<> {
-        let level = FORMAT_3_LEVEL + self.metadata.borrow().format - 3;
         let bucket = self.configuration.is_tiered.then(|| self.machines[node].bucket.clone());
         move |mut options| {
             if let Some(bucket) = bucket {
                 options = options.remote(bucket);
             }
-            options.create_at_level(level).defect(ENGINE_DEFECT.get().copied())
+            options.defect(ENGINE_DEFECT.get().copied())
         }
     }
 }

@@ -184,7 +184,7 @@ pub fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> 
 fn is_cheap_for(defect: Defect, seed: u64) -> bool {
     let (configuration, _) = plan::draw(seed);
     let nodes = if matches!(defect, Defect::ExpireIdleGroups | Defect::IgnoreMembers) { 1 } else { 3 };
-    (configuration.nodes, configuration.drives, configuration.format) == (nodes, 1, 7)
+    (configuration.nodes, configuration.drives) == (nodes, 1)
 }
 
 /// Returns whether every defect was found.

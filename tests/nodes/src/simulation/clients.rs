@@ -151,8 +151,7 @@ impl Application {
         let table = self.open_table()?;
         let id = self.cluster.next_id();
         let key = random.below(KEYS.into()) as u8;
-        // Before format 6, a replica may miss a tombstone.
-        let deletes = random.one_in(3) && (!self.cluster.is_replicated() || self.cluster.metadata.borrow().format >= 6);
+        let deletes = random.one_in(3);
         self.cluster
             .oracle()
             .rows

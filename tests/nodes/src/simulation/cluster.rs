@@ -83,7 +83,7 @@ impl Cluster {
         };
         Box::leak(Box::new(Cluster {
             machines: (0..configuration.nodes).map(machine).collect(),
-            metadata: RefCell::new(Metadata { format: configuration.format, ..Metadata::default() }),
+            metadata: RefCell::default(),
             configuration,
             oracle: RefCell::default(),
             calls: RefCell::default(),
@@ -145,7 +145,6 @@ impl Cluster {
         let in_use = [
             self.configuration.drives == 1,
             self.configuration.drives == 3,
-            self.metadata.borrow().format < 7,
             self.configuration.is_tiered,
             self.configuration.is_encrypted,
             !oracle.rows.is_empty(),

@@ -117,9 +117,8 @@ impl Cluster {
         let (partition, _) = self.choose(&[Topic::Events, Topic::Jobs], random)?;
         let hits_offsets = !random.one_in(3);
         let is_recopied = self.is_replicated() && !hits_offsets;
-        // From format 6 on, a damaged replica is copied again by itself, even within the in-sync set.
-        let needs_reset = is_recopied && self.snapshot().format < 6;
-        if is_recopied && !needs_reset {
+        // A damaged replica is copied again by itself, even within the in-sync set.
+        if is_recopied {
             self.move_leaders(self.snapshot().partitions.into_keys(), (node + 1) % self.configuration.nodes);
             self.settle();
         } else if self.is_replicated() {
@@ -127,9 +126,7 @@ impl Cluster {
         }
         let mut details = Random::new(random.bits());
         let damaged = self.run(node, move |own| own.corrupt_and_repair(partition, hits_offsets, &mut details))?;
-        if needs_reset {
-            self.reset_replica(node, partition);
-        } else if hits_offsets {
+        if hits_offsets {
             self.oracle().lose_commits();
         } else if !is_recopied {
             self.oracle().of(partition).known.retain(|offset, _| !damaged.contains(offset));
@@ -200,7 +197,7 @@ impl Cluster {
                 machine.generations.replace(generations.clone());
             }
             None if self.is_replicated() => self.replace_replica(node, random.one_in(2)),
-            None if self.configuration.is_tiered && self.configuration.drives == 1 && self.snapshot().format >= 4 => {
+            None if self.configuration.is_tiered && self.configuration.drives == 1 => {
                 self.restore_from_bucket(node)
             }
             None => return None,

@@ -2,7 +2,7 @@
 
 use super::Case;
 use super::application::{ENGINE_DEFECT, HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS, SETTINGS_FILE};
-use super::cluster::{Cluster, eventually};
+use super::cluster::Cluster;
 use super::coverage::CHECKS;
 use super::drills;
 use super::faults::pass_time;
@@ -11,8 +11,6 @@ use super::plan::{self, Action};
 use super::trace;
 use std::io;
 use std::time::Duration;
-use strandline::PolicyChange;
-use strandline::policy::Gate;
 use strandline_embed::AtomicWrite;
 use strandline_kernel::{fingerprint, mount, sleep};
 use strandline_sweeper::node::Defect;
@@ -78,11 +76,7 @@ impl Cluster {
             self.change().create(Topic::State, 1, configuration.nodes);
         }
         self.add_group(Topic::Events);
-        self.add_queue();
-    }
-
-    fn add_queue(&'static self) {
-        if self.configuration.has_queue && self.snapshot().format >= 6 {
+        if self.configuration.has_queue {
             self.change().create(Topic::Jobs, self.configuration.partitions, self.configuration.nodes);
             self.add_group(Topic::Jobs);
         }
@@ -140,7 +134,6 @@ impl Cluster {
                     self.may_tear.set(true);
                 }
             }
-            Action::Finalize if self.snapshot().format < 7 => self.finalize(),
             Action::BackUp => self.back_up(random.below(self.configuration.nodes)),
             Action::Evict => self.evict(self.troubled_node(&mut random)),
             Action::Readmit => _ = self.readmit(),
@@ -159,7 +152,7 @@ impl Cluster {
         let topics: &[Topic] = match action {
             Action::Append => &[Events, Jobs],
             Action::Consume => &[Events, Jobs, Jobs],
-            Action::AppendAtomically if self.snapshot().format >= 5 + u32::from(self.is_replicated()) => &[Results],
+            Action::AppendAtomically => &[Results],
             Action::Process => &[Jobs],
             Action::WriteRow => &[State],
             Action::Trim => &[Events],
@@ -189,21 +182,4 @@ impl Cluster {
         Some(())
     }
 
-    fn finalize(&'static self) {
-        self.settle();
-        for node in self.nodes() {
-            self.machines[node].backup.take();
-            eventually(Rule::NoProgress, || {
-                self.run(node, |own| {
-                    let finalize = PolicyChange::Finalize { gate: Gate::Bindings };
-                    let result = own.store()?.node().and_then(|node| Ok(node.change_policy(finalize, "operator")?));
-                    own.report("upgrade --finalize", result.map(drop))
-                })
-            });
-        }
-        let old_format = std::mem::replace(&mut self.change().format, 7);
-        if old_format < 6 {
-            self.add_queue();
-        }
-    }
 }

@@ -40,7 +40,6 @@ impl Assignment {
 pub struct Metadata {
     /// Rises with each change, and serves as the epoch of an election.
     pub version: u64,
-    pub format: u32,
     pub partitions: BTreeMap<Partition, Assignment>,
     pub limits: Limits,
     pub backlog_bytes: Option<u64>,

@@ -4,8 +4,8 @@ use std::time::Duration;
 use strandline_testkit::Random;
 
 pub const STEPS: usize = 200;
-pub const FEATURES: [&str; 9] =
-    ["1 drive", "3 drives", "old format", "tiering", "encryption", "tables", "queues", "atomic", "replicas"];
+pub const FEATURES: [&str; 8] =
+    ["1 drive", "3 drives", "tiering", "encryption", "tables", "queues", "atomic", "replicas"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -50,8 +50,6 @@ pub struct Configuration {
     pub nodes: usize,
     pub drives: usize,
     pub shards: usize,
-    /// The format in which the stores are created.
-    pub format: u32,
     pub is_tiered: bool,
     pub is_encrypted: bool,
     pub has_table: bool,
@@ -78,7 +76,6 @@ pub enum Action {
     RemoveGroup,
     ChangePolicy,
     RecreateTopic,
-    Finalize,
     BackUp,
     Evict,
     Readmit,
@@ -100,16 +97,10 @@ pub fn draw(seed: u64) -> (Configuration, Vec<Step>) {
     let random = &mut Random::salted(seed, 1);
     let nodes = random.pick(&[1, 3]);
     let drives = random.pick(&[1, 1, 3]);
-    let oldest_format = match (nodes, drives) {
-        (1, 1) => 3,
-        (1, _) => 4,
-        _ => 5,
-    };
     let configuration = Configuration {
         nodes,
         drives,
         shards: random.pick(&[1, 1, 1, 2]),
-        format: if random.one_in(4) { oldest_format + random.below(7 - oldest_format as usize) as u32 } else { 7 },
         is_tiered: random.one_in(3),
         is_encrypted: random.one_in(3),
         has_table: !random.one_in(4),
@@ -162,6 +153,5 @@ fn weighted_actions(random: &mut Random, configuration: &Configuration) -> Vec<A
     }
     weights.push((RecreateTopic, random.pick(&[0, 0, 2])));
     weights.extend([(Append, 40), (Read, 20), (Wait, 3), (Heal, 10), (Settle, 2), (Readmit, 5 * replicated)]);
-    weights.push((Finalize, 2 * usize::from(configuration.format < 7)));
     weights.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect()
 }

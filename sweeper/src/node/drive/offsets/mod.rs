@@ -496,13 +496,4 @@ impl Drive {
         lock(&self.state.offsets.state).gone().next().is_some()
     }
 
-    /// The rows that count, for a backup.
-    pub(super) fn offset_rows(&self) -> Vec<Row> {
-        let rows = |group: String| {
-            self.committed_by(&group)
-                .into_iter()
-                .map(move |(log, old)| encode(&group, log.id(), Some(&Committed { reached: true, ..old })))
-        };
-        self.groups(|_| true).into_iter().flat_map(rows).collect()
-    }
 }

@@ -2,9 +2,9 @@
 
 use super::rows::{Committed, Groups, encode, holds_offsets};
 use super::{Purge, State};
-use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC};
+use crate::internal::OFFSETS_TOPIC;
 use crate::node::drive::lifecycle::Exclusive;
-use crate::node::drive::{Drive, intent};
+use crate::node::drive::{Drive, intent, migrate};
 use crate::node::error::Result;
 use crate::node::materialized::Materialized;
 use crate::node::members::{NO_OFFSET, OWN_NO_OFFSET};
@@ -60,11 +60,9 @@ fn correct_by_stamps(state: &mut State) -> Result<()> {
                 }
                 None => i64::MAX,
             };
-            // After a rollback, an earlier release has committed without stamps on the restored log.
-            let was_read = |batch: &strandline::StoredBatch| batch.store_time_ms() < row.at_ms;
             let is_later = row.stamp.is_none()
                 && end < current.offset
-                && log.read(Offset(end as u64), 1).wait().is_ok_and(|read| read.batches.first().is_some_and(was_read));
+                && migrate::was_committed_after_restore(log, Offset(end as u64), row.at_ms);
             let end = if is_later { i64::MAX } else { end };
             *row = Committed { offset: current.offset.min(end), ..current }.stamped(log, row.at_ms);
             unwritten.push(encode(group, id, Some(row)));
@@ -176,14 +174,14 @@ impl Exclusive<'_> {
     pub(super) fn read_offsets(&self) -> Result<()> {
         let mut state = State { is_loaded: true, ..State::default() };
         let log = match self.find_internal(OFFSETS_TOPIC)? {
-            None if self.find_internal(BACKUP_TOPIC)?.is_some() => Some(self.internal_log(OFFSETS_TOPIC)?),
+            None if migrate::has_offset_copies(self)? => Some(self.internal_log(OFFSETS_TOPIC)?),
             // An application may have a topic of that name. A replica's copy has no policy.
             log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic) || holds_offsets(log)),
         };
         if let Some(log) = log {
             // Wait for any unfinished atomic write, or a correction of the current rows would overwrite its rows.
             super::check_final(&log)?;
-            self.import_backup(&log)?;
+            migrate::import_offset_copies(self, &log)?;
             let table = block_on(Materialized::<Groups>::load(log))?;
             // A replicated copy needs the compacting policy too, or retention would expire the rows of idle groups.
             if lock(&table.view).rows.ends_with_copy(&table.log)

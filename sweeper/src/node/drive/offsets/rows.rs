@@ -25,7 +25,7 @@ pub struct Committed {
     /// The log had not made the offset durable, so a crash may have lost records below it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) volatile: bool,
-    /// The log's history at the commit, to detect later truncations. Releases before format 4 wrote none.
+    /// The log's history at the commit, to detect later truncations. A stored row may lack it until it is loaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) stamp: Option<Stamp>,
 }

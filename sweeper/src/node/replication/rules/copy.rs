@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use strandline::format::provenance::{PartitionId, Provenance};
 
-/// What a leader sends about its log with each update. Release 0.1.4 sends none of it.
+/// What a leader sends about its log with each update.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct LeaderState {
     pub end: u64,
@@ -52,21 +52,21 @@ fn is_other_partition(own: PartitionId, leader: PartitionId) -> bool {
     own.number != leader.number && (began_later || own.epoch == leader.epoch)
 }
 
-pub fn verdict(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -> Verdict {
+pub fn verdict(own: &ReplicaState, leader_start: u64, leader: &LeaderState) -> Verdict {
     let verdict = decide(own, leader_start, leader);
     let acknowledged = own.start.max(leader_start)..own.watermark.min(own.end);
     let keeps_them = match verdict {
         Verdict::Apply => own.cut.is_none_or(|cut| cut >= acknowledged.end),
         Verdict::Discard => false,
-        Verdict::Recopy => leader.is_some_and(|leader| leader.watermark >= acknowledged.end),
-        Verdict::Replace => leader.is_some_and(|leader| leader.end >= acknowledged.end),
+        Verdict::Recopy => leader.watermark >= acknowledged.end,
+        Verdict::Replace => leader.end >= acknowledged.end,
         Verdict::Conflict | Verdict::RecopyOutsideSet | Verdict::RecopyLater => true,
     };
     assert!(keeps_them || acknowledged.is_empty(), "{verdict:?} would lose acknowledged records of {own:?}");
     verdict
 }
 
-fn decide(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -> Verdict {
+fn decide(own: &ReplicaState, leader_start: u64, leader: &LeaderState) -> Verdict {
     let is_damaged = own.provenance.is_damaged();
     let acknowledged =
         if is_damaged { own.watermark } else { own.watermark.max(own.provenance.recopy_end.unwrap_or_default().0) };
@@ -74,7 +74,6 @@ fn decide(own: &ReplicaState, leader_start: u64, leader: Option<&LeaderState>) -
     if own.cut.is_some_and(|cut| cut.max(own.start).max(leader_start) < acknowledged) {
         return Verdict::Conflict;
     }
-    let Some(leader) = leader else { return if is_damaged { Verdict::Conflict } else { Verdict::Apply } };
     if leader.end < acknowledged {
         return Verdict::Conflict;
     }

@@ -49,7 +49,7 @@ fn a_replica_gives_up_only_what_was_not_acknowledged_or_is_safe_elsewhere() {
         (ReplicaState { provenance: recopying, ..own }, 0, compacted, Verdict::Apply),
         (ReplicaState { provenance: recopying, ..own }, 0, LeaderState { end: 24, ..compacted }, Verdict::Conflict),
     ] {
-        assert_eq!(verdict(&own, start, Some(&leader)), wanted, "{own:?} under {leader:?} from {start}");
+        assert_eq!(verdict(&own, start, &leader), wanted, "{own:?} under {leader:?} from {start}");
     }
 }
 

@@ -32,8 +32,6 @@ pub struct Rig {
     /// They are set before the sweeper starts.
     pub pins: Vec<(LogId, Pin)>,
     pub copies_min: Option<usize>,
-    /// The field level at which the store is created, if not the latest.
-    pub level: Option<u32>,
     /// Whether time passes without interruptions.
     pub is_steady: bool,
     pub restarts: u32,
@@ -55,7 +53,6 @@ impl Rig {
             registry: None,
             pins: Vec::new(),
             copies_min: None,
-            level: None,
             is_steady: random.one_in(3),
             restarts: 0,
             power_cuts: 0,
@@ -112,9 +109,6 @@ impl Rig {
         }
         if let Some(copies) = self.copies_min {
             builder = builder.copies_min(copies);
-        }
-        if let Some(level) = self.level {
-            builder = builder.options(move |options| options.create_at_level(level));
         }
         let pins = PinBoard::default();
         for (log, pin) in &self.pins {

@@ -7,12 +7,11 @@ use crate::simulation::drills::Drill;
 use crate::simulation::drills::rig::Rig;
 use crate::simulation::drills::watched::{Name, Watched};
 use crate::simulation::oracle::Rule;
-use strandline::policy::FORMAT_6_LEVEL;
 use strandline_embed::{DriveStatus, Policy};
 use strandline_kernel::{Health, with_drive};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[known_members, hidden_group, earlier_group, before_finalizing];
+pub const SCRIPTS: &[Drill] = &[known_members, hidden_group, earlier_group];
 
 struct Spread {
     rig: Rig,
@@ -24,10 +23,9 @@ struct Spread {
 
 impl Spread {
     /// Each partition has three records, and `workers` has consumed none.
-    fn open(is_queue: bool, level: Option<u32>, random: &mut Random) -> Spread {
+    fn open(is_queue: bool, random: &mut Random) -> Spread {
         let mut rig = Rig::new(3, random);
         rig.is_steady = true;
-        rig.level = level;
         rig.open();
         if is_queue {
             rig.call(|store| store.create_queue(NAME.0, 3, &Policy::default(), &["workers"]).map(drop));
@@ -86,7 +84,7 @@ impl Spread {
 
 /// Once the members are known, an offline drive holds only its own partition.
 fn known_members(random: &mut Random) {
-    let mut spread = Spread::open(true, None, random);
+    let mut spread = Spread::open(true, random);
     spread.commit("workers", spread.victim.name, 0);
     spread.set_online(false);
     spread.commit_others("workers", 2);
@@ -99,7 +97,7 @@ fn known_members(random: &mut Random) {
 
 /// A topic that becomes a queue while a drive is offline is held whole, since that drive may have a further group.
 fn hidden_group(random: &mut Random) {
-    let mut spread = Spread::open(false, None, random);
+    let mut spread = Spread::open(false, random);
     spread.commit("audit", spread.victim.name, 1);
     spread.commit_others("workers", 2);
     spread.set_online(false);
@@ -125,12 +123,3 @@ fn earlier_group(random: &mut Random) {
     spread.expect_others(1, "the commits of that member");
 }
 
-/// In format 6, an offline drive holds the whole queue.
-fn before_finalizing(random: &mut Random) {
-    let mut spread = Spread::open(true, Some(FORMAT_6_LEVEL), random);
-    spread.set_online(false);
-    spread.commit_others("workers", 2);
-    spread.expect_others(0, "an offline drive in format 6");
-    spread.set_online(true);
-    spread.expect_others(2, "a drive that has returned");
-}
