@@ -86,12 +86,10 @@ pub enum Reason {
     TooFewCopies,
 }
 
-
 impl Reason {
     pub(super) fn because(self, message: impl Into<String>) -> NodeError {
         NodeError::Refused(self, message.into())
     }
-
 }
 
 impl AuditedRefusal for NodeError {

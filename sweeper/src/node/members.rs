@@ -82,7 +82,6 @@ impl Roster {
         }
     }
 
-
     pub fn define(self, topic: &Topic) -> PolicyEdit {
         let mut policy = marker_of(topic);
         put_flag(&mut policy, "complete", self == Roster::Complete);
@@ -141,8 +140,6 @@ fn markers(policies: &Policies, prefix: String) -> impl Iterator<Item = (&Policy
 fn all_markers(policies: &Policies) -> impl Iterator<Item = (&PolicyName, &Policy)> {
     markers(policies, GROUP_MARKER.to_owned())
 }
-
-
 
 /// Whether a commit makes its group a member of the topic.
 pub(super) fn follow_commits(policies: &Policies, topic: &Topic) -> bool {

@@ -1,9 +1,7 @@
 //! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::passes::compaction::backoff::SharedBackoff;
-use crate::passes::decide::{
-    self, KeptLog, LogExplained, LogInput, Now, Reading, Schedule, SegmentExplained, WriteRate,
-};
+use crate::passes::decide::{self, KeptLog, LogExplained, Now, Reading, Schedule, SegmentExplained, WriteRate};
 use crate::passes::inputs::clock::SharedClock;
 use crate::passes::inputs::cuts;
 use crate::passes::inputs::pins::PinBoard;
@@ -36,7 +34,7 @@ impl Explainer<'_> {
         cuts::search(self.store, std::slice::from_mut(&mut input));
         let explained = self.explain(&input, &now);
         let backoff = self.backoff.lock().of(log).copied();
-        let compaction = decide::explain_compaction(&source.for_compaction(input.kept), &now, at.boot_ms, backoff);
+        let compaction = decide::explain_compaction(&source.for_compaction(input), &now, at.boot_ms, backoff);
         Ok(Some(LogExplained { compaction, ..explained }))
     }
 
@@ -49,17 +47,18 @@ impl Explainer<'_> {
                 input.assume_rolled(&now);
             }
             let explained = self.explain(&input, &now);
-            let compaction = decide::explain_compaction(&source.for_compaction(input.kept), &now, 0, None);
-            all.push((input.info, LogExplained { compaction, ..explained }));
+            let log = source.for_compaction(input);
+            let compaction = decide::explain_compaction(&log, &now, 0, None);
+            all.push((log.info, LogExplained { compaction, ..explained }));
         }
         Ok(all)
     }
 
-    fn explain(&self, input: &LogInput, now: &Now) -> LogExplained {
-        let rate = write_rate(self.store, &input.kept, &input.info, now);
-        let mut explained = decide::explain_under(input.rules(), &input.kept, now, &self.schedule, rate);
+    fn explain(&self, input: &KeptLog, now: &Now) -> LogExplained {
+        let rate = write_rate(self.store, input, now);
+        let mut explained = decide::explain_log(input, now, &self.schedule, rate);
         if let Some(consumed) = &input.consumed {
-            for (segment, explained) in input.kept.segments.iter().zip(&mut explained.segments) {
+            for (segment, explained) in input.segments.iter().zip(&mut explained.segments) {
                 explained.window.earliest_ms = Some(now.ms);
                 if segment.end > consumed.end {
                     explained.pins.push((consumed.holder.to_string(), 0));
@@ -132,7 +131,7 @@ impl Sweep {
 }
 
 /// Estimates the write rate, counting each offset as an append. Returns `None` for an empty or young log.
-fn write_rate(store: &Store, kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<WriteRate> {
+fn write_rate(store: &Store, kept: &KeptLog, now: &Now) -> Option<WriteRate> {
     let (oldest, newest) = (kept.segments.first()?, kept.segments.last()?);
     let since_ms = now.ms.saturating_sub(oldest.known_opened_at_ms()?);
     let offsets = newest.end.0.saturating_sub(oldest.base.0);
@@ -145,7 +144,7 @@ fn write_rate(store: &Store, kept: &KeptLog, info: &LogInfo, now: &Now) -> Optio
     let mut write_rate = WriteRate {
         appends_per_day: per_day(offsets.into()),
         bytes_per_day: per_day(kept.segments.iter().map(|segment| u128::from(segment.byte_size)).sum()),
-        segment_bytes: info.segments.last()?.file_bytes,
+        segment_bytes: kept.info.segments.last()?.file_bytes,
     };
     // The file size is only a lower bound, but saves a request for each log that is too slow for a warning.
     if write_rate.segments_per_day(None) > decide::SEGMENTS_A_DAY_MAX {

@@ -3,9 +3,7 @@
 use crate::passes::compaction::context::PassContext;
 use crate::passes::compaction::pass::CompactLimits;
 use crate::passes::compaction::report::LogCompacted;
-use crate::passes::decide::{
-    self, CleanablePrefix, Deletion, Fate, KeptLog, LogInput, LogPlan, Now, Planned, Roll, SegmentExplained,
-};
+use crate::passes::decide::{self, CleanablePrefix, Deletion, Fate, KeptLog, LogPlan, Now, Roll, SegmentExplained};
 use crate::passes::inputs::clock::{self, SharedClock};
 use crate::passes::inputs::cuts;
 use crate::passes::inputs::logs::{Skip, Source};
@@ -19,21 +17,12 @@ use strandline::{LogId, OperationError, Store, Topic};
 /// What retention and compaction would remove, ignoring the per-pass limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preview {
-    /// The segments that would expire, oldest first within a log. The last may only be trimmed: its `end` and
-    /// `byte_size` are then those of the part that is deleted.
-    pub expires: Vec<Planned>,
-    /// The compaction result for each log, if the policy compacts.
-    pub compacted: Vec<LogCompacted>,
-}
-
-/// What retention would delete, in detail.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Forecast {
     /// Every expiry and trim, oldest first within a log.
     pub deletions: Vec<Deletion>,
     /// The segments that exceed the size limit, and are kept because they cannot be read to shorten them.
     pub unreadable: Vec<(SegmentId, OperationError)>,
+    /// The compaction result for each log, if the policy compacts.
+    pub compacted: Vec<LogCompacted>,
 }
 
 impl Preview {
@@ -42,23 +31,11 @@ impl Preview {
     ///
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read.
-    pub fn of(
-        (store, clock, pins): (&Store, &SharedClock, &PinBoard),
-        (topic, policy): (&Topic, &PolicyName),
-        limits: &CompactLimits,
-    ) -> Result<Preview, Skip> {
-        Ok(Preview::in_detail((store, clock, pins), (topic, policy), limits)?.0)
-    }
-
-    /// Like [`Preview::of`], with the offsets of each of [`Preview::expires`].
-    ///
-    /// # Errors
-    /// As [`Preview::of`].
     pub fn in_detail(
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
-    ) -> Result<(Preview, Forecast), Skip> {
+    ) -> Result<Preview, Skip> {
         Preview::from_source(limits.source(store, pins)?, clock, (topic, policy), limits)
     }
 
@@ -68,15 +45,15 @@ impl Preview {
         clock: &SharedClock,
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
-    ) -> Result<(Preview, Forecast), Skip> {
+    ) -> Result<Preview, Skip> {
         let Source { store, pins, .. } = source;
         let at = clock::read_of(store);
         let limits = CompactLimits { dry_run: true, ..*limits };
         let now = clock.look(at);
         let mut inputs = source.read_as(topic, policy)?;
-        let compacts = inputs.iter().filter(|input| input.kept.effective.cleanup.value.compacts());
-        let compacts = Vec::from_iter(compacts.map(|input| source.for_compaction(input.kept.clone())));
-        let forecast = look_ahead(store, &mut inputs, &now);
+        let compacts = inputs.iter().filter(|input| input.effective.cleanup.value.compacts());
+        let compacts = Vec::from_iter(compacts.map(|input| source.for_compaction(input.clone())));
+        let expiries = look_ahead(store, &mut inputs, &now);
         let stopping = Stopping::default();
         let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
@@ -84,28 +61,27 @@ impl Preview {
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };
-        let expires = forecast.deletions.iter().map(Deletion::planned).collect();
-        Ok((Preview { expires, compacted: compacts.iter().filter_map(compact).collect() }, forecast))
+        Ok(Preview { compacted: compacts.iter().filter_map(compact).collect(), ..expiries })
     }
 
-    /// What the next passes will delete from a log under the policy that it has.
+    /// What the next retention passes will delete from a log under the policy that it has.
     ///
     /// # Errors
-    /// As [`Preview::of`].
+    /// As [`Preview::in_detail`].
     pub fn pending(
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         log: &LogId,
         limits: &Limits,
-    ) -> Result<Forecast, Skip> {
+    ) -> Result<Preview, Skip> {
         let mut inputs = limits.source(store, pins)?.read_logs(std::slice::from_ref(log))?;
         Ok(look_ahead(store, &mut inputs, &clock.look(clock::read_of(store))))
     }
 
-    /// The segments that are not in [`Preview::expires`] but would later expire by age without further appends, each
+    /// The segments that are not in [`Preview::deletions`] but would later expire by age without further appends, each
     /// with its logical bytes. This includes an active segment that rolls by age.
     ///
     /// # Errors
-    /// As [`Preview::of`].
+    /// As [`Preview::in_detail`].
     pub fn later(
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         (topic, policy): (&Topic, &PolicyName),
@@ -126,9 +102,9 @@ impl Preview {
         let mut inputs = source.read_as(topic, policy)?;
         look_ahead(store, &mut inputs, &now);
         let mut later = Vec::new();
-        for input in inputs.iter().filter(|input| input.kept.effective.max_age_ms.value.is_some()) {
-            let explained = decide::explain_under(input.rules(), &input.kept, &now, schedule, None).segments;
-            for (explained, segment) in explained.into_iter().zip(&input.kept.segments) {
+        for input in inputs.iter().filter(|input| input.effective.max_age_ms.value.is_some()) {
+            let explained = decide::explain_log(input, &now, schedule, None).segments;
+            for (explained, segment) in explained.into_iter().zip(&input.segments) {
                 let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
                 if !stays && !matches!(explained.fate, Fate::Expire(_)) {
                     later.push((explained, segment.byte_size));
@@ -140,8 +116,8 @@ impl Preview {
 }
 
 /// Advances `inputs` past the rolls that are due, and returns all that the passes would delete.
-fn look_ahead(store: &Store, inputs: &mut [LogInput], now: &Now) -> Forecast {
-    let plan = |input: &LogInput| input.plan(now, &Default::default(), &mut Default::default());
+fn look_ahead(store: &Store, inputs: &mut [KeptLog], now: &Now) -> Preview {
+    let plan = |input: &KeptLog| input.plan(now, &Default::default(), &mut Default::default());
     for input in &mut *inputs {
         if plan(input).roll.is_some() {
             input.assume_rolled(now);
@@ -149,5 +125,5 @@ fn look_ahead(store: &Store, inputs: &mut [LogInput], now: &Now) -> Forecast {
     }
     let unreadable = cuts::search(store, inputs);
     let deletions = inputs.iter().map(plan).flat_map(|LogPlan { expire, trim, .. }| expire.into_iter().chain(trim));
-    Forecast { deletions: deletions.collect(), unreadable }
+    Preview { deletions: deletions.collect(), unreadable, compacted: Vec::new() }
 }

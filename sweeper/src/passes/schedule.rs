@@ -186,9 +186,9 @@ impl Sweeper {
 
     /// Adds a manual retention pass to the metrics.
     #[doc(hidden)]
-    pub fn count_pass(&self, done: &crate::passes::retention::report::PassReport) {
-        if !done.report.dry_run {
-            self.retention.edit_counts(|counts| counts.note(&done.report));
+    pub fn count_pass(&self, done: &crate::passes::retention::report::Report) {
+        if !done.dry_run {
+            self.retention.edit_counts(|counts| counts.note(done));
             crate::sync::lock(&self.retention_status).note(done, true);
         }
     }
@@ -201,7 +201,7 @@ impl Sweeper {
         }
         let now = self.clock.look(self.store.now().into());
         if let Ok(done) = crate::passes::retention::pass::delete_from(&self.store, logs, &self.pins, now, &limits) {
-            self.retention.edit_counts(|counts| counts.note(&done.report));
+            self.retention.edit_counts(|counts| counts.note(&done));
             crate::sync::lock(&self.retention_status).note(&done, false);
         }
     }
@@ -274,14 +274,14 @@ impl Sweeper {
         self.tiering.as_ref().map(|(_, status)| status.lock().clone())
     }
 
-    /// Previews what binding `topic` to `policy` would delete. See [`Preview::of`].
+    /// Previews what binding `topic` to `policy` would delete. See [`Preview::in_detail`].
     ///
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read.
     pub fn preview(&self, topic: &Topic, policy: &PolicyName) -> Result<Preview, Skip> {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let limits = CompactLimits { pin_bytes_max: self.schedule().retention.limits.pin_bytes_max, ..limits };
-        Preview::of((&self.store, &self.clock, &self.pins), (topic, policy), &limits)
+        Preview::in_detail((&self.store, &self.clock, &self.pins), (topic, policy), &limits)
     }
 
     /// Starts a scrub now, unless one is running.

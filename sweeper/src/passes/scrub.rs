@@ -14,9 +14,6 @@ use strandline::id::SegmentId;
 use strandline::outlined;
 use strandline::{OperationError, Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store};
 
-/// The name from earlier releases.
-pub use self::RoundRequest as RoundAsked;
-
 /// The cursor is persisted after this many bytes and at the end of a pass, which bounds rereading after a crash.
 const CHECKPOINT_BYTES: u64 = 1 << 30;
 

@@ -2,7 +2,7 @@
 
 use super::common::*;
 use proptest::prelude::*;
-use strandline::{Cleaned, Offset};
+use strandline::{Cleaned, Offset, Stage};
 use strandline_sweeper::decide::*;
 
 /// A policy that compacts at a dirty ratio of 0.5 and keeps tombstones for a day.
@@ -110,10 +110,10 @@ fn a_damaged_unsealed_segment_is_skipped() {
 fn cp_10_any_dirty_data_is_compacted_on_a_full_disk() {
     let mut barely_dirty = log("t", 5, 4);
     assert!(judge(&barely_dirty, &Now::trusted(NOW), 0, None).is_err());
-    barely_dirty.needs_room = true;
+    barely_dirty.stage = Stage::Hard;
     assert_eq!(why(&barely_dirty), "100 of 500 bytes are dirty, a ratio of 0.2, and the disk is too full for appends");
     // A clean log is not compacted again.
-    assert!(judge(&KeptLog { needs_room: true, ..log("t", 5, 5) }, &Now::trusted(NOW), 0, None).is_err());
+    assert!(judge(&KeptLog { stage: Stage::Hard, ..log("t", 5, 5) }, &Now::trusted(NOW), 0, None).is_err());
 }
 
 #[test]

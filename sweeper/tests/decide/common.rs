@@ -1,10 +1,12 @@
 //! Fixtures and proptest strategies for segments, logs and directories.
 
+pub use super::pass::*;
+
 use proptest::prelude::*;
 use std::collections::{HashMap, HashSet};
-use strandline::id::{Generation, SegmentId, Seq, StoreId, Uid};
+use strandline::id::{Epoch, Generation, SegmentId, Seq, StoreId, Uid};
 use strandline::policy::PolicyName;
-use strandline::{Cleaned, LogId, Offset, RangeNumber, Topic};
+use strandline::{Bounds, LogId, LogInfo, Offset, RangeNumber, Topic};
 use strandline_sweeper::decide::*;
 
 pub const STORE: StoreId = StoreId(7);
@@ -70,15 +72,18 @@ pub fn cleaned(effective: Effective, value: Cleanup) -> Effective {
 
 /// Partition 0 of topic `t`, with these segments and this policy.
 pub fn kept(segments: Vec<Segment>, effective: Effective) -> KeptLog {
-    KeptLog {
+    let info = LogInfo {
         id: log_id("t", 0),
-        segments,
-        effective,
-        pins: Vec::new(),
-        held_from: None,
-        cleaned: Cleaned::default(),
-        needs_room: false,
-    }
+        bounds: Bounds { start: Offset(0), end: Offset(0), written_end: Offset(0) },
+        epoch: Epoch::default(),
+        fence: None,
+        pinned: None,
+        failed: None,
+        cleaned: None,
+        segment_max_age_ms: None,
+        segments: Vec::new(),
+    };
+    KeptLog { segments, ..KeptLog::new(info, effective) }
 }
 
 pub fn seqs(expiries: &[Expiry]) -> Vec<u32> {

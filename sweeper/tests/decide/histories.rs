@@ -4,6 +4,7 @@
 //! a single history.
 
 use super::common::{STORE, deleting};
+use super::pass::plan;
 use super::world::{World, WorldLog};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;

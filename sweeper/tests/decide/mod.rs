@@ -8,6 +8,7 @@ mod compacted_histories;
 mod histories;
 mod keyed;
 mod orphan_properties;
+mod pass;
 mod plan_properties;
 mod retention_properties;
 mod world;

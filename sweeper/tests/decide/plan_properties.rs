@@ -137,10 +137,6 @@ proptest! {
         let decided = Vec::from_iter(fates(&log, &now).into_iter().map(|(segment, fate)| (segment.seq, fate)));
         let shown = Vec::from_iter(explained.segments.iter().map(|one| (one.segment.seq, one.fate.clone())));
         prop_assert_eq!(decided, shown);
-        for segment in &explained.segments {
-            let alone = explain_segment(&log, segment.segment.seq, &now, &schedule);
-            prop_assert_eq!(alone.as_ref(), Some(segment));
-        }
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! The model for random histories, with the true state of the logs, a simulated disk and clocks that can be wrong.
 
-use super::common::{NOW, STORE, log_id, policy_name};
+use super::common::{NOW, STORE, kept, log_id, policy_name};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::id::{Generation, SegmentId, Seq, Uid};
 use strandline::policy::{Bound, Policy};
-use strandline::{Cleaned, LogId, Offset};
+use strandline::{LogId, Offset};
 use strandline_sweeper::decide::*;
 use strandline_testkit::Random;
 
@@ -77,14 +77,10 @@ impl World {
 
     /// The logs as a retention pass sees them.
     pub fn kept(&self) -> Vec<KeptLog> {
-        let kept = |log: &WorldLog| KeptLog {
-            id: log.id.clone(),
-            segments: log.segments.iter().map(|one| one.segment.clone()).collect(),
-            effective: effective(log.policy, &self.policies, &self.global, self.backstop),
-            pins: Vec::new(),
-            held_from: None,
-            cleaned: Cleaned::default(),
-            needs_room: false,
+        let kept = |log: &WorldLog| {
+            let segments = log.segments.iter().map(|one| one.segment.clone()).collect();
+            let effective = effective(log.policy, &self.policies, &self.global, self.backstop);
+            KeptLog { id: log.id.clone(), ..kept(segments, effective) }
         };
         self.logs.iter().map(kept).collect()
     }

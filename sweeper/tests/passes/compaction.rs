@@ -374,7 +374,7 @@ fn rt_15_a_topic_switches_between_delete_and_compact_with_a_preview() {
     by.iter().for_each(|(name, policy)| drop(store.policies().define(name, policy, "test").expect("defined")));
     let preview = |topic_name, policy: &str| {
         let seen = sweeper.preview(&topic(topic_name), &PolicyName::new(policy).expect("a name")).expect("a response");
-        (seen.expires.len(), seen.compacted.iter().map(|log| log.outcome.tally.superseded).sum::<u64>())
+        (seen.deletions.len(), seen.compacted.iter().map(|log| log.outcome.tally.superseded).sum::<u64>())
     };
     assert_eq!(
         ["table", "short", "both", "nobody"].map(|policy| preview("t", policy)),

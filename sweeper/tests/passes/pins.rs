@@ -59,8 +59,8 @@ fn explain_preview_and_dry_run_show_the_pin() {
     assert_eq!(sweep().pass(&store, clock::read(), &limits).expect("a pass").expired.len(), 1);
     let (clock, policy) = (SharedClock::of(&store), PolicyName::new("small").expect("a name"));
     let preview =
-        Preview::of((&store, &clock, &PinBoard::default()), (&topic("t"), &policy), &CompactLimits::default());
-    assert_eq!(preview.expect("a preview").expires.len(), 1);
+        Preview::in_detail((&store, &clock, &PinBoard::default()), (&topic("t"), &policy), &CompactLimits::default());
+    assert_eq!(preview.expect("a preview").deletions.len(), 1);
 }
 
 #[test]

@@ -221,4 +221,3 @@ fn the_engine_rolls_by_age_again_when_the_time_is_confirmed_to_the_sweeper() {
     drop(sweeper);
     assert_eq!(next_report(&start(&store)).clock_held, None);
 }
-

@@ -108,7 +108,8 @@ fn the_seeds_of_the_nodes_formats_are_valid() {
         assert!(intent::read(&corpus("intent")[name]).expect(name).as_str().starts_with(prefix));
     }
     assert_eq!(raft::read(&corpus("raft")["two-groups"]), [&[2, 3, 4][..], &[3, 4]]);
-    for name in ["request-0", "response-0", "request-1", "response-1", "request-6-1", "response-6-1"] {
+    assert!(!fetch::read(&corpus("fetch")["request-1"]), "a request without its extension");
+    for name in ["request-6-0", "response-6-0", "request-6-1", "response-6-1"] {
         assert!(fetch::read(&corpus("fetch")[name]), "{name}");
     }
 }

@@ -61,11 +61,11 @@ fn the_preview_equals_what_the_passes_then_delete() {
             for (log, start) in logs.iter().zip(&mut announced) {
                 let preview = |store: &Store, _: &_| {
                     let binding = (&Topic::new("t").expect("a name"), &PolicyName::new("topic:model").expect("a name"));
-                    Preview::of((store, &SharedClock::of(store), &Default::default()), binding, &Default::default())
+                    Preview::in_detail((store, &SharedClock::of(store), &Default::default()), binding, &Default::default())
                 };
                 let preview = node.with_drive_of("t", log.partition(), preview).expect("online").expect("previewed");
-                let last = preview.expires.iter().rfind(|planned| planned.segment.log == *log.engine().id());
-                *start = last.map_or(*start, |planned| planned.end.0);
+                let last = preview.deletions.iter().rfind(|planned| planned.segment.log == *log.engine().id());
+                *start = last.map_or(*start, |planned| planned.offsets.end.0);
             }
             node.set_policy("t", &policy).expect("set");
             let caps = Caps { segments_per_pass: 1 + random.below(4), segments_per_log: 1 + random.below(2) };

@@ -22,8 +22,8 @@ use strandline_sweeper::decide::{self, Deletion, LogExplained, Planned, Roll, Se
 use strandline_sweeper::node::STATE_TOPIC;
 use strandline_sweeper::pass::{Limits, Skip, Sweep};
 use strandline_sweeper::pins::PinBoard;
-use strandline_sweeper::preview::{Forecast, Preview};
-use strandline_sweeper::report::{Expired, PassReport, Report};
+use strandline_sweeper::preview::Preview;
+use strandline_sweeper::report::{Expired, Report};
 
 fn name(segment: &SegmentId) -> String {
     directory_name(segment).to_string()
@@ -45,17 +45,17 @@ impl AdminService {
         }
         let mut sweep = Sweep::new(SharedClock::of(&self.store)).with_pins(pins);
         let pass = || Ok(sweep.pass_in_detail(&self.store, read_of(&self.store), &limits)?);
-        let expired = |PassReport { report, .. }: &PassReport| {
+        let expired = |report: &Report| {
             let Expired { segments, bytes } = report.expired_in_all();
             (segments, bytes)
         };
-        let event = |report: Option<&PassReport>| AuditEvent::StoreSwept { expired: report.map(expired) };
+        let event = |report: Option<&Report>| AuditEvent::StoreSwept { expired: report.map(expired) };
         let Audited { done, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
         if let Some(sweeper) = &self.sweeper {
             sweeper.count_pass(&done);
         }
         Ok(SweepReport {
-            swept: Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done.report) },
+            swept: Swept { unaudited: unaudited.map(|error| error.to_string()), ..swept(&done) },
             trimmed: done.deletions.iter().filter(|own| own.is_trim()).map(deletion).collect(),
             rewritten: done.rewritten.iter().map(ToString::to_string).collect(),
         })
@@ -153,13 +153,13 @@ impl AdminService {
             // Unknown offsets would hide what is deleted once they are known.
             entry.partitions.values().try_for_each(|log| self.node().require_offsets_of(log.id()))?;
         }
-        let (preview, forecast) = Preview::in_detail((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
+        let preview = Preview::in_detail((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let retention = (&schedule.retention.limits, &schedule.decided());
         let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), retention)?;
         let mut now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
-            expires: forecast.deletions.iter().map(deletion).collect(),
+            expires: preview.deletions.iter().map(deletion).collect(),
             compacted: preview.compacted.iter().map(compacted).collect(),
         };
         reword_for_kafka_rules(
@@ -168,8 +168,8 @@ impl AdminService {
         );
         let later_bytes = later.iter().map(|(_, bytes)| bytes).sum();
         let later = later.iter().map(|(segment, _)| explained(segment)).collect();
-        let records = forecast.deletions.iter().map(Deletion::records).sum();
-        Ok(PolicyPreview { now, later, later_bytes, records, is_queue, warnings: warnings(&forecast) })
+        let records = preview.deletions.iter().map(Deletion::records).sum();
+        Ok(PolicyPreview { now, later, later_bytes, records, is_queue, warnings: warnings(&preview) })
     }
 
     /// Runs a pass, and audits it unless it is a dry run.
@@ -204,9 +204,9 @@ impl AdminService {
         };
         let mut log = explained_log(&explained.ok_or_else(|| AdminService::no_such_log(&id))?);
         let inputs = (&*self.store, &SharedClock::of(&self.store), &self.pins());
-        let forecast = Preview::pending(inputs, &id, &self.schedule().retention.limits)?;
-        log.warnings.extend(warnings(&forecast));
-        if let Some(last) = forecast.deletions.last()
+        let preview = Preview::pending(inputs, &id, &self.schedule().retention.limits)?;
+        log.warnings.extend(warnings(&preview));
+        if let Some(last) = preview.deletions.last()
             && let Some(segment) = log.segments.iter_mut().find(|own| own.segment == name(&last.segment))
             && !segment.says.starts_with("due")
         {
@@ -260,10 +260,10 @@ fn deletion(deletion: &Deletion) -> SweptSegment {
     SweptSegment { segment: name(&deletion.segment), bytes: deletion.bytes, why: deletion.to_string() }
 }
 
-fn warnings(forecast: &Forecast) -> Vec<String> {
+fn warnings(preview: &Preview) -> Vec<String> {
     let warning =
         |(segment, error): &(SegmentId, _)| format!("{segment} exceeds max_bytes, but cannot be shortened: {error}");
-    forecast.unreadable.iter().map(warning).collect()
+    preview.unreadable.iter().map(warning).collect()
 }
 
 fn swept(report: &Report) -> Swept {

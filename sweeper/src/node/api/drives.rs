@@ -201,7 +201,8 @@ impl Node {
         copy_logs(&source.home, &self.home, logs)
     }
 
-    /// Like [`Pulse::start_with_bytes_out`], for the totals of all drives.
+    /// Like [`Pulse::start`], for the totals of all drives. `bytes_out` is the application's total of bytes sent to
+    /// consumers.
     pub fn pulse(
         &self,
         every: std::time::Duration,

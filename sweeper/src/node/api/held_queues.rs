@@ -5,7 +5,7 @@ use crate::node::catalog::TopicSettings;
 use crate::node::drive::Drive;
 use crate::node::members::{self, Roster};
 use crate::node::problem::{Problem, Problems, listed};
-use crate::passes::decide::{Consumed, Holder, LogInput, Origin};
+use crate::passes::decide::{Consumed, Holder, KeptLog, Origin};
 use crate::passes::series;
 use crate::topic_text::{label, show};
 use crate::units::bytes;
@@ -40,7 +40,7 @@ pub struct HeldQueue {
 }
 
 /// The bytes from `start` on. An estimate takes a segment's records to have one size, so it may hide a full backlog.
-async fn unread_bytes(drive: &Drive, input: &LogInput, start: Offset, limit: Option<u64>) -> u64 {
+async fn unread_bytes(drive: &Drive, input: &KeptLog, start: Offset, limit: Option<u64>) -> u64 {
     let info = &input.info;
     let mut segments = info.segments.iter().filter(|segment| segment.end > start).peekable();
     let is_local = segments.peek().is_some_and(|oldest| oldest.file_bytes > 0);
@@ -55,7 +55,7 @@ async fn unread_bytes(drive: &Drive, input: &LogInput, start: Offset, limit: Opt
     input.bytes_in(&(start..info.bounds.end))
 }
 
-async fn held_in(drive: &Drive, input: &LogInput, limit: Option<u64>) -> Option<HeldQueue> {
+async fn held_in(drive: &Drive, input: &KeptLog, limit: Option<u64>) -> Option<HeldQueue> {
     let (end, group) = match &input.consumed {
         Some(Consumed { end, holder: Holder::Group(group) }) => (end, Some(group.clone())),
         Some(Consumed { end, holder: Holder::NoGroup }) => (end, None),

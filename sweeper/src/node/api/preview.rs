@@ -88,12 +88,12 @@ impl PolicyPreview {
 
         let mut source = compaction.source(&drive.store, sweeper.pins()).map_err(cause)?;
         source.assume_defined(name, policy);
-        let (preview, forecast) = Preview::from_source(source, &clock, (topic, name), &compaction).map_err(cause)?;
-        for deletion in &forecast.deletions {
+        let preview = Preview::from_source(source, &clock, (topic, name), &compaction).map_err(cause)?;
+        for deletion in &preview.deletions {
             self.expired_records += deletion.records();
             self.expired_bytes += deletion.bytes;
         }
-        for (segment, error) in &forecast.unreadable {
+        for (segment, error) in &preview.unreadable {
             self.warnings.push(format!("{segment} exceeds the size limit, and cannot be read to shorten it: {error}"));
         }
         for log in &preview.compacted {

@@ -129,7 +129,8 @@ impl Controller {
 pub fn create_empty(options: Options, store: u128) -> Result<()> {
     let config = options.check().map_err(OpenError::from)?;
     create_directories(&config.root)?;
-    let state = State { policies: Arc::new(Policies { levels: Levels::CURRENT, ..Policies::default() }), ..State::default() };
+    let state =
+        State { policies: Arc::new(Policies { levels: Levels::CURRENT, ..Policies::default() }), ..State::default() };
     Ok(strandline::create_from_state(&config, || Ok::<_, OpenError>((StoreId(store), state)))?)
 }
 

@@ -207,7 +207,6 @@ impl Controller {
         edits
     }
 
-
     /// Durably gives groups a row without an offset in those of the partitions that are online and have none.
     pub fn add_rows(&self, groups: &[String], logs: &[Log]) -> Result<()> {
         for drive in self.online() {

@@ -32,7 +32,6 @@ impl Host for Weak<Controller> {
         self.upgrade().map(|controller| controller.version()).unwrap_or_default()
     }
 
-
     fn policies(&self) -> Arc<Policies> {
         self.upgrade().map(|controller| controller.stored_policies()).unwrap_or_default()
     }

@@ -67,7 +67,6 @@ impl Controller {
 }
 
 impl Session<'_> {
-
     /// Replaces the view if anything has changed.
     pub(super) fn publish(&mut self) {
         let Some(defaults) = self.drives().first().map(|drive| drive.defaults()) else { return };

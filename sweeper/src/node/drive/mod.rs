@@ -111,7 +111,6 @@ impl Drive {
         Reason::DriveOffline.because(format!("{} is offline: {cause}", self.name()))
     }
 
-
     /// Runs a blocking call, and stops waiting for it if the drive is taken offline.
     pub fn call<T: Send + 'static>(&self, call: impl FnOnce(&Drive) -> Result<T> + Send + 'static) -> Result<T> {
         if !self.can_go_offline() {

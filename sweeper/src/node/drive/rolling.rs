@@ -129,7 +129,7 @@ impl Drive {
             if matches!(plan.roll, Some((_, RollReason::Age))) {
                 rolls.push(plan.log);
             }
-            kept.push(source.for_compaction(input.kept));
+            kept.push(source.for_compaction(input));
         }
         has_work |= rolls.len() > limits.caps.segments_per_pass;
         rolls.truncate(limits.caps.segments_per_pass);

@@ -4,7 +4,7 @@ use super::Drive;
 use super::intent::{self, Intent};
 use super::lifecycle::Exclusive;
 use super::offsets::Purge;
-use crate::internal::{self, ATOMIC_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+use crate::internal::{self, ATOMIC_TOPIC, STATE_TOPIC};
 use crate::node::error::{NodeError, Result};
 use crate::node::rows::{RawRows, Row, append_rows, compacted};
 use crate::node::topic::{ACTOR, NewPolicy, NewTopic, audit_creation, no_such_topic};
@@ -35,7 +35,6 @@ impl Drive {
         self.intents().set_log(&log);
         Ok(())
     }
-
 
     /// Loads the saved states of its partitions, and returns a lookup. Unreadable ones are discarded.
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {

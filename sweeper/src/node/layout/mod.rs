@@ -192,7 +192,6 @@ impl Layout {
         policies::apply(&mut self.policies, [edit]);
     }
 
-
     pub fn apply(&mut self, change: &Change) {
         self.term = change.term;
         self.version = change.version;

@@ -10,7 +10,6 @@ use strandline::format::manifest::PolicyEdit;
 use strandline::outlined;
 use strandline::{Policies, PolicyName, Topic};
 
-
 /// What an edit changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {

@@ -233,7 +233,8 @@ impl Member {
         leader: &LeaderState,
     ) -> Result<()> {
         if let Some(offsets) = offsets.filter(|offsets| offsets.is_complete)
-            && leader.id.is_some() && leader.id == self.partition.log.provenance().id
+            && leader.id.is_some()
+            && leader.id == self.partition.log.provenance().id
             && !Defect::IgnoreConflicts.is_injected()
             && !boxed_send(replication.has_confirmed(&self.partition, offsets)).await?
         {
@@ -268,12 +269,7 @@ impl Member {
     }
 
     /// Empties the copy, if the verdict allows that.
-    async fn start_over(
-        &self,
-        replication: &Replication,
-        verdict: Verdict,
-        leader: &LeaderState,
-    ) -> Result<()> {
+    async fn start_over(&self, replication: &Replication, verdict: Verdict, leader: &LeaderState) -> Result<()> {
         let log = &self.partition.log;
         let missed = format!("this replica of log {} may have missed deletions, and is copied again once", log.id());
         match verdict {
@@ -322,10 +318,7 @@ impl Member {
         {
             boxed_send(offsets::store_links(replication, log, changes)).await?;
         }
-        if log.latest() == Offset(0)
-            && leader.id.is_none()
-            && log.provenance().recopy_end.is_none()
-        {
+        if log.latest() == Offset(0) && leader.id.is_none() && log.provenance().recopy_end.is_none() {
             // An ID from an earlier leader says nothing about this one's records.
             self.change(ProvenanceChange::Clear).await?;
         }

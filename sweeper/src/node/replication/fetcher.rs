@@ -104,13 +104,9 @@ impl Fetcher {
             |fetch: &Fetch| self.is_current(fetch) && !fetch.has_response && started - fetch.started > timeout;
         let has_lost = self.lanes[lane].is_some_and(|fetch| self.is_current(&fetch))
             || self.lanes.iter().flatten().any(is_abandoned);
-        let is_outdated = self.session.next.replica != replica
-            || self.session.slot_count > Slot::MAX / 2;
+        let is_outdated = self.session.next.replica != replica || self.session.slot_count > Slot::MAX / 2;
         if !self.is_open || has_lost || is_outdated {
-            let old = std::mem::replace(
-                &mut self.session,
-                Session { next: first(), ..Session::default() },
-            );
+            let old = std::mem::replace(&mut self.session, Session { next: first(), ..Session::default() });
             self.new.extend(old.slots.into_values().map(|member| (member.partition.log.handle_id(), member.partition)));
             self.is_open = true;
         }

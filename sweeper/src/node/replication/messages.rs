@@ -143,7 +143,6 @@ pub(super) struct Update {
 /// A slot, and the end offsets and ages of its segments.
 type SentAges = (Slot, Vec<(u64, u64)>);
 
-
 #[derive(Serialize, Deserialize)]
 pub(super) struct UpdateExtension {
     pub leader: LeaderState,

@@ -66,7 +66,6 @@ pub(super) trait Host: Send + Sync {
     /// Changes whenever a topic's policy may have.
     fn policy_version(&self) -> [u64; 2];
 
-
     /// The policies, with the members of the topics. Does not block.
     fn policies(&self) -> Arc<Policies>;
 

@@ -15,9 +15,6 @@ use strandline::{Cleaned, Merge, Offset, OperationError, Rewritten, SharedFilter
 
 pub use super::filters::Tally;
 
-/// The name from earlier releases.
-pub use self::CleanerStorage as Ground;
-
 /// Storage access to the log being compacted.
 pub trait CleanerStorage {
     /// Feeds a segment's records to a filter, starting at `from`. Returns `None` if cancelled, or if the segment

@@ -99,7 +99,7 @@ impl<'a> PassContext<'a> {
         };
         // Include pins set since the pass started.
         let pins = self.pins.of(&kept.id, self.limits.pin_bytes_max);
-        let log = KeptLog { pins, needs_room: kept.needs_room, ..KeptLog::new(&info, kept.effective) };
+        let log = KeptLog { pins, stage: kept.stage, ..KeptLog::new(info, kept.effective) };
         let policies = self.store.policies();
         let defaults = policies.default_retention();
         let mut dated = log.clone();
@@ -128,7 +128,7 @@ impl<'a> PassContext<'a> {
             store: self.store,
             log: &handle,
             dropped_end: tombstones.dropped_end.clone(),
-            initial_floor: initial_floor(&handle, &info),
+            initial_floor: initial_floor(&handle, &log.info),
             compacting: &compacting,
             stopping: self.stopping,
             dry,
@@ -136,7 +136,7 @@ impl<'a> PassContext<'a> {
         };
         // Some Kafka clients never reach the end of a log whose last offset has no record.
         let keeps_last = defaults.rolls_within_a_minute && self.store.config().erase_within().is_none();
-        tombstones.kept_end = keeps_last.then_some(info.bounds.end);
+        tombstones.kept_end = keeps_last.then_some(log.info.bounds.end);
         let mut outcome = clean_keeping(&mut storage, &task, self.stopping, tombstones);
         // Opaque batches stay dirty, unless the key map filled up and must first advance past them.
         if let Ended::Through(cleaned) = &mut outcome.ended

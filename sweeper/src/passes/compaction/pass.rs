@@ -89,7 +89,7 @@ impl CompactSweep {
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
         let kept = limits.source(store, &self.pins)?.read_compacted()?;
-        let needs_room = kept.iter().any(|log| log.needs_room);
+        let needs_room = kept.iter().any(KeptLog::needs_room);
         let has_space_again = std::mem::replace(&mut self.was_disk_full, needs_room) && !needs_room;
         if std::mem::replace(&mut self.changes, changes) != changes || has_space_again {
             self.backoff.lock().clear(); // The cause of the backoff may be fixed.
@@ -132,9 +132,9 @@ impl CompactSweep {
 
     fn compact_offsets(&self, store: &Store, limits: &CompactLimits, context: &PassContext<'_>) -> Result<(), Skip> {
         let id = LogId { topic: internal::topic(OFFSETS_TOPIC), range: Default::default() };
-        for input in limits.source(store, &self.pins)?.read_logs(&[id])? {
-            if seal_active_segments(store, std::slice::from_ref(&input.kept)) > 0 {
-                self.compact(context, &input.kept);
+        for log in limits.source(store, &self.pins)?.read_logs(&[id])? {
+            if seal_active_segments(store, std::slice::from_ref(&log)) > 0 {
+                self.compact(context, &log);
             }
         }
         Ok(())

@@ -1,7 +1,8 @@
 //! Finds the part of a log that can be compacted.
 
 use super::clock::{Hold, Now};
-use super::segment::{KeptLog, Segment, State};
+use super::kept_log::KeptLog;
+use super::segment::{Segment, State};
 use super::segment_decision::widest_pin;
 use std::fmt;
 use strandline::Offset;
@@ -79,7 +80,7 @@ impl CleanablePrefix {
             CleanablePrefix { segments: Vec::new(), clean_bytes: 0, dirty_bytes: 0, dirty_since_ms: None, bar: None };
         for (at, segment) in log.segments.iter().enumerate() {
             let is_dirty = segment.end > log.cleaned.to;
-            let held_from = log.held_from.filter(|from| *from < segment.end);
+            let held_from = log.info.pinned.filter(|from| *from < segment.end);
             reach.bar = match (segment.state, &pin) {
                 (State::Sealed | State::Damaged, _) if held_from.is_some() => held_from.map(StopReason::Held),
                 (State::Sealed | State::Damaged, Some(pin)) if at >= pinned_from => {
@@ -123,7 +124,7 @@ impl CleanablePrefix {
         for segment in self.segments.iter().filter(|segment| segment.state != State::Damaged) {
             let Segment { seq, state, end, .. } = *segment;
             assert_eq!(state, State::Sealed, "segment {seq} of {id} is sealed");
-            assert!(log.held_from.is_none_or(|from| end <= from), "segment {seq} of {id} is not held by Log::pin");
+            assert!(log.info.pinned.is_none_or(|from| end <= from), "segment {seq} of {id} is not held by Log::pin");
             // A named pin gives way only beyond its byte limit.
             for pin in log.pins.iter().filter(|pin| u128::from(pin.bytes_max) >= log_bytes) {
                 assert!(end <= pin.from, "segment {seq} of {id} is not held by {}", pin.holder);

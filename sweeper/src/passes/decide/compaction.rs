@@ -4,7 +4,7 @@ use super::backoff::{BACKOFF_MS, LogBackoff, LogBackoffs};
 use super::cleanable::{CleanablePrefix, StopReason};
 use super::clock::Now;
 use super::effective::{Effective, Setting};
-use super::segment::KeptLog;
+use super::kept_log::KeptLog;
 use std::cmp::Reverse;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -203,7 +203,7 @@ pub fn judge(
 ) -> Result<(Due, CleanablePrefix), NotDue> {
     if let Some(LogBackoff::Failed { failures, at_ms, until_ms }) = backoff {
         // Retry sooner on a full disk. Space may have been freed since the failure, and appends are blocked meanwhile.
-        let until_ms = if log.needs_room { at_ms.saturating_add(BACKOFF_MS).min(*until_ms) } else { *until_ms };
+        let until_ms = if log.needs_room() { at_ms.saturating_add(BACKOFF_MS).min(*until_ms) } else { *until_ms };
         if until_ms > boot_ms {
             return Err(NotDue::Failed { failures: *failures, again_in_ms: until_ms.saturating_sub(boot_ms) });
         }
@@ -244,7 +244,7 @@ fn due_by_ratio(log: &KeptLog, reach: &CleanablePrefix, backoff: Option<&LogBack
         return Err(NotDue::Clean { bar: reach.bar.clone() });
     }
     // Appends are blocked, so the log cannot get dirtier. Compaction leaves it clean, so this does not repeat.
-    if log.needs_room {
+    if log.needs_room() {
         return Ok(Due::Room { share });
     }
     if min_cleanable_dirty_ratio.value.is_none_or(|min| share.thousandths() < min) {
@@ -264,22 +264,14 @@ fn due_by_ratio(log: &KeptLog, reach: &CleanablePrefix, backoff: Option<&LogBack
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::passes::decide::kept_log::empty_info;
     use crate::passes::decide::{Global, Policies, effective};
     use strandline::policy::Cleanup;
-    use strandline::{Cleaned, RangeNumber, Topic};
 
     #[test]
     fn cp_01_a_panicking_eligibility_check_does_not_block_other_logs() {
         let global = Global { cleanup: Cleanup::Compact, ..Global::default() };
-        let log = |name| KeptLog {
-            id: LogId { topic: Topic::new(name).expect("a name"), range: RangeNumber::default() },
-            segments: Vec::new(),
-            effective: effective(None, &Policies::new(), &global, None),
-            pins: Vec::new(),
-            held_from: None,
-            cleaned: Cleaned::default(),
-            needs_room: false,
-        };
+        let log = |name| KeptLog::new(empty_info(name), effective(None, &Policies::new(), &global, None));
         let logs = [log("bad"), log("good")];
         let Choice { chosen, left } = choose_by(&logs, |log| {
             assert_ne!(log.id, logs[0].id, "a deliberate panic");

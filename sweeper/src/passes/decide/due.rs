@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use strandline::LogId;
 
+/// The logs that have work, each with its plan.
 #[derive(Debug, Default)]
-pub(crate) struct DueLogs {
+pub struct DueLogs {
     plans: BTreeMap<LogId, LogPlan>,
+    /// Where the next pass starts.
     pub turn: Turn,
     backlog_bytes: u128,
     /// The free space that rewrites for a full disk may still take.
@@ -18,10 +20,12 @@ pub(crate) struct DueLogs {
 }
 
 impl DueLogs {
+    /// Rewrites for a full disk may take `rewrite_bytes` of its free space.
     pub fn new(turn: Turn, rewrite_bytes: u64) -> DueLogs {
         DueLogs { turn, rewrite_bytes, ..DueLogs::default() }
     }
 
+    /// Whether no log has work.
     pub fn is_empty(&self) -> bool {
         self.plans.is_empty()
     }
@@ -31,7 +35,7 @@ impl DueLogs {
         self.backlog_bytes
     }
 
-    pub fn get(&self, log: &LogId) -> Option<&LogPlan> {
+    pub(crate) fn get(&self, log: &LogId) -> Option<&LogPlan> {
         self.plans.get(log)
     }
 
@@ -44,7 +48,7 @@ impl DueLogs {
         }
     }
 
-    pub fn remove(&mut self, log: &LogId) -> Option<LogPlan> {
+    pub(crate) fn remove(&mut self, log: &LogId) -> Option<LogPlan> {
         let plan = self.plans.remove(log)?;
         self.backlog_bytes = self.backlog_bytes.saturating_sub(plan.expiring_bytes());
         Some(plan)

@@ -85,7 +85,7 @@ impl fmt::Display for Reasons {
 
 /// A segment that exceeds a retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expiry {
+pub(super) struct Expiry {
     /// Its sequence number.
     pub seq: Seq,
     /// Its logical bytes.

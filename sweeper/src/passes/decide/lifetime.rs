@@ -4,15 +4,15 @@ use super::backoff::LogBackoff;
 use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
+use super::kept_log::KeptLog;
 use super::roll::{Roll, roll_age_ms, rolls_at};
-use super::segment::{KeptLog, Segment, State};
-use super::segment_decision::Rules;
-use super::segment_decision::{Fate, fates_under};
+use super::segment::{Segment, State};
+use super::segment_decision::{Fate, fates};
 use super::warning::{Warning, WriteRate, warnings};
 use std::fmt;
 use strandline::LogId;
 use strandline::cooperate::yield_every;
-use strandline::id::{SegmentId, Seq};
+use strandline::id::SegmentId;
 
 /// How often the sweep runs and how long a seal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,19 +153,9 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
 /// Explains each segment of a log and checks its policy for likely mistakes.
 #[must_use]
 pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, write_rate: Option<WriteRate>) -> LogExplained {
-    explain_under(Rules::default(), log, now, schedule, write_rate)
-}
-
-pub(crate) fn explain_under(
-    rules: Rules,
-    log: &KeptLog,
-    now: &Now,
-    schedule: &Schedule,
-    write_rate: Option<WriteRate>,
-) -> LogExplained {
     let mut before = Window { earliest_ms: Some(0), latest_ms: Some(0) };
     let mut segments = Vec::with_capacity(log.segments.len());
-    for (segment, fate) in fates_under(rules, log, now).into_iter().inspect(yield_every(512)) {
+    for (segment, fate) in fates(log, now).into_iter().inspect(yield_every(512)) {
         let pinning = log.pins.iter().filter(|pin| segment.end > pin.from);
         let pins: Vec<_> = pinning.map(|pin| (pin.holder.clone(), pin.bytes_max)).collect();
         let mut own = own_window(segment, &fate, log, now, schedule);
@@ -203,12 +193,6 @@ pub fn explain_compaction(
 ) -> Option<Result<Due, NotDue>> {
     let judged = || judge(log, now, boot_ms, backoff.as_ref()).map(|(due, _)| due);
     log.effective.cleanup.value.compacts().then(judged)
-}
-
-/// Explains one segment. Returns `None` if the log has no such segment.
-#[must_use]
-pub fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) -> Option<SegmentExplained> {
-    explain_log(log, now, schedule, None).segments.into_iter().find(|segment| segment.segment.seq == seq)
 }
 
 /// When a segment could expire, ignoring older segments.

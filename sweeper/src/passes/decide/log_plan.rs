@@ -5,11 +5,10 @@
 
 use super::clock::Now;
 use super::expired::{Reasons, SizeReason};
-use super::log_input::{Basis, LogInput};
-use super::plan::{Deletion, Plan, judge};
+use super::kept_log::{Basis, KeptLog};
+use super::plan::{Deletion, Findings, judge};
 use super::roll::{Roll, RollReason, roll_age_ms, rolls_at};
 use super::segment::{Segment, State};
-use super::segment_decision::Rules;
 use super::trimmed::{History, Rewrite, SMALL_FILE_BYTES};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,14 +18,15 @@ use strandline::{LogId, Offset, Stage};
 
 /// A log's work, in the order in which it is done. Each step needs those before it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogPlan {
-    pub log: LogId,
-    pub basis: Basis,
-    /// The plan is incomplete until it is made again with [`LogInput::cut`].
-    pub needs_cut: bool,
-    pub expire: VecDeque<Deletion>,
-    pub trim: Option<Deletion>,
-    pub rewrite: Option<Rewrite>,
+pub struct LogPlan {
+    pub(crate) log: LogId,
+    pub(crate) basis: Basis,
+    /// The plan is incomplete until it is made again with [`KeptLog::cut`].
+    pub(crate) needs_cut: bool,
+    pub(crate) expire: VecDeque<Deletion>,
+    pub(crate) trim: Option<Deletion>,
+    pub(crate) rewrite: Option<Rewrite>,
+    /// The active segment, if it is sealed afterwards.
     pub roll: Option<(Seq, RollReason)>,
 }
 
@@ -35,24 +35,25 @@ impl LogPlan {
         LogPlan { log, basis, needs_cut: false, expire, trim: None, rewrite: None, roll: None }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.deletions().next().is_none() && self.rewrite.is_none() && self.roll.is_none() && !self.needs_cut
     }
 
+    /// Its expiries, and then its trim.
     pub fn deletions(&self) -> impl Iterator<Item = &Deletion> {
         self.expire.iter().chain(&self.trim)
     }
 
-    pub fn expiring_bytes(&self) -> u128 {
+    pub(crate) fn expiring_bytes(&self) -> u128 {
         self.expire.iter().filter_map(|deletion| deletion.segment_bytes).map(u128::from).sum()
     }
 
-    pub fn rolls_for_limit(&self) -> bool {
+    pub(crate) fn rolls_for_limit(&self) -> bool {
         matches!(self.roll, Some((_, RollReason::Limit)))
     }
 
     /// Keeps only the first `count` expiries, and what does not depend on the others.
-    pub fn stop_at(&mut self, count: usize) {
+    pub(crate) fn stop_at(&mut self, count: usize) {
         self.expire.truncate(count);
         self.trim = None;
         self.rewrite = None;
@@ -68,22 +69,21 @@ pub(crate) struct Oversized<'a> {
     reason: SizeReason,
 }
 
-impl LogInput {
+impl KeptLog {
     /// Adds the segments that are due but held, and seal times in the future, to `findings`.
-    pub fn plan(&self, now: &Now, history: &History, findings: &mut Plan) -> LogPlan {
+    pub fn plan(&self, now: &Now, history: &History, findings: &mut Findings) -> LogPlan {
         let plan = self.plan_unchecked(now, history, findings);
         self.assert_allowed(&plan);
         plan
     }
 
     /// The same plan without its assertions, which presume offsets and sizes that a store can have.
-    pub(super) fn plan_unchecked(&self, now: &Now, history: &History, findings: &mut Plan) -> LogPlan {
-        let rules = self.rules();
-        let expire = judge(rules, &self.kept, self.info.bounds.start, now, findings);
+    pub fn plan_unchecked(&self, now: &Now, history: &History, findings: &mut Findings) -> LogPlan {
+        let expire = judge(self, now, findings);
         let mut start = expire.back().map_or(self.info.bounds.start, |last| last.offsets.end);
-        let mut plan = LogPlan::new(self.kept.id.clone(), self.basis, expire);
-        let rest = self.kept.segments.get(plan.expire.len()..).unwrap_or_default();
-        let is_shortened = rest.first().is_some_and(|oldest| Some(oldest.seq) == rules.shortened);
+        let mut plan = LogPlan::new(self.id.clone(), self.basis, expire);
+        let rest = self.segments.get(plan.expire.len()..).unwrap_or_default();
+        let is_shortened = rest.first().is_some_and(|oldest| Some(oldest.seq) == self.shortened());
         plan.needs_cut = is_shortened && self.cut.is_none();
         plan.trim = self.trim(start, rest, is_shortened);
         if let Some(trim) = &plan.trim {
@@ -98,54 +98,54 @@ impl LogInput {
     }
 
     /// The active segments that have reached their roll age.
-    pub(super) fn rolls_by_age(&self, now: &Now) -> impl Iterator<Item = (Seq, Roll)> {
-        let effective = &self.kept.effective;
+    pub fn rolls_by_age(&self, now: &Now) -> impl Iterator<Item = (Seq, Roll)> {
+        let effective = &self.effective;
         let roll_ms = roll_age_ms(effective);
-        let rolls = self.kept.segments.iter().map(move |own| (own.seq, rolls_at(roll_ms, own, now, effective)));
+        let rolls = self.segments.iter().map(move |own| (own.seq, rolls_at(roll_ms, own, now, effective)));
         rolls.filter(|(_, roll)| matches!(roll, Roll::Due { .. }))
     }
 
-    pub fn rules(&self) -> Rules {
+    /// The segment that is shortened to fit the size limit, and so does not expire by size.
+    pub(super) fn shortened(&self) -> Option<Seq> {
         // A segment whose last batch alone is too large has no part to keep.
-        let shortened = self.oversized().filter(|own| self.cut.is_none_or(|cut| cut < own.segment.end));
-        Rules { limits: self.limits, consumed: self.consumed_end(), shortened: shortened.map(|own| own.segment.seq) }
+        self.oversized().filter(|own| self.cut.is_none_or(|cut| cut < own.segment.end)).map(|own| own.segment.seq)
     }
 
-    pub fn consumed_end(&self) -> Offset {
+    pub(crate) fn consumed_end(&self) -> Offset {
         self.consumed.as_ref().map_or(Offset(0), |consumed| consumed.end)
     }
 
     /// An estimate of the logical bytes at these offsets.
-    pub fn bytes_in(&self, offsets: &Range<Offset>) -> u64 {
-        self.kept.segments.iter().map(|segment| segment.bytes_in(offsets)).sum()
+    pub(crate) fn bytes_in(&self, offsets: &Range<Offset>) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes_in(offsets)).sum()
     }
 
     /// Makes this the input that follows a roll, for displays that look ahead.
-    pub fn assume_rolled(&mut self, now: &Now) {
-        if let Some(active) = self.kept.segments.last_mut().filter(|last| last.state == State::Active) {
+    pub(crate) fn assume_rolled(&mut self, now: &Now) {
+        if let Some(active) = self.segments.last_mut().filter(|last| last.state == State::Active) {
             active.state = State::Sealed;
             active.sealed_at_ms.get_or_insert(now.ms);
         }
     }
 
     fn max_bytes(&self) -> Option<u64> {
-        let effective = &self.kept.effective;
+        let effective = &self.effective;
         if effective.cleanup.value.deletes() { effective.max_bytes.value } else { None }
     }
 
     /// Whether the active segment has to be sealed, so that it can expire.
-    pub fn exceeds_limit(&self, now: &Now) -> bool {
-        let effective = &self.kept.effective;
-        let Some(active) = self.kept.segments.last() else { return false };
+    pub(crate) fn exceeds_limit(&self, now: &Now) -> bool {
+        let effective = &self.effective;
+        let Some(active) = self.segments.last() else { return false };
         if active.state != State::Active || !active.holds_data() || !effective.cleanup.value.deletes() {
             return false;
         }
-        if self.limits == RetentionRules::Kafka {
+        if self.rules == RetentionRules::Kafka {
             let is_old = |segment: &Segment| {
                 let age_ms = segment.sealed_at_ms.and_then(|ms| now.age_ms(ms));
                 age_ms.zip(effective.max_age_ms.value).is_some_and(|(age_ms, max_ms)| age_ms > max_ms)
             };
-            return self.max_bytes() == Some(0) || self.kept.segments.iter().all(is_old);
+            return self.max_bytes() == Some(0) || self.segments.iter().all(is_old);
         }
         // Batches that exceed a tiny limit share small segments, so only a larger one shows a lowered limit.
         let was_lowered =
@@ -154,25 +154,25 @@ impl LogInput {
     }
 
     /// The segment to shorten. A rewrite needs a local file and free space, so without those it expires whole.
-    pub fn oversized(&self) -> Option<Oversized<'_>> {
-        if !self.follows_max_bytes || self.stage != Stage::Calm || self.limits == RetentionRules::Kafka {
+    pub(crate) fn oversized(&self) -> Option<Oversized<'_>> {
+        if !self.follows_max_bytes || self.stage != Stage::Calm || self.rules == RetentionRules::Kafka {
             return None;
         }
         let max_bytes = self.max_bytes()?;
         let mut newer = 0_u64;
-        for segment in self.kept.segments.iter().rev().filter(|segment| segment.state == State::Sealed) {
+        for segment in self.segments.iter().rev().filter(|segment| segment.state == State::Sealed) {
             let sealed_bytes = newer.saturating_add(segment.byte_size);
             if sealed_bytes <= max_bytes {
                 newer = sealed_bytes;
                 continue;
             }
             let is_local = self.info.segments.iter().any(|own| own.seq == segment.seq && own.file_bytes > 0);
-            if newer >= max_bytes / 2 || !is_local || self.kept.pins.iter().any(|pin| pin.from < segment.end) {
+            if newer >= max_bytes / 2 || !is_local || self.pins.iter().any(|pin| pin.from < segment.end) {
                 return None;
             }
             // Aim for three quarters of the limit. If batches are under a quarter of it, at least half of it remains.
             let tail_bytes = max_bytes.saturating_sub(max_bytes / 4).saturating_sub(newer);
-            let origin = self.kept.effective.max_bytes.origin;
+            let origin = self.effective.max_bytes.origin;
             let reason = SizeReason { sealed_bytes: sealed_bytes.into(), max_bytes, origin };
             return Some(Oversized { segment, tail_bytes, reason });
         }
@@ -187,14 +187,14 @@ impl LogInput {
             wanted = cut;
             size = Some(self.oversized()?.reason);
         }
-        let allowed = self.kept.pins.iter().map(|pin| pin.from).fold(self.info.bounds.end, Offset::min);
+        let allowed = self.pins.iter().map(|pin| pin.from).fold(self.info.bounds.end, Offset::min);
         let offsets = start..wanted.min(allowed);
         // A sealed segment goes only by expiry, which asks the application's registry.
         if offsets.is_empty() || rest.iter().any(|own| own.state == State::Sealed && own.end <= offsets.end) {
             return None;
         }
         Some(Deletion {
-            segment: SegmentId { log: self.kept.id.clone(), seq: rest.first()?.seq },
+            segment: SegmentId { log: self.id.clone(), seq: rest.first()?.seq },
             bytes: self.bytes_in(&offsets),
             offsets,
             reasons: Reasons { age: None, size },
@@ -209,8 +209,8 @@ impl LogInput {
             start = deletion.offsets.end;
             let is_limit = deletion.reasons.age.is_some() || deletion.reasons.size.is_some();
             assert!(is_limit || start <= self.consumed_end(), "{deletion} is consumed");
-            assert!(self.kept.effective.cleanup.value.deletes(), "{deletion} is not only compacted");
-            for pin in self.kept.pins.iter().filter(|pin| pin.bytes_max == u64::MAX) {
+            assert!(self.effective.cleanup.value.deletes(), "{deletion} is not only compacted");
+            for pin in self.pins.iter().filter(|pin| pin.bytes_max == u64::MAX) {
                 assert!(start <= pin.from, "{deletion} is not held by {}", pin.holder);
             }
         }

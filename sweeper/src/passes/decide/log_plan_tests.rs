@@ -1,21 +1,21 @@
 //! Examples and properties of where a log's plan moves its start.
 
-use super::log_input::{Basis, Consumed, DeletionPolicy, LogInput};
+use super::kept_log::{Consumed, DeletionPolicy, KeptLog, empty_info};
 use super::log_plan::LogPlan;
 use super::roll::RollReason;
 use super::trimmed::{History, Rewrite};
-use super::{Cleanup, Global, HeldBy, KeptLog, Now, Pin, Plan, Policies, effective};
+use super::{Cleanup, Findings, Global, HeldBy, Now, Pin, Policies, effective};
 use proptest::prelude::*;
-use strandline::id::{Epoch, Generation, Seq};
+use strandline::id::{Generation, Seq};
 use strandline::policy::RetentionRules;
-use strandline::{Bounds, LogId, LogInfo, Offset, RangeNumber, SegmentInfo, SegmentState, Stage, Topic};
+use strandline::{Bounds, LogInfo, Offset, SegmentInfo, SegmentState, Stage};
 
 const MIB: u64 = 1 << 20;
 const NOW_MS: u64 = 1_700_000_000_000;
 const AGE_MS: u64 = 1_000;
 
 /// A log without limits, with segments of ten records and these sizes. The last is active, and all are `AGE_MS` old.
-fn log(sizes: &[u64]) -> LogInput {
+fn log(sizes: &[u64]) -> KeptLog {
     let mut segments = Vec::new();
     for (index, bytes) in (0..).zip(sizes) {
         let is_active = index as usize + 1 == sizes.len();
@@ -32,53 +32,34 @@ fn log(sizes: &[u64]) -> LogInput {
         });
     }
     let end = Offset(10 * sizes.len() as u64);
-    let info = LogInfo {
-        id: LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() },
-        bounds: Bounds { start: Offset(0), end, written_end: end },
-        epoch: Epoch::default(),
-        fence: None,
-        pinned: None,
-        failed: None,
-        cleaned: None,
-        segment_max_age_ms: None,
-        segments,
-    };
-    let mut kept = KeptLog::new(&info, effective(None, &Policies::new(), &Global::default(), None));
+    let info = LogInfo { bounds: Bounds { start: Offset(0), end, written_end: end }, segments, ..empty_info("t") };
+    let mut kept = KeptLog::new(info, effective(None, &Policies::new(), &Global::default(), None));
     kept.effective.max_age_ms.value = None;
     kept.effective.max_bytes.value = None;
-    LogInput {
-        kept,
-        info,
-        basis: Basis::default(),
-        limits: RetentionRules::default(),
-        consumed: None,
-        cut: None,
-        stage: Stage::Calm,
-        follows_max_bytes: true,
-    }
+    KeptLog { follows_max_bytes: true, ..kept }
 }
 
-impl LogInput {
-    fn limited(mut self, max_bytes: u64) -> LogInput {
-        self.kept.effective.max_bytes.value = Some(max_bytes);
+impl KeptLog {
+    fn limited(mut self, max_bytes: u64) -> KeptLog {
+        self.effective.max_bytes.value = Some(max_bytes);
         self
     }
 
-    fn consumed_to(self, end: u64) -> LogInput {
-        LogInput { consumed: Some(Consumed { end: Offset(end), ..Consumed::default() }), ..self }
+    fn consumed_to(self, end: u64) -> KeptLog {
+        KeptLog { consumed: Some(Consumed { end: Offset(end), ..Consumed::default() }), ..self }
     }
 
-    fn cut_at(self, cut: u64) -> LogInput {
-        LogInput { cut: Some(Offset(cut)), ..self }
+    fn cut_at(self, cut: u64) -> KeptLog {
+        KeptLog { cut: Some(Offset(cut)), ..self }
     }
 
-    fn pinned_from(mut self, from: u64) -> LogInput {
-        self.kept.pins.push(Pin { holder: "pin".to_owned(), from: Offset(from), bytes_max: u64::MAX });
+    fn pinned_from(mut self, from: u64) -> KeptLog {
+        self.pins.push(Pin { holder: "pin".to_owned(), from: Offset(from), bytes_max: u64::MAX });
         self
     }
 
     fn planned(&self) -> LogPlan {
-        self.plan(&Now::trusted(NOW_MS), &History::default(), &mut Plan::default())
+        self.plan(&Now::trusted(NOW_MS), &History::default(), &mut Findings::default())
     }
 
     /// The number of whole segments that expire, and the log's start afterwards.
@@ -109,12 +90,12 @@ fn consumption_deletes_up_to_the_lower_of_the_commit_and_the_pins() {
 fn a_pin_holds_exactly_as_many_bytes_as_it_may() {
     for (bytes_max, expiring) in [(2 * MIB, 0), (2 * MIB - 1, 1)] {
         let mut input = log(&[MIB; 3]).limited(0).pinned_from(0);
-        input.kept.pins[0].bytes_max = bytes_max;
+        input.pins[0].bytes_max = bytes_max;
         assert_eq!(input.outcome().0, expiring);
-        let mut findings = Plan::default();
+        let mut findings = Findings::default();
         input.plan(&Now::trusted(NOW_MS), &History::default(), &mut findings);
         let first = &findings.held[0];
-        assert_eq!(first.segment.seq, input.kept.segments[expiring].seq);
+        assert_eq!(first.segment.seq, input.segments[expiring].seq);
         assert!(matches!(first.by, HeldBy::Pin { .. }), "{first}");
     }
 }
@@ -122,7 +103,7 @@ fn a_pin_holds_exactly_as_many_bytes_as_it_may() {
 #[test]
 fn a_full_disk_rewrites_only_the_oldest_sealed_segment_and_nothing_that_is_pinned() {
     let rewritten = |consumed, pinned: Option<u64>| {
-        let mut input = LogInput { stage: Stage::Hard, ..log(&[MIB; 3]).consumed_to(consumed) };
+        let mut input = KeptLog { stage: Stage::Hard, ..log(&[MIB; 3]).consumed_to(consumed) };
         input.info.pinned = pinned.map(Offset);
         match input.planned().rewrite {
             Some(Rewrite::Space { seq, start, .. }) => Some((seq.get(), start.0)),
@@ -163,18 +144,18 @@ fn a_segment_expires_whole_only_if_half_the_limit_remains_or_it_cannot_be_rewrit
     let mut evicted = lowered();
     evicted.info.segments[0].file_bytes = 0;
     for input in
-        [evicted, LogInput { stage: Stage::Hard, ..lowered() }, LogInput { follows_max_bytes: false, ..lowered() }]
+        [evicted, KeptLog { stage: Stage::Hard, ..lowered() }, KeptLog { follows_max_bytes: false, ..lowered() }]
     {
         assert_eq!(input.outcome(), (1, 10), "{input:?}");
     }
     let mut compacted = lowered().cut_at(8);
-    compacted.kept.effective.cleanup.value = Cleanup::Compact;
+    compacted.effective.cleanup.value = Cleanup::Compact;
     assert!(compacted.planned().is_empty());
 }
 
 #[test]
 fn under_kafkas_rules_the_limit_stays_filled() {
-    let kafka = |sizes: &[u64]| LogInput { limits: RetentionRules::Kafka, ..log(sizes).limited(8 * MIB) };
+    let kafka = |sizes: &[u64]| KeptLog { rules: RetentionRules::Kafka, ..log(sizes).limited(8 * MIB) };
     assert_eq!(kafka(&[64 * MIB, 4 * MIB, 4 * MIB - 1]).cut_at(8).outcome(), (0, 0));
     assert_eq!(kafka(&[64 * MIB, MIB, 0]).cut_at(8).outcome(), (0, 0));
     assert_eq!(kafka(&[64 * MIB, 4 * MIB, 4 * MIB]).outcome(), (1, 10));
@@ -182,23 +163,23 @@ fn under_kafkas_rules_the_limit_stays_filled() {
 
 #[test]
 fn the_active_segment_is_sealed_for_expiry_only_beyond_a_limit() {
-    let kafka = |max_age_ms, input: LogInput| {
-        let mut input = LogInput { limits: RetentionRules::Kafka, ..input };
-        input.kept.effective.max_age_ms.value = Some(max_age_ms);
+    let kafka = |max_age_ms, input: KeptLog| {
+        let mut input = KeptLog { rules: RetentionRules::Kafka, ..input };
+        input.effective.max_age_ms.value = Some(max_age_ms);
         input
     };
     let mut compacted = kafka(0, log(&[MIB]));
-    compacted.kept.effective.cleanup.value = Cleanup::Compact;
+    compacted.effective.cleanup.value = Cleanup::Compact;
     let mut one_record = log(&[2 * MIB]).limited(MIB);
-    one_record.kept.segments[0].end = Offset(1);
+    one_record.segments[0].end = Offset(1);
     for (input, rolls) in [
         (log(&[MIB]).limited(MIB), false),
         (log(&[MIB + 1]).limited(MIB), true),
         (log(&[256 << 10]).limited(1), false),
         (one_record, false),
-        (LogInput { follows_max_bytes: false, ..log(&[2 * MIB]).limited(MIB) }, false),
-        (LogInput { stage: Stage::Hard, ..log(&[2]).limited(1) }, true),
-        (LogInput { stage: Stage::Hard, ..log(&[MIB]) }, false),
+        (KeptLog { follows_max_bytes: false, ..log(&[2 * MIB]).limited(MIB) }, false),
+        (KeptLog { stage: Stage::Hard, ..log(&[2]).limited(1) }, true),
+        (KeptLog { stage: Stage::Hard, ..log(&[MIB]) }, false),
         (kafka(AGE_MS, log(&[MIB]).limited(1)), false),
         (kafka(AGE_MS - 1, log(&[MIB])), true),
         (kafka(AGE_MS, log(&[MIB]).limited(0)), true),
@@ -219,7 +200,7 @@ fn a_plan_that_is_stopped_keeps_nothing_that_needs_its_later_expiries() {
 
 #[test]
 fn a_change_to_any_field_that_deletes_records_voids_a_plan() {
-    let mut policy = log(&[MIB]).kept.effective;
+    let mut policy = log(&[MIB]).effective;
     policy.cleanup.value = Cleanup::CompactDelete;
     let rules = RetentionRules::default();
     let planned = DeletionPolicy::new(&policy, rules, false);
@@ -255,9 +236,9 @@ proptest! {
         limits in prop::sample::select(vec![RetentionRules::default(), RetentionRules::Kafka]),
         stage in prop::sample::select(vec![Stage::Calm, Stage::Hard]),
     ) {
-        let mut input = LogInput { limits, stage, ..log(&sizes).consumed_to(consumed).pinned_from(pin) };
-        input.kept.effective.max_bytes.value = max_bytes;
-        input.kept.effective.max_age_ms.value = Some(if is_old { AGE_MS - 1 } else { AGE_MS });
+        let mut input = KeptLog { rules: limits, stage, ..log(&sizes).consumed_to(consumed).pinned_from(pin) };
+        input.effective.max_bytes.value = max_bytes;
+        input.effective.max_age_ms.value = Some(if is_old { AGE_MS - 1 } else { AGE_MS });
         input.cut = input.oversized().zip(cut).map(|(own, records)| own.segment.base.plus(records + 1));
         let (expiring, start) = input.outcome();
         let allowed = pin.min(input.info.bounds.end.0);

@@ -1,8 +1,7 @@
 //! The sweeper's rules as pure functions: the caller passes in the time, and nothing does I/O.
 //!
-//! Retention resolves a policy with [`effective()`], plans each log with `LogInput::plan`, and takes one pass's share
-//! of those plans from `DueLogs`. [`plan()`], [`expired()`] and [`fates`] apply the same code to logs without a store.
-//! [`explain_log`] describes the decisions.
+//! Retention resolves a policy with [`effective()`], plans each log with [`KeptLog::plan`], and takes one pass's share
+//! of those plans from [`DueLogs`]. [`explain_log`] describes the decisions.
 //!
 //! The orphan sweep runs [`candidates()`], [`explain`], [`check_authority`] and [`review()`] in that order.
 //!
@@ -25,10 +24,10 @@ mod entry;
 mod expired;
 mod grouping;
 mod guard;
+mod kept_log;
 mod key_map;
 mod key_scan;
 mod lifetime;
-mod log_input;
 mod log_plan;
 #[cfg(test)]
 mod log_plan_tests;
@@ -39,7 +38,6 @@ mod review;
 mod roll;
 mod segment;
 mod segment_decision;
-mod standalone;
 mod survivors;
 mod tiering;
 mod trimmed;
@@ -54,48 +52,37 @@ pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, Sca
 pub use cleanable::{CleanablePrefix, StopReason};
 pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
-pub(crate) use due::DueLogs;
+pub use due::DueLogs;
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
 pub use entry::{DirectoryName, Entry, Evidence, Header, Kind, is_segment_directory};
-pub use expired::{AgeReason, Expiry, Reasons, SizeReason};
+pub use expired::{AgeReason, Reasons, SizeReason};
 pub use grouping::{GROUP_SEGMENTS_MAX, Group, GroupLimits, first_group};
 pub use guard::{LiveSet, Skipped, check_authority};
+pub(crate) use kept_log::DeletionPolicy;
+pub use kept_log::{Basis, Consumed, Holder, KeptLog};
 pub use key_map::{HashedKey, KeyMap, MapIsFull};
 pub use key_scan::Prediction;
-pub(crate) use lifetime::explain_under;
-#[doc(hidden)]
-pub use lifetime::is_consumer_hold;
 pub use lifetime::{
-    LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, explain_segment,
+    LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, is_consumer_hold,
     record_lives_at_most_ms,
 };
-pub(crate) use log_input::{Basis, Consumed, DeletionPolicy, Holder, LogInput};
-pub(crate) use log_plan::LogPlan;
+pub use log_plan::LogPlan;
 pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
-pub use plan::{Caps, Deletion, Held, HeldBy, Plan, Planned, Turn};
+pub use plan::{Caps, Deletion, Findings, Held, HeldBy, Planned, Turn};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
 };
 pub(crate) use review::{Pace, review_paced};
-pub(crate) use roll::RollReason;
 pub use roll::{
-    Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
+    Roll, RollReason, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age,
+    stamp_ahead,
 };
-pub use segment::{KeptLog, Pin, Segment, State};
-pub use segment_decision::{Fate, Stay};
-pub use standalone::{expired, fates, plan};
+pub use segment::{Pin, Segment, State};
+pub use segment_decision::{Fate, Stay, fates};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
 pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
-pub(crate) use trimmed::History;
+pub use trimmed::History;
 pub(crate) use warning::SEGMENTS_A_DAY_MAX;
 pub use warning::{Warning, WriteRate, warnings};
-
-// Names from earlier releases.
-pub use authority::{LookupRequest as Inquiry, LookupResponses as Answers};
-pub use backoff::{LogBackoff as Respite, LogBackoffs as Respites};
-pub use candidates::ScanContext as Survey;
-pub use cleanable::{CleanablePrefix as Reach, StopReason as Bar};
-pub use key_scan::Prediction as Foreseen;
-pub use warning::WriteRate as Rhythm;

@@ -1,11 +1,11 @@
 //! What a retention plan consists of, and which segments of a log it expires.
 
-use super::clock::{Hold, Now};
+use super::clock::Now;
 use super::expired::Reasons;
-use super::roll::{Roll, StampAhead, stamp_ahead};
-use super::segment::{KeptLog, Segment, State};
-use super::segment_decision::Rules;
-use super::segment_decision::{Fate, fates_under};
+use super::kept_log::KeptLog;
+use super::roll::{StampAhead, stamp_ahead};
+use super::segment::{Segment, State};
+use super::segment_decision::{Fate, fates};
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
@@ -81,7 +81,9 @@ impl Deletion {
         self.offsets.end.0.saturating_sub(self.offsets.start.0)
     }
 
-    pub(crate) fn planned(&self) -> Planned {
+    /// The same as an entry of a report.
+    #[must_use]
+    pub fn planned(&self) -> Planned {
         let byte_size = self.segment_bytes.unwrap_or(self.bytes);
         Planned { segment: self.segment.clone(), end: self.offsets.end, byte_size, reasons: self.reasons }
     }
@@ -152,35 +154,24 @@ impl fmt::Display for HeldBy {
     }
 }
 
-/// The actions of one retention pass.
+/// What planning has found besides work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// Segments to expire, oldest first within a log.
-    pub expire: Vec<Planned>,
+pub struct Findings {
     /// Segments that are due but kept.
     pub held: Vec<Held>,
-    /// The active segments that are rolled by age, after the expiries.
-    pub roll: Vec<(SegmentId, Roll)>,
     /// Seal times in the future, which `Sweeper::restamp_seal` can reset.
     pub stamps_ahead: Vec<(SegmentId, StampAhead)>,
-    /// Why the clock is untrusted, if it is.
-    pub clock_held: Option<Hold>,
-    /// The per-pass limits deferred work, so the next pass should run immediately.
-    pub budget_spent: bool,
-    /// Logical bytes deferred by the per-pass limits.
-    pub backlog_bytes: u128,
-    /// The round-robin position for the next pass.
-    pub turn: Turn,
 }
 
 /// Returns a log's due segments before the per-pass limits. Adds its blocked and pinned segments and future seal times
-/// to `plan`.
-pub(super) fn judge(rules: Rules, log: &KeptLog, mut start: Offset, now: &Now, plan: &mut Plan) -> VecDeque<Deletion> {
+/// to `findings`.
+pub(super) fn judge(log: &KeptLog, now: &Now, findings: &mut Findings) -> VecDeque<Deletion> {
+    let mut start = log.info.bounds.start;
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = VecDeque::new();
-    for (segment, fate) in fates_under(rules, log, now) {
+    for (segment, fate) in fates(log, now) {
         let mut hold = |reasons, by| {
-            plan.held.push(Held { segment: id(segment), byte_size: segment.byte_size, reasons, by });
+            findings.held.push(Held { segment: id(segment), byte_size: segment.byte_size, reasons, by });
         };
         match fate {
             Fate::Expire(reasons) => {
@@ -196,10 +187,10 @@ pub(super) fn judge(rules: Rules, log: &KeptLog, mut start: Offset, now: &Now, p
             Fate::Stays(_) => {}
         }
         if segment.state == State::Sealed
-            && rules.limits != RetentionRules::Kafka
+            && log.rules != RetentionRules::Kafka
             && let Some(ahead) = segment.known_sealed_at_ms().and_then(|ms| stamp_ahead(ms, now))
         {
-            plan.stamps_ahead.push((id(segment), ahead));
+            findings.stamps_ahead.push((id(segment), ahead));
         }
     }
     due

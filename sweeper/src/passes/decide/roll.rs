@@ -34,7 +34,8 @@ pub(super) fn roll_age_ms(effective: &Effective) -> Option<u64> {
 
 /// Why retention seals an active segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RollReason {
+pub enum RollReason {
+    /// It has reached its roll age.
     Age,
     /// The active segment itself exceeds a limit, and can expire once it is sealed.
     Limit,

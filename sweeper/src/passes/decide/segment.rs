@@ -1,8 +1,7 @@
-//! Segments and logs as plain input data for the decisions.
+//! Segments and pins as plain input data for the decisions.
 
-use super::effective::Effective;
 use std::fmt;
-use strandline::{Cleaned, LogId, LogInfo, Offset, SegmentInfo, SegmentState, id::Seq};
+use strandline::{Offset, SegmentInfo, SegmentState, id::Seq};
 
 /// The state of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -110,44 +109,4 @@ pub struct Pin {
     /// Maximum logical bytes of due segments to retain. Beyond this the oldest expire, so a dead consumer cannot fill
     /// the disk.
     pub bytes_max: u64,
-}
-
-/// A log with all inputs to retention and compaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptLog {
-    /// The log's ID.
-    pub id: LogId,
-    /// Its segments, oldest first.
-    pub segments: Vec<Segment>,
-    /// Its policy, from [`super::effective()`].
-    pub effective: Effective,
-    /// The pins to respect.
-    pub pins: Vec<Pin>,
-    /// The lowest [`strandline::Pin`]. Records from here are not compacted and do not supersede older ones. Retention
-    /// reads only `pins`, so the passes list it there too.
-    pub held_from: Option<Offset>,
-    /// The compaction checkpoint.
-    pub cleaned: Cleaned,
-    /// The disk is too full for appends, so any dirty data is worth compacting.
-    pub needs_room: bool,
-}
-
-impl KeptLog {
-    /// Converts an inventory entry, leaving `pins` empty and omitting segments before the start offset.
-    #[must_use]
-    pub fn new(info: &LogInfo, effective: Effective) -> KeptLog {
-        let start = info.bounds.start;
-        let kept = info.segments.iter().filter(|segment| segment.end > start || segment.base >= start);
-        let mut segments = Vec::with_capacity(info.segments.len());
-        segments.extend(kept.map(Segment::from));
-        KeptLog {
-            id: info.id.clone(),
-            segments,
-            effective,
-            pins: Vec::new(),
-            held_from: info.pinned,
-            cleaned: info.cleaned.unwrap_or_default(),
-            needs_room: false,
-        }
-    }
 }

@@ -3,13 +3,13 @@
 use super::clock::{Hold, Now};
 use super::effective::Resolution;
 use super::expired::{Expiry, Reasons, expired_under};
-use super::segment::{KeptLog, Pin, Segment, State};
+use super::kept_log::KeptLog;
+use super::segment::{Pin, Segment, State};
 use std::fmt;
 use strandline::Offset;
 use strandline::cooperate::yield_every;
 use strandline::id::Seq;
 use strandline::outlined;
-use strandline::policy::RetentionRules;
 
 /// The retention decision for a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,25 +87,17 @@ impl fmt::Display for Stay {
     }
 }
 
-/// What retention knows about a log beyond [`KeptLog`], which cannot grow.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rules {
-    pub limits: RetentionRules,
-    /// The records below this offset expire by consumption.
-    pub consumed: Offset,
-    /// The segment that is shortened to fit the size limit, and so does not expire by size.
-    pub shortened: Option<Seq>,
-}
-
 /// The decision for each segment, oldest first. A log's plan and `explain` are both built from it.
-pub(super) fn fates_under<'a>(rules: Rules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
+#[must_use]
+pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
     outlined::sort_by_key(&mut segments, |segment| segment.seq);
-    let mut due = expired_under(rules.limits, &log.segments, now, &log.effective);
-    due.retain(|expiry| Some(expiry.seq) != rules.shortened || expiry.reasons.age.is_some());
-    if rules.consumed > Offset(0) {
+    let mut due = expired_under(log.rules, &log.segments, now, &log.effective);
+    let shortened = log.shortened();
+    due.retain(|expiry| Some(expiry.seq) != shortened || expiry.reasons.age.is_some());
+    if log.consumed_end() > Offset(0) {
         let consumed =
-            segments.iter().filter(|segment| segment.state == State::Sealed && segment.end <= rules.consumed);
+            segments.iter().filter(|segment| segment.state == State::Sealed && segment.end <= log.consumed_end());
         let others = consumed.filter(|segment| due.binary_search_by_key(&segment.seq, |expiry| expiry.seq).is_err());
         let others = Vec::from_iter(others.map(|segment| Expiry {
             seq: segment.seq,

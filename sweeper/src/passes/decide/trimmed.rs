@@ -1,6 +1,6 @@
 //! Plans the rolls and rewrites that free trimmed records. They delete nothing that is readable.
 
-use super::log_input::LogInput;
+use super::kept_log::KeptLog;
 use super::roll::RollReason;
 use crate::internal::has_internal_name;
 use std::collections::HashMap;
@@ -41,7 +41,7 @@ pub(crate) enum Rewrite {
 
 /// The recent rolls and rewrites, each with its boot time in milliseconds.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub struct History {
     now_ms: u64,
     consumed_divisor: Option<u64>,
     drained: HashMap<LogId, (Offset, u64)>,
@@ -50,7 +50,7 @@ pub(crate) struct History {
 
 impl History {
     /// Forgets what no longer matters.
-    pub fn advance(&mut self, now_ms: u64, stage: Stage) {
+    pub(crate) fn advance(&mut self, now_ms: u64, stage: Stage) {
         self.now_ms = now_ms;
         self.drained.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < INTERVAL_MS);
         if stage == Stage::Calm {
@@ -59,12 +59,12 @@ impl History {
     }
 
     /// Takes the disk's free bytes and its hard threshold.
-    pub fn note_space(&mut self, free: u64, hard: u64) {
+    pub(crate) fn note_space(&mut self, free: u64, hard: u64) {
         self.consumed_divisor = consumed_divisor(free, hard);
     }
 
     /// Whether workers may need the space of a queue's segment of this size, with only these of its records left.
-    fn is_needed(&self, input: &LogInput, bytes: u64, left: u64, stored: u64) -> bool {
+    fn is_needed(&self, input: &KeptLog, bytes: u64, left: u64, stored: u64) -> bool {
         let consumed = stored.saturating_sub(left);
         input.consumed.is_some()
             && bytes.checked_div(stored).is_some_and(|each| each.saturating_mul(consumed) > TINY_FILE_BYTES)
@@ -74,7 +74,7 @@ impl History {
                 .is_some_and(|least| consumed >= least)
     }
 
-    pub fn note(&mut self, log: &LogId, roll: Option<(Seq, RollReason)>, rewrite: Option<Rewrite>, now_ms: u64) {
+    pub(crate) fn note(&mut self, log: &LogId, roll: Option<(Seq, RollReason)>, rewrite: Option<Rewrite>, now_ms: u64) {
         if let Some((_, RollReason::Drained(end))) = roll {
             self.drained.insert(log.clone(), (end, now_ms));
         }
@@ -84,8 +84,8 @@ impl History {
     }
 
     /// Why the active segment is sealed once the log starts at `start`.
-    pub(super) fn roll(&self, input: &LogInput, start: Offset) -> Option<RollReason> {
-        let LogInput { info, stage, .. } = input;
+    pub(super) fn roll(&self, input: &KeptLog, start: Offset) -> Option<RollReason> {
+        let KeptLog { info, stage, .. } = input;
         let active = info.segments.last().filter(|last| last.state == SegmentState::Active)?;
         let start = info.pinned.map_or(start, |pinned| pinned.min(start));
         if start <= active.base || info.failed.is_some() || has_internal_name(&info.id.topic) {
@@ -111,8 +111,8 @@ impl History {
     }
 
     /// The rewrite for a disk that is short of space, if enough of the oldest segment's stored records lie below `start`.
-    pub(super) fn rewrite(&self, input: &LogInput, start: Offset) -> Option<Rewrite> {
-        let LogInput { info, stage, .. } = input;
+    pub(super) fn rewrite(&self, input: &KeptLog, start: Offset) -> Option<Rewrite> {
+        let KeptLog { info, stage, .. } = input;
         if *stage == Stage::Calm || info.failed.is_some() || has_internal_name(&info.id.topic) {
             return None;
         }

@@ -1,6 +1,6 @@
 //! Searches oversized segments for the offset at which to shorten them.
 
-use crate::passes::decide::{LogInput, Segment};
+use crate::passes::decide::{KeptLog, Segment};
 use futures_util::{StreamExt, stream};
 use strandline::format::segment::DATA_START;
 use strandline::id::SegmentId;
@@ -9,8 +9,8 @@ use strandline::{Log, Offset, OperationError, ReadError, SegmentInfo, Store};
 
 const LOGS_AT_ONCE: usize = 16;
 
-/// Sets [`LogInput::cut`] wherever it is needed and can be found. Returns the segments that are unreadable.
-pub(crate) fn search(store: &Store, inputs: &mut [LogInput]) -> Vec<(SegmentId, OperationError)> {
+/// Sets [`KeptLog::cut`] wherever it is needed and can be found. Returns the segments that are unreadable.
+pub(crate) fn search(store: &Store, inputs: &mut [KeptLog]) -> Vec<(SegmentId, OperationError)> {
     let searches = stream::iter(inputs).map(async |input| match find_cut(store, input).await? {
         Ok(cut) => {
             input.cut = Some(cut);
@@ -25,7 +25,7 @@ pub(crate) fn search(store: &Store, inputs: &mut [LogInput]) -> Vec<(SegmentId, 
     block_on(searches.buffered(LOGS_AT_ONCE).filter_map(std::future::ready).collect())
 }
 
-async fn find_cut(store: &Store, input: &LogInput) -> Option<Result<Offset, ReadError>> {
+async fn find_cut(store: &Store, input: &KeptLog) -> Option<Result<Offset, ReadError>> {
     let oversized = input.oversized()?;
     let log = store.find_for_reading(&input.info.id.topic, input.info.id.range).await.ok()??;
     let cut = tail_start(&log, oversized.segment, oversized.tail_bytes).await;

@@ -4,14 +4,12 @@ use super::node_link::{Leadership, NodeLink, Purpose};
 use super::pins::PinBoard;
 use super::policy::{deletion_policy, in_force};
 use crate::defect::Defect;
-use crate::passes::decide::{Basis, DeletionPolicy, Effective, KeptLog, LogInput, Pin};
+use crate::passes::decide::{Basis, DeletionPolicy, Effective, KeptLog, Pin};
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::pending::block_on;
 use strandline::policy::{CONSUMED_FIELD, RetentionRules};
-use strandline::{
-    LogId, LogInfo, Offset, OperationError, Policies, PolicyError, PolicyName, Stage, Store, StoredRole, Topic,
-};
+use strandline::{LogId, LogInfo, Offset, OperationError, Policies, PolicyError, PolicyName, Store, StoredRole, Topic};
 
 /// The holder name under which reports show the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
@@ -80,7 +78,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads the logs of the topics that pass `is_wanted`.
-    pub fn read(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Result<Vec<LogInput>, Skip> {
+    pub fn read(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Result<Vec<KeptLog>, Skip> {
         let log_changes = self.store.log_changes();
         let mut infos = block_on(self.store.list_logs())?;
         infos.retain(|info| is_wanted(&info.id.topic));
@@ -96,7 +94,7 @@ impl<'a> Source<'a> {
             true => self.read_topics(&topics)?,
             false => self.read(&compacts)?,
         };
-        Ok(inputs.into_iter().map(|input| self.for_compaction(input.kept)).collect())
+        Ok(inputs.into_iter().map(|input| self.for_compaction(input)).collect())
     }
 
     /// A replica compacts by itself, once it knows that its leader has the same policy.
@@ -106,7 +104,7 @@ impl<'a> Source<'a> {
         log
     }
 
-    fn read_topics(&self, topics: &[&Topic]) -> Result<Vec<LogInput>, Skip> {
+    fn read_topics(&self, topics: &[&Topic]) -> Result<Vec<KeptLog>, Skip> {
         let mut logs = Vec::new();
         for &topic in topics {
             let ranges = block_on(self.store.ranges(topic))?;
@@ -116,7 +114,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads those of `logs` that still exist.
-    pub fn read_logs(&self, logs: &[LogId]) -> Result<Vec<LogInput>, Skip> {
+    pub fn read_logs(&self, logs: &[LogId]) -> Result<Vec<KeptLog>, Skip> {
         let log_changes = self.store.log_changes();
         let mut infos = Vec::new();
         // A shard lists each request in one turn.
@@ -132,7 +130,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads one topic as if it were bound to `policy`.
-    pub fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<LogInput>, Skip> {
+    pub fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<KeptLog>, Skip> {
         self.purpose = Purpose::Preview;
         Arc::make_mut(&mut self.policies).bindings.insert(topic.clone(), policy.clone());
         self.read_topics(&[topic])
@@ -173,12 +171,12 @@ impl<'a> Source<'a> {
         pins
     }
 
-    fn add_consumed(&self, inputs: &mut [LogInput]) {
+    fn add_consumed(&self, inputs: &mut [KeptLog]) {
         // An application may have declared a field of that name before it existed.
         if self.store.config().host_fields.iter().any(|name| name == CONSUMED_FIELD) {
             return;
         }
-        let queues = Vec::from_iter(inputs.iter_mut().filter(|LogInput { info, .. }| {
+        let queues = Vec::from_iter(inputs.iter_mut().filter(|KeptLog { info, .. }| {
             info.bounds.start < info.bounds.end && self.policies.expires_consumed(&info.id.topic)
         }));
         let ids = Vec::from_iter(queues.iter().map(|input| &input.info.id));
@@ -188,7 +186,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn resolve(&self, infos: Vec<LogInfo>, log_changes: u64) -> Result<Vec<LogInput>, Skip> {
+    fn resolve(&self, infos: Vec<LogInfo>, log_changes: u64) -> Result<Vec<KeptLog>, Skip> {
         self.store.policies().note_enforced();
         let defaults = self.store.policies().default_retention();
         let stage = self.store.pressure().stage;
@@ -200,25 +198,19 @@ impl<'a> Source<'a> {
                 pause(&());
             }
             let (effective, policy) = self.policy_of(&self.policies, &info.id.topic);
-            inputs.push(LogInput {
-                kept: KeptLog {
-                    pins: self.pins_of(&info),
-                    needs_room: stage == Stage::Hard,
-                    ..KeptLog::new(&info, effective)
-                },
+            inputs.push(KeptLog {
+                pins: self.pins_of(&info),
                 basis: Basis { policy, epoch: info.epoch, log_changes, pin_changes },
-                limits: self.policies.rules(&info.id.topic, defaults),
-                consumed: None,
-                cut: None,
+                rules: self.policies.rules(&info.id.topic, defaults),
                 stage,
                 follows_max_bytes: defaults.follows_max_bytes,
-                info,
+                ..KeptLog::new(info, effective)
             });
         }
         self.add_consumed(&mut inputs);
         let pass_ms = if let Purpose::Pass(ms) = self.purpose { ms } else { 0 };
-        let dated = inputs.iter_mut().filter(|input| input.limits == RetentionRules::Kafka);
-        super::timestamps::apply(self.store, pass_ms, dated.map(|input| &mut input.kept))?;
+        let dated = inputs.iter_mut().filter(|input| input.rules == RetentionRules::Kafka);
+        super::timestamps::apply(self.store, pass_ms, dated)?;
         Ok(inputs)
     }
 }

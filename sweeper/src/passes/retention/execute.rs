@@ -2,7 +2,7 @@
 //!
 //! The store durably records each new start before it deletes any data.
 
-use super::report::{Failure, PassReport, SegmentOperation};
+use super::report::{Failure, Report, SegmentOperation};
 use crate::defect::Defect;
 use crate::passes::decide::{Deletion, LogPlan, Now};
 use crate::passes::inputs::approval::Approval;
@@ -30,7 +30,7 @@ pub(super) struct Executor<'a> {
     pub source: &'a Source<'a>,
     pub now: Now,
     pub stopping: &'a Stopping,
-    pub done: RefCell<PassReport>,
+    pub done: RefCell<Report>,
 }
 
 /// A plan with its log.
@@ -70,11 +70,11 @@ impl Executor<'_> {
     }
 
     pub fn is_dry_run(&self) -> bool {
-        self.done.borrow().report.dry_run
+        self.done.borrow().dry_run
     }
 
     pub fn fail(&self, segment: SegmentId, doing: SegmentOperation, error: impl Into<Refused>) {
-        self.done.borrow_mut().report.failures.push(Failure { segment, doing, error: error.into() });
+        self.done.borrow_mut().failures.push(Failure { segment, doing, error: error.into() });
     }
 
     /// Opens the logs whose plans are still valid. It never creates one.

@@ -1,7 +1,7 @@
 //! The retention pass, which executes its share of the [plan](crate::decide).
 
 use super::execute::{Executor, logs_at_once};
-use super::report::{PassReport, Report, RetentionCounts, RollTimer};
+use super::report::{Report, RetentionCounts, RollTimer};
 use super::round::Round;
 use super::status::Status;
 use crate::passes::decide::Now;
@@ -71,7 +71,7 @@ impl Limits {
 /// # let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.path().join("store")) };
 /// # let store = strandline::Store::open(config)?;
 /// let mut sweep = Sweep::new(SharedClock::of(&store));
-/// let report = sweep.pass(&store, read_of(&store), &Limits { dry_run: true, ..Limits::default() })?;
+/// let report = sweep.pass_in_detail(&store, read_of(&store), &Limits { dry_run: true, ..Limits::default() })?;
 /// assert!(report.expired.is_empty()); // Otherwise each entry has the reason.
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -126,22 +126,20 @@ impl Sweep {
     ///
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
-        Ok(self.pass_in_detail(store, at, limits)?.report)
-    }
-
-    /// Like [`Sweep::pass`], and also lists its trims and rewrites.
-    ///
-    /// # Errors
-    /// As [`Sweep::pass`].
-    pub fn pass_in_detail(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<PassReport, Skip> {
+    pub fn pass_in_detail(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let done = self.run(store, at, limits, &Scope::All);
         // Only a worker's passes track which logs grow after the listing.
         self.listing = None;
         done
     }
 
-    fn run(&mut self, store: &Store, at: Reading, limits: &Limits, scope: &Scope) -> Result<PassReport, Skip> {
+    /// Use `pass_in_detail`.
+    #[deprecated(note = "use Sweep::pass_in_detail")]
+    pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+        self.pass_in_detail(store, at, limits)
+    }
+
+    fn run(&mut self, store: &Store, at: Reading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
         let turn = self.round.due.turn.clone();
         let result = self.plan_and_execute(store, at, limits, scope);
         // No pass may continue from these plans.
@@ -150,26 +148,20 @@ impl Sweep {
             self.listing = None;
         }
         // Only work that the next pass resumes immediately may throttle appends.
-        if !limits.dry_run && !result.as_ref().is_ok_and(|done| Sweep::is_due_again(&done.report)) {
+        if !limits.dry_run && !result.as_ref().is_ok_and(Sweep::is_due_again) {
             store.scheduler().backlog(Work::Expiry, |backlog| backlog.cancel(u64::MAX));
         }
         result
     }
 
-    fn plan_and_execute(
-        &mut self,
-        store: &Store,
-        at: Reading,
-        limits: &Limits,
-        scope: &Scope,
-    ) -> Result<PassReport, Skip> {
+    fn plan_and_execute(&mut self, store: &Store, at: Reading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
         let mut source = limits.source(store, &self.pins)?;
         if !limits.dry_run {
             source.purpose = Purpose::Pass(now.ms);
         }
-        let done = PassReport::new(now, limits.dry_run).into();
+        let done = Report::new(now, limits.dry_run).into();
         let pass = Executor { source: &source, now, stopping: &self.stopping, done };
         let round = &mut self.round;
         let pressure = store.pressure();
@@ -186,25 +178,24 @@ impl Sweep {
         }
         let plans = round.take(&pass, &limits.caps)?;
         let has_listed = matches!(scope, Scope::All);
-        round.show(&mut pass.done.borrow_mut().report, &plans, &limits.caps, has_listed);
+        round.show(&mut pass.done.borrow_mut(), &plans, &limits.caps, has_listed);
         if limits.dry_run {
             pass.run(plans, limits.deadline);
         } else {
             execute(round, &pass, plans, at, limits);
             lock(&self.status).note(&pass.done.borrow(), has_listed);
         }
-        let mut done = pass.done.into_inner();
-        let report = &mut done.report;
+        let mut report = pass.done.into_inner();
         // A topic that was created again has a policy of its own.
         let [changes, _] = store.topic_changes();
         let changed = changes.since(log_changes).unwrap_or_default();
         timers.retain(|timer| !changed.contains(&timer.log.topic));
-        set_timers(store, timers, report);
+        set_timers(store, timers, &mut report);
         let has_caps = limits.caps.segments_per_pass > 0 && limits.caps.segments_per_log > 0;
         report.budget_spent = !round.due.is_empty() && (has_caps || report.held_counts().capped > 0);
         report.backlog_bytes = round.due.backlog_bytes();
         report.removal = store.counters().removal;
-        Ok(done)
+        Ok(report)
     }
 
     /// Whether the next pass has to list all logs, although only deferred work or appends have triggered it.
@@ -229,11 +220,10 @@ pub(crate) fn delete_from(
     pins: &PinBoard,
     now: Now,
     limits: &Limits,
-) -> Result<PassReport, Skip> {
+) -> Result<Report, Skip> {
     let mut source = limits.source(store, pins)?;
     source.purpose = Purpose::Pass(now.ms);
-    let pass =
-        Executor { source: &source, now, stopping: &Stopping::default(), done: PassReport::new(now, false).into() };
+    let pass = Executor { source: &source, now, stopping: &Stopping::default(), done: Report::new(now, false).into() };
     let mut round = Round::default();
     round.plan_again(&pass, logs)?;
     let mut plans = round.due.take(logs, &limits.caps);
@@ -257,7 +247,7 @@ fn execute(round: &mut Round, pass: &Executor<'_>, plans: Vec<LogPlan>, at: Read
     let ends = plans.iter().filter_map(|plan| Some((plan.log.clone(), plan.deletions().last()?.offsets.end))).collect();
     pass.run(plans, limits.deadline);
     round.conclude(pass, ends);
-    let expired = pass.done.borrow().report.expired.iter().map(|planned| planned.byte_size).sum();
+    let expired = pass.done.borrow().expired.iter().map(|planned| planned.byte_size).sum();
     store.scheduler().backlog(Work::Expiry, |backlog| backlog.complete(expired, store.now().boot_ns));
 }
 
@@ -293,7 +283,7 @@ impl Pass for Sweep {
         self.was_awaited = awaits_consumption(store) && store.log_count() > limits.caps.segments_per_pass;
         sweeps.begin_retention_pass();
         self.round.note_growth(sweeps.take_grown());
-        let report = self.run(store, at, limits, &Scope::All).map(|done| done.report);
+        let report = self.run(store, at, limits, &Scope::All);
         sweeps.note_retention_pass(started_ns, store.now().boot_ns);
         report
     }
@@ -303,7 +293,7 @@ impl Pass for Sweep {
             return Pass::pass(self, store, at, limits);
         }
         let grown = self.round.note_growth(store.scheduler().sweeps.take_grown());
-        Ok(self.run(store, at, limits, &Scope::Grown(grown))?.report)
+        self.run(store, at, limits, &Scope::Grown(grown))
     }
 
     fn pause(&self) -> Duration {

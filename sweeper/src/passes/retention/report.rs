@@ -8,9 +8,6 @@ use std::fmt;
 use strandline::id::SegmentId;
 use strandline::{LogId, OperationError, Removed, Topic};
 
-/// The name from earlier releases.
-pub use self::SegmentOperation as Doing;
-
 /// An operation on a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SegmentOperation {
@@ -105,6 +102,10 @@ pub struct Report {
     pub dry_run: bool,
     /// Expired segments, oldest first within a log.
     pub expired: Vec<Planned>,
+    /// Every expiry and trim, with its offsets.
+    pub deletions: Vec<Deletion>,
+    /// The logs whose oldest segment is being rewritten without its trimmed batches.
+    pub rewritten: Vec<LogId>,
     /// Expired data by topic, including trimmed bytes and drained active segments.
     pub per_topic: BTreeMap<Topic, Expired>,
     /// Segments that are due but kept. A worker's pass that continues earlier work lists only the first.
@@ -131,24 +132,14 @@ pub struct Report {
     pub removal: Removed,
 }
 
-/// A [`Report`], with the steps that it has no fields for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PassReport {
-    /// The summary.
-    pub report: Report,
-    /// Every expiry and trim, oldest first within a log.
-    pub deletions: Vec<Deletion>,
-    /// The logs whose oldest segment is being rewritten without its trimmed batches.
-    pub rewritten: Vec<LogId>,
-}
-
-impl PassReport {
-    pub(crate) fn new(now: Now, dry_run: bool) -> PassReport {
-        let report = Report {
+impl Report {
+    pub(crate) fn new(now: Now, dry_run: bool) -> Report {
+        Report {
             at_ms: now.ms,
             dry_run,
             expired: Vec::new(),
+            deletions: Vec::new(),
+            rewritten: Vec::new(),
             per_topic: BTreeMap::new(),
             held: Vec::new(),
             rolled: Vec::new(),
@@ -161,29 +152,26 @@ impl PassReport {
             budget_spent: false,
             backlog_bytes: 0,
             removal: Removed::default(),
-        };
-        PassReport { report, deletions: Vec::new(), rewritten: Vec::new() }
+        }
     }
 
     pub(super) fn note_deleted(&mut self, deletion: Deletion) {
-        let sum = self.report.per_topic.entry(deletion.segment.log.topic.clone()).or_default();
+        let sum = self.per_topic.entry(deletion.segment.log.topic.clone()).or_default();
         sum.bytes = sum.bytes.saturating_add(deletion.bytes);
         if !deletion.is_trim() {
             sum.segments += 1;
-            self.report.expired.push(deletion.planned());
+            self.expired.push(deletion.planned());
         }
         self.deletions.push(deletion);
     }
 
     pub(super) fn note_rolled(&mut self, segment: SegmentId, reason: RollReason) {
         if matches!(reason, RollReason::Drained(_)) {
-            self.report.per_topic.entry(segment.log.topic.clone()).or_default().segments += 1;
+            self.per_topic.entry(segment.log.topic.clone()).or_default().segments += 1;
         }
-        self.report.rolled.push(segment);
+        self.rolled.push(segment);
     }
-}
 
-impl Report {
     /// Total expired data.
     #[must_use]
     pub fn expired_in_all(&self) -> Expired {

@@ -4,7 +4,7 @@
 
 use super::execute::Executor;
 use super::report::{Report, RollTimer, SegmentOperation};
-use crate::passes::decide::{self, Caps, DueLogs, History, LogInput, LogPlan, Plan, State};
+use crate::passes::decide::{self, Caps, DueLogs, Findings, History, KeptLog, LogPlan, State};
 use crate::passes::inputs::cuts;
 use crate::passes::inputs::logs::Skip;
 use std::cmp::Reverse;
@@ -25,7 +25,7 @@ pub(super) struct Round {
     /// The topics that were bound to an undefined policy at the listing.
     unresolved: Vec<Topic>,
     /// The segments that were held, or sealed in the future, at the listing.
-    findings: Plan,
+    findings: Findings,
     /// The bytes by which logs have grown since they last had nothing due.
     growth: HashMap<LogId, u64>,
     /// The logs that the last pass has rolled, whose seals are no growth.
@@ -45,11 +45,11 @@ impl Round {
         // A snapshot may keep the old files, so rewritten ones must fit beside them.
         let rewrite_bytes = pressure.free - pressure.free.min(pressure.marks.hard) / 2;
         self.due = DueLogs::new(self.due.turn.clone(), rewrite_bytes);
-        let mut findings = Plan::default();
+        let mut findings = Findings::default();
         let mut timers = Vec::new();
         for input in inputs.into_iter().inspect(yield_every(256)) {
             self.due.insert(input.plan(&pass.now, &self.history, &mut findings));
-            let segment_max_age_ms = decide::roll_timer_ms(&input.kept.effective);
+            let segment_max_age_ms = decide::roll_timer_ms(&input.effective);
             if input.info.segment_max_age_ms != segment_max_age_ms {
                 timers.push(RollTimer { log: input.info.id, segment_max_age_ms });
             }
@@ -81,7 +81,7 @@ impl Round {
 
     pub fn plan_again(&mut self, pass: &Executor<'_>, logs: &[LogId]) -> Result<(), Skip> {
         for input in pass.source.read_logs(logs)? {
-            self.due.insert(input.plan(&pass.now, &self.history, &mut Plan::default()));
+            self.due.insert(input.plan(&pass.now, &self.history, &mut Findings::default()));
         }
         Ok(())
     }
@@ -118,10 +118,10 @@ impl Round {
             pass.fail(segment, SegmentOperation::Expire, error);
         }
         for input in inputs {
-            let mut plan = input.plan(&pass.now, &self.history, &mut Plan::default());
+            let mut plan = input.plan(&pass.now, &self.history, &mut Findings::default());
             // What has failed waits for the next round.
             plan.needs_cut = false;
-            if plan.rolls_for_limit() || input.kept.segments.last().is_some_and(|last| last.state == State::Sealed) {
+            if plan.rolls_for_limit() || input.segments.last().is_some_and(|last| last.state == State::Sealed) {
                 plan.roll = None;
             }
             self.due.insert(plan);
@@ -138,7 +138,7 @@ impl Round {
                 self.failing.remove(&deletion.segment.log);
             }
         }
-        self.rolled = done.report.rolled.iter().map(|segment| segment.log.clone()).collect();
+        self.rolled = done.rolled.iter().map(|segment| segment.log.clone()).collect();
         // A sealed segment counts against the size limit, and can be rewritten.
         let sealed = self.rolled.iter().filter(|log| !done.rewritten.contains(log));
         if let Err(error) = self.plan_again(pass, &Vec::from_iter(sealed.cloned())) {
@@ -162,15 +162,15 @@ impl Round {
 ///
 /// On a full disk, a seal fails for lack of space for its footer. Listing all logs makes the store retry it without one,
 /// in the background, which this waits for.
-fn read_sealed(pass: &Executor<'_>, logs: &[LogId]) -> Result<Vec<LogInput>, Skip> {
+fn read_sealed(pass: &Executor<'_>, logs: &[LogId]) -> Result<Vec<KeptLog>, Skip> {
     let deadline = Instant::now() + SEAL_RETRY_WAIT;
     loop {
         let inputs = pass.source.read_logs(logs)?;
         let state = |id: &SegmentId| {
-            let input = inputs.iter().find(|input| input.kept.id == id.log)?;
-            input.kept.segments.iter().rfind(|segment| segment.seq == id.seq).map(|segment| segment.state)
+            let input = inputs.iter().find(|input| input.id == id.log)?;
+            input.segments.iter().rfind(|segment| segment.seq == id.seq).map(|segment| segment.state)
         };
-        let report = &mut pass.done.borrow_mut().report;
+        let report = &mut *pass.done.borrow_mut();
         let sealed = report.failures.extract_if(.., |failure| state(&failure.segment) == Some(State::Sealed));
         report.rolled.extend(sealed.map(|failure| failure.segment));
         let is_retrying = report.failures.iter().any(|failure| state(&failure.segment) == Some(State::Fenced));

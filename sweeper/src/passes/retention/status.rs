@@ -1,6 +1,6 @@
 //! What a sweep has done over many passes, for metrics and problems.
 
-use super::report::{Failure, PassReport};
+use super::report::{Failure, Report};
 use std::collections::BTreeMap;
 
 const FAILURES_MAX: usize = 1_000;
@@ -20,7 +20,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub fn note(&mut self, done: &PassReport, has_listed: bool) {
+    pub fn note(&mut self, done: &Report, has_listed: bool) {
         for deletion in &done.deletions {
             let deleted = self.deleted.entry(deletion.reasons.label()).or_default();
             deleted.offsets = deleted.offsets.saturating_add(deletion.records());
@@ -29,6 +29,6 @@ impl Status {
         if has_listed {
             self.failures.clear();
         }
-        self.failures.extend(done.report.failures.iter().take(FAILURES_MAX - self.failures.len()).cloned());
+        self.failures.extend(done.failures.iter().take(FAILURES_MAX - self.failures.len()).cloned());
     }
 }

@@ -472,8 +472,7 @@ mod tests {
             state.note_pass(Some(Err(policies)), Duration::ZERO);
             state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 2, "another cause, and the first one again");
-            let report =
-                crate::passes::retention::report::PassReport::new(crate::passes::decide::Now::trusted(1), false).report;
+            let report = crate::passes::retention::report::Report::new(crate::passes::decide::Now::trusted(1), false);
             state.note_pass(Some(Ok(report)), Duration::ZERO);
             state.note_pass(skip(OperationError::Closed), Duration::ZERO);
             assert_eq!(logged.load(Ordering::SeqCst), 3);
@@ -494,8 +493,7 @@ mod tests {
             (0..3).for_each(|more| state.note_overdue("play", interval, (0, began + interval * 10 + interval * more)));
             assert!(!state.health.is_well());
             assert_eq!(logged.load(Ordering::SeqCst), 1);
-            let report =
-                crate::passes::retention::report::PassReport::new(crate::passes::decide::Now::trusted(1), false).report;
+            let report = crate::passes::retention::report::Report::new(crate::passes::decide::Now::trusted(1), false);
             state.note_pass(Some(Ok(report)), interval * 12);
             state.note_overdue("play", interval, (0, began + interval * 20));
             assert!(state.health.is_well() && state.health.last_done_at_ms.is_some());

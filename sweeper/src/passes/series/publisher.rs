@@ -174,7 +174,6 @@ fn files(counters: &Counters) {
         (s::SPARE_FILES, counters.spare_files),
         (s::SPARE_BYTES, counters.spare_bytes),
         (s::SPARED, counters.spared),
-        (s::MADE, counters.made),
         (s::REUSED, counters.reused),
         (s::REMOVED, removal.files),
         (s::REMOVED_BYTES, removal.bytes),

@@ -63,19 +63,7 @@ impl Pulse {
     /// # Errors
     /// The thread could not be started.
     pub fn start(store: &Arc<Store>, every: Duration) -> io::Result<Pulse> {
-        Pulse::start_with_bytes_out(store, every, || None)
-    }
-
-    /// Like [`Pulse::start`], and also samples the application's total of bytes sent to consumers.
-    ///
-    /// # Errors
-    /// As [`Pulse::start`].
-    pub fn start_with_bytes_out(
-        store: &Arc<Store>,
-        every: Duration,
-        bytes_out: impl Fn() -> Option<u64> + Send + 'static,
-    ) -> io::Result<Pulse> {
-        Pulse::start_summing(store, |store| vec![store.clone()], every, bytes_out)
+        Pulse::start_summing(store, |store| vec![store.clone()], every, || None)
     }
 
     /// Samples the totals of the stores that `drives` finds from one of them.

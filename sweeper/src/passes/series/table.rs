@@ -147,7 +147,6 @@ series! {
     SPARE_FILES: Gauge "strandline_spare_files" [] "Files in the spare pool.";
     SPARE_BYTES: Gauge "strandline_spare_bytes" [] "Size of the spare pool.";
     SPARED: Counter "strandline_spare_returned_total" [] "Expired segment files returned to the spare pool.";
-    MADE: Counter "strandline_spare_made_total" [] "Always 0: the spare pool holds only recycled files.";
     REUSED: Counter "strandline_spare_reused_total" [] "Spare files used for new segments.";
     REMOVED: Counter "strandline_removed_files_total" [] "Files unlinked.";
     REMOVED_BYTES: Counter "strandline_removed_bytes_total" [] "Bytes returned to the file system.";

@@ -79,9 +79,7 @@ impl TierSweep {
         let mut report = TierReport::default();
         let publish = async {
             let (store, mut state) = self.read_state(input).await?;
-            if is_read_only(&state)
-                || self.is_published(input, store, &state)
-            {
+            if is_read_only(&state) || self.is_published(input, store, &state) {
                 return Ok(());
             }
             self.publish(input, store, &mut state, &mut report).await

@@ -15,7 +15,7 @@ use strandline::segment::group::Basis;
 use strandline::shard::protocol::{Operation, OperationResult};
 use strandline::{LogInfo, Merge, OperationError, Rewritten, SegmentState, SharedFilter, Sifted};
 use strandline_disk::Disk;
-use strandline_sweeper::cleaning::{Ended, Ground, Task, clean};
+use strandline_sweeper::cleaning::{Ended, CleanerStorage, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::Random;
@@ -241,7 +241,7 @@ impl SimStorage<'_> {
     }
 }
 
-impl Ground for SimStorage<'_> {
+impl CleanerStorage for SimStorage<'_> {
     fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         let (seqs, basis) = (vec![segment], self.basis);
         let Some(group) = self.request(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };

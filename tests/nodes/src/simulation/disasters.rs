@@ -197,9 +197,7 @@ impl Cluster {
                 machine.generations.replace(generations.clone());
             }
             None if self.is_replicated() => self.replace_replica(node, random.one_in(2)),
-            None if self.configuration.is_tiered && self.configuration.drives == 1 => {
-                self.restore_from_bucket(node)
-            }
+            None if self.configuration.is_tiered && self.configuration.drives == 1 => self.restore_from_bucket(node),
             None => return None,
         }
         // A restore moves offsets back to the last record that it can verify.

@@ -495,5 +495,4 @@ impl Drive {
     pub(super) fn has_void_offsets(&self) -> bool {
         lock(&self.state.offsets.state).gone().next().is_some()
     }
-
 }

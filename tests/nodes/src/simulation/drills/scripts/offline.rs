@@ -122,4 +122,3 @@ fn earlier_group(random: &mut Random) {
     spread.commit_others("audit", 1);
     spread.expect_others(1, "the commits of that member");
 }
-
