@@ -24,9 +24,7 @@ pub mod topic_text;
 pub mod units;
 
 pub use count::count;
-#[doc(hidden)]
-pub use node::{atomic, layout};
-pub use passes::compaction::{cleaner as cleaning, pass as compact};
+pub use passes::compaction::{cleaning, compact};
 pub use passes::inputs::policy::{applied, applied_of, in_force, short_roll};
 #[doc(hidden)]
 pub use passes::inputs::{audit, backups};

@@ -1,7 +1,7 @@
 //! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::passes::compaction::backoff::SharedBackoff;
-use crate::passes::decide::{self, KeptLog, LogExplained, Now, Reading, Schedule, SegmentExplained, WriteRate};
+use crate::passes::decide::{self, ClockReading, KeptLog, LogExplained, Now, Schedule, SegmentExplained, WriteRate};
 use crate::passes::inputs::clock::SharedClock;
 use crate::passes::inputs::cuts;
 use crate::passes::inputs::pins::PinBoard;
@@ -24,7 +24,7 @@ pub(crate) struct Explainer<'a> {
 }
 
 impl Explainer<'_> {
-    pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
+    pub(crate) fn log(&self, log: &LogId, at: ClockReading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
         let source = self.limits.source(self.store, self.pins)?;
         let Some(mut input) = source.read_logs(std::slice::from_ref(log))?.pop() else { return Ok(None) };
@@ -38,7 +38,7 @@ impl Explainer<'_> {
         Ok(Some(LogExplained { compaction, ..explained }))
     }
 
-    pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
+    pub(crate) fn all(&self, at: ClockReading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
         let source = self.limits.source(self.store, self.pins)?;
         let mut all = Vec::new();
@@ -68,7 +68,7 @@ impl Explainer<'_> {
         explained
     }
 
-    pub(crate) fn segment(&self, segment: &SegmentId, at: Reading) -> Result<Option<SegmentExplained>, Skip> {
+    pub(crate) fn segment(&self, segment: &SegmentId, at: ClockReading) -> Result<Option<SegmentExplained>, Skip> {
         let explained = self.log(&segment.log, at)?;
         Ok(explained.and_then(|log| log.segments.into_iter().find(|found| found.segment == *segment)))
     }
@@ -83,7 +83,7 @@ impl Sweep {
     pub fn explain_log(
         &self,
         (store, log): (&Store, &LogId),
-        at: Reading,
+        at: ClockReading,
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Option<LogExplained>, Skip> {
@@ -97,7 +97,7 @@ impl Sweep {
     pub fn explain_all(
         &self,
         store: &Store,
-        at: Reading,
+        at: ClockReading,
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
@@ -122,7 +122,7 @@ impl Sweep {
     pub fn explain_segment(
         &self,
         (store, segment): (&Store, &SegmentId),
-        at: Reading,
+        at: ClockReading,
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Option<SegmentExplained>, Skip> {

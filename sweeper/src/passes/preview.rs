@@ -1,7 +1,7 @@
 //! Previews the data that a policy change would permanently delete.
 
+use crate::passes::compaction::compact::CompactLimits;
 use crate::passes::compaction::context::PassContext;
-use crate::passes::compaction::pass::CompactLimits;
 use crate::passes::compaction::report::LogCompacted;
 use crate::passes::decide::{self, CleanablePrefix, Deletion, Fate, KeptLog, LogPlan, Now, Roll, SegmentExplained};
 use crate::passes::inputs::clock::{self, SharedClock};

@@ -1,7 +1,7 @@
 //! Starts and controls a store's background workers.
 
 use crate::passes::compaction::backoff::SharedBackoff;
-use crate::passes::compaction::pass::{CompactLimits, CompactSweep};
+use crate::passes::compaction::compact::{CompactLimits, CompactSweep};
 use crate::passes::decide::{self, Candidate, LogExplained, Mode, SegmentExplained};
 use crate::passes::explain::Explainer;
 use crate::passes::inputs::clock::{self, SharedClock};

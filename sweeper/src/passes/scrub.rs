@@ -3,7 +3,7 @@
 //! Corrupt data is reported and never changed. A corrupt index is rebuilt if its data is intact.
 
 use crate::count;
-use crate::passes::decide::Reading;
+use crate::passes::decide::ClockReading;
 use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
 use std::fmt;
@@ -150,7 +150,7 @@ impl Pass for ScrubSweep {
     type Skip = ScrubSkip;
     type Counts = ScrubCounts;
 
-    fn pass(&mut self, store: &Store, at: Reading, limits: &ScrubLimits) -> Result<ScrubReport, ScrubSkip> {
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &ScrubLimits) -> Result<ScrubReport, ScrubSkip> {
         ScrubSweep::pass(self, store, at, limits)
     }
 
@@ -189,7 +189,7 @@ impl ScrubSweep {
     ///
     /// # Errors
     /// [`ScrubSkip`]: nothing was read.
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &ScrubLimits) -> Result<ScrubReport, ScrubSkip> {
+    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &ScrubLimits) -> Result<ScrubReport, ScrubSkip> {
         let round_ms: u64 = limits.round.as_millis().try_into().unwrap_or(u64::MAX);
         let cursor = next_cursor(store.scrub_cursor(), at.wall_ms, round_ms, self.requested.take());
         let next_round_ms = cursor.begun_ms.saturating_add(round_ms);

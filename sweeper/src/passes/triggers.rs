@@ -1,6 +1,6 @@
 //! Starts passes before their interval is over, when the store has work for them.
 
-use crate::passes::compaction::pass::CompactSweep;
+use crate::passes::compaction::compact::CompactSweep;
 use crate::passes::retention::pass::Sweep;
 use crate::passes::runtime::wakeup::Wakeup;
 use crate::passes::runtime::worker::Worker;

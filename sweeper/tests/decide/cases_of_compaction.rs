@@ -118,8 +118,8 @@ fn cp_10_any_dirty_data_is_compacted_on_a_full_disk() {
 
 #[test]
 fn nothing_is_due_by_age_while_the_clock_is_untrusted() {
-    let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
-    let untrusted = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
+    let mut guard = ClockGuard::open(ClockReading { wall_ms: NOW, boot_ms: 0 }, None);
+    let untrusted = guard.observe(ClockReading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
     let mut old = log("t", 9, 8);
     old.effective.max_compaction_lag_ms = setting(Some(1));
     old.cleaned.tombstones_ms = 1;

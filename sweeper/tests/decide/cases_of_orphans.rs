@@ -39,8 +39,8 @@ fn os_04_a_directory_without_identity_is_reported_and_never_a_candidate() {
     let mut header = header(&id);
     header.segment = segment_id("t", 0, 2);
     let copied = Evidence::Live { header: header.clone(), opened_at_ms: NOW - DAY };
-    let foreign = Header { store: StoreId(8), ..super::common::header(&id) };
-    let reused = Header { uid: Uid(33), ..super::common::header(&id) };
+    let foreign = FileHeader { store: StoreId(8), ..super::common::header(&id) };
+    let reused = FileHeader { uid: Uid(33), ..super::common::header(&id) };
     let live_uids = HashMap::from([(Uid(33), segment_id("u", 0, 0))]);
     let sweep = Sweep { live_uids, ..Sweep::default() };
     for (evidence, expected) in [
@@ -96,8 +96,8 @@ fn os_09_a_skipped_pass_reports_its_reason() {
     assert_eq!(Mode::Off.begin(), Err(Skipped::Off));
     assert_eq!(Mode::Off.begin().expect_err("off").to_string(), "the orphan sweep is off");
     assert_eq!(Mode::default(), Mode::Report, "the default mode does not delete");
-    let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
-    let now = guard.observe(Reading { wall_ms: NOW + DAY, boot_ms: 0 });
+    let mut guard = ClockGuard::open(ClockReading { wall_ms: NOW, boot_ms: 0 }, None);
+    let now = guard.observe(ClockReading { wall_ms: NOW + DAY, boot_ms: 0 });
     let (live_uids, authority) = (HashMap::new(), Authority::Host);
     let context = ScanContext { store: STORE, live_uids: &live_uids, authority, age_min_ms: 0, tracked_max: 1 };
     let hold = candidates(&[], &now, &context, &Attempts::default()).expect_err("the clock is untrusted");

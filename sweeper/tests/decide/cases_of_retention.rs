@@ -132,8 +132,8 @@ fn rt_16_age_accumulates_across_restarts() {
     let mut found = Vec::new();
     for restart in 1..=3 {
         let wall_ms = NOW + restart * HOUR / 2;
-        let mut guard = ClockGuard::open(Reading { wall_ms, boot_ms: 0 }, Some(wall_ms - HOUR / 2));
-        let now = guard.observe(Reading { wall_ms: wall_ms + 1, boot_ms: 1 });
+        let mut guard = ClockGuard::open(ClockReading { wall_ms, boot_ms: 0 }, Some(wall_ms - HOUR / 2));
+        let now = guard.observe(ClockReading { wall_ms: wall_ms + 1, boot_ms: 1 });
         found.push(expired(&segments, &now, &bounds).len());
     }
     assert_eq!(found, [0, 1, 1]);

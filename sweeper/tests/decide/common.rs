@@ -93,8 +93,8 @@ pub fn seqs(expiries: &[Expiry]) -> Vec<u32> {
 /// Per-pass limits that are never reached.
 pub const NO_CAPS: Caps = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
 
-pub fn header(segment: &SegmentId) -> Header {
-    Header { store: STORE, uid: Uid(1), segment: segment.clone(), generation: Generation::default() }
+pub fn header(segment: &SegmentId) -> FileHeader {
+    FileHeader { store: STORE, uid: Uid(1), segment: segment.clone(), generation: Generation::default() }
 }
 
 /// A directory that was last changed a day ago.

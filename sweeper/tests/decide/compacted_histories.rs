@@ -124,8 +124,8 @@ impl History {
         self.log.is_full = self.random.one_in(5);
         let mut now = Now::trusted(self.now_ms);
         if self.random.one_in(10) {
-            let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
-            now = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
+            let mut guard = ClockGuard::open(ClockReading { wall_ms: NOW, boot_ms: 0 }, None);
+            now = guard.observe(ClockReading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
         }
         let map_bytes_max = self.random.pick(&[0, 100, 200, 10_000]);
         let outcome = self.pass(map_bytes_max, now)?;

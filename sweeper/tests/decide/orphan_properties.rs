@@ -10,7 +10,7 @@ use strandline_sweeper::decide::*;
 fn any_evidence() -> impl Strategy<Value = Evidence> {
     let header = || {
         let store = prop_oneof![4 => Just(STORE), 1 => Just(StoreId(8))];
-        (store, 1..4_u128, any_id()).prop_map(|(store, uid, segment)| Header {
+        (store, 1..4_u128, any_id()).prop_map(|(store, uid, segment)| FileHeader {
             store,
             uid: Uid(uid),
             segment,
@@ -36,7 +36,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         let own = candidate_ids(&name).pop();
         if let (1.., Some(own), Evidence::Live { header, .. } | Evidence::Prepared(header)) = (fit, own, &mut evidence)
         {
-            *header = Header { store: STORE, uid: Uid(9), segment: own, generation: Generation::default() };
+            *header = FileHeader { store: STORE, uid: Uid(9), segment: own, generation: Generation::default() };
         }
         Entry { name: DirectoryName::new(name), kind, evidence, ctime_ms }
     })

@@ -28,8 +28,8 @@ fn without(segments: &[Segment], gone: &[u32]) -> Vec<Segment> {
 
 /// A time at which the clock is untrusted, because it has jumped.
 fn untrusted() -> Now {
-    let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
-    guard.observe(Reading { wall_ms: NOW + DAY, boot_ms: 0 })
+    let mut guard = ClockGuard::open(ClockReading { wall_ms: NOW, boot_ms: 0 }, None);
+    guard.observe(ClockReading { wall_ms: NOW + DAY, boot_ms: 0 })
 }
 
 proptest! {

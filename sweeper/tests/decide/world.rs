@@ -47,7 +47,7 @@ const POLICIES: [&str; 3] = ["short", "long", "gone"];
 
 impl World {
     pub fn new(seed: u64) -> World {
-        let at = Reading { wall_ms: NOW, boot_ms: 0 };
+        let at = ClockReading { wall_ms: NOW, boot_ms: 0 };
         World {
             random: Random::new(seed),
             logs: Vec::new(),
@@ -63,9 +63,9 @@ impl World {
         }
     }
 
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> ClockReading {
         let wall_ms = self.true_ms.saturating_add_signed(self.wrong_ms);
-        Reading { wall_ms, boot_ms: self.true_ms - self.booted_ms }
+        ClockReading { wall_ms, boot_ms: self.true_ms - self.booted_ms }
     }
 
     /// Every segment that truly exists.
@@ -97,7 +97,7 @@ impl World {
     fn live_evidence(&mut self, id: &SegmentId) -> Evidence {
         let uid = Uid(u128::from(self.random.below_u64(u64::MAX)));
         Evidence::Live {
-            header: Header { store: STORE, uid, segment: id.clone(), generation: Generation::default() },
+            header: FileHeader { store: STORE, uid, segment: id.clone(), generation: Generation::default() },
             opened_at_ms: self.reading().wall_ms,
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::{LogId, Policies};
-use strandline_sweeper::layout::{self, Change, DriveRecord, Layout, Name, Partition, Role};
+use strandline_sweeper::node::layout::{self, Change, DriveRecord, Layout, Name, Partition, Role};
 use strandline_testkit::Random;
 
 /// A rule that the node skips, as a negative control.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline::format::manifest::PolicyEdit;
 use strandline::policy::RETENTION_HOLD;
 use strandline::{Bound, LogId, Policy, PolicyName, RangeNumber, Topic};
-use strandline_sweeper::layout::{Change, DriveRecord, Partition};
+use strandline_sweeper::node::layout::{Change, DriveRecord, Partition};
 use strandline_testkit::Random;
 
 const STEPS: usize = 150;

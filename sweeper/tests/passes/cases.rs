@@ -6,7 +6,7 @@ use std::sync::Arc;
 use strandline::policy::{Bound, Policy};
 use strandline::{Offset, Store};
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::{Caps, ClockGuard, HeldBy, Pin, Reading};
+use strandline_sweeper::decide::{Caps, ClockGuard, ClockReading, HeldBy, Pin};
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_sweeper::pins::PinBoard;
 use strandline_sweeper::report::{ByReason, Expired};
@@ -96,7 +96,7 @@ fn rt_16_frequent_restarts_do_not_delay_expiry() {
     for minutes in [0, 30, 59, 61] {
         let store = Store::open(config(root.path())).expect("a store");
         // Simulate a reboot, which resets the boot clock.
-        let at = Reading { wall_ms: start.wall_ms + minutes * MINUTE, boot_ms: 1_000 };
+        let at = ClockReading { wall_ms: start.wall_ms + minutes * MINUTE, boot_ms: 1_000 };
         let report = pass(&mut Sweep::new(ClockGuard::open(at, Some(start.wall_ms))), &store, at);
         assert_eq!(report.clock_held, None);
         let sealed = info(&store, "aged").segments.iter().filter(|one| one.sealed_at_ms.is_some()).count();

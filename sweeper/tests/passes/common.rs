@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use strandline::policy::{Bound, Policy};
 use strandline::{Config, Log, LogId, LogInfo, RangeNumber, Record, SegmentState, Store, Topic};
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::{ClockGuard, Reading};
+use strandline_sweeper::decide::{ClockGuard, ClockReading};
 use strandline_sweeper::orphans::OrphanLimits;
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_sweeper::report::Report;
@@ -68,12 +68,12 @@ pub fn append(store: &Store, name: &str) {
 }
 
 /// Advances both clocks by `ms`.
-pub fn later(from: Reading, ms: u64) -> Reading {
-    Reading { wall_ms: from.wall_ms + ms, boot_ms: from.boot_ms + ms }
+pub fn later(from: ClockReading, ms: u64) -> ClockReading {
+    ClockReading { wall_ms: from.wall_ms + ms, boot_ms: from.boot_ms + ms }
 }
 
 /// Runs a retention pass, which must not be skipped.
-pub fn pass(sweep: &mut Sweep, store: &Store, at: Reading) -> Report {
+pub fn pass(sweep: &mut Sweep, store: &Store, at: ClockReading) -> Report {
     sweep.pass(store, at, &Limits::default()).expect("a pass")
 }
 

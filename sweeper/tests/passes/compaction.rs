@@ -14,7 +14,7 @@ use strandline::{
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, LogCompacted};
-use strandline_sweeper::decide::{ClockGuard, Reading};
+use strandline_sweeper::decide::{ClockGuard, ClockReading};
 use strandline_sweeper::pass::Limits;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::stopping::Stopping;
@@ -83,7 +83,7 @@ fn sweep() -> CompactSweep {
     CompactSweep::new(ClockGuard::open(clock::read(), None))
 }
 
-fn pass(sweep: &mut CompactSweep, store: &Store, at: Reading) -> CompactReport {
+fn pass(sweep: &mut CompactSweep, store: &Store, at: ClockReading) -> CompactReport {
     sweep.pass(store, at, &CompactLimits::default()).expect("a pass")
 }
 

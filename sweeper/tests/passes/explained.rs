@@ -7,13 +7,13 @@ use strandline::policy::{Bound, Policy};
 use strandline::{LogId, Offset, RangeNumber, Store};
 use strandline_sweeper::clock;
 use strandline_sweeper::decide::{
-    Caps, Fate, HeldBy, LogExplained, Pin, Reading, Schedule, Stay, Warning, record_lives_at_most_ms,
+    Caps, ClockReading, Fate, HeldBy, LogExplained, Pin, Schedule, Stay, Warning, record_lives_at_most_ms,
 };
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_sweeper::pins::PinBoard;
 use strandline_sweeper::schedule::Sweeper;
 
-fn explain(sweep: &Sweep, store: &Store, name: &str, at: Reading) -> LogExplained {
+fn explain(sweep: &Sweep, store: &Store, name: &str, at: ClockReading) -> LogExplained {
     let explained = sweep.explain_log((store, &log_id(name)), at, &Limits::default(), Schedule::default());
     explained.expect("a response").expect("a log")
 }

@@ -17,7 +17,7 @@ use strandline::{
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
-use strandline_sweeper::decide::{Aborted, ClockGuard, Mode, Reading, ReviewLimits, Skipped};
+use strandline_sweeper::decide::{Aborted, ClockGuard, ClockReading, Mode, ReviewLimits, Skipped};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanReport, OrphanSkip, OrphanSweep};
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_sweeper::reply::Reply;
@@ -155,9 +155,9 @@ fn limits() -> OrphanLimits {
 }
 
 fn pass(sweep: &mut OrphanSweep, store: &Store, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
-    let Reading { wall_ms, boot_ms } = clock::read();
+    let ClockReading { wall_ms, boot_ms } = clock::read();
     let later = 20 * 60_000;
-    sweep.pass(store, Reading { wall_ms: wall_ms + later, boot_ms: boot_ms + later }, limits)
+    sweep.pass(store, ClockReading { wall_ms: wall_ms + later, boot_ms: boot_ms + later }, limits)
 }
 
 fn sweep() -> OrphanSweep {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use strandline::policy::{Bound, Policy};
 use strandline::{Offset, ReadError, Store};
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::{HeldBy, Mode, Reading};
+use strandline_sweeper::decide::{ClockReading, HeldBy, Mode};
 use strandline_sweeper::pass::Limits;
 use strandline_sweeper::schedule::Sweeper;
 
@@ -75,10 +75,10 @@ fn a_clock_that_jumped_expires_nothing_by_age() {
     let mut sweep = sweep();
     let here = clock::read();
     let hour = 3_600_000;
-    let jumped = Reading { wall_ms: here.wall_ms + hour, ..here };
+    let jumped = ClockReading { wall_ms: here.wall_ms + hour, ..here };
     let report = sweep.pass(&store, jumped, &Limits::default()).expect("a pass");
     assert!(report.clock_held.is_some() && report.expired.is_empty(), "{report}");
-    let passed = Reading { wall_ms: here.wall_ms + hour, boot_ms: here.boot_ms + hour };
+    let passed = ClockReading { wall_ms: here.wall_ms + hour, boot_ms: here.boot_ms + hour };
     let report = sweep.pass(&store, passed, &Limits::default()).expect("a pass");
     assert!(report.expired.len() >= 3, "{report}");
 }

@@ -11,7 +11,7 @@ use strandline::{
     Store,
 };
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::{Brake, ClockGuard, Mode, Reading, Reported, ReviewLimits, Skipped, WhyHeld};
+use strandline_sweeper::decide::{Brake, ClockGuard, ClockReading, Mode, Reported, ReviewLimits, Skipped, WhyHeld};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanReport, OrphanSkip, OrphanSweep};
 use tempfile::TempDir;
 
@@ -73,9 +73,9 @@ impl OrphanFixture {
         directory
     }
 
-    fn reading(&self) -> Reading {
-        let Reading { wall_ms, boot_ms } = clock::read();
-        Reading { wall_ms: wall_ms + self.later_ms, boot_ms: boot_ms + self.later_ms }
+    fn reading(&self) -> ClockReading {
+        let ClockReading { wall_ms, boot_ms } = clock::read();
+        ClockReading { wall_ms: wall_ms + self.later_ms, boot_ms: boot_ms + self.later_ms }
     }
 
     pub fn pass(&mut self) -> OrphanReport {
@@ -336,8 +336,8 @@ fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_
     let review = ReviewLimits { mode: Mode::Delete, ..ReviewLimits::default() };
     let limits = OrphanLimits { review, ..OrphanLimits::default() };
     for _ in 0..3 {
-        let Reading { wall_ms, boot_ms } = clock::read();
-        let at = Reading { wall_ms: wall_ms + 20 * MINUTE, boot_ms: boot_ms + 20 * MINUTE };
+        let ClockReading { wall_ms, boot_ms } = clock::read();
+        let at = ClockReading { wall_ms: wall_ms + 20 * MINUTE, boot_ms: boot_ms + 20 * MINUTE };
         let report = sweep.pass(&store, at, &limits).expect("a pass");
         assert!(matches!(report.reported[..], [(_, Reported::AnotherStore(_))]), "{report}");
     }
@@ -520,8 +520,8 @@ fn a_clock_that_jumped_skips_the_pass_and_deletes_nothing_from_the_trash() {
     fixture.orphan("gone");
     fixture.pass();
     fixture.pass();
-    let Reading { wall_ms, boot_ms } = fixture.reading();
-    let jumped = Reading { wall_ms: wall_ms + 3 * DAY, boot_ms };
+    let ClockReading { wall_ms, boot_ms } = fixture.reading();
+    let jumped = ClockReading { wall_ms: wall_ms + 3 * DAY, boot_ms };
     let limits = fixture.limits;
     let skip = fixture.sweep.pass(fixture.store.as_ref().expect("open"), jumped, &limits).expect_err("held");
     assert!(matches!(skip, OrphanSkip::Skipped(Skipped::ClockHeld(_))), "{skip}");

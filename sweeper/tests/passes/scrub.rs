@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline::{OperationError, ScrubAt, Store};
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::Reading;
+use strandline_sweeper::decide::ClockReading;
 use strandline_sweeper::pass::Limits;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::scrub::{ScrubLimits, ScrubReport, ScrubSweep};
@@ -76,7 +76,7 @@ fn a_stopped_round_resumes_after_a_restart_and_the_next_keeps_its_schedule() {
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "t", 5);
     let (here, limits) = (clock::read(), ScrubLimits { round: ROUND });
-    let later = |ms| Reading { wall_ms: here.wall_ms + ms, boot_ms: here.boot_ms + ms };
+    let later = |ms| ClockReading { wall_ms: here.wall_ms + ms, boot_ms: here.boot_ms + ms };
     let mut sweep = ScrubSweep::default();
     let first = sweep.pass(&store, here, &limits).expect("a pass");
     assert_eq!((first.round_begun_ms, first.segments), (None, 0), "a new store is not due for a scrub: {first}");

@@ -61,7 +61,7 @@ fn an_atomic_part_with_more_offsets_than_a_batch_can_have_is_invalid() {
     let header = BatchHeader::decode(&bytes[start..], Uid(0), Position(0), u32::MAX).expect("a header");
     let forged = BatchHeader { end: header.first.plus(1 << 32), ..header }.encode(Uid(0), Position(0));
     bytes[start..][..forged.len()].copy_from_slice(&forged);
-    assert!(strandline_sweeper::atomic::record::decode(&bytes).is_none());
+    assert!(strandline_sweeper::node::atomic::record::decode(&bytes).is_none());
 }
 
 /// Overlapping frame candidates, each with its own length to checksum, made the scan quadratic. Topic names can produce

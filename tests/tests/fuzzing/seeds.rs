@@ -94,7 +94,7 @@ fn checkpoint() {
 fn node() {
     use std::time::Duration;
     use strandline_embed::{Policy, Record, Strandline};
-    use strandline_sweeper::atomic::record;
+    use strandline_sweeper::node::atomic::record;
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name| directory.path().join(name);
     let leader = Strandline::builder(path("a")).drive(path("b")).open().expect("opened");

@@ -61,7 +61,11 @@ fn the_preview_equals_what_the_passes_then_delete() {
             for (log, start) in logs.iter().zip(&mut announced) {
                 let preview = |store: &Store, _: &_| {
                     let binding = (&Topic::new("t").expect("a name"), &PolicyName::new("topic:model").expect("a name"));
-                    Preview::in_detail((store, &SharedClock::of(store), &Default::default()), binding, &Default::default())
+                    Preview::in_detail(
+                        (store, &SharedClock::of(store), &Default::default()),
+                        binding,
+                        &Default::default(),
+                    )
                 };
                 let preview = node.with_drive_of("t", log.partition(), preview).expect("online").expect("previewed");
                 let last = preview.deletions.iter().rfind(|planned| planned.segment.log == *log.engine().id());

@@ -21,7 +21,7 @@ use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Location};
 use strandline::view::{SegmentItem, View};
 use strandline_sweeper::last_run::LastRun;
-use strandline_sweeper::layout::DriveRecord;
+use strandline_sweeper::node::layout::DriveRecord;
 use strandline_sweeper::node::{NodeError, SavedLayout};
 use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 

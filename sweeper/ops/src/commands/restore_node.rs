@@ -19,7 +19,7 @@ use strandline::id::StoreId;
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::manifest::state::State;
 use strandline::{Gate, LogId, Store};
-use strandline_sweeper::layout::{DriveRecord, Layout};
+use strandline_sweeper::node::layout::{DriveRecord, Layout};
 use strandline_sweeper::node::{Discovery, NodeError, SavedLayout, create_empty};
 use strandline_sweeper::tiering;
 

@@ -204,7 +204,7 @@ impl Session<'_> {
         let layout = sole_layout(drive)?;
         let logs = drive.catalog()?;
         // If the second write fails, the next start must not find a layout that has fallen behind.
-        files::encode(&Layout::default())?.write(&drive.store.config().root, None, Default::default())?;
+        files::encode_layout(&Layout::default())?.write(&drive.store.config().root, None, Default::default())?;
         *self.layout.lock() = Arc::new(layout);
         if let Some(sweeper) = drive.sweeper() {
             *self.workers.lock() = Some(Some((sweeper.schedule(), sweeper.pins().clone())));
@@ -218,7 +218,7 @@ impl Session<'_> {
     fn join(&mut self, record: DriveRecord) -> Result<usize> {
         let mut change = self.begin()?;
         let number = change.drives.len();
-        files::encode(&Layout::default())?.write(&record.path, None, Default::default())?;
+        files::encode_layout(&Layout::default())?.write(&record.path, None, Default::default())?;
         change.drives.push(record.clone());
         let [announcement, change] = self.layout().change_members(number, change);
         self.commit(announcement)?;

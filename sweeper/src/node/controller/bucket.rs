@@ -35,7 +35,7 @@ impl Controller {
         let saved = bucket.get(SavedLayout::FILE, None).await;
         let first = match saved {
             Err(error) if error.kind == RemoteErrorKind::NotFound => None,
-            saved => files::decode(&saved.ok()?.bytes).ok().flatten().and_then(|saved| saved.first_store()),
+            saved => files::decode_layout(&saved.ok()?.bytes).ok().flatten().and_then(|saved| saved.first_store()),
         };
         let is_own = first
             .into_iter()
@@ -49,7 +49,7 @@ impl Controller {
         let revision = self.uploads.revision.load(SeqCst);
         let upload = async {
             let bucket = self.own_bucket().await?;
-            let text = files::encode(&self.layout()).ok()?.text;
+            let text = files::encode_layout(&self.layout()).ok()?.text;
             let put = bucket.put(SavedLayout::FILE, text.into_bytes().into(), Condition::Always).await;
             put.inspect_err(|error| tracing::debug!(%error, "cannot upload the layout; retrying")).ok()
         };

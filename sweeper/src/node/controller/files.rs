@@ -34,7 +34,7 @@ fn checksum(previous: &str, json: &[u8]) -> String {
 }
 
 /// The text of a layout file without appended changes.
-pub fn encode(layout: &Layout) -> io::Result<Checkpoint> {
+pub fn encode_layout(layout: &Layout) -> io::Result<Checkpoint> {
     let [base, rest] = layout.checkpoint().map(|change| serde_json::to_string(&change));
     // The trailing space means that the checkpoint is incomplete without the next line.
     let (base, rest) = (base? + " ", rest?);
@@ -44,7 +44,7 @@ pub fn encode(layout: &Layout) -> io::Result<Checkpoint> {
 }
 
 /// `None` if the checkpoint is torn. A torn change ends the list.
-pub fn decode(bytes: &[u8]) -> io::Result<Option<Layout>> {
+pub fn decode_layout(bytes: &[u8]) -> io::Result<Option<Layout>> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let first = lines.next();
     let Some(base) = lines.next() else { return Ok(None) };
@@ -73,7 +73,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<Option<Layout>> {
 pub fn read_file(path: &Path) -> io::Result<Option<Layout>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        bytes => decode(&bytes?),
+        bytes => decode_layout(&bytes?),
     }
 }
 
@@ -173,14 +173,19 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let mut layout = Layout::default();
         create(&mut layout, b"a\n\xff");
-        let tail = encode(&layout).and_then(|checkpoint| checkpoint.write(root.path(), None, (0, 0))).expect("written");
+        let tail =
+            encode_layout(&layout).and_then(|checkpoint| checkpoint.write(root.path(), None, (0, 0))).expect("written");
         let (first, first_end) = (layout.clone(), tail.position);
         let json = create(&mut layout, b"b");
         let end = tail.append(root.path(), &json, layout.number()).expect("appended").position;
         let bytes = std::fs::read(root.path().join(FILES[0])).expect("read");
         for cut in 0..=end {
             let expected = [(end, &layout), (first_end, &first)].into_iter().find(|(end, _)| cut + 1 >= *end);
-            assert_eq!(decode(&bytes[..cut]).expect("no error").as_ref(), expected.map(|(_, layout)| layout), "{cut}");
+            assert_eq!(
+                decode_layout(&bytes[..cut]).expect("no error").as_ref(),
+                expected.map(|(_, layout)| layout),
+                "{cut}"
+            );
         }
     }
 
@@ -190,7 +195,7 @@ mod tests {
         let mut layout = Layout::default();
         create(&mut layout, b"a");
         for name in FILES {
-            let tail = encode(&layout).and_then(|all| all.write(root.path(), None, (0, 0))).expect("written");
+            let tail = encode_layout(&layout).and_then(|all| all.write(root.path(), None, (0, 0))).expect("written");
             tail.append(root.path(), &create(&mut layout, name.as_bytes()), layout.number()).expect("appended");
             std::fs::write(root.path().join(name), "0\n{}\n").expect("damaged");
             assert_eq!(read(root.path()).expect("read").as_ref(), Some(&layout));

@@ -2,7 +2,7 @@
 //! node has.
 //!
 //! One drive records its topics itself, so that a bare `Store` can use it too. With several, a change is committed to
-//! the [drive layout](crate::layout) on a majority of them, and each [applies](follow) it when it can. Readers then use
+//! the [drive layout](super::layout) on a majority of them, and each [applies](follow) it when it can. Readers then use
 //! a published [view], and so never wait for a drive.
 
 mod admin;
@@ -30,7 +30,7 @@ mod view;
 pub use admin::create_empty;
 pub use discovery::Discovery;
 pub(super) use drain::copy_logs;
-pub use files::{decode as decode_layout, encode as encode_layout};
+pub use files::{decode_layout, encode_layout};
 pub(super) use groups::Joining;
 pub(super) use members::{Owner, attach};
 pub(super) use open::open;

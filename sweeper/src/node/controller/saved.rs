@@ -38,7 +38,7 @@ impl SavedLayout {
     pub fn download(bucket: &dyn Bucket) -> io::Result<Option<SavedLayout>> {
         match block_on(bucket.get(SavedLayout::FILE, None)) {
             Err(error) if error.kind == RemoteErrorKind::NotFound => Ok(None),
-            object => Ok(files::decode(&object.map_err(io::Error::other)?.bytes)?.map(SavedLayout)),
+            object => Ok(files::decode_layout(&object.map_err(io::Error::other)?.bytes)?.map(SavedLayout)),
         }
     }
 
@@ -49,7 +49,7 @@ impl SavedLayout {
 
     /// Durably writes the layout into `directory`.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
-        write_text(directory, &files::encode(&self.0)?.text)
+        write_text(directory, &files::encode_layout(&self.0)?.text)
     }
 
     /// Describes what a node with only this store lacks, if anything.
@@ -95,7 +95,7 @@ impl SavedLayout {
 
 /// Gives a restored directory its copy of the layout.
 pub(super) fn enrol(layout: &Layout, root: &Path) -> Result<()> {
-    files::encode(layout)?.write(root, None, Default::default())?;
+    files::encode_layout(layout)?.write(root, None, Default::default())?;
     match std::fs::remove_file(root.join(SavedLayout::FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),

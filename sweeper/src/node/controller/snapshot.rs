@@ -123,7 +123,9 @@ impl Controller {
                     part.refuse("a snapshot of a node that has gained a drive meanwhile");
                 }
             }
-            let Ok(layout) = files::encode(&self.layout()) else { return vec![Err(OperationError::ShardGone.into())] };
+            let Ok(layout) = files::encode_layout(&self.layout()) else {
+                return vec![Err(OperationError::ShardGone.into())];
+            };
             let used = Arc::new(used);
             let shared = Arc::new((name.to_owned(), actor.to_owned(), layout.text));
             block_on(join_all(parts.into_iter().map(|part| finish_on_drive(part, used.clone(), shared.clone()))))

@@ -147,7 +147,7 @@ impl Session<'_> {
             if !appends && checkpoint.is_none() {
                 let mut next = Layout::clone(&layout);
                 next.apply(change);
-                checkpoint = Some(Arc::new(files::encode(&next)?));
+                checkpoint = Some(Arc::new(files::encode_layout(&next)?));
             }
             let (json, checkpoint) = (json.clone(), checkpoint.clone().filter(|_| !appends));
             let seen = change.drives.get(drive.number).map(|record| record.seen).unwrap_or_default();

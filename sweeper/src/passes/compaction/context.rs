@@ -1,12 +1,12 @@
 //! The limits and state of one compaction pass, from which each log's task is built.
 
-use super::cleaner::{Ended, Outcome, Task, clean_keeping};
+use super::cleaning::{Ended, Outcome, Task, clean_keeping};
 use super::filters::Tombstones;
 use super::floor::initial_floor;
 use super::storage::LogStorage;
 use crate::internal::{LINK_KEY_PREFIX, OFFSETS_TOPIC};
 use crate::passes::decide::{
-    self, CleanablePrefix, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reading, Terms,
+    self, CleanablePrefix, ClockReading, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Terms,
 };
 use crate::passes::inputs::authority;
 use crate::passes::inputs::logs::Source;
@@ -67,7 +67,7 @@ pub(crate) struct PassContext<'a> {
 impl<'a> PassContext<'a> {
     pub(crate) fn begin(
         (store, pins): (&'a Store, &'a PinBoard),
-        (at, now): (Reading, Now),
+        (at, now): (ClockReading, Now),
         limits: &'a CompactLimits,
         stopping: &'a Stopping,
     ) -> PassContext<'a> {

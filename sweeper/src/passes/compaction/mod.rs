@@ -1,10 +1,10 @@
 //! Removes superseded records and expired tombstones.
 
 pub(crate) mod backoff;
-pub mod cleaner;
+pub mod cleaning;
+pub mod compact;
 pub(crate) mod context;
 mod filters;
 pub(crate) mod floor;
-pub mod pass;
 pub(crate) mod report;
 mod storage;

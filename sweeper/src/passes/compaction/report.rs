@@ -1,6 +1,6 @@
 //! Reports and counters of compaction passes.
 
-use super::cleaner::{Ended, Outcome, Tally};
+use super::cleaning::{Ended, Outcome, Tally};
 use crate::count;
 use crate::passes::decide::{Due, NotDue};
 use std::fmt;

@@ -1,6 +1,6 @@
 //! Connects the cleaner to a log in a store.
 
-use super::cleaner::CleanerStorage;
+use super::cleaning::CleanerStorage;
 use crate::internal::OFFSETS_TOPIC;
 use crate::passes::inputs::approval::Approval;
 use crate::passes::inputs::deregistration::Deregistration;

@@ -2,7 +2,7 @@
 
 use super::attempts::Attempts;
 use super::clock::{Hold, Now};
-use super::entry::{DirectoryName, Entry, Evidence, Header, Kind, readings};
+use super::entry::{DirectoryName, Entry, Evidence, FileHeader, Kind, readings};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -202,7 +202,7 @@ fn age_ms(entry: &Entry, now: &Now) -> Option<u64> {
 
 /// Returns a reason to keep the directory even if the authority does not know its segment.
 fn reason_to_keep(evidence: &Evidence, readings: &[SegmentId], context: &ScanContext<'_>) -> Option<Reported> {
-    let (header, belongs): (&Header, bool) = match evidence {
+    let (header, belongs): (&FileHeader, bool) = match evidence {
         Evidence::Empty | Evidence::AllZero => return None,
         Evidence::NoHeader => return Some(Reported::NoHeader),
         Evidence::Unread => return Some(Reported::Unread),

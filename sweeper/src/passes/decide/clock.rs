@@ -3,7 +3,7 @@
 
 use strandline::ClockAnchor;
 
-pub use strandline::{CLOCK_TOLERANCE_MS, ClockReading as Reading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS};
+pub use strandline::{CLOCK_TOLERANCE_MS, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS};
 
 /// The time of a decision, and whether it is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +41,14 @@ impl ClockGuard {
     /// Anchors the guard at the time the store was opened. `last_sure_ms` is the later of the persisted
     /// [`ClockGuard::sure_ms`] and the newest stored timestamp, or `None` for a new store.
     #[must_use]
-    pub fn open(at: Reading, last_sure_ms: Option<u64>) -> ClockGuard {
+    pub fn open(at: ClockReading, last_sure_ms: Option<u64>) -> ClockGuard {
         ClockGuard { anchor: ClockAnchor { at, last_ms: last_sure_ms }, sure_ms: last_sure_ms }
     }
 
     /// Checks a clock reading.
     ///
     /// The anchor never moves, so waiting does not clear a jump, and small steps add up.
-    pub fn observe(&mut self, at: Reading) -> Now {
+    pub fn observe(&mut self, at: ClockReading) -> Now {
         let held = self.anchor.hold(at);
         if held.is_none() {
             self.sure_ms = Some(at.wall_ms);
@@ -57,7 +57,7 @@ impl ClockGuard {
     }
 
     /// Accepts the wall clock as correct and re-anchors the guard.
-    pub fn confirm(&mut self, at: Reading) {
+    pub fn confirm(&mut self, at: ClockReading) {
         *self = ClockGuard { anchor: ClockAnchor { at, last_ms: None }, sure_ms: Some(at.wall_ms) };
     }
 
@@ -73,12 +73,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const OPENED: Reading = Reading { wall_ms: 1_700_000_000_000, boot_ms: 50_000 };
+    const OPENED: ClockReading = ClockReading { wall_ms: 1_700_000_000_000, boot_ms: 50_000 };
 
     /// A reading `later_ms` after the open, with the wall clock off by `wrong_ms`.
-    fn later(later_ms: u64, wrong_ms: i64) -> Reading {
+    fn later(later_ms: u64, wrong_ms: i64) -> ClockReading {
         let wall_ms = (OPENED.wall_ms + later_ms).saturating_add_signed(wrong_ms);
-        Reading { wall_ms, boot_ms: OPENED.boot_ms + later_ms }
+        ClockReading { wall_ms, boot_ms: OPENED.boot_ms + later_ms }
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
         ) {
             let mut guard = ClockGuard::open(OPENED, last);
             for (wall_ms, boot_ms) in readings {
-                let now = guard.observe(Reading { wall_ms, boot_ms });
+                let now = guard.observe(ClockReading { wall_ms, boot_ms });
                 let _ = now.held.map(|held| held.to_string());
                 let projected = OPENED.wall_ms.saturating_add(boot_ms.saturating_sub(OPENED.boot_ms));
                 prop_assert!(wall_ms.abs_diff(projected) <= CLOCK_TOLERANCE_MS || now.held.is_some());

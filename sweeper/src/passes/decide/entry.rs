@@ -3,7 +3,7 @@
 use std::fmt;
 use strandline::id::SegmentId;
 use strandline::layout::{self, candidate_ids};
-pub use strandline::{Evidence, FileHeader as Header};
+pub use strandline::{Evidence, FileHeader};
 
 /// A name in the store directory. It need not be UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -50,11 +50,11 @@ pub use authority::{
 pub use backoff::{Gain, LogBackoff, LogBackoffs};
 pub use candidates::{AGE_MIN_MS, Authority, Candidate, Candidates, Reported, ScanContext, TRACKED_MAX, candidates};
 pub use cleanable::{CleanablePrefix, StopReason};
-pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS, Reading};
+pub use clock::{CLOCK_TOLERANCE_MS, ClockGuard, ClockReading, Hold, Now, RESTART_GAP_MS, RESTART_GRACE_MS};
 pub use compaction::{Choice, Chosen, Due, NotDue, Share, choose, judge};
 pub use due::DueLogs;
 pub use effective::{Effective, Global, Origin, Policies, Resolution, Setting, effective, unresolved_policies};
-pub use entry::{DirectoryName, Entry, Evidence, Header, Kind, is_segment_directory};
+pub use entry::{DirectoryName, Entry, Evidence, FileHeader, Kind, is_segment_directory};
 pub use expired::{AgeReason, Reasons, SizeReason};
 pub use grouping::{GROUP_SEGMENTS_MAX, Group, GroupLimits, first_group};
 pub use guard::{LiveSet, Skipped, check_authority};

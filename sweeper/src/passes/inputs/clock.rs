@@ -1,6 +1,6 @@
 //! Reads the wall and boot clocks, and shares one clock guard between a store's workers.
 
-use crate::passes::decide::{ClockGuard, Now, Reading};
+use crate::passes::decide::{ClockGuard, ClockReading, Now};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::{HostClock, Store};
 
@@ -9,13 +9,13 @@ pub const KEEP_SURE_MS: u64 = 10 * 60 * 1000;
 
 /// Reads the system clocks.
 #[must_use]
-pub fn read() -> Reading {
+pub fn read() -> ClockReading {
     HostClock::default().now().into()
 }
 
 /// Reads the clocks that `store` is configured with.
 #[must_use]
-pub fn read_of(store: &Store) -> Reading {
+pub fn read_of(store: &Store) -> ClockReading {
     store.now().into()
 }
 
@@ -26,7 +26,7 @@ pub struct SharedClock(Arc<Mutex<ClockGuard>>);
 impl SharedClock {
     /// Checks a clock reading and remembers it if trusted.
     #[must_use]
-    pub fn observe(&self, at: Reading) -> Now {
+    pub fn observe(&self, at: ClockReading) -> Now {
         self.guard().observe(at)
     }
 
@@ -59,12 +59,12 @@ impl SharedClock {
 
     /// Like [`SharedClock::observe`], without remembering the reading.
     #[must_use]
-    pub fn look(&self, at: Reading) -> Now {
+    pub fn look(&self, at: ClockReading) -> Now {
         self.guard().clone().observe(at)
     }
 
     /// Accepts the wall clock as correct.
-    pub fn confirm(&self, at: Reading) {
+    pub fn confirm(&self, at: ClockReading) {
         self.guard().confirm(at);
     }
 
@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn look_has_no_side_effects_and_a_confirmation_applies_to_all_clones() {
-        let opened = Reading { wall_ms: 1_700_000_000_000, boot_ms: 1_000 };
+        let opened = ClockReading { wall_ms: 1_700_000_000_000, boot_ms: 1_000 };
         let guard = ClockGuard::open(opened, Some(0));
         let clock = SharedClock::from(guard.clone());
-        let day_later = Reading { wall_ms: opened.wall_ms + 86_400_000, boot_ms: opened.boot_ms + 86_400_000 };
+        let day_later = ClockReading { wall_ms: opened.wall_ms + 86_400_000, boot_ms: opened.boot_ms + 86_400_000 };
         assert_eq!(clock.look(day_later).held, None, "the grace is over by then");
         assert_eq!(*clock.guard(), guard);
         let other = clock.clone();

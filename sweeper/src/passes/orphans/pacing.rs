@@ -1,6 +1,6 @@
 //! Tracks orphan removals in a sliding window, so that extra passes cannot exceed the removal limit.
 
-use crate::passes::decide::{Pace, Reading};
+use crate::passes::decide::{ClockReading, Pace};
 use std::time::Duration;
 use strandline::{OrphanError, Store};
 
@@ -18,7 +18,7 @@ impl RemovalWindow {
     }
 
     /// Fills the window from the trash on first use, so that a restart does not reset the removal limit.
-    pub(crate) fn restore(&mut self, store: &Store, at: Reading) -> Result<(), OrphanError> {
+    pub(crate) fn restore(&mut self, store: &Store, at: ClockReading) -> Result<(), OrphanError> {
         if !self.restored && self.interval_ms > 0 {
             let ages = store.held_orphans()?.into_iter().map(|orphan| at.wall_ms.saturating_sub(orphan.since_ms));
             let recent = ages.filter(|age_ms| *age_ms < self.interval_ms);

@@ -7,7 +7,8 @@ use super::report::{OrphanCounts, OrphanFailure, OrphanReport};
 use super::scan::{self, Scan};
 use super::trash::TrashCleaner;
 use crate::passes::decide::{
-    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, ScanContext, Sightings, Skipped, WhyHeld, review_paced,
+    self, Attempts, ClockReading, Mode, Now, Ready, ReviewLimits, ScanContext, Sightings, Skipped, WhyHeld,
+    review_paced,
 };
 use crate::passes::inputs::authority::{RegistryClient, lookup};
 use crate::passes::inputs::clock::SharedClock;
@@ -82,7 +83,7 @@ impl Pass for OrphanSweep {
     type Skip = OrphanSkip;
     type Counts = OrphanCounts;
 
-    fn pass(&mut self, store: &Store, at: Reading, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
         OrphanSweep::pass(self, store, at, limits)
     }
 
@@ -152,7 +153,7 @@ impl OrphanSweep {
     ///
     /// # Errors
     /// [`OrphanSkip`] if the pass cannot run safely. Nothing was changed.
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
+    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
         limits.review.mode.begin()?;
         let now = self.clock.observe(at);
         if let Some(hold) = now.held {

@@ -5,7 +5,7 @@ use super::report::{Report, RetentionCounts, RollTimer};
 use super::round::Round;
 use super::status::Status;
 use crate::passes::decide::Now;
-use crate::passes::decide::{Caps, HeldBy, LogPlan, Reading};
+use crate::passes::decide::{Caps, ClockReading, HeldBy, LogPlan};
 use crate::passes::inputs::clock::SharedClock;
 pub use crate::passes::inputs::logs::Skip;
 use crate::passes::inputs::logs::Source;
@@ -126,7 +126,7 @@ impl Sweep {
     ///
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
-    pub fn pass_in_detail(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+    pub fn pass_in_detail(&mut self, store: &Store, at: ClockReading, limits: &Limits) -> Result<Report, Skip> {
         let done = self.run(store, at, limits, &Scope::All);
         // Only a worker's passes track which logs grow after the listing.
         self.listing = None;
@@ -135,11 +135,11 @@ impl Sweep {
 
     /// Use `pass_in_detail`.
     #[deprecated(note = "use Sweep::pass_in_detail")]
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &Limits) -> Result<Report, Skip> {
         self.pass_in_detail(store, at, limits)
     }
 
-    fn run(&mut self, store: &Store, at: Reading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
+    fn run(&mut self, store: &Store, at: ClockReading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
         let turn = self.round.due.turn.clone();
         let result = self.plan_and_execute(store, at, limits, scope);
         // No pass may continue from these plans.
@@ -154,7 +154,13 @@ impl Sweep {
         result
     }
 
-    fn plan_and_execute(&mut self, store: &Store, at: Reading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
+    fn plan_and_execute(
+        &mut self,
+        store: &Store,
+        at: ClockReading,
+        limits: &Limits,
+        scope: &Scope,
+    ) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
         let mut source = limits.source(store, &self.pins)?;
@@ -236,7 +242,7 @@ pub(crate) fn delete_from(
 }
 
 /// Executes a pass's plans, and reports the backlog to the scheduler.
-fn execute(round: &mut Round, pass: &Executor<'_>, plans: Vec<LogPlan>, at: Reading, limits: &Limits) {
+fn execute(round: &mut Round, pass: &Executor<'_>, plans: Vec<LogPlan>, at: ClockReading, limits: &Limits) {
     let store = pass.source.store;
     let expiring: u64 = plans.iter().flat_map(|plan| &plan.expire).map(|deletion| deletion.planned().byte_size).sum();
     let due_bytes = round.backlog_bytes().saturating_add(expiring);
@@ -277,7 +283,7 @@ impl Pass for Sweep {
     type Skip = Skip;
     type Counts = RetentionCounts;
 
-    fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &Limits) -> Result<Report, Skip> {
         let started_ns = store.now().boot_ns;
         let sweeps = &store.scheduler().sweeps;
         self.was_awaited = awaits_consumption(store) && store.log_count() > limits.caps.segments_per_pass;
@@ -288,7 +294,7 @@ impl Pass for Sweep {
         report
     }
 
-    fn resume(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+    fn resume(&mut self, store: &Store, at: ClockReading, limits: &Limits) -> Result<Report, Skip> {
         if limits.dry_run || self.needs_listing(store) {
             return Pass::pass(self, store, at, limits);
         }

@@ -59,7 +59,7 @@ fn supervise(workers: &[Box<dyn Supervised>], wakeup: &Wakeup, mut poll: impl Fn
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::passes::decide::Reading;
+    use crate::passes::decide::ClockReading;
     use crate::passes::runtime::worker::{Every, Pass, Worker};
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline::{Config, Store};
@@ -95,7 +95,7 @@ mod tests {
         type Skip = &'static str;
         type Counts = u64;
 
-        fn pass(&mut self, _: &Store, _: Reading, script: &Script) -> Result<(bool, bool), &'static str> {
+        fn pass(&mut self, _: &Store, _: ClockReading, script: &Script) -> Result<(bool, bool), &'static str> {
             let number = self.started.fetch_add(1, Ordering::SeqCst);
             std::thread::sleep(self.takes);
             if script.is_held {

@@ -4,7 +4,7 @@ use super::health::Health;
 use super::metrics::Metrics;
 use super::stopping::Stopping;
 use super::wakeup::Wakeup;
-use crate::passes::decide::Reading;
+use crate::passes::decide::ClockReading;
 use crate::passes::inputs::clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::collections::BTreeSet;
@@ -47,13 +47,13 @@ pub trait Pass: Send + 'static {
     ///
     /// # Errors
     /// The reason if the pass was skipped.
-    fn pass(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
 
     /// Runs a pass that was triggered only by [`Pass::is_due_again`] or by appends.
     ///
     /// # Errors
     /// As [`Pass::pass`].
-    fn resume(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip> {
+    fn resume(&mut self, store: &Store, at: ClockReading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip> {
         self.pass(store, at, limits)
     }
 
@@ -69,7 +69,7 @@ pub trait Pass: Send + 'static {
     fn set_interval(&mut self, _interval: Duration) {}
 
     /// Runs when the worker stops, which waits for it.
-    fn finish(&mut self, _store: &Store, _at: Reading, _limits: &Self::Limits) {}
+    fn finish(&mut self, _store: &Store, _at: ClockReading, _limits: &Self::Limits) {}
 
     /// Whether to run the next pass immediately.
     fn is_due_again(report: &Self::Report) -> bool;

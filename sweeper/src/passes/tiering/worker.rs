@@ -3,7 +3,7 @@
 use super::input::{PassInput, TierLimits};
 use super::pass::TierSweep;
 use super::report::{TierCounts, TierError, TierReport};
-use crate::passes::decide::{Now, Reading};
+use crate::passes::decide::{ClockReading, Now};
 use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -104,7 +104,7 @@ impl TierSweep {
     ///
     /// # Errors
     /// The store has no bucket, or its policies cannot be read.
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &TierLimits) -> Result<TierReport, TierError> {
+    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &TierLimits) -> Result<TierReport, TierError> {
         let seen = changes(store);
         let boot_ms = || store.now().boot_ns / 1_000_000;
         let stopping = self.stopping.clone();
@@ -146,11 +146,11 @@ impl Pass for TierSweep {
     type Skip = TierError;
     type Counts = TierCounts;
 
-    fn pass(&mut self, store: &Store, at: Reading, limits: &TierLimits) -> Result<TierReport, TierError> {
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &TierLimits) -> Result<TierReport, TierError> {
         TierSweep::pass(self, store, at, limits)
     }
 
-    fn finish(&mut self, store: &Store, at: Reading, limits: &TierLimits) {
+    fn finish(&mut self, store: &Store, at: ClockReading, limits: &TierLimits) {
         let started = Instant::now();
         store.scheduler().set_upload_backlog(None, store.now().boot_ns);
         let report = with_input(store, self.clock.observe(at), limits, |input| {

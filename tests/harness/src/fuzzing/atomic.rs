@@ -3,7 +3,7 @@
 use super::{cut, sign};
 use strandline::id::Uid;
 use strandline_disk::Position;
-use strandline_sweeper::atomic::record::{self, Record};
+use strandline_sweeper::node::atomic::record::{self, Record};
 
 /// The input is one record.
 pub fn check(bytes: &[u8]) {

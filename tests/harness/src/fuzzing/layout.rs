@@ -2,7 +2,7 @@
 
 use super::cut;
 use siphasher::sip::SipHasher24;
-use strandline_sweeper::layout::Layout;
+use strandline_sweeper::node::layout::Layout;
 use strandline_sweeper::node::{decode_layout, encode_layout};
 
 /// The input is a layout file, or its lines of JSON without checksums.

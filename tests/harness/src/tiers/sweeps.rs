@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline::policy::{Bound, Policy};
 use strandline::{Config, Store, Topic, layout};
 use strandline_sweeper::clock;
-use strandline_sweeper::decide::{ClockGuard, Mode, Reading, ReviewLimits, Skipped};
+use strandline_sweeper::decide::{ClockGuard, ClockReading, Mode, ReviewLimits, Skipped};
 use strandline_sweeper::orphans::{OrphanLimits, OrphanSkip, OrphanSweep};
 use strandline_sweeper::pass::{Limits, Sweep};
 use tempfile::TempDir;
@@ -140,7 +140,7 @@ impl Sweeps {
                 .map(drop)
                 .or_else(|error| policy_error(error.to_string()))?;
         }
-        let at = |ms| Reading { wall_ms: changed_ms + ms, boot_ms: HOUR_MS + ms };
+        let at = |ms| ClockReading { wall_ms: changed_ms + ms, boot_ms: HOUR_MS + ms };
         let mut sweep = Sweep::new(ClockGuard::open(at(0), None));
         let mut expired = Vec::new();
         for _ in 0..PASSES {
@@ -156,7 +156,7 @@ impl Sweeps {
 /// Runs orphan passes on the host's clock, with every safeguard off. Returns the quarantined directories.
 fn sweep_orphans(store: &Store, image: &DamagedStore) -> Checked<Vec<String>> {
     let now = clock::read();
-    let at = |ms| Reading { wall_ms: now.wall_ms + ms, boot_ms: now.boot_ms + ms };
+    let at = |ms| ClockReading { wall_ms: now.wall_ms + ms, boot_ms: now.boot_ms + ms };
     let review = ReviewLimits { mode: Mode::Delete, sightings: 1, mass_confirmed: true, ..ReviewLimits::default() };
     let limits = OrphanLimits { review, hold_ms: 0, ..OrphanLimits::default() };
     let mut sweep = OrphanSweep::new(ClockGuard::open(at(0), None));

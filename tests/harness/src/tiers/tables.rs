@@ -15,7 +15,7 @@ use strandline::segment::group::Basis;
 use strandline::shard::protocol::{Operation, OperationResult};
 use strandline::{LogInfo, Merge, OperationError, Rewritten, SegmentState, SharedFilter, Sifted};
 use strandline_disk::Disk;
-use strandline_sweeper::cleaning::{Ended, CleanerStorage, Task, clean};
+use strandline_sweeper::cleaning::{CleanerStorage, Ended, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::Random;

@@ -4,13 +4,13 @@
 //! with backoff and does not block the others.
 
 use super::backoff::SharedBackoff;
-use super::cleaner::{Ended, Outcome};
+use super::cleaning::{Ended, Outcome};
 pub use super::context::CompactLimits;
 use super::context::PassContext;
 use super::report::CompactCounts;
 pub use super::report::{CompactReport, LogCompacted};
 use crate::internal::{self, OFFSETS_TOPIC};
-use crate::passes::decide::{self, Choice, Chosen, Gain, KeptLog, NotDue, Reading, State};
+use crate::passes::decide::{self, Choice, Chosen, ClockReading, Gain, KeptLog, NotDue, State};
 use crate::passes::inputs::clock::SharedClock;
 use crate::passes::inputs::logs::Skip;
 use crate::passes::inputs::pins::PinBoard;
@@ -86,7 +86,7 @@ impl CompactSweep {
     ///
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
-    pub fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
+    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
         let kept = limits.source(store, &self.pins)?.read_compacted()?;
         let needs_room = kept.iter().any(KeptLog::needs_room);
@@ -182,7 +182,7 @@ impl Pass for CompactSweep {
     type Skip = Skip;
     type Counts = CompactCounts;
 
-    fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
+    fn pass(&mut self, store: &Store, at: ClockReading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         CompactSweep::pass(self, store, at, limits)
     }
 
