@@ -11,7 +11,6 @@ pub const STATE_TOPIC: &str = "__producer_state";
 /// The topic whose copies of the committed offsets go to the bucket. Kafka clients can neither see nor use its name.
 pub const BACKUP_TOPIC: &str = "strandline:offsets";
 /// The topics in which a node keeps its own state.
-#[doc(hidden)]
 pub const INTERNAL_TOPICS: [&str; 4] = [OFFSETS_TOPIC, STATE_TOPIC, BACKUP_TOPIC, ATOMIC_TOPIC];
 
 pub(crate) fn topic(name: &'static str) -> Topic {

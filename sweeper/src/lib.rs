@@ -26,7 +26,6 @@ pub mod units;
 pub use count::count;
 pub use passes::compaction::{cleaning, compact};
 pub use passes::inputs::policy::{applied, applied_of, in_force, short_roll};
-#[doc(hidden)]
 pub use passes::inputs::{audit, backups};
 pub use passes::inputs::{clock, last_run, pins, reply};
 #[doc(inline)]

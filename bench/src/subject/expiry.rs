@@ -47,7 +47,7 @@ impl Expiry<'_> {
 
     /// Runs one pass with the default per-pass limits.
     pub fn pass(&mut self) -> Result<PassResult> {
-        let pass = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
+        let pass = self.sweep.pass_in_detail(&self.subject.store, clock::read(), &Limits::default());
         let report = pass.context("cannot run a retention pass")?;
         match report.failures.first() {
             Some(failure) => bail!("cannot expire a segment: {}", failure.error),

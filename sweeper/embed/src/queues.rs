@@ -56,7 +56,7 @@ impl Strandline {
             handle.check_queue(&topic, &policy)?;
             let node = handle.node()?;
             let id = topic_of(&topic)?;
-            let queued = node.queue_creation_with(&id, partitions, &Fields::from(&policy).into(), &groups, ACTOR);
+            let queued = node.queue_creation(&id, partitions, &Fields::from(&policy).into(), &groups, ACTOR);
             let logs = node.ensure_queued(&queued)?;
             node.declare_groups(&id, &groups)?;
             Ok(logs)

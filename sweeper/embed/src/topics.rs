@@ -177,7 +177,7 @@ impl Strandline {
     }
 
     pub(crate) fn queue_creation(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Arc<QueuedCreation>> {
-        Ok(self.node()?.queue_creation(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR))
+        Ok(self.node()?.queue_creation(&topic_of(topic)?, partitions, &Fields::from(policy).into(), &[], ACTOR))
     }
 
     pub(crate) fn wrap(&self, inner: strandline::Log) -> Log {

@@ -49,8 +49,11 @@ fn a_chosen_segment_size_is_kept_under_a_large_limit() {
 }
 
 fn sweep(store: &Strandline) {
-    let pass =
-        || store.with(|store, _| Sweep::new(SharedClock::of(store)).pass(store, read_of(store), &Limits::default()));
+    let pass = || {
+        store.with(|store, _| {
+            Sweep::new(SharedClock::of(store)).pass_in_detail(store, read_of(store), &Limits::default())
+        })
+    };
     while pass().expect("open").expect("a pass").budget_spent {}
 }
 

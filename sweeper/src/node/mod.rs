@@ -24,25 +24,18 @@ mod topic;
 
 #[doc(hidden)]
 pub use crate::defect::Defect;
-#[doc(hidden)]
 pub use crate::internal::{ATOMIC_TOPIC, INTERNAL_TOPICS, is_marker};
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
-#[doc(hidden)]
 pub use api::{AtomicChanges, ClusterState, NameGuard, QueuedCreation, QueuedDeletion, Receipt};
 pub use api::{Deleted, DriveInfo, DriveStatus, GroupOffset, Node, PolicyPreview, Table, TopicLimits};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
-#[doc(hidden)]
 pub use controller::{Discovery, SavedLayout, create_empty, decode_layout, encode_layout};
 pub use drive::{Committed, Rolling};
-#[doc(hidden)]
 pub use drive::{Drive, is_unfinished, reencode_intent};
 pub use error::{NodeError, Reason, Result};
 pub use problem::Problem;
-#[doc(hidden)]
 pub use replication::{Confirmation, Promotion, Replication, reencode_fetch_message};
 pub use replication::{PartitionRole, ReplicaStatus, ReplicationStatus};
-#[doc(hidden)]
 pub use root::create_directories;
-#[doc(hidden)]
 pub use topic::audit_event;
 pub use topic::{NewPolicy, own_policy};

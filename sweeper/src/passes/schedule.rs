@@ -185,7 +185,6 @@ impl Sweeper {
     }
 
     /// Adds a manual retention pass to the metrics.
-    #[doc(hidden)]
     pub fn count_pass(&self, done: &crate::passes::retention::report::Report) {
         if !done.dry_run {
             self.retention.edit_counts(|counts| counts.note(done));

@@ -116,7 +116,7 @@ fn rt_17_a_backlog_drains_without_pauses_and_shows_in_the_metrics() {
     let sealed = segments(&store, "behind") as u64 - 1;
     keep_bytes(&store, "behind", 0);
     let limits = Limits { caps: Caps { segments_per_pass: 4, segments_per_log: 4 }, ..Limits::default() };
-    let first = sweep().pass(&store, clock::read(), &Limits { dry_run: true, ..limits }).expect("a pass");
+    let first = sweep().pass_in_detail(&store, clock::read(), &Limits { dry_run: true, ..limits }).expect("a pass");
     assert!(first.budget_spent && first.held_counts().capped == sealed - 4, "{first}");
     let sweeper = Sweeper::start(store.clone(), hourly(limits)).expect("a thread");
     until("no backlog", || sweeper.retention().metrics().counts.expired.values().any(|one| one.segments == sealed));
@@ -149,7 +149,7 @@ fn rt_22_a_pin_is_reported_with_its_bytes_and_respects_its_limit() {
     // Under the operator's limit, only the newest segments that fit are retained.
     let pin_bytes_max = sealed.iter().rev().take(2).map(|one| one.byte_size).sum();
     let limits = Limits { pin_bytes_max, ..Limits::default() };
-    let report = sweep.pass(&store, clock::read(), &limits).expect("a pass");
+    let report = sweep.pass_in_detail(&store, clock::read(), &limits).expect("a pass");
     assert_eq!((report.expired.len(), report.held_counts().pinned), (sealed.len() - 2, 2), "{report}");
     assert!(pins.let_go(&log_id("slow"), &holder));
     assert_eq!(

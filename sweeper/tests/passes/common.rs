@@ -74,7 +74,7 @@ pub fn later(from: ClockReading, ms: u64) -> ClockReading {
 
 /// Runs a retention pass, which must not be skipped.
 pub fn pass(sweep: &mut Sweep, store: &Store, at: ClockReading) -> Report {
-    sweep.pass(store, at, &Limits::default()).expect("a pass")
+    sweep.pass_in_detail(store, at, &Limits::default()).expect("a pass")
 }
 
 /// Gives a topic a policy of its own.

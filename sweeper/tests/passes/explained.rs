@@ -35,7 +35,7 @@ fn the_next_pass_expires_and_retains_what_explain_predicts() {
     for at in [clock::read(), later(clock::read(), 2 * HOUR)] {
         let explained = names.map(|name| explain(&sweep, &store, name, at));
         let limits = Limits { caps: Caps { segments_per_log: 100, segments_per_pass: 1_000 }, ..Limits::default() };
-        let report = sweep.pass(&store, at, &limits).expect("a pass");
+        let report = sweep.pass_in_detail(&store, at, &limits).expect("a pass");
         let segments = || explained.iter().flat_map(|log| &log.segments);
         let due = segments().filter(|one| matches!(one.fate, Fate::Expire(_))).map(|one| &one.segment);
         let mut expired: Vec<_> = report.expired.iter().map(|planned| &planned.segment).collect();

@@ -289,7 +289,7 @@ fn expiry_needs_the_registrys_approval_and_spares_migrating_segments() {
     host.state().known.retain(|id| id.log.topic.as_bytes() != b"mine");
     let mut sweep = Sweep::new(ClockGuard::open(clock::read(), None));
     let limits = Limits { deadline: Duration::from_millis(50), dry_run: true, ..Limits::default() };
-    let mut retained = |limits: &Limits| sweep.pass(&store, later(clock::read(), 1), limits).expect("a pass");
+    let mut retained = |limits: &Limits| sweep.pass_in_detail(&store, later(clock::read(), 1), limits).expect("a pass");
     let failed = |report: &Report| -> Vec<(String, Reply)> {
         report.failures.iter().map(|one| (one.segment.to_string(), one.reply())).collect()
     };
@@ -334,7 +334,7 @@ fn the_host_deregisters_expired_segments_first_and_those_it_keeps_are_retained()
     let start = |name| log(&store, name).bounds().start.0;
     let mut sweep = Sweep::new(ClockGuard::open(clock::read(), None));
     let limits = Limits { deadline: Duration::from_millis(200), ..Limits::default() };
-    let mut retained = |limits: &Limits| sweep.pass(&store, later(clock::read(), 1), limits).expect("a pass");
+    let mut retained = |limits: &Limits| sweep.pass_in_detail(&store, later(clock::read(), 1), limits).expect("a pass");
     let failed = |report: &Report| -> Vec<(String, Reply)> {
         report.failures.iter().map(|one| (one.segment.to_string(), one.reply())).collect()
     };

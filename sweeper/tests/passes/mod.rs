@@ -35,14 +35,14 @@ fn a_pass_expires_by_size_and_a_second_one_finds_nothing_more() {
     let before = segments(&store, "kept");
     let mut sweep = sweep();
     let dry = Limits { dry_run: true, ..Limits::default() };
-    let would = sweep.pass(&store, clock::read(), &dry).expect("a pass");
+    let would = sweep.pass_in_detail(&store, clock::read(), &dry).expect("a pass");
     assert!(would.expired.len() >= 3, "{would}");
     assert!(segments(&store, "short") >= 6, "a dry run changes nothing");
     assert_eq!(would.per_topic.keys().collect::<Vec<_>>(), [&topic("short")]);
-    let report = sweep.pass(&store, clock::read(), &Limits::default()).expect("a pass");
+    let report = sweep.pass_in_detail(&store, clock::read(), &Limits::default()).expect("a pass");
     assert_eq!(report.expired, would.expired);
     assert!(report.failures.is_empty(), "{report}");
-    let again = sweep.pass(&store, clock::read(), &Limits::default()).expect("a pass");
+    let again = sweep.pass_in_detail(&store, clock::read(), &Limits::default()).expect("a pass");
     assert_eq!(again.expired, [], "one pass is a fixpoint");
     assert_eq!(segments(&store, "kept"), before, "a topic without a policy keeps its data");
     let read = log(&store, "short").read(Offset(0), 100).wait();
@@ -61,7 +61,7 @@ fn a_topic_with_an_undefined_policy_keeps_its_data_and_is_reported() {
     store.policies().delete("small", true, "test").expect("a forced deletion");
     let global = Policy { max_bytes: Bound::Is(0), ..Policy::default() };
     store.policies().set_global(&global, "test").expect("set");
-    let report = sweep().pass(&store, clock::read(), &Limits::default()).expect("a pass");
+    let report = sweep().pass_in_detail(&store, clock::read(), &Limits::default()).expect("a pass");
     assert_eq!((report.expired.len(), report.unresolved), (0, vec![topic("orphaned")]));
 }
 
@@ -76,10 +76,10 @@ fn a_clock_that_jumped_expires_nothing_by_age() {
     let here = clock::read();
     let hour = 3_600_000;
     let jumped = ClockReading { wall_ms: here.wall_ms + hour, ..here };
-    let report = sweep.pass(&store, jumped, &Limits::default()).expect("a pass");
+    let report = sweep.pass_in_detail(&store, jumped, &Limits::default()).expect("a pass");
     assert!(report.clock_held.is_some() && report.expired.is_empty(), "{report}");
     let passed = ClockReading { wall_ms: here.wall_ms + hour, boot_ms: here.boot_ms + hour };
-    let report = sweep.pass(&store, passed, &Limits::default()).expect("a pass");
+    let report = sweep.pass_in_detail(&store, passed, &Limits::default()).expect("a pass");
     assert!(report.expired.len() >= 3, "{report}");
 }
 
@@ -91,7 +91,7 @@ fn a_cap_leaves_the_rest_for_the_next_pass_which_is_due_at_once() {
     keep_bytes(&store, "capped", 0);
     let mut limits = Limits::default();
     limits.caps.segments_per_log = 2;
-    let report = sweep().pass(&store, clock::read(), &limits).expect("a pass");
+    let report = sweep().pass_in_detail(&store, clock::read(), &limits).expect("a pass");
     assert_eq!(report.expired.len(), 2);
     assert!(report.budget_spent && report.backlog_bytes > 0, "{report}");
     assert!(report.held.iter().any(|held| matches!(held.by, HeldBy::LogCap(2))), "{report}");

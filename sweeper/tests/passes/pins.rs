@@ -56,7 +56,7 @@ fn explain_preview_and_dry_run_show_the_pin() {
     let segment = &explained.expect("explained").expect("a log").segments[1];
     assert!(matches!(&segment.fate, Fate::Pinned { holder, .. } if holder == "Log::pin"), "{segment}");
     assert_eq!(segment.window.latest_ms, None);
-    assert_eq!(sweep().pass(&store, clock::read(), &limits).expect("a pass").expired.len(), 1);
+    assert_eq!(sweep().pass_in_detail(&store, clock::read(), &limits).expect("a pass").expired.len(), 1);
     let (clock, policy) = (SharedClock::of(&store), PolicyName::new("small").expect("a name"));
     let preview =
         Preview::in_detail((&store, &clock, &PinBoard::default()), (&topic("t"), &policy), &CompactLimits::default());
@@ -157,7 +157,7 @@ fn resumed_passes_serve_the_deferred_logs_in_turn_and_respect_a_new_pin() {
     limits.caps.segments_per_pass = 2;
     let mut sweep = sweep();
     let now = strandline_sweeper::clock::read();
-    let mut report = sweep.pass(&store, now, &limits).expect("a pass");
+    let mut report = sweep.pass_in_detail(&store, now, &limits).expect("a pass");
     let _pin = log(&store, "c").pin(Offset(0));
     while report.budget_spent {
         report = sweep.resume(&store, now, &limits).expect("a pass");
@@ -180,7 +180,7 @@ fn a_resumed_pass_counts_segments_sealed_in_other_logs_since_the_listing() {
     let mut limits = strandline_sweeper::pass::Limits::default();
     limits.caps.segments_per_pass = 1;
     let mut sweep = sweep();
-    assert_eq!(sweep.pass(&store, clock::read(), &limits).expect("a pass").held.len(), 2);
+    assert_eq!(sweep.pass_in_detail(&store, clock::read(), &limits).expect("a pass").held.len(), 2);
     add_due_segment("d");
     std::thread::sleep(sweep.pause());
     let report = sweep.resume(&store, clock::read(), &limits).expect("a pass");

@@ -37,7 +37,7 @@ fn rt_09_a_pass_sets_only_the_roll_timers_that_differ_from_the_policy() {
     let timer = |name: &str| info(&store, name).segment_max_age_ms;
     let mut sweep = sweep();
     let dry = Limits { dry_run: true, ..Limits::default() };
-    let would = sweep.pass(&store, clock::read(), &dry).expect("a pass");
+    let would = sweep.pass_in_detail(&store, clock::read(), &dry).expect("a pass");
     assert_eq!((would.timers.len(), timer("short")), (3, week), "a dry run sets none");
     let name = |name: &str| name.to_owned();
     let set = set_by_a_pass(&mut sweep, &store);

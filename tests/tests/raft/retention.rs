@@ -67,7 +67,7 @@ fn misconfigure(store: &Store, how: &str) {
 }
 
 fn sweep(store: &Store) {
-    Sweep::new(SharedClock::of(store)).pass(store, clock::read(), &Default::default()).expect("a pass");
+    Sweep::new(SharedClock::of(store)).pass_in_detail(store, clock::read(), &Default::default()).expect("a pass");
     CompactSweep::new(SharedClock::of(store)).pass(store, clock::read(), &Default::default()).expect("a pass");
 }
 

@@ -57,9 +57,9 @@ fn concurrent_topic_changes_share_commits_and_keep_their_own_outcomes() {
         let topics =
             Vec::from_iter((0..205).map(|number| strandline::Topic::new(format!("t{number}")).expect("a name")));
         let policy = NewPolicy::Own(Policy::default().with_max_bytes(1 << 30).into());
-        let invalid = node.queue_creation(&topics[0], 1, &NewPolicy::Named("undefined".to_owned()), "test");
+        let invalid = node.queue_creation(&topics[0], 1, &NewPolicy::Named("undefined".to_owned()), &[], "test");
         let queued = Vec::from_iter(
-            [&topics[0]].into_iter().chain(&topics).map(|topic| node.queue_creation(topic, 2, &policy, "test")),
+            [&topics[0]].into_iter().chain(&topics).map(|topic| node.queue_creation(topic, 2, &policy, &[], "test")),
         );
         let created = Vec::from_iter(queued.iter().map(|queued| node.ensure_queued(queued).is_ok()));
         assert_eq!(created, Vec::from_iter((0..206).map(|index| index <= 200)), "the limit holds");

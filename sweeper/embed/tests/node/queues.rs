@@ -28,7 +28,7 @@ pub fn fill(log: &Log) {
 /// The starts of the logs after a pass on each drive.
 pub fn starts(node: &Strandline, logs: &[Log]) -> Vec<u64> {
     let pass = |store: &strandline::Store, _: &_| {
-        Sweep::new(SharedClock::of(store)).pass(store, read_of(store), &Limits::default())
+        Sweep::new(SharedClock::of(store)).pass_in_detail(store, read_of(store), &Limits::default())
     };
     node.with_each_drive(pass).expect("open");
     logs.iter().map(|log| log.offsets().start).collect()
@@ -52,7 +52,7 @@ fn a_drained_segment_is_freed_at_most_so_often_and_its_end_and_epoch_survive() {
     let mut sweep = Sweep::new(SharedClock::of(&store));
     for round in 0..4 {
         log.trim(log.append("x").expect("stored") + 1).expect("trimmed");
-        let report = sweep.pass(&store, read_of(&store), &Limits::default()).expect("a pass");
+        let report = sweep.pass_in_detail(&store, read_of(&store), &Limits::default()).expect("a pass");
         assert_eq!(report.rolled.len(), usize::from(round == 0));
         // A segment that is being shrunk is released afterwards, with those that follow it.
         until(|| segments(log.engine()) == usize::from(round > 0));
@@ -62,7 +62,9 @@ fn a_drained_segment_is_freed_at_most_so_often_and_its_end_and_epoch_survive() {
         let store = open();
         let log = log_of(&store);
         assert_eq!((log.offsets(), log.engine().history()[1], segments(log.engine())), (9..9, 1, left));
-        Sweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &Limits::default()).expect("a pass");
+        Sweep::new(SharedClock::of(&store))
+            .pass_in_detail(&store, read_of(&store), &Limits::default())
+            .expect("a pass");
         until(|| segments(log.engine()) == 0);
     }
 }
@@ -166,7 +168,7 @@ fn the_cap_of_a_pass_applies_and_a_dry_run_changes_nothing() {
     let mut sweep = Sweep::new(SharedClock::of(node.store()));
     for (dry_run, start) in [(true, 0), (false, 2), (false, 5)] {
         let limits = Limits { caps: Caps { segments_per_pass: 1, segments_per_log: 1 }, dry_run, ..Limits::default() };
-        let report = sweep.pass(node.store(), read_of(node.store()), &limits).expect("a pass");
+        let report = sweep.pass_in_detail(node.store(), read_of(node.store()), &limits).expect("a pass");
         assert_eq!((report.expired.len(), log.offsets().start), (1, start));
     }
 }

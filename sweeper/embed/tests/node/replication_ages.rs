@@ -78,7 +78,7 @@ impl Timed {
         let started = Instant::now();
         until(|| {
             let pass = |store: &strandline::Store| {
-                _ = Sweep::new(SharedClock::of(store)).pass(store, read_of(store), &Default::default());
+                _ = Sweep::new(SharedClock::of(store)).pass_in_detail(store, read_of(store), &Default::default());
             };
             self.pair.nodes[1].with_drive_of("t", 0, |store, _| pass(store)).expect("open");
             is_done() || started.elapsed() > Duration::from_secs(15)

@@ -76,7 +76,7 @@ fn the_preview_equals_what_the_passes_then_delete() {
             let pass = move |store: &Store, _: &_| {
                 let mut sweep = Sweep::new(SharedClock::of(store));
                 for _ in 0..30 {
-                    sweep.pass(store, read_of(store), &Limits { caps, ..Limits::default() }).expect("a pass");
+                    sweep.pass_in_detail(store, read_of(store), &Limits { caps, ..Limits::default() }).expect("a pass");
                 }
             };
             node.with_each_drive(pass).expect("open");

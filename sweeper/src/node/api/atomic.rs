@@ -23,24 +23,32 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 type ExpectedCommit = (String, Log, Option<u64>);
 
 /// The changes and conditions of an atomic write. A row without a value is absent.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct AtomicChanges {
+    /// The batches to append.
     pub appends: Vec<(Log, Batch)>,
+    /// The rows to put or delete.
     pub rows: Vec<(Table, Row)>,
+    /// The offsets to commit, each with its group.
     pub commits: Vec<(String, Log, i64)>,
+    /// The offsets at which logs must end.
     pub expected_ends: Vec<(Log, u64)>,
+    /// The rows that tables must have.
     pub expected_rows: Vec<(Table, Row)>,
+    /// The offsets that groups must have committed.
     pub expected_commits: Vec<ExpectedCommit>,
+    /// A row that records where the appends went.
     pub receipt: Option<Receipt>,
 }
 
 /// A row whose value is `prefix`, followed by the first offset of each of the write's appends as 8 big-endian bytes.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Receipt {
+    /// The row's table.
     pub table: Table,
+    /// The row's key.
     pub key: Vec<u8>,
+    /// The start of the row's value.
     pub prefix: Vec<u8>,
 }
 
@@ -120,7 +128,6 @@ struct Conditions {
     commits: Vec<(Drive, ExpectedCommit)>,
 }
 
-#[doc(hidden)]
 impl Node {
     /// The drive of a log, which must be of this node and online.
     pub(super) fn online_drive_of(&self, log: &Log) -> Result<Drive> {

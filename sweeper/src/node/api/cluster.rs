@@ -6,20 +6,24 @@ use crate::passes::series;
 use crate::sync::lock;
 
 /// A cluster, as one of its members sees it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
+    /// Whether the metadata can be changed.
     pub has_quorum: bool,
+    /// The number of members.
     pub members: u64,
+    /// How many of them are down.
     pub members_down: u64,
+    /// The copies of partitions that are not in sync.
     pub copies_missing: u64,
+    /// The groups of partitions that cannot be served.
     pub groups_unavailable: u64,
     /// Each with its code.
     pub problems: Vec<(&'static str, String)>,
 }
 
 impl Node {
-    #[doc(hidden)]
+    /// Sets what the node's health and metrics report about its cluster.
     pub fn set_cluster_state(&self, state: Option<ClusterState>) {
         *lock(&self.common.cluster) = state;
     }

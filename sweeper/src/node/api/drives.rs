@@ -143,7 +143,6 @@ impl Node {
     }
 }
 
-#[doc(hidden)]
 impl Node {
     /// All drives, online or not, in the order of [`Node::drives`].
     pub fn all_drives(&self) -> Arc<[Drive]> {
@@ -160,6 +159,7 @@ impl Node {
         self.controller.add_drive(&self.home, path, true, actor)
     }
 
+    /// The drive that this handle was opened on.
     pub fn home(&self) -> &Drive {
         &self.home
     }
@@ -175,6 +175,7 @@ impl Node {
         self.controller.lead(&self.home)
     }
 
+    /// The drive of a partition.
     pub fn drive_of(&self, log: &LogId) -> Result<Drive> {
         self.controller.drive_of(log)
     }
@@ -187,6 +188,7 @@ impl Node {
         self.controller.drives().iter().map(|drive| drive.call(call.clone())).collect()
     }
 
+    /// Takes a snapshot of each of these drives. They have the same topics and the same atomic writes.
     pub fn snapshot_drives(
         &self,
         drives: &[Drive],

@@ -92,20 +92,9 @@ impl QueuedDeletion {
 
 impl Node {
     /// Lets a creation share commits while it waits for [`Node::ensure_queued`]. Does not block.
-    #[doc(hidden)]
+    ///
+    /// A new topic has `groups` as its members from its start.
     pub fn queue_creation(
-        &self,
-        topic: &Topic,
-        partitions: u32,
-        policy: &NewPolicy,
-        actor: &str,
-    ) -> Arc<QueuedCreation> {
-        self.queue_creation_with(topic, partitions, policy, &[], actor)
-    }
-
-    /// Like [`Node::queue_creation`], with the groups that the topic has from its start, if it is new.
-    #[doc(hidden)]
-    pub fn queue_creation_with(
         &self,
         topic: &Topic,
         partitions: u32,
@@ -124,7 +113,6 @@ impl Node {
     }
 
     /// Lets a deletion share commits while it waits for [`Node::delete_queued`]. Does not block.
-    #[doc(hidden)]
     pub fn queue_deletion(&self, topic: &Topic, actor: &str) -> Arc<QueuedDeletion> {
         let request = OldTopic { topic: topic.clone(), actor: actor.to_owned() };
         self.common.queues.deletions.push(QueuedDeletion { request, outcome: Outcome::new() })

@@ -15,7 +15,6 @@ use strandline::{Log, Topic};
 
 impl Node {
     /// Durably makes groups members of a topic. That needs no role, no replica and no particular drive.
-    #[doc(hidden)]
     pub fn declare_groups(&self, topic: &Topic, groups: &[String]) -> Result<()> {
         self.check_groups(groups)?;
         let logs = self.controller.logs_of(topic)?;
@@ -31,7 +30,6 @@ impl Node {
     }
 
     /// Like [`Node::declare_groups`] for one group, and returns what the replicas have to confirm.
-    #[doc(hidden)]
     pub fn register_group(&self, group: &str, topic: &Topic) -> Result<Confirmation> {
         let mut logs = self.controller.logs_of(topic)?;
         let groups = [group.to_owned()];
@@ -47,7 +45,6 @@ impl Node {
     }
 
     /// Declares a group in the queues among a consumer's partitions, so that it outlasts its consumers.
-    #[doc(hidden)]
     pub async fn register_assignment(&self, group: &str, logs: Vec<Log>) -> Result<()> {
         let groups = vec![group.to_owned()];
         self.check_groups(&groups)?;
@@ -117,14 +114,12 @@ impl Node {
     }
 
     /// Whether a group has offsets, or is a member of a topic. Does not block.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_group(&self, group: &str) -> bool {
         !self.committed_by(group).is_empty() || members::topics_of(&self.stored_policies(), group).next().is_some()
     }
 
     /// Each group with the topics in which it has offsets or is a member. Does not block.
-    #[doc(hidden)]
     #[must_use]
     pub fn topics_by_group(&self) -> BTreeMap<String, BTreeSet<Topic>> {
         let mut all = BTreeMap::<String, BTreeSet<Topic>>::new();
@@ -146,7 +141,6 @@ impl Node {
     }
 
     /// Like [`Node::delete_group`], and returns what the replicas have to confirm.
-    #[doc(hidden)]
     pub async fn delete_replicated_group(&self, group: &str) -> Result<Confirmation> {
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| !drive.store.is_available()) {
@@ -164,7 +158,6 @@ impl Node {
     }
 
     /// Like [`Node::delete_offsets`], and also returns what the replicas have to confirm.
-    #[doc(hidden)]
     pub async fn delete_replicated_offsets(&self, group: &str, topic: &Topic) -> Result<(usize, Confirmation)> {
         let node = self.clone();
         let name = topic.clone();

@@ -58,7 +58,6 @@ impl Node {
     }
 
     /// The age of the oldest of the drives' last backups, or `None` if no backup was ever attempted.
-    #[doc(hidden)]
     #[must_use]
     pub fn backup_age_ms(&self) -> Option<u64> {
         let times = self.on_each_drive(|drive| Ok(crate::passes::inputs::backups::last_ms(&drive.store.config().root)));
@@ -72,7 +71,6 @@ impl Node {
     }
 
     /// Like [`Node::problems`], reusing the explained logs and the count of quarantined orphans of the `known` drive.
-    #[doc(hidden)]
     #[must_use]
     pub fn problems_of(
         &self,

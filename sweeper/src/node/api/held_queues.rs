@@ -26,7 +26,6 @@ const READS_AT_ONCE: usize = 16;
 const FULL_RATIO: f64 = 0.75;
 
 /// The partitions of a queue in which one group is the slowest.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct HeldQueue {
     pub topic: Topic,
@@ -106,7 +105,6 @@ fn inherited_limit(settings: &TopicSettings) -> Option<&'static str> {
 
 impl Node {
     /// What the queues' slowest groups have yet to read, the largest first.
-    #[doc(hidden)]
     #[must_use]
     pub fn held_queues(&self) -> Vec<HeldQueue> {
         let mut sums = BTreeMap::<(Topic, Option<String>), HeldQueue>::new();

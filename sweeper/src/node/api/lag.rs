@@ -57,7 +57,6 @@ impl Node {
 
     /// The first offset that a group has yet to read: its commit, or else where a leader's queue started when the group
     /// joined it. Does not block.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_unread(&self, group: &str, log: &Log) -> Option<u64> {
         if let Some(offset) = self.committed(group, log.id()).and_then(|row| row.offset.try_into().ok()) {
@@ -74,7 +73,6 @@ impl Node {
     }
 
     /// [`Node::group_offsets`], and the start of each partition in which a member of its topic has not committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn member_offsets(&self) -> Vec<GroupOffset> {
         let mut all = self.group_offsets();
@@ -119,7 +117,6 @@ impl Node {
     }
 
     /// Sets the topics that a group's members read, so that it has a lag and holds queues before its first commit.
-    #[doc(hidden)]
     pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
         let assigned = &mut lock(&self.controller.assigned);
         if topics.is_empty() {
@@ -153,7 +150,6 @@ impl Node {
     }
 
     /// Whether a member of a group reads a topic.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_assigned(&self, group: &str, topic: &Topic) -> bool {
         lock(&self.controller.assigned).get(group).is_some_and(|topics| topics.contains(topic))
@@ -164,7 +160,6 @@ impl Node {
     }
 
     /// Notes where a group has begun to read. Until it commits, it has skipped the records before that on purpose.
-    #[doc(hidden)]
     pub fn set_start(&self, group: &str, log: &Log, offset: u64) {
         let start = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
         lock(&self.common.expired).starts.insert((group.to_owned(), log.id().clone()), start);
@@ -173,7 +168,6 @@ impl Node {
     /// For the topics that each group reads, the non-empty partitions in which it has not committed. The offset is
     /// where the group began, or else the log's start. Also counts the records that expired unread since the last call.
     /// `offsets` are from [`Node::group_offsets`].
-    #[doc(hidden)]
     pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
         let assigned = self.topics_without_commits();
         let mut topics: BTreeSet<_> = outlined::collect(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
@@ -202,7 +196,6 @@ impl Node {
     }
 
     /// Sends the lag of every group to the current recorder.
-    #[doc(hidden)]
     pub fn publish_lag(&self) {
         let mut offsets = self.group_offsets();
         offsets.extend(self.uncommitted(&offsets));
@@ -213,7 +206,6 @@ impl Node {
     }
 
     /// Sends the node's other metrics to the current recorder.
-    #[doc(hidden)]
     pub fn publish_metrics(&self) {
         self.count_all_expired();
         series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);

@@ -150,14 +150,12 @@ impl Node {
     }
 
     /// A handle that does not keep the background work running, so that dropping it never waits for that.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_workers(&self) -> Node {
         Node { sweeper: None, running: None, ..self.clone() }
     }
 
     /// Whether the node has other handles.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_shared(&self) -> bool {
         Arc::strong_count(&self.controller) > 1
@@ -182,7 +180,6 @@ impl Node {
     }
 
     /// Runs a blocking call on one of the node's few threads.
-    #[doc(hidden)]
     pub fn unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         call: F,
@@ -191,7 +188,6 @@ impl Node {
     }
 
     /// Like [`Node::unblock`], on a separate pool for the application's own code.
-    #[doc(hidden)]
     pub fn unblock_application<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         call: F,

@@ -26,7 +26,6 @@ impl Drop for NameGuard {
 
 impl Node {
     /// Waits for the earlier holders of a name. Do not wait within [`Node::unblock`], where they may be queued.
-    #[doc(hidden)]
     pub fn lock_name(&self, topic: &Topic) -> impl Future<Output = NameGuard> + use<> {
         let names = self.common.names.clone();
         let topic = topic.clone();

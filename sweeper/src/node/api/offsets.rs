@@ -68,7 +68,6 @@ impl Node {
     }
 
     /// Like [`Node::require_offsets`], but fails unless every drive has them.
-    #[doc(hidden)]
     pub fn require_all_offsets(&self) -> Result<()> {
         self.on_each_drive(Drive::require_offsets).into_iter().collect()
     }
@@ -84,7 +83,6 @@ impl Node {
     }
 
     /// Like [`Node::require_offsets_of`], but returns `None` instead of blocking.
-    #[doc(hidden)]
     #[must_use]
     pub fn try_require_offsets_of(&self, log: &LogId) -> Option<Result<()>> {
         match self.controller.drive_of(log) {
@@ -109,7 +107,6 @@ impl Node {
     }
 
     /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
-    #[doc(hidden)]
     pub fn offset_changes(&self, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<Vec<(Log, Option<Committed>)>> {
         let logs = self.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
         let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
@@ -145,7 +142,6 @@ impl Node {
     }
 
     /// Refuses groups that could not all commit. Does not block.
-    #[doc(hidden)]
     pub fn check_groups(&self, groups: &[String]) -> Result<()> {
         groups.iter().try_for_each(|group| check_group_name(group))?;
         let new = groups.iter().filter(|group| !self.has_group(group)).count();
@@ -194,7 +190,6 @@ impl Node {
     }
 
     /// Whether committing this position would change nothing. Does not block.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_committed(&self, group: &str, log: &Log, position: &Committed) -> bool {
         self.controller.drive_of(log.id()).is_ok_and(|drive| drive.is_committed(group, log, Some(position)))
@@ -281,14 +276,12 @@ impl Node {
     }
 
     /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`. Those from before a restore are empty.
-    #[doc(hidden)]
     pub fn state_rows_under(&self, prefix: &[u8]) -> Result<RawRows> {
         let prefix = prefix.to_vec();
         self.controller.drives()[0].call(move |drive| drive.state_rows_under(&prefix))
     }
 
     /// Durably sets or deletes state that belongs to no topic, and whose loss does no harm. Keys must start with a NUL.
-    #[doc(hidden)]
     pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
         let rows = rows.to_vec();
         self.controller.drives()[0].call(move |drive| drive.save_state_rows(&rows))

@@ -33,7 +33,6 @@ pub struct PolicyPreview {
     pub warnings: Vec<String>,
 }
 
-#[doc(hidden)]
 impl Node {
     /// Held during a preview or a dry run of compaction, so that only one has a key map in memory.
     pub fn preview_lock(&self) -> &Mutex<()> {

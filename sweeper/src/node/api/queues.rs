@@ -124,7 +124,6 @@ impl Node {
     }
 
     /// Waits until a log would take an append. After `timeout`, it fails as that would. It does not keep the node open.
-    #[doc(hidden)]
     pub fn await_room(&self, log: Log, timeout: Duration) -> impl Future<Output = Result<()>> + Send + use<> {
         let replication = self.replication().clone();
         async move {
@@ -141,7 +140,6 @@ impl Node {
     }
 
     /// Adds the group that holds a drive's queues, if it has lost offsets. The background work does that too.
-    #[doc(hidden)]
     pub fn hold_queues(&self) -> Result<()> {
         self.try_each(Drive::hold_queues)
     }
@@ -158,7 +156,6 @@ impl Node {
     }
 
     /// A future that ends after `time`, on any runtime. It does not keep the node open.
-    #[doc(hidden)]
     pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
         let replication = self.replication().clone();
         async move { replication.sleep(time).await }

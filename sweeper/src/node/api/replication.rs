@@ -60,13 +60,13 @@ impl Node {
     }
 }
 
-#[doc(hidden)]
 impl Node {
     /// For the calls that only wait for replicas, and so must not keep the node open.
     pub fn replication(&self) -> &Arc<Replication> {
         &self.controller.replication
     }
 
+    /// Makes this node the leader of partitions.
     pub async fn become_leader(&self, promotions: Vec<Promotion>) -> Result<()> {
         for promotion in &promotions {
             self.check_replicable(&promotion.log)?;
@@ -74,6 +74,7 @@ impl Node {
         self.replication().lead(promotions).await
     }
 
+    /// Makes a partition follow the node `leader` in an epoch.
     pub async fn become_replica(&self, log: &Log, epoch: u64, leader: u64) -> Result<()> {
         if let Err(error) = self.check_replicable(log) {
             if matches!(error, NodeError::Refused(Reason::DriveOffline, _)) {
@@ -98,6 +99,7 @@ impl Node {
         })
     }
 
+    /// Lets a copy lead although it may lack acknowledged records.
     pub fn accept_loss(&self, log: &Log, actor: &str) -> Result<Audited<()>> {
         self.change_copy(log, actor, "loss_accepted", &|| block_on(self.replication().accept_loss(log)))
     }
@@ -119,10 +121,12 @@ impl Node {
         })
     }
 
+    /// Responds to a replica's request, after waiting up to `max_wait` for changes.
     pub async fn serve_fetch(&self, request: &[u8], max_bytes: usize, max_wait: Duration) -> Result<Vec<u8>> {
         self.replication().serve(request, max_bytes, max_wait).await
     }
 
+    /// Applies a leader's response. Returns the partitions that could not be copied.
     pub async fn apply_fetch(&self, response: Vec<u8>) -> Result<Vec<(Log, NodeError)>> {
         self.replication().apply(response).await
     }

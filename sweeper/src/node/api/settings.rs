@@ -46,7 +46,6 @@ impl Node {
     }
 
     /// Replaces the default retention and the sweeper's schedule, on every drive.
-    #[doc(hidden)]
     pub fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
         self.store().policies().set_default_retention(retention);
         self.controller.reconfigure(retention, schedule);
@@ -90,7 +89,6 @@ impl Node {
     }
 
     /// Like [`Node::set_policy`], starting from the fields of the policy that the topic has now.
-    #[doc(hidden)]
     pub fn update_policy(&self, topic: &Topic, update: impl FnOnce(Fields) -> Fields, actor: &str) -> Result<()> {
         let session = self.controller.change(topic)?;
         self.check_unprotected(topic)?;

@@ -123,14 +123,13 @@ impl Table {
         self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.get(key).cloned())
     }
 
-    #[doc(hidden)]
+    /// The log that holds its rows.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.0.log
     }
 
     /// The value of a key as of the log's durable end, which may be past its high watermark.
-    #[doc(hidden)]
     pub async fn latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.0.catch_up().await?;
         let (mut value, mut next) = {

@@ -59,7 +59,6 @@ impl Node {
     }
 
     /// The topics whose entries differ between a catalog and a later one. Does not block.
-    #[doc(hidden)]
     pub fn changed_between(&self, old: &Catalog, new: &Catalog) -> BTreeSet<Topic> {
         old.changes_to(new, self.controller.changed_since(old))
     }
@@ -70,7 +69,6 @@ impl Node {
     }
 
     /// The partitions of [`Node::topic`], or none if it does not exist. It needs no thread.
-    #[doc(hidden)]
     pub async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
         self.controller.open_partitions(topic).await
     }
@@ -81,13 +79,11 @@ impl Node {
     }
 
     /// The segments of the partitions that [`Node::topics`] lists.
-    #[doc(hidden)]
     pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         self.controller.inventory()
     }
 
     /// Like [`Node::inventory`], for one topic.
-    #[doc(hidden)]
     pub fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
         self.controller.inventory_of(topic)
     }
@@ -178,7 +174,7 @@ impl Node {
 
     /// Creates a topic with partitions `0..partitions`. After an error or a crash it is whole or absent.
     pub fn create_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Audited<()>> {
-        if let Some(created) = self.create_grouped(&self.queue_creation(topic, partitions, policy, actor)) {
+        if let Some(created) = self.create_grouped(&self.queue_creation(topic, partitions, policy, &[], actor)) {
             return Ok(created);
         }
         audit_creation(&self.lead().store, true, topic, partitions, actor, || {
@@ -199,11 +195,10 @@ impl Node {
 
     /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
     pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
-        self.ensure_queued(&self.queue_creation(topic, partitions, policy, actor))
+        self.ensure_queued(&self.queue_creation(topic, partitions, policy, &[], actor))
     }
 
     /// The blocking part of [`Node::ensure_topic`].
-    #[doc(hidden)]
     pub fn ensure_queued(&self, queued: &QueuedCreation) -> Result<Vec<Log>> {
         let NewTopic { topic, partitions, policy, groups, actor, .. } = queued.request();
         if self.create_grouped(queued).is_some() {
@@ -267,7 +262,6 @@ impl Node {
     }
 
     /// Refuses a topic whose records the node or Raft needs. Does not block.
-    #[doc(hidden)]
     pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
         let policies = self.stored_policies();
         let name = show(topic);
@@ -284,7 +278,6 @@ impl Node {
     }
 
     /// Refuses to trim a protected log. A replica's offsets log has no policy until first read. Does not block.
-    #[doc(hidden)]
     pub fn check_trim(&self, log: &Log) -> Result<()> {
         if log.is_replica() && log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
             return Err(Reason::InternalTopic.because(format!("{} holds the leader's consumer offsets", log.id())));
@@ -293,7 +286,6 @@ impl Node {
     }
 
     /// Like [`Node::check_trim`], but also refuses a replica, and records that replicas lack. Does not block.
-    #[doc(hidden)]
     pub fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
         match (log.stored_role(), log.high_watermark()) {
             (Some(role), _) if role.is_replica => check_leader(log),
@@ -309,7 +301,6 @@ impl Node {
     }
 
     /// The blocking part of [`Node::delete_topic`].
-    #[doc(hidden)]
     pub fn delete_queued(&self, queued: &QueuedDeletion) -> Result<Audited<Deleted>> {
         if let Some(deleted) = self.delete_grouped(queued) {
             return Ok(deleted);

@@ -85,7 +85,6 @@ pub struct Discovery {
 
 impl Discovery {
     /// Whether `root` is one of several drives. It reads no other.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_drive(root: &Path) -> bool {
         files::exists(root).unwrap_or(false)
@@ -100,7 +99,6 @@ impl Discovery {
     }
 
     /// The path by which a layout knows a directory.
-    #[doc(hidden)]
     #[must_use]
     pub fn resolve(path: &Path) -> PathBuf {
         resolve(path)

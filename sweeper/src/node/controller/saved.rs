@@ -15,11 +15,10 @@ use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
 use strandline::remote::{Bucket, RemoteErrorKind};
 
-#[doc(hidden)]
+/// The drive layout that a snapshot, a backup or a bucket holds.
 #[derive(Clone, Debug)]
 pub struct SavedLayout(pub Layout);
 
-#[doc(hidden)]
 impl SavedLayout {
     /// Its name in a directory, and its key below the node's URL.
     pub const FILE: &str = "strandline.node";
@@ -27,6 +26,7 @@ impl SavedLayout {
     /// Marks the directories of a restore until all of them are complete.
     pub const INCOMPLETE_FILE: &str = strandline::layout::RESTORING_FILE;
 
+    /// Reads the layout in a directory, if that has one.
     pub fn read(directory: &Path) -> io::Result<Option<SavedLayout>> {
         let path = directory.join(SavedLayout::FILE);
         match files::read_file(&path)? {
@@ -35,6 +35,7 @@ impl SavedLayout {
         }
     }
 
+    /// Reads the layout in a bucket, if that has one.
     pub fn download(bucket: &dyn Bucket) -> io::Result<Option<SavedLayout>> {
         match block_on(bucket.get(SavedLayout::FILE, None)) {
             Err(error) if error.kind == RemoteErrorKind::NotFound => Ok(None),

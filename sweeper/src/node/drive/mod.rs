@@ -41,7 +41,6 @@ use strandline::{Store, Topic};
 pub(super) type SerialThread = Pool<1, 20>;
 
 /// A handle to one drive of a node. Clones share its state.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Drive {
     pub(super) number: usize,
@@ -73,20 +72,22 @@ pub(super) struct DriveState {
     calls: Pool<4>,
 }
 
-#[doc(hidden)]
 impl Drive {
     pub(super) fn new(number: usize, store: Arc<Store>, state: Arc<DriveState>) -> Drive {
         Drive { number, store, state }
     }
 
+    /// Its number in the drive layout.
     pub fn number(&self) -> usize {
         self.number
     }
 
+    /// Its store.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
+    /// Its sweeper, if one runs.
     pub fn sweeper(&self) -> Option<Arc<Sweeper>> {
         lock(&self.state.sweeper).upgrade()
     }

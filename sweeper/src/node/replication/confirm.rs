@@ -14,7 +14,6 @@ use std::time::Duration;
 use strandline::{Batch, Log};
 
 /// What the replicas have to confirm before a call returns. It does not keep the node open.
-#[doc(hidden)]
 #[must_use]
 pub struct Confirmation {
     replication: Arc<Replication>,
@@ -23,7 +22,6 @@ pub struct Confirmation {
     copies_min: usize,
 }
 
-#[doc(hidden)]
 impl Confirmation {
     /// Adds a leader, before the write: the write may go into a later term, and must then not be confirmed.
     pub fn add(&mut self, log: &Log) -> Result<()> {
@@ -67,6 +65,7 @@ impl Confirmation {
         self
     }
 
+    /// Waits until the in-sync replicas have confirmed the write, at most for the node's timeout.
     pub async fn wait(self) -> Result<()> {
         let Some(first) = self.waits.first() else { return Ok(()) };
         let timeout = self.replication.timeout();
@@ -113,8 +112,8 @@ pub(super) fn check_commit(term: &Term, group: &str, offset: Option<i64>) -> Res
     )))
 }
 
-#[doc(hidden)]
 impl Replication {
+    /// A confirmation that waits for no partition yet.
     pub fn confirmation(self: &Arc<Self>) -> Confirmation {
         Confirmation { replication: self.clone(), waits: Vec::new(), is_released: None, copies_min: 0 }
     }

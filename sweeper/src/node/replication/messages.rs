@@ -272,7 +272,6 @@ fn malformed(kind: &str) -> NodeError {
 }
 
 /// Decodes a request or a response, and encodes its fields again. It exists for the fuzz target.
-#[doc(hidden)]
 #[inline]
 pub fn reencode_fetch_message(bytes: &[u8]) -> Result<Vec<u8>> {
     if bytes.ends_with(&REQUEST) {

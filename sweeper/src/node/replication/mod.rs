@@ -79,7 +79,6 @@ pub(super) trait Host: Send + Sync {
 }
 
 /// A node's roles, terms and fetch sessions. A handle does not keep the node open.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Replication {
     host: OnceLock<Box<dyn Host>>,
@@ -104,7 +103,6 @@ impl std::fmt::Debug for Replication {
     }
 }
 
-#[doc(hidden)]
 impl Replication {
     pub(super) fn attach(&self, host: impl Host + 'static) {
         assert!(self.host.set(Box::new(host)).is_ok(), "it belongs to one node");

@@ -19,11 +19,13 @@ use strandline::{Log, Offset, StoredRole};
 const CONCURRENCY: usize = 256;
 
 /// A partition to lead.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Promotion {
+    /// The partition.
     pub log: Log,
+    /// The epoch in which it leads.
     pub epoch: u64,
+    /// The replicas that have to confirm its writes.
     pub in_sync: Vec<u64>,
 }
 

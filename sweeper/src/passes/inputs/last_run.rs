@@ -46,7 +46,6 @@ impl LastRun {
     }
 
     /// Copies the record to a backup or a restored store, if its file system can hold it.
-    #[doc(hidden)]
     pub fn copy(from: &Path, to: &Path) {
         let mut bytes = [0; 256];
         if let Ok(length) = getxattr(from, ATTRIBUTE, &mut bytes) {

@@ -1,10 +1,8 @@
 //! What the jobs share: clocks, policies, logs, pins and the application's segment registry.
 
 pub(crate) mod approval;
-#[doc(hidden)]
 pub mod audit;
 pub(crate) mod authority;
-#[doc(hidden)]
 pub mod backups;
 pub mod clock;
 pub(crate) mod cuts;

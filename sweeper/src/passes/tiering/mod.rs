@@ -22,24 +22,19 @@ mod take_over;
 mod upload;
 mod worker;
 
-#[doc(hidden)]
 pub use audit::{CatalogProblems, check_catalog, is_copy_intact, missing_segments, published_predecessor};
 pub use audit::{check, restore_keys};
-#[doc(hidden)]
 pub use input::PassInput;
 pub use input::TierLimits;
 pub(crate) use owner::random;
 pub use pass::TierSweep;
 pub(crate) use prefix::{claim_of, erase_prefix, owner_of, owns_prefix};
-#[doc(hidden)]
 pub use prefixed::below;
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 pub use restore::{RestoreMode, restore};
-#[doc(hidden)]
 pub use restore::{check_restore, restored_state};
 pub(crate) use take_over::regain_prefix;
-#[doc(hidden)]
 pub use take_over::{check_take_over, is_erased, take_over_covered, take_over_erased};
 pub use take_over::{move_to_bucket, take_over, take_over_discarding};
 pub(crate) use worker::Trigger;

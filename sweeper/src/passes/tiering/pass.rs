@@ -65,7 +65,6 @@ impl TierSweep {
     }
 
     /// Runs one pass. Dropping the future at any point is safe.
-    #[doc(hidden)]
     pub async fn run(&mut self, input: PassInput<'_>) -> TierReport {
         let mut report = TierReport::default();
         let result = self.steps(input, &mut report).await;

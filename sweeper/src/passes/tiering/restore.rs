@@ -39,7 +39,6 @@ pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
 ///
 /// # Errors
 /// The bucket is unavailable or holds no store, or the master key is another.
-#[doc(hidden)]
 pub fn check_restore(options: Options) -> Result<StoreId, TierError> {
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;

@@ -145,7 +145,7 @@ impl Sweeps {
         let mut expired = Vec::new();
         for _ in 0..PASSES {
             let later_ms = if self.when == When::NothingIsDue { 20 * MINUTE_MS } else { 2 * AGE_MAX_MS };
-            let report = sweep.pass(store, at(later_ms), &Limits::default());
+            let report = sweep.pass_in_detail(store, at(later_ms), &Limits::default());
             let report = report.or_else(|skip| broken(PASSES_RUN, format!("retention: {skip}")))?;
             expired.extend(report.expired.iter().map(|expired| format!("{expired:?}")));
         }

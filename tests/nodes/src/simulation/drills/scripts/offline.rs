@@ -112,7 +112,7 @@ fn hidden_group(random: &mut Random) {
 
 /// A group that has committed only on the offline drive is a member, whether or not the topic was a queue by then.
 fn earlier_group(random: &mut Random) {
-    let mut spread = Spread::open(random.one_in(2), None, random);
+    let mut spread = Spread::open(random.one_in(2), random);
     spread.commit("audit", spread.victim.name, 1);
     set_policy(&spread.rig, Policy::default().with_expires_consumed(true));
     spread.rig.rest();
