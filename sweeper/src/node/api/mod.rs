@@ -91,6 +91,9 @@ impl Drop for Running {
 impl Node {
     /// Opens or creates a store, with its parent directories, and [recovers](Node::recover) it. Follow with
     /// [`Node::start`]. If the store is one of [several drives](Node::open_drives), this opens them all.
+    ///
+    /// A store of an earlier format is migrated, and so is a drive that joins later. In a dry run of the stores, the node
+    /// changes no file either, apart from the snapshots that it is asked for.
     pub fn open(options: Options) -> Result<Node> {
         Node::open_drives(options, &[])
     }

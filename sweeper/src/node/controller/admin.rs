@@ -30,6 +30,9 @@ impl Controller {
 
     /// With `discards`, an older copy of a drive is accepted even if records in the bucket or on it are then lost.
     pub fn add_drive(&self, home: &Drive, path: &Path, discards: bool, actor: &str) -> Result<Audited<usize>> {
+        if self.is_dry_run() {
+            return Err(refusal(path, "a dry run changes no drives"));
+        }
         self.audit_change(home, "drive_added", &path.display().to_string(), actor, |session| {
             let found = read_all(&[path.to_owned()]).pop().expect("one for each path");
             if let Some(error) = &found.error {

@@ -24,8 +24,11 @@ pub(super) struct Uploads {
 }
 
 impl Controller {
-    /// The node's bucket, or `None` while another node may be the bucket's owner.
+    /// The node's bucket, or `None` in a dry run and while another node may be the bucket's owner.
     async fn own_bucket(&self) -> Option<Arc<dyn Bucket>> {
+        if self.is_dry_run() {
+            return None;
+        }
         let bucket = self.options.lock().clone()?.check().ok()?.bucket().cloned()?;
         let mut owned = Vec::new();
         for drive in self.online().iter().filter(|_| self.is_confirmed()) {

@@ -130,6 +130,9 @@ struct LayoutSync {
 
 impl LayoutSync {
     fn copy_audit_records(&mut self) {
+        if self.controller.is_dry_run() {
+            return;
+        }
         for mirror in &mut self.mirrors {
             mirror.sync(&self.controller.online());
         }

@@ -127,6 +127,11 @@ impl Controller {
         self.layout.lock().clone()
     }
 
+    /// Whether the stores keep their changes in memory. The node must then write neither a file nor an object itself.
+    fn is_dry_run(&self) -> bool {
+        self.drives().iter().any(|drive| drive.store.config().is_dry_run())
+    }
+
     fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(SeqCst)
     }

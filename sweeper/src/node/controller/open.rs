@@ -47,7 +47,10 @@ pub(super) fn check_complete(path: &Path) -> Result<()> {
 }
 
 fn open_store(options: Options) -> Result<Opened> {
-    create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
+    let config = options.clone().check().map_err(OpenError::from)?;
+    if !config.is_dry_run() {
+        create_directories(&config.root)?;
+    }
     let (owner, drive) = attach(Arc::new(Store::open_with(options.clone())?));
     *owner.options.lock() = Some(options);
     // An append could otherwise take the offsets of an unfinished write.
@@ -61,7 +64,11 @@ fn open_store(options: Options) -> Result<Opened> {
 }
 
 fn with_added((owner, home): Opened, new: &[Directory]) -> Result<Opened> {
-    new.iter().try_for_each(|directory| owner.add_drive(&home, &directory.path, false, ACTOR).map(drop))?;
+    if !owner.is_dry_run() {
+        for directory in new {
+            owner.add_drive(&home, &directory.path, false, ACTOR)?;
+        }
+    }
     Ok((owner, home))
 }
 
@@ -80,6 +87,12 @@ fn form(options: Options, mut all: Vec<Directory>) -> Result<Opened> {
         let path = empty.path.display();
         return Err(Reason::BadDrive
             .because(format!("{path} is empty beside restored drives: mount it, restore it or leave it out")));
+    }
+    if options.clone().check().map_err(OpenError::from)?.is_dry_run()
+        && all.iter().filter(|found| found.store.is_some()).count() > 1
+    {
+        return Err(Reason::BadDrive
+            .because("these restored drives have not been opened together yet: run `strandline upgrade --finalize`"));
     }
     let saved = all.iter().map(|found| SavedLayout::read(&found.path)).collect::<std::io::Result<Vec<_>>>()?;
     let is_in =

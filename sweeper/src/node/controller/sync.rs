@@ -45,6 +45,9 @@ pub(super) struct Progress {
 /// The logs to create on each drive, before the layout has them.
 pub(super) type Creations = BTreeMap<usize, Vec<(LogId, LogOptions)>>;
 
+/// Where a drive's next change is appended. A dry run writes none, and so has no position.
+type Stored = Result<Option<files::Tail>>;
+
 /// Exclusive access to a node, for one change.
 pub(in crate::node) struct Session<'a> {
     /// The only drive, during a change to its topics.
@@ -118,7 +121,7 @@ impl Session<'_> {
         for (drive, result) in self.store(&change)? {
             match result {
                 Ok(tail) => {
-                    self.progress(&drive).tail = Some(tail);
+                    self.progress(&drive).tail = tail;
                     stored.push(drive.number);
                 }
                 Err(error) => {
@@ -132,7 +135,7 @@ impl Session<'_> {
         is_committed.then_some(()).ok_or(failure)
     }
 
-    fn store(&mut self, change: &Change) -> Result<Vec<(Drive, Result<files::Tail>)>> {
+    fn store(&mut self, change: &Change) -> Result<Vec<(Drive, Stored)>> {
         let layout = self.layout();
         let json: Arc<str> = serde_json::to_string(change).map_err(std::io::Error::from)?.into();
         let number = (change.term, change.version);
@@ -152,15 +155,19 @@ impl Session<'_> {
             let (json, checkpoint) = (json.clone(), checkpoint.clone().filter(|_| !appends));
             let seen = change.drives.get(drive.number).map(|record| record.seen).unwrap_or_default();
             let write = move |drive: &Drive| {
+                if drive.store.config().is_dry_run() {
+                    return Ok(None);
+                }
                 let root = &drive.store.config().root;
-                Ok(match (checkpoint, tail) {
+                let tail = match (checkpoint, tail) {
                     (None, Some(tail)) => tail.append(root, &json, number),
                     // It may have been unmounted a moment ago.
                     (Some(all), tail) if Store::id_at(root)? == Some(drive.store.id()) && files::exists(root)? => {
                         all.write(root, tail, seen)
                     }
                     _ => Err(std::io::Error::other("its directory is gone")),
-                }?)
+                }?;
+                Ok(Some(tail))
             };
             writes.push(async move { (drive.clone(), drive.call_in_order(write).await) });
         }

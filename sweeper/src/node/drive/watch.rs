@@ -249,7 +249,8 @@ impl Watch {
     fn probe(&mut self, writes: bool) -> io::Result<()> {
         self.call(move |drive| {
             drive.check_presence(writes && !drive.store.is_available())?;
-            if writes { check_writes(&drive.store.config().root) } else { Ok(()) }
+            let config = drive.store.config();
+            if writes && !config.is_dry_run() { check_writes(&config.root) } else { Ok(()) }
         })?
     }
 

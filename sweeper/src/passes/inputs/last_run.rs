@@ -60,7 +60,7 @@ impl LastRun {
     /// Records the values. On failure, an older record is removed so that it cannot mislead.
     pub(crate) fn record(self, store: &Store) {
         // Its directory may be an empty mount point.
-        if !store.is_available() {
+        if !store.is_available() || store.config().is_dry_run() {
             return;
         }
         let (root, retention) = (&store.config().root, self.retention);
