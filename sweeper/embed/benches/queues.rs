@@ -1,8 +1,7 @@
 //! 1,000 queues with retention by consumption. The stores are in `TMPDIR`.
 //!
-//! `cargo bench -p strandline-embed --bench queues` compares the rate of appends with the policy on and off.
-//! With `-- turnover GIB`, it passes that much through the queues, kills the process every few seconds, and checks that
-//! no unconsumed record is lost. Use a drive that is much smaller for that.
+//! `cargo bench -p strandline-embed --bench queues -- turnover GIB` passes that much through the queues, kills the process
+//! every few seconds, and checks that no unconsumed record is lost. Use a drive that is much smaller.
 
 use futures_util::future::{try_join, try_join_all};
 use std::cell::Cell;
@@ -32,9 +31,9 @@ fn value(queue: usize, offset: u64) -> Vec<u8> {
 }
 
 impl Queues {
-    fn open(root: &Path, expires_consumed: bool) -> Outcome<Queues> {
+    fn open(root: &Path) -> Outcome<Queues> {
         let node = Strandline::builder(root).open()?;
-        let policy = Policy::default().with_expires_consumed(expires_consumed);
+        let policy = Policy::default().with_expires_consumed(true);
         let logs = block_on(try_join_all((0..QUEUES).map(async |queue| -> Outcome<Log> {
             let topic = format!("queue{queue}");
             let log = node.create_topic_async(&topic, 1, &policy).await?.remove(0);
@@ -44,10 +43,6 @@ impl Queues {
             Ok(log)
         })))?;
         Ok(Queues { node, logs, refusals: Cell::new(0) })
-    }
-
-    fn appended(&self) -> u64 {
-        self.logs.iter().map(|log| log.offsets().end).sum()
     }
 
     /// Repeats a call while the disk is full.
@@ -97,39 +92,9 @@ impl Queues {
     }
 }
 
-fn rate(expires_consumed: bool) -> Outcome<f64> {
-    let directory = tempfile::tempdir()?;
-    let queues = Queues::open(&directory.path().join("store"), expires_consumed)?;
-    let time = Duration::from_secs(10);
-    let started = Instant::now();
-    let passes = Cell::new(0);
-    // A pass every two seconds, which is 30 times the default.
-    queues.run(1, time, |queue, _| {
-        let due = started.elapsed().as_secs() / 2;
-        if queue == 0 && passes.replace(due) < due {
-            queues.node.with(|_, sweeper| sweeper.retention().nudge()).expect("the store is open");
-        }
-    })?;
-    assert_eq!(queues.logs[0].offsets().start > 0, expires_consumed, "records expire only with the policy");
-    Ok(queues.appended() as f64 / time.as_secs_f64())
-}
-
-fn compare() -> Outcome {
-    let mut ratios = Vec::new();
-    for _ in 0..3 {
-        let without = rate(false)?;
-        let with = rate(true)?;
-        println!("appends a second: {with:.0} with retention by consumption, {without:.0} without");
-        ratios.push(with / without);
-    }
-    ratios.sort_by(f64::total_cmp);
-    println!("ratio: {:.2} ({:.2} to {:.2})", ratios[1], ratios[0], ratios[2]);
-    Ok(())
-}
-
 /// Prints each queue's end at the start, and after each append.
 fn child(root: &Path) -> Outcome {
-    let queues = Queues::open(root, true)?;
+    let queues = Queues::open(root)?;
     let report = |queue, end| println!("{queue} {end} {}", queues.refusals.take());
     for (queue, log) in queues.logs.iter().enumerate() {
         report(queue, log.offsets().end);
@@ -174,7 +139,7 @@ fn turnover(gib: u64) -> Outcome {
 fn main() -> Outcome {
     let arguments = Vec::from_iter(std::env::args().skip(1).filter(|argument| argument != "--bench"));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
-        [] => compare(),
+        [] => turnover(1),
         ["turnover", gib] => turnover(gib.parse()?),
         ["child", root] => child(Path::new(root)),
         _ => Err("use no arguments, or: turnover GIB".into()),
