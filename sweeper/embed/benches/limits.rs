@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use strandline::pending::block_on;
 use strandline_embed::engine::Backend;
-use strandline_embed::engine::pending::block_on;
 use strandline_embed::{AtomicWrite, Builder, Log, Policy, Record, Strandline};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;

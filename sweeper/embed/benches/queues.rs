@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use strandline_embed::engine::pending::block_on;
+use strandline::pending::block_on;
 use strandline_embed::{ErrorKind, Log, Policy, Record, Strandline};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -86,8 +86,7 @@ impl Queues {
     fn run(&self, records: u64, time: Duration, report: impl Fn(usize, u64)) -> Outcome {
         let producers = try_join_all((0..QUEUES).map(|queue| self.produce(queue, records, &report)));
         let consumers = try_join_all((0..QUEUES).flat_map(|queue| GROUPS.map(|group| self.consume(queue, group))));
-        let ended =
-            strandline_embed::engine::pending::block_until(try_join(producers, consumers), Some(Instant::now() + time));
+        let ended = strandline::pending::block_until(try_join(producers, consumers), Some(Instant::now() + time));
         ended.transpose().map(drop)
     }
 }

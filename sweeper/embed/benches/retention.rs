@@ -5,7 +5,7 @@
 
 use futures_util::future::try_join_all;
 use std::time::{Duration, Instant};
-use strandline_embed::engine::pending::block_on;
+use strandline::pending::block_on;
 use strandline_embed::{Log, Policy, Strandline};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;

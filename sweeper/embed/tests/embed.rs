@@ -3,7 +3,7 @@
 use futures_util::{FutureExt, StreamExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use strandline_embed::engine::{Codec, Offset, Store, pending::block_on};
+use strandline::{Codec, Offset, Store, pending::block_on};
 use strandline_embed::{Bound, Builder, Cleanup, Config, Error, Header, Log, Policy, Record, Strandline};
 
 type Test = Result<(), Box<dyn std::error::Error>>;

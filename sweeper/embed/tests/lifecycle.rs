@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use strandline_embed::engine::pending::block_on;
+use strandline::pending::block_on;
 use strandline_embed::{Builder, Codec, Header, Record, Strandline};
 
 type Test = Result<(), Box<dyn std::error::Error>>;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use strandline::pending::block_on;
 use strandline_embed::encryption::{KeyError, KeyProvider, MasterKey};
-use strandline_embed::engine::pending::block_on;
 use strandline_embed::{Builder, Cleanup, ErrorKind, Log, Policy, Record, Result, Strandline};
 use tempfile::TempDir;
 

@@ -93,7 +93,7 @@ fn a_new_topic_starts_with_its_policy_and_keeps_a_change_after_a_restart() -> Te
 
 #[test]
 fn every_topic_can_have_a_policy_of_its_own() -> Test {
-    const TOPICS: u64 = strandline_embed::engine::policy::POLICIES_MAX as u64 + 10;
+    const TOPICS: u64 = strandline::policy::POLICIES_MAX as u64 + 10;
     let directory = tempfile::tempdir()?;
     let (store, policy) = (builder(directory.path()).open()?, |n| Policy::default().with_max_bytes(n));
     for number in 0..TOPICS {

@@ -1,7 +1,7 @@
 //! A size limit holds with the default segment size, and without waiting for the next scheduled pass.
 
 use std::time::{Duration, Instant};
-use strandline_embed::engine::{LogOptions, SegmentState};
+use strandline::{LogOptions, SegmentState};
 use strandline_embed::{Log, Policy, Record, Strandline};
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::pass::{Limits, Sweep};

@@ -5,7 +5,7 @@ use strandline::ReplicaUpdate;
 use strandline::format::checksum::crc32c;
 use strandline::id::Uid;
 use strandline_disk::Position;
-use strandline_embed::reencode_fetch_message;
+use strandline_sweeper::node::reencode_fetch_message;
 
 /// The length of the fields, their checksum and a magic number.
 const TRAILER_BYTES: usize = 16;
