@@ -98,9 +98,6 @@ impl OperationKind {
     }
 }
 
-/// Appended to an error's path when `ENOSPC` is due to a lack of inodes.
-pub(crate) const NO_INODES: &str = " (the file system has no free inodes)";
-
 /// A failed disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
@@ -111,12 +108,34 @@ pub struct DiskError {
     pub path: Arc<str>,
     /// The kernel's error code.
     pub errno: Errno,
+    advice: Option<Arc<Advice>>,
+}
+
+/// What the operator should know beyond the error code. Nothing is decided by it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Advice {
+    note: Option<String>,
+    remedy: Option<&'static str>,
 }
 
 impl DiskError {
     /// Builds an error.
     pub fn new(verb: OperationKind, path: impl Into<Arc<str>>, errno: Errno) -> DiskError {
-        DiskError { verb, path: path.into(), errno }
+        DiskError { verb, path: path.into(), errno, advice: None }
+    }
+
+    /// Adds a note to the message.
+    #[must_use]
+    pub fn with_note(mut self, note: impl Into<String>) -> DiskError {
+        Arc::make_mut(self.advice.get_or_insert_default()).note = Some(note.into());
+        self
+    }
+
+    /// Replaces the [remedy](DiskError::remedy) that follows from the error code.
+    #[must_use]
+    pub fn with_remedy(mut self, remedy: &'static str) -> DiskError {
+        Arc::make_mut(self.advice.get_or_insert_default()).remedy = Some(remedy);
+        self
     }
 
     /// Whether the file system is out of space or quota.
@@ -140,9 +159,10 @@ impl DiskError {
     /// Advice for the operator on fixing the error.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
+        if let Some(remedy) = self.advice.as_ref().and_then(|advice| advice.remedy) {
+            return remedy;
+        }
         match self.errno {
-            Errno::NOKEY | Errno::KEYREJECTED => "check encryption.key_file",
-            Errno::NOSPC if self.path.ends_with(NO_INODES) => "delete files to free inodes (`df -i`)",
             Errno::NOSPC => "free space",
             Errno::DQUOT => "free space or raise the quota",
             Errno::FBIG => "raise the limit on the size of files (RLIMIT_FSIZE: `ulimit -f`, LimitFSIZE=)",
@@ -202,21 +222,18 @@ impl DiskError {
         self.errno == Errno::INTR || self.errno == Errno::AGAIN
     }
 
-    /// Whether the device or the file system has failed, rather than lacking space, a file or a key.
-    #[doc(hidden)]
+    /// Whether the device or the file system has failed, rather than lacking space or a file.
     #[must_use]
     pub fn is_device_failure(&self) -> bool {
-        !(self.is_without_room() || self.is_absent() || self.is_about_key() || self.errno == Errno::BADMSG)
-    }
-
-    /// Whether an encryption key is missing or wrong. `path` then says which and why.
-    #[must_use]
-    pub fn is_about_key(&self) -> bool {
-        self.errno == Errno::NOKEY || self.errno == Errno::KEYREJECTED
+        !(self.is_without_room() || self.is_absent() || self.errno == Errno::BADMSG)
     }
 
     fn message(&self) -> String {
-        let DiskError { verb, path, errno } = self;
-        if self.is_about_key() { path.to_string() } else { format!("{} {path}: {errno}", verb.doing()) }
+        let DiskError { verb, path, errno, advice } = self;
+        let doing = verb.doing();
+        match advice.as_ref().and_then(|advice| advice.note.as_ref()) {
+            Some(note) => format!("{doing} {path} ({note}): {errno}"),
+            None => format!("{doing} {path}: {errno}"),
+        }
     }
 }

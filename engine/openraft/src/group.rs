@@ -11,8 +11,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound as End, RangeBounds};
 use std::sync::Arc;
-use strandline::config::ConfigError;
-use strandline::{Level, Log, LogError, LogOptions, Offset, RangeNumber, Store, Topic};
+use strandline::{Level, Log, LogOptions, Offset, RangeNumber, Store, Topic};
 
 type StorageResult<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
@@ -71,12 +70,7 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// The store fails, the topic holds other data, or records were deleted outside openraft. In the last case votes
     /// may be lost, and the node must rejoin under a new ID.
     pub async fn open(store: &Store, topic: &Topic, options: LogOptions) -> io::Result<Groups<C>> {
-        let log = store.log_with_async(topic, RangeNumber::default(), options).await.map_err(|error| match error {
-            LogError::Options(ConfigError::OutOfRange { field: "drive", low, .. }) => io::Error::other(format!(
-                "Raft log {topic} is on drive {low} of this node: open it through `Strandline::with_drive_of`"
-            )),
-            error => other(error),
-        })?;
+        let log = store.log_with_async(topic, RangeNumber::default(), options).await.map_err(other)?;
         let pin = LogPin::new(log.clone()).await;
         let shared = SharedLog::open(log, TrimThresholds::default(), options.begins_at, Some(pin)).await?;
         // After the replay, so that a topic opened by mistake keeps its policy.

@@ -28,7 +28,6 @@ pub use key_file::{parse as parse_key_file, redact_keys};
 pub(crate) use keyring::{Keyring, StoredKey};
 
 use crate::format::key::KEY_BYTES;
-use strandline_disk::{DiskError, Errno, OperationKind};
 use zeroize::Zeroizing;
 
 /// Supplies a store's master keys, for example from a KMS.
@@ -86,10 +85,5 @@ impl KeyError {
     /// Creates an error that names the cause.
     pub fn new(message: impl Into<String>) -> KeyError {
         KeyError(message.into())
-    }
-
-    /// The store's error types cannot grow, so they carry it in this form. See [`DiskError::is_about_key`].
-    pub(crate) fn into_disk_error(self) -> DiskError {
-        DiskError::new(OperationKind::Open, self.0, Errno::NOKEY)
     }
 }

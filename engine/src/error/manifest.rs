@@ -2,13 +2,8 @@
 
 use strandline_disk::DiskError;
 
-pub(super) const FULL_REMEDY: &str = "free disk space so that the manifest can grow beyond manifest_bytes, or delete \
+pub(crate) const FULL_REMEDY: &str = "free disk space so that the manifest can grow beyond manifest_bytes, or delete \
     unused topics and policies";
-
-/// Like [`DiskError::remedy`], but recognizes a full manifest, which appends report as ENOSPC on its directory.
-pub(super) fn remedy(source: &DiskError) -> &'static str {
-    if source.is_full() && &*source.path == "manifest" { FULL_REMEDY } else { source.remedy() }
-}
 
 /// A manifest edit was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,5 @@
 //! Error types, one per kind of operation. Messages name the cause and, where possible, the fix.
 
-mod backlog;
 mod manifest;
 mod operation;
 mod orphan;
@@ -9,6 +8,7 @@ mod snapshot;
 
 mod replication;
 
+pub(crate) use manifest::FULL_REMEDY;
 pub use manifest::ManifestError;
 pub use operation::{OperationError, OperationError as VerbError};
 pub use orphan::OrphanError;
@@ -17,11 +17,11 @@ pub use replication::ReplicationError;
 pub use snapshot::SnapshotError;
 
 use crate::batch::Batch;
+use crate::encryption::KeyError;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::pending::Unanswered;
 use crate::policy::Cleanup;
 use crate::role::StoredRole;
-use manifest::{FULL_REMEDY, remedy};
 use std::path::PathBuf;
 use strandline_disk::host::SetupError;
 use strandline_disk::{DiskError, Position};
@@ -145,6 +145,9 @@ pub enum OpenError {
     /// An I/O operation failed.
     #[error("opening the store failed: {0}; {remedy}", remedy = .0.remedy())]
     Disk(#[from] DiskError),
+    /// The master keys are unavailable or wrong.
+    #[error("opening the store failed: {0}; check encryption.key_file")]
+    Key(#[from] KeyError),
     /// The shard's thread could not be started.
     #[error("a thread could not be started: {0}; raise the limit on threads (`ulimit -u`, pids.max, TasksMax=)")]
     Thread(String),
@@ -174,7 +177,7 @@ impl Latch {
             }
             false => "the log rejects appends until the store is reopened",
         };
-        format!("{}; {until}", remedy(&self.source))
+        format!("{}; {until}", self.source.remedy())
     }
 }
 
@@ -232,7 +235,7 @@ pub enum AppendError {
         latch: Box<Latch>,
     },
     /// There is no space to create or extend a segment. Appends resume automatically once there is.
-    #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", remedy(source))]
+    #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", source.remedy())]
     DiskFull {
         /// The log.
         log: LogId,
@@ -252,14 +255,48 @@ pub enum AppendError {
         mark: u64,
     },
     /// The next segment could not be prepared.
-    ///
-    /// Also if the batch could not be [encrypted](DiskError::is_about_key).
-    #[error("log {log}: {}", if source.is_about_key() { source.to_string() } else { format!("preparing the next segment failed: {source}: {}; the next append retries", source.remedy()) })]
+    #[error("log {log}: preparing the next segment failed: {source}: {}; the next append retries", source.remedy())]
     Prepare {
         /// The log.
         log: LogId,
         /// The underlying I/O error.
         source: DiskError,
+    },
+    /// The batch could not be encrypted, because the topic's key or its master key is unavailable. Nothing was stored.
+    #[error("log {log}: {source}")]
+    Key {
+        /// The log.
+        log: LogId,
+        /// Which key is missing, and why.
+        source: KeyError,
+    },
+    /// The log has reached the policy field `backlog.max_bytes`. Nothing was stored, and the append can be retried.
+    #[error(
+        "log {log}: the backlog is full: it has {bytes} bytes, and backlog.max_bytes is {limit}; retry once records were consumed or trimmed"
+    )]
+    BacklogFull {
+        /// The log.
+        log: LogId,
+        /// The backlog's size in bytes.
+        bytes: u64,
+        /// The limit.
+        limit: u64,
+    },
+    /// The log belongs to an internal topic, which does not allow this append.
+    #[error("log {log} is internal: {reason}")]
+    Internal {
+        /// The log.
+        log: LogId,
+        /// What the log holds.
+        reason: &'static str,
+    },
+    /// The append was queued behind a change of the leader epoch or high watermark that failed. Nothing was stored.
+    #[error("log {log}: {source}")]
+    Replication {
+        /// The log.
+        log: LogId,
+        /// Why the change failed.
+        source: Box<ReplicationError>,
     },
     /// A record has no key, and the topic is compacted.
     #[error(
@@ -315,8 +352,8 @@ pub enum AppendError {
         /// The log.
         log: LogId,
     },
-    /// The application refused to register the next segment, or the [backlog is full](AppendError::is_backlog_full).
-    #[error("log {log}: {}{reason}", backlog::context_of(reason))]
+    /// The application refused to register the next segment.
+    #[error("log {log}: the application refused to register the next segment: {reason}")]
     Host {
         /// The log.
         log: LogId,
@@ -369,6 +406,24 @@ pub enum AppendError {
     ShardGone,
 }
 
+impl AppendError {
+    /// Whether the disk is full, so that the append can succeed once space is freed.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            AppendError::DiskFull { .. } | AppendError::DiskAlmostFull { .. } => true,
+            AppendError::Latched { latch, .. } => latch.source.is_full(),
+            _ => false,
+        }
+    }
+
+    /// Whether this is [`AppendError::BacklogFull`].
+    #[must_use]
+    pub fn is_backlog_full(&self) -> bool {
+        matches!(self, AppendError::BacklogFull { .. })
+    }
+}
+
 /// A read error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
@@ -409,6 +464,24 @@ pub enum ReadError {
         position: Position,
         /// The underlying I/O error.
         source: DiskError,
+    },
+    /// The batch is encrypted, and its key is unavailable.
+    #[error("reading segment {segment} at {position} failed: {source}")]
+    Key {
+        /// The segment.
+        segment: SegmentId,
+        /// The position in the segment file.
+        position: Position,
+        /// Which key is missing, and why.
+        source: KeyError,
+    },
+    /// The log belongs to an internal topic, which does not allow this read.
+    #[error("log {log} is internal: {reason}")]
+    Internal {
+        /// The log.
+        log: LogId,
+        /// What the log holds.
+        reason: &'static str,
     },
     /// No file descriptor was available and none could be evicted.
     #[error(
@@ -479,6 +552,14 @@ pub enum LogError {
     /// The log options are invalid.
     #[error("invalid log options: {0}")]
     Options(crate::config::ConfigError),
+    /// The log exists on another drive of the node than the one that was asked for it.
+    #[error("log {log} is on drive {drive} of this node: open it through `Strandline::with_drive_of`")]
+    OtherDrive {
+        /// The log.
+        log: LogId,
+        /// The number of its drive.
+        drive: usize,
+    },
     /// More than 2^31 partitions were requested.
     #[error("a topic has at most 2^31 ranges, not {ranges}")]
     TooManyRanges {

@@ -1,6 +1,7 @@
 //! Errors from administrative and replication operations.
 
-use super::{Latch, ManifestError};
+use super::{Latch, ManifestError, ReadError};
+use crate::encryption::KeyError;
 use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Unanswered;
 use strandline_disk::{DiskError, Position};
@@ -173,6 +174,12 @@ pub enum OperationError {
     /// An I/O operation failed.
     #[error("I/O error: {0}; {remedy}", remedy = .0.remedy())]
     Disk(#[source] DiskError),
+    /// An encryption key is unavailable or wrong.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// Records that the operation has to inspect could not be read.
+    #[error(transparent)]
+    Read(Box<ReadError>),
     /// The manifest edit failed.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
@@ -224,7 +231,8 @@ impl OperationError {
             OperationError::PinTooLarge { .. } => "pin_too_large",
             OperationError::SegmentMaxAgeTooShort { .. } => "segment_max_age_too_short",
             OperationError::TooManyOpen { .. } => "too_many_open",
-            OperationError::Disk(_) => "disk",
+            OperationError::Disk(_) | OperationError::Read(_) => "disk",
+            OperationError::Key(_) => "bad_key",
             OperationError::Manifest(_) => "manifest",
             OperationError::Overloaded { .. } => "overloaded",
             OperationError::Closed => "closed",

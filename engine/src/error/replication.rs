@@ -4,7 +4,7 @@ use super::{AppendError, OperationError, ReadError};
 use crate::id::Offset;
 
 /// An error copying a log, or changing its leader epoch or high watermark.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicationError {
     /// The log has seen a later leader.

@@ -129,7 +129,10 @@ impl Faults {
 
 impl<T> Observer<Result<T, ReadError>> for Faults {
     fn observe(&self, offset: u64, result: &Result<T, ReadError>) {
-        if let Err(error @ (ReadError::Corrupt { segment, .. } | ReadError::Disk { segment, .. })) = result {
+        let Err(error) = result else { return };
+        if let ReadError::Corrupt { segment, .. } | ReadError::Disk { segment, .. } | ReadError::Key { segment, .. } =
+            error
+        {
             match error {
                 ReadError::Corrupt { to, .. } => self.note_corruption(segment, *to),
                 ReadError::Disk { source, .. } if source.errno == Errno::IO => {

@@ -181,8 +181,9 @@ impl RemoteCache {
     /// Returns `error` unless it shows that an object is gone. At a wrong or unmounted prefix, all seem to be.
     pub async fn confirm_missing(&self, error: DiskError) -> Result<(), DiskError> {
         let Some(bucket) = self.bucket.as_ref().ok().filter(|_| is_missing(&error)) else { return Err(error) };
-        let unconfirmed =
-            |why| DiskError::new(OperationKind::Read, format!("{OWNER_KEY} ({why}: check remote.url)"), Errno::REMOTE);
+        let unconfirmed = |why| {
+            DiskError::new(OperationKind::Read, OWNER_KEY, Errno::REMOTE).with_note(format!("{why}: check remote.url"))
+        };
         bucket.get(OWNER_KEY, None).await.map(drop).map_err(unconfirmed)
     }
 
@@ -220,7 +221,7 @@ impl RemoteCache {
                 RemoteErrorKind::NotFound => Errno::NODATA,
                 _ => Errno::REMOTE,
             };
-            let error = DiskError::new(OperationKind::Read, format!("{key} ({message})"), errno);
+            let error = DiskError::new(OperationKind::Read, key, errno).with_note(message);
             if let Some(chunks) = chunks.upgrade().filter(|_| errno == Errno::AGAIN) {
                 let outages = &mut lock(&chunks).outages;
                 *outages = (outages.0 + 1, Some(error.clone()));

@@ -89,7 +89,7 @@ impl Log {
                 admitted: Some(admitted),
             });
         }
-        let error = AppendError::Prepare { log, source: error.into_disk_error() };
+        let error = AppendError::Key { log, source: error };
         self.queue.faults.note_append(&self.shared, &error);
         error
     }
@@ -176,8 +176,8 @@ impl Store {
                 .config()
                 .key_provider()
                 .ok_or(KeyError::new("the store has no master key: set encryption.key_file"));
-            let master = provider.and_then(|provider| self.reopen_state.keyring.set_masters(provider.master_keys()?));
-            let master = master.map_err(KeyError::into_disk_error)?;
+            let master =
+                provider.and_then(|provider| self.reopen_state.keyring.set_masters(provider.master_keys()?))?;
             Ok(Rotated { master, keys: change_keys(self.manifest_queue(), KeyChange::Rewrap).wait()? })
         };
         self.audited_as(actor, rotate, |rotated, record| {

@@ -237,8 +237,8 @@ impl Log {
     #[inline]
     pub(super) fn check(&self, batch: &Batch, place: AppendPosition) -> Option<AppendError> {
         if self.is_intent_log && self.queue.has_node.load(std::sync::atomic::Ordering::Relaxed) {
-            let reason = "the topic is internal, and holds only the records of atomic writes".to_owned();
-            return Some(AppendError::Host { log: self.id.clone(), reason });
+            let reason = "it holds only the records of atomic writes";
+            return Some(AppendError::Internal { log: self.id.clone(), reason });
         }
         self.too_large(batch).or_else(|| {
             let needs_keys = batch.flags().has_keyless && place.offset().is_none();

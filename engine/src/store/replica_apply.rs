@@ -30,7 +30,7 @@ impl Log {
     /// [`ReplicationError::Diverged`] needs a decision, such as [`Log::reset`].
     pub async fn replicate(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
         if self.is_offsets_of_one_drive() {
-            return Err(AppendError::Host { log: self.id().clone(), reason: OFFSETS_OF_ONE_DRIVE.to_owned() }.into());
+            return Err(AppendError::Internal { log: self.id().clone(), reason: OFFSETS_OF_ONE_DRIVE }.into());
         }
         // A cancelled update, or an append from when this log was the leader, may still be in flight.
         self.flush().await?;

@@ -3,22 +3,21 @@
 use super::{Appending, Log, PendingOperation, ReadOptions, ReplicaPosition, ReplicaUpdate};
 use crate::batch::Batch;
 use crate::error::{Overloaded, ReadError, ReplicationError};
-use crate::id::{Offset, SegmentId};
+use crate::id::Offset;
 use crate::log::{AppendPosition, Level};
 use crate::pending::{Pending, pair};
 use crate::shard::protocol::{Command, Operation, ReplicaChange, Truncated};
 use std::sync::atomic::Ordering;
-use strandline_disk::{DiskError, Errno, OperationKind, Position};
 
 pub(super) const OFFSETS_OF_ONE_DRIVE: &str =
-    "a copy of one drive's consumer offsets, which lacks those of the other drives (replicate through roles instead)";
+    "a copy of one drive's consumer offsets lacks those of the other drives (replicate through roles instead)";
 
 impl Log {
     /// Like [`Log::append_with`], as the leader of `epoch`. A new epoch is recorded durably before its first batch.
     ///
     /// # Errors
     /// As [`Log::append`]. Resolves to [`AppendError::Fenced`](crate::AppendError::Fenced) if the log has seen a later
-    /// epoch, and to [`AppendError::Host`](crate::AppendError::Host) if the epoch cannot be recorded.
+    /// epoch, and to [`AppendError::Replication`](crate::AppendError::Replication) if the epoch cannot be recorded.
     pub fn append_in_epoch(&self, batch: Batch, level: Level, epoch: u64) -> Result<Appending, Overloaded> {
         self.submit_append(batch, level, AppendPosition::Epoch(epoch))
     }
@@ -105,9 +104,7 @@ impl Log {
     /// As [`Log::read`].
     pub async fn fetch_for_replica(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
         if self.is_offsets_of_one_drive() {
-            let segment = SegmentId { log: self.id().clone(), seq: Default::default() };
-            let source = DiskError::new(OperationKind::Open, OFFSETS_OF_ONE_DRIVE, Errno::NOTSUP);
-            return Err(ReadError::Disk { segment, position: Position(0), source });
+            return Err(ReadError::Internal { log: self.id().clone(), reason: OFFSETS_OF_ONE_DRIVE });
         }
         self.fetch_update(position, bytes, Offset(u64::MAX), false).await
     }

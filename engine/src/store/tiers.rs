@@ -5,7 +5,7 @@ use super::serve::{drive, options};
 use super::store::Store;
 use crate::batch::ReadMemory;
 use crate::config::CheckedConfig;
-use crate::encryption::{KeyError, KeyId, Keyring, StoredKey};
+use crate::encryption::{KeyId, Keyring, StoredKey};
 use crate::error::{OpenError, OperationError, ReadError};
 use crate::format::entry::Entry;
 use crate::format::object::Objects;
@@ -243,11 +243,7 @@ impl Tiers {
                     next
                 }
                 Ok(_) | Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }) => break,
-                Err(error) => {
-                    return Err(KeyError::new(format!("cannot tell whether {id} needs key {key}: {error}"))
-                        .into_disk_error()
-                        .into());
-                }
+                Err(error) => return Err(OperationError::Read(Box::new(error))),
             };
         }
         Ok(false)
@@ -310,5 +306,5 @@ pub fn check_master_keys(config: &CheckedConfig, state: State) -> Result<(), Ope
         keyring.insert(StoredKey { record, file: 0, is_marked: false, needs_repair: false, key: None });
     }
     let checked = config.key_provider().map(|provider| keyring.set_masters(provider.master_keys()?)).transpose();
-    checked.map(drop).map_err(|error| OpenError::Disk(error.into_disk_error()))
+    checked.map(drop).map_err(OpenError::Key)
 }

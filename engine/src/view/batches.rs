@@ -48,7 +48,7 @@ impl View {
                             (Ok(()), [batch]) => SegmentItem::Batch(batch),
                             (Err((_, NotDecrypted::Forged)), _) => SegmentItem::Damage(position, reader.position()),
                             (Err((_, NotDecrypted::NoKey(error))), _) => {
-                                return Err(ViewError::Disk(error.into_disk_error()));
+                                return Err(ViewError::Key(error));
                             }
                         }
                     }

@@ -1,7 +1,7 @@
 //! The topic keys of a store or a snapshot.
 
 use super::view::{View, ViewError};
-use crate::encryption::{KeyError, KeyId, KeyProvider, Keyring};
+use crate::encryption::{KeyId, KeyProvider, Keyring};
 use crate::id::Topic;
 use crate::manifest::key_files;
 use std::sync::Arc;
@@ -55,10 +55,7 @@ impl View {
     pub fn decrypting(mut self, provider: Option<&dyn KeyProvider>) -> Result<View, ViewError> {
         let keyring = Keyring::default();
         self.run(key_files::load(&self.disk, &keyring))?;
-        provider
-            .map(|provider| keyring.set_masters(provider.master_keys()?))
-            .transpose()
-            .map_err(KeyError::into_disk_error)?;
+        provider.map(|provider| keyring.set_masters(provider.master_keys()?)).transpose()?;
         self.keyring = Some(Arc::new(keyring));
         Ok(self)
     }

@@ -48,6 +48,9 @@ pub enum ViewError {
     /// An I/O operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// An encryption key is unavailable or wrong.
+    #[error(transparent)]
+    Key(#[from] crate::encryption::KeyError),
 }
 
 /// A read-only view of a store. Each thread must open its own.

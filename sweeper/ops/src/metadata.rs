@@ -85,6 +85,6 @@ pub(crate) fn is_damage(error: &ViewError) -> bool {
             error.is_absent() || error.errno == Errno::IO
         }
         ViewError::Open(_) => true,
-        ViewError::NoStore { .. } => false,
+        ViewError::NoStore { .. } | ViewError::Key(_) => false,
     }
 }

@@ -115,11 +115,6 @@ impl From<PolicyError> for OpsError {
 
 impl From<OperationError> for OpsError {
     fn from(error: OperationError) -> OpsError {
-        if let OperationError::Disk(source) = &error
-            && source.is_about_key()
-        {
-            return OpsError::new(Exit::Usage, BAD_KEY, source.to_string());
-        }
         OpsError::new(exit_of(error.code()), error.code(), error.to_string())
     }
 }
@@ -148,7 +143,7 @@ impl From<strandline::encryption::KeyError> for OpsError {
 
 impl From<OpenError> for OpsError {
     fn from(error: OpenError) -> OpsError {
-        if matches!(&error, OpenError::Disk(source) if source.is_about_key()) {
+        if matches!(&error, OpenError::Key(_)) {
             return OpsError::new(Exit::Usage, BAD_KEY, error.to_string());
         }
         OpsError::new(Exit::Failed, "not_opened", error.to_string())
@@ -158,7 +153,7 @@ impl From<OpenError> for OpsError {
 impl From<ViewError> for OpsError {
     fn from(error: ViewError) -> OpsError {
         match &error {
-            ViewError::Disk(source) if source.is_about_key() => OpsError::new(Exit::Usage, BAD_KEY, source.to_string()),
+            ViewError::Key(source) => OpsError::new(Exit::Usage, BAD_KEY, source.to_string()),
             ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error} (see --root)")),
             _ => OpsError::new(Exit::Failed, "unreadable", error.to_string()),
         }

@@ -146,10 +146,7 @@ fn appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext
         let mut sim = Sim::new(with_masters(&[1]), 0);
         inject(&sim.world, verb, KEYS, FaultEffect::Errno(errno), Times::Forever);
         sim.create();
-        assert!(
-            matches!(sim.append(0, 100), Err(AppendError::Prepare { source, .. }) if source.is_about_key()),
-            "{verb:?}"
-        );
+        assert!(matches!(sim.append(0, 100), Err(AppendError::Key { .. })), "{verb:?}");
         sim.world.clear_faults();
         sim.until("the key is stored", |sim| sim.append(0, 100).is_ok());
         assert_eq!(paths(&sim.world, KEYS).len(), 1);

@@ -193,7 +193,9 @@ impl Base {
                 && matches!(verb, OperationKind::Open | OperationKind::CreateDirectory | OperationKind::Link)
                 && lacks_inodes()
             {
-                return DiskError::new(verb, format!("{path}{}", crate::error::NO_INODES), errno);
+                return DiskError::new(verb, path, errno)
+                    .with_note("the file system has no free inodes")
+                    .with_remedy("delete files to free inodes (`df -i`)");
             }
             DiskError::new(verb, path, errno)
         });

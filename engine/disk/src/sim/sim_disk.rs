@@ -108,7 +108,7 @@ impl SimDisk {
         let Completion { token, verb, path, result } = completion;
         let success = match result {
             Ok(reply) => Ok(self.success(token, &path, reply)),
-            Err(errno) => Err(DiskError { verb, path, errno }),
+            Err(errno) => Err(DiskError::new(verb, path, errno)),
         };
         let was_in_flight = self.0.slots.finish(token, success);
         assert!(was_in_flight, "every operation completes once");

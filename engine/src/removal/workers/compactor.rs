@@ -230,7 +230,7 @@ impl<D: Disk> Compactor<D> {
                 let opened = (header.is_encrypted() && pass.erase_below.is_none())
                     .then(|| keys.open(&header, payload, &mut plain));
                 let opened = opened.transpose().map_err(|why| match why {
-                    NotDecrypted::NoKey(error) => error.into_disk_error().into(),
+                    NotDecrypted::NoKey(error) => Interrupted::Failed(error.into()),
                     NotDecrypted::Forged => {
                         Interrupted::Failed(OperationError::Damaged { segment: target.segment.clone(), position })
                     }

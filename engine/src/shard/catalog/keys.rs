@@ -9,6 +9,7 @@ use crate::manifest::key_files::KeyFiles;
 use crate::pending::Answer;
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Env};
+use crate::shard::failures::FlushOutcome;
 use crate::shard::protocol::{Admitted, KeyChange, OperationResult};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,19 +21,16 @@ type Files<'a, D> = KeyFiles<'a, D, Rc<Env<D>>>;
 
 async fn with_files<D: Disk, T>(
     env: &Rc<Env<D>>,
-    change: impl AsyncFnOnce(&Files<'_, D>, &Keyring) -> Result<T, DiskError>,
-) -> Result<T, DiskError> {
+    change: impl AsyncFnOnce(&Files<'_, D>, &Keyring) -> OperationResult<T>,
+) -> OperationResult<T> {
     let keyring = &env.common.services.keyring;
     let _lock = keyring.files.lock().await;
     let _permit = env.descriptors.reserve(5).await?;
     let result =
         async { change(&KeyFiles::open(&env.disk, env, env.store, &env.disk.root()).await?, keyring).await }.await;
-    result
-        .as_ref()
-        .err()
-        .filter(|error| error.is_failed_flush())
-        .into_iter()
-        .for_each(|error| env.common.note_failed_flush(error));
+    if let Some(error) = result.failed_flush() {
+        env.common.note_failed_flush(error);
+    }
     // The catalog in the bucket has the keys too.
     env.common.manifest_commits.fetch_add(1, Ordering::Relaxed);
     result
@@ -53,19 +51,19 @@ pub fn start<D: Disk>(
 }
 
 async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> OperationResult<u64> {
-    let changed = with_files(env, async |files, keyring| match change {
+    with_files(env, async |files, keyring| match change {
         KeyChange::Create(topic) => {
             let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };
             let gauge = &env.common.services.gauge;
             if gauge.stage() == Stage::Hard
                 && gauge.free_now(&env.disk) < Claimant::of(&topic).least_left(gauge.read().marks.hard)
             {
-                return Err(DiskError::new(OperationKind::Allocate, "a topic's key", Errno::NOSPC));
+                return Err(DiskError::new(OperationKind::Allocate, "a topic's key", Errno::NOSPC).into());
             }
             let key = Arc::new(Key::generate());
             add(files, keyring, KeyRecord { topic, is_own: true, wrapped: master.wrap(&key, 0, random()) }, Some(key))
-                .await
-                .map(|()| 1)
+                .await?;
+            Ok(1)
         }
         KeyChange::Import(topic, keys) => {
             for wrapped in &keys {
@@ -79,11 +77,12 @@ async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> OperationResult<
                 files.set_mark(&mut stored, true).await?;
                 keyring.update(stored);
             }
-            files.sync().await.map(|()| 0)
+            files.sync().await?;
+            Ok(0)
         }
-        KeyChange::Rewrap => files.rewrap(keyring).await,
-    });
-    Ok(changed.await?)
+        KeyChange::Rewrap => Ok(files.rewrap(keyring).await?),
+    })
+    .await
 }
 
 async fn add<D: Disk>(
@@ -102,7 +101,7 @@ async fn restore<D: Disk>(
     keyring: &Keyring,
     record: KeyRecord,
     destructions: u64,
-) -> Result<(), DiskError> {
+) -> OperationResult<()> {
     if keyring.of_topic(&record.topic).iter().any(|stored| stored.record.wrapped.id == record.wrapped.id) {
         return Ok(());
     }
@@ -114,9 +113,10 @@ async fn restore<D: Disk>(
         StoredKey { key: keyring.unwrap(&record.wrapped), record, file, is_marked: false, needs_repair: false };
     if !keyring.insert_if(stored.clone(), |now| now == destructions) {
         files.discard(&stored).await?;
-        return Err(KeyError::new("a topic was deleted while a lost key was restored; try again").into_disk_error());
+        return Err(KeyError::new("a topic was deleted while a lost key was restored; try again").into());
     }
-    files.rewrap(keyring).await.map(drop)
+    files.rewrap(keyring).await?;
+    Ok(())
 }
 
 /// A key that cannot be unwrapped here is stored as it is, and replaced when the leader has rewrapped it.
@@ -145,7 +145,7 @@ pub(super) async fn copy<D: Disk>(
     env: &Rc<Env<D>>,
     snapshot: &Directory,
     has_topic: impl Fn(&Topic) -> bool,
-) -> Result<(), DiskError> {
+) -> OperationResult<()> {
     if env.common.services.keyring.all().is_empty() {
         return Ok(());
     }
@@ -175,7 +175,7 @@ impl<D: Disk> Catalog<D> {
                 }
                 Ok(())
             };
-            let result = async { Ok(deleted.await.map(|()| with_files(&env, destroy))?.await?) }.await;
+            let result = async { deleted.await.map(|()| with_files(&env, destroy))?.await }.await;
             if result.is_err() {
                 // Keep the keys for a retry, but without their secrets, so that they encrypt nothing new.
                 keys.into_iter().for_each(|stored| {

@@ -94,7 +94,10 @@ impl SharedFlush {
         match written {
             Ok(()) => (buffer, self.sync(disk, file, is_commit).await),
             // Its failure has the same consequences, however the write was to be flushed.
-            Err(error) => (buffer, Err(DiskError { verb: OperationKind::DurableWrite, ..error })),
+            Err(mut error) => {
+                error.verb = OperationKind::DurableWrite;
+                (buffer, Err(error))
+            }
         }
     }
 

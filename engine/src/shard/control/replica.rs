@@ -104,7 +104,7 @@ impl<D: Disk> Runner<'_, D> {
 
     /// The appends behind a failed change must not be stored under the wrong epoch.
     fn refuse_replica(&mut self, error: ReplicationError, answer: ReplicaReply) {
-        let rejection = AppendError::Host { log: self.log().id.clone(), reason: error.to_string() };
+        let rejection = AppendError::Replication { log: self.log().id.clone(), source: Box::new(error.clone()) };
         self.core.reject_queued(self.number, &rejection);
         answer.give(Err(error));
     }

@@ -39,10 +39,7 @@ impl<D: Disk> Runner<'_, D> {
                 record.replica.truncate(end);
                 record.replica.trim(record.start);
                 let unreadable = run.unreadable.map(|error| match base > start {
-                    true => DiskError {
-                        path: format!("{} (so the copy starts only at offset {base})", error.path).into(),
-                        ..error
-                    },
+                    true => error.with_note(format!("so the copy starts only at offset {base}")),
                     false => error,
                 });
                 Linked {

@@ -127,7 +127,9 @@ pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) 
 pub fn as_disk_error(error: &ManifestError) -> DiskError {
     match error {
         ManifestError::Disk(source) | ManifestError::Latched(source) => source.clone(),
-        ManifestError::Full { .. } => DiskError::new(OperationKind::Write, "manifest", Errno::NOSPC),
+        ManifestError::Full { .. } => {
+            DiskError::new(OperationKind::Write, "manifest", Errno::NOSPC).with_remedy(crate::error::FULL_REMEDY)
+        }
         ManifestError::Gone => DiskError::new(OperationKind::Write, "manifest", Errno::CANCELED),
     }
 }

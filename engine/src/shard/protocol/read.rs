@@ -198,9 +198,7 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
         (None, NotDecrypted::NoKey(_)) if log.is_some_and(|log| !log.is_open()) && keys.has_destroyed_keys() => {
             Err(ReadError::Deleted { log: segment.log })
         }
-        (None, NotDecrypted::NoKey(error)) => {
-            Err(ReadError::Disk { segment, position: bad.position(), source: error.into_disk_error() })
-        }
+        (None, NotDecrypted::NoKey(error)) => Err(ReadError::Key { segment, position: bad.position(), source: error }),
         (None, NotDecrypted::Forged) => {
             let reason = "authentication failed: the batch was tampered with".to_owned();
             Err(ReadError::Corrupt { segment, position: bad.position(), from: bad.first(), to: bad.end(), reason })

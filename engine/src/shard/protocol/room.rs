@@ -29,7 +29,7 @@ impl Room {
     pub fn check_backlog(&self, log: &LogId, added: u64, multiple: u64) -> Result<(), AppendError> {
         match self.backlog {
             Some((bytes, limit)) if bytes + added >= limit.saturating_mul(multiple) => {
-                Err(AppendError::backlog_full(log.clone(), bytes + added, limit))
+                Err(AppendError::BacklogFull { log: log.clone(), bytes: bytes + added, limit })
             }
             _ => Ok(()),
         }

@@ -2,18 +2,19 @@
 
 use crate::config::CheckedConfig;
 use crate::encryption::{KeyError, Keyring, MasterKey};
+use crate::error::OpenError;
 use crate::manifest::key_files::{self, KeyFiles, Others};
 use crate::manifest::state::State;
 use strandline_disk::{Disk, DiskError};
 
 /// Fetches the master keys from the provider. If that fails, a reopened store keeps those that it has in memory.
-pub(super) fn masters(config: &CheckedConfig, keyring: &Keyring) -> Result<Option<Vec<MasterKey>>, DiskError> {
+pub(super) fn masters(config: &CheckedConfig, keyring: &Keyring) -> Result<Option<Vec<MasterKey>>, KeyError> {
     match config.key_provider().map(|keys| keys.master_keys()).transpose() {
         Err(error) if keyring.master().is_some() => {
             tracing::warn!(%error, "reopening with the master keys in memory");
             Ok(None)
         }
-        masters => masters.map_err(KeyError::into_disk_error),
+        masters => masters,
     }
 }
 
@@ -22,14 +23,14 @@ pub(super) async fn load<D: Disk>(
     disk: &D,
     masters: Option<Vec<MasterKey>>,
     into: &Keyring,
-) -> Result<Others, DiskError> {
+) -> Result<Others, OpenError> {
     let keyring = Keyring::default();
     let others = key_files::load(disk, &keyring).await?;
     let unlocked = match masters {
         Some(masters) => Some(keyring.set_masters(masters)),
         None => into.master().map(|_| keyring.copy_masters(into)),
     };
-    unlocked.transpose().map_err(KeyError::into_disk_error)?;
+    unlocked.transpose()?;
     into.adopt(&keyring);
     Ok(others)
 }

@@ -18,7 +18,7 @@ pub fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
         return None;
     }
     let (bytes, limit) = measure(cx, log)?;
-    (bytes >= limit).then(|| AppendError::backlog_full(log.id.clone(), bytes, limit))
+    (bytes >= limit).then(|| AppendError::BacklogFull { log: log.id.clone(), bytes, limit })
 }
 
 /// The log's backlog and its limit, if it has one.

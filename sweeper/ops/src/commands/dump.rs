@@ -116,7 +116,7 @@ impl Dump {
             }
             match read {
                 // Report an unreadable segment and continue with the next.
-                Err(ViewError::Disk(error)) if !error.is_about_key() => {
+                Err(ViewError::Disk(error)) => {
                     output.problem(&json!({ "segment": name, "unreadable": error.to_string() }))?
                 }
                 read => read?,

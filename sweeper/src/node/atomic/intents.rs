@@ -282,6 +282,10 @@ fn read_records(
                 tracing::error!(%source, "the records of atomic writes are lost, so the latest writes may be incomplete");
                 return Ok(());
             }
+            Err(ReadError::Key { source, .. }) => {
+                tracing::error!(%source, "the records of atomic writes lack their key, so the latest writes may be incomplete");
+                return Ok(());
+            }
             read => read?,
         };
         if read.next <= next {

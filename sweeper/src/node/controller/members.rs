@@ -24,7 +24,6 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
-use strandline::config::ConfigError;
 use strandline::id::StoreId;
 use strandline::outlined;
 use strandline::pending::{block_until, try_unblock};
@@ -281,10 +280,7 @@ impl Controller {
         let created = self.create_soon(Wanted { id: id.clone(), options, drive: Some(number) });
         let (controller, id) = (self.own.clone(), id.clone());
         let verdict = move |result| match (controller.upgrade().and_then(|own| own.layout().drive_of(&id)), result) {
-            (Some(placed), _) if placed != number => {
-                let [value, low, high] = [number, placed, placed].map(|drive| drive as u64);
-                Err(LogError::Options(ConfigError::OutOfRange { field: "drive", value, low, high }))
-            }
+            (Some(placed), _) if placed != number => Err(LogError::OtherDrive { log: id, drive: placed }),
             (_, Ok(log)) if strandline::Log::is_available(&log) => Ok(()),
             (_, Err(NodeError::Log(error))) => Err(error),
             _ => Err(LogError::ShardGone),

@@ -143,9 +143,7 @@ impl Drive {
 
     fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
         let advice = match error {
-            ReadError::Disk { source, .. } if source.is_about_key() => {
-                "Run `strandline verify`, and look for the key in a backup"
-            }
+            ReadError::Key { .. } => "Run `strandline verify`, and look for the key in a backup",
             ReadError::Disk { .. } if self.store.tiers().is_used() => {
                 "Run `strandline verify --remote`; `strandline trim` skips what is lost"
             }

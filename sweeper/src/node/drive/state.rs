@@ -40,9 +40,9 @@ impl Drive {
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
         let drive = self.exclusive();
         let mut rows = match drive.state_rows() {
-            Err(NodeError::Read(error @ (ReadError::Corrupt { .. } | ReadError::Disk { .. })))
-                if !self.store.lacks_master_key() && !error.is_retryable() =>
-            {
+            Err(NodeError::Read(
+                error @ (ReadError::Corrupt { .. } | ReadError::Disk { .. } | ReadError::Key { .. }),
+            )) if !self.store.lacks_master_key() && !error.is_retryable() => {
                 tracing::warn!(%error, "cannot read {STATE_TOPIC}; rebuilding it from the logs");
                 drive.discard(&internal::topic(STATE_TOPIC))?;
                 RawRows::new()

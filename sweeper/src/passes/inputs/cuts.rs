@@ -20,6 +20,7 @@ pub(crate) fn search(store: &Store, inputs: &mut [KeptLog]) -> Vec<(SegmentId, O
             Some((segment.clone(), OperationError::Damaged { segment, position }))
         }
         Err(ReadError::Disk { segment, source, .. }) => Some((segment, source.into())),
+        Err(ReadError::Key { segment, source, .. }) => Some((segment, source.into())),
         Err(_) => None,
     });
     block_on(searches.buffered(LOGS_AT_ONCE).filter_map(std::future::ready).collect())

@@ -159,6 +159,9 @@ async fn read_footers(store: &Store, id: LogId, segments: Vec<Segment>) -> Vec<S
             Err(ReadError::Disk { segment: failed, source, .. }) => {
                 (rest.partition_point(|segment| segment.seq <= failed.seq), source.is_absent() || source.is_foreign())
             }
+            Err(ReadError::Key { segment: failed, .. }) => {
+                (rest.partition_point(|segment| segment.seq <= failed.seq), false)
+            }
             Err(_) => break,
         };
         let (passed, later) = rest.split_at(reached.max(1));

@@ -148,6 +148,7 @@ fn is_stored(result: &Result<()>) -> Option<bool> {
                 AppendError::DiskFull { .. }
                 | AppendError::DiskAlmostFull { .. }
                 | AppendError::Prepare { .. }
+                | AppendError::Key { .. }
                 | AppendError::Fenced { .. },
             )
             | NodeError::Refused(Reason::NoSuchTopic, _)
