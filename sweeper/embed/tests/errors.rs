@@ -1,6 +1,8 @@
 //! What an error tells a program: its kind, whether the write may have happened, and the leader.
 
 use std::time::Duration;
+use strandline_embed::encryption::{KeyError, KeyProvider, MasterKey};
+use strandline_embed::engine::AppendError;
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, ErrorReport, Leader, Log, Policy, Record, Strandline};
 use tempfile::TempDir;
 
@@ -85,6 +87,29 @@ fn refusals_have_their_own_kinds_and_write_nothing() {
     for error in [jobs.append("late").err(), store.commit("workers", &jobs, 1).err()] {
         assert_eq!(verdict(&error.expect("a deleted topic")), (ErrorKind::Deleted, false));
     }
+}
+
+#[test]
+fn an_append_that_a_failed_drive_has_interrupted_may_have_taken_effect() {
+    assert_eq!(verdict(&AppendError::ShardGone.into()), (ErrorKind::Unavailable, true));
+    let overloaded = AppendError::Overloaded { outstanding: 1, limit: 1 };
+    assert_eq!(verdict(&overloaded.into()), (ErrorKind::Unavailable, false));
+}
+
+#[derive(Debug)]
+struct UnreachableKeyService;
+
+impl KeyProvider for UnreachableKeyService {
+    fn master_keys(&self) -> Result<Vec<MasterKey>, KeyError> {
+        Err(KeyError::new("no response"))
+    }
+}
+
+#[test]
+fn a_missing_master_key_has_its_own_kind() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let opened = Strandline::builder(directory.path().join("data")).encryption(UnreachableKeyService).open();
+    assert_eq!(verdict(&opened.expect_err("no key")), (ErrorKind::Key, false));
 }
 
 #[test]

@@ -189,6 +189,7 @@ fn errors(error: &strandline_embed::Error) {
     let _ = ErrorKind::Expired;
     let _ = ErrorKind::Full;
     let _ = ErrorKind::Invalid;
+    let _ = ErrorKind::Key;
     let _ = ErrorKind::Limit;
     let _ = ErrorKind::NotFound;
     let _ = ErrorKind::NotLeader;

@@ -3,7 +3,9 @@
 use super::Error;
 use serde::{Deserialize, Serialize};
 use strandline::error::ManifestError;
-use strandline::{AppendError, BatchError, DiskError, LogError, OpenError, OperationError, PolicyError, ReadError};
+use strandline::{
+    AppendError, BatchError, DiskError, LogError, OpenError, OperationError, PolicyError, ReadError, ReplicationError,
+};
 
 /// What a program should do about an [`Error`], whichever call has returned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,8 +37,10 @@ pub enum ErrorKind {
     NotLeader,
     /// The write may or may not take effect. Find out before you repeat it, unless a duplicate does no harm.
     Unconfirmed,
-    /// The store is overloaded, or a drive, the bucket, the master key or too many members are unavailable. Retry later.
+    /// The store is overloaded, or a drive, the bucket or too many members are unavailable. Retry later.
     Unavailable,
+    /// A master key is unavailable or wrong. Retry once the key file or the key service has the right one.
+    Key,
     /// The store is closed, or the cluster's member has stopped. Stop using it.
     Closed,
     /// An argument or a setting is invalid. Repeating the call fails again.
@@ -127,6 +131,7 @@ fn of_open(error: &OpenError) -> ErrorKind {
         | OpenError::ManifestHeadersDamaged { .. }
         | OpenError::ManifestContradiction(_)
         | OpenError::ManifestLost => ErrorKind::Corrupt,
+        OpenError::Key(_) => ErrorKind::Key,
         OpenError::ManifestFull { .. } => ErrorKind::Full,
         OpenError::Disk(source) if source.is_full() => ErrorKind::Full,
         OpenError::TooFewDescriptors { .. }
@@ -139,26 +144,26 @@ fn of_open(error: &OpenError) -> ErrorKind {
 
 fn of_log(error: &LogError) -> ErrorKind {
     match error {
-        LogError::Options(_) => ErrorKind::Invalid,
+        LogError::Options(_) | LogError::OtherDrive { .. } => ErrorKind::Invalid,
         LogError::TooManyLogs { .. } | LogError::TooManyRanges { .. } => ErrorKind::Limit,
         LogError::ManifestFull { .. } => ErrorKind::Full,
         LogError::Manifest(source) => of_disk(source),
         LogError::Overloaded { .. } | LogError::ShardGone => ErrorKind::Unavailable,
         LogError::Closed => ErrorKind::Closed,
-        #[allow(unreachable_patterns)]
-        _ => ErrorKind::Other,
     }
 }
 
 fn of_append(error: &AppendError) -> ErrorKind {
     match error {
-        _ if error.is_backlog_full() => ErrorKind::BacklogFull,
+        AppendError::BacklogFull { .. } => ErrorKind::BacklogFull,
+        AppendError::Key { .. } => ErrorKind::Key,
+        AppendError::Replication { source, .. } => of_role_change(source),
         AppendError::BatchTooLarge { .. } | AppendError::TooManyRecords { .. } => ErrorKind::TooLarge,
         AppendError::DiskFull { .. } | AppendError::DiskAlmostFull { .. } => ErrorKind::Full,
         AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => of_disk(&latch.source),
         AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. } => of_disk(source),
         AppendError::Deleted { .. } => ErrorKind::Deleted,
-        AppendError::Keyless { .. } | AppendError::Fenced { .. } => ErrorKind::Invalid,
+        AppendError::Keyless { .. } | AppendError::Fenced { .. } | AppendError::Internal { .. } => ErrorKind::Invalid,
         AppendError::TooManyOpen { .. } | AppendError::Exhausted { .. } => ErrorKind::Limit,
         AppendError::OutOfSync { .. } => ErrorKind::Conflict,
         AppendError::Overloaded { .. }
@@ -167,6 +172,16 @@ fn of_append(error: &AppendError) -> ErrorKind {
         | AppendError::Lost { .. }
         | AppendError::ShardGone => ErrorKind::Unavailable,
         AppendError::Closed => ErrorKind::Closed,
+        AppendError::Host { .. } => ErrorKind::Other,
+    }
+}
+
+/// The failed change of an epoch or a high watermark that an append was queued behind.
+fn of_role_change(error: &ReplicationError) -> ErrorKind {
+    match error {
+        ReplicationError::StaleEpoch { .. } => ErrorKind::NotLeader,
+        ReplicationError::Append(error) => of_append(error),
+        ReplicationError::Operation(error) => of_operation(error),
         _ => ErrorKind::Other,
     }
 }
@@ -177,6 +192,8 @@ fn of_read(error: &ReadError) -> ErrorKind {
         ReadError::Corrupt { .. } => ErrorKind::Corrupt,
         ReadError::Deleted { .. } => ErrorKind::Deleted,
         ReadError::TooManyOpen { .. } => ErrorKind::Limit,
+        ReadError::Key { .. } => ErrorKind::Key,
+        ReadError::Internal { .. } => ErrorKind::Invalid,
         ReadError::Closed => ErrorKind::Closed,
         _ if error.is_retryable() || error.is_device_error() => ErrorKind::Unavailable,
         _ => ErrorKind::Other,
@@ -209,6 +226,8 @@ fn of_operation(error: &OperationError) -> ErrorKind {
         OperationError::Disk(source) => of_disk(source),
         OperationError::Manifest(error) => of_manifest(error),
         OperationError::Overloaded { .. } | OperationError::ShardGone => ErrorKind::Unavailable,
+        OperationError::Key(_) => ErrorKind::Key,
+        OperationError::Read(error) => of_read(error),
         OperationError::Closed => ErrorKind::Closed,
         _ => ErrorKind::Other,
     }

@@ -133,7 +133,7 @@ impl From<AppendError> for Error {
             AppendError::Fenced { until, .. } if StoredRole::from_fence(until).is_some() => {
                 Error::NotLeader(error.to_string().into())
             }
-            error if error.is_backlog_full() => Error::BacklogFull(error),
+            AppendError::BacklogFull { .. } => Error::BacklogFull(error),
             error => Error::Append(error),
         }
     }
