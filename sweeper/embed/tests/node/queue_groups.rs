@@ -6,7 +6,6 @@ use crate::queues::{fill, queue, starts};
 use crate::replication::{assign, catch_up, exchange, poll, replicating};
 use std::time::Duration;
 use strandline::pending::block_on;
-use strandline::policy::FORMAT_6_LEVEL;
 use strandline_embed::{Cleanup, ErrorKind, Log, Policy, Strandline};
 
 const DRIVES: [&[&str]; 2] = [&["a"], ALL];
@@ -36,23 +35,10 @@ fn start_after_reading(nodes: &[Strandline], leader: usize, log: &Log) -> u64 {
     starts(&nodes[leader], logs)[0]
 }
 
-fn create_in_format_6(host: &Host) {
-    let builder = Strandline::builder(host.path("a")).config_file(host.path("config.toml"));
-    builder
-        .options(|options| options.create_at_level(FORMAT_6_LEVEL))
-        .open()
-        .expect("created")
-        .close()
-        .expect("closed");
-}
-
 #[test]
 fn a_group_that_is_declared_before_the_roles_holds_on_any_leader() {
-    for (is_finalized, declaring, leader) in [(true, 0..2, 0), (true, 1..2, 1), (false, 0..2, 1), (false, 1..2, 1)] {
+    for (declaring, leader) in [(0..2, 0), (1..2, 1), (0..2, 1)] {
         let hosts = [Host::new(), Host::new()];
-        if !is_finalized {
-            hosts.iter().for_each(create_in_format_6);
-        }
         let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
         let logs = nodes.each_ref().map(|node| create(node, 1, &["busy"]));
         assign(1, 0, &logs[0], &logs[1]);
@@ -258,28 +244,6 @@ fn a_backup_has_the_groups() {
     let backup = host.back_up("a", &[]);
     host.succeed("gone", &["restore", &backup, "--to", &host.text("b")]);
     assert_eq!(groups(&host.open(&["b"])), ["busy", "idle"]);
-}
-
-/// Release 0.1.6 knows a group only by its rows. `.ci/mixed` runs that release itself.
-#[test]
-fn before_finalizing_each_group_has_a_row_that_replaces_no_commit() {
-    let hosts = [Host::new(), Host::new()];
-    hosts.iter().for_each(create_in_format_6);
-    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
-    let logs = nodes.each_ref().map(|node| create(node, 1, &["busy"]));
-    assign(1, 0, &logs[0], &logs[1]);
-    fill(&logs[0][0]);
-    replicating(&nodes, 0, nodes[0].commit_async("busy", &logs[0][0], 3));
-    create(&nodes[0], 1, &["busy", "on the leader"]);
-    create(&nodes[1], 1, &["busy", "on the replica"]);
-    assign(2, 0, &logs[0], &logs[1]);
-    catch_up(&nodes, 0, &logs[0]);
-    for (node, own) in nodes.iter().zip(["on the leader", "on the replica"]) {
-        assert_eq!(node.node().expect("open").committed_by(own).len(), 1, "{own}");
-        assert_eq!(node.committed(own, &node.log("t", 0).expect("opened")).expect("known"), None);
-        assert_eq!(node.committed("busy", &node.log("t", 0).expect("opened")).expect("known"), Some(3));
-    }
-    assert!(exchange(&nodes, 0, 1).is_empty());
 }
 
 #[test]

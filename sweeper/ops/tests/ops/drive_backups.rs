@@ -134,7 +134,7 @@ fn assert_golden(node: &Strandline) {
 }
 
 #[test]
-fn a_node_of_format_4_and_its_backups_open_and_stay_in_that_format_until_it_is_finalized() {
+fn a_node_of_format_4_and_its_backups_open() {
     let host = unpack("node-4");
     ["a", "b"]
         .iter()
@@ -144,25 +144,10 @@ fn a_node_of_format_4_and_its_backups_open_and_stay_in_that_format_until_it_is_f
     let node = host.open(&ALL[..2]);
     assert_golden(&node);
     node.add_drive(host.path("c")).expect("added");
-    // What a release of format 4 reads.
-    let checkpoint = |drive: &str| {
-        std::fs::read_to_string(host.path(drive).join("strandline.drives.0"))
-            .expect("read")
-            .lines()
-            .nth(1)
-            .map(str::to_owned)
-    };
-    node.log("before", 0).expect("created");
-    assert!(
-        ALL.iter().all(|drive| checkpoint(drive).is_some_and(|json| json.contains("before") && !json.contains("seen")))
-    );
-    assert!(ALL.iter().all(|drive| host.state(drive).policies.levels.fields == strandline::policy::FORMAT_4_LEVEL));
-    host.succeed("b", &["upgrade", "--finalize"]);
     node.log("after", 0).expect("created");
-    assert!(
-        !has_problem(&node, "old_format")
-            && ALL.iter().all(|drive| checkpoint(drive).is_some_and(|json| !json.contains("after")))
-    );
+    node.close().expect("closed");
+    assert!(!ALL.iter().any(|drive| strandline::needs_migration(&host.path(drive))));
+    assert!(host.open(&["c"]).topics().expect("listed").contains_key("after"));
 }
 
 #[test]
