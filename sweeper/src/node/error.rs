@@ -67,8 +67,6 @@ pub enum Reason {
     BadGroup,
     /// There are too many topics or groups.
     Limit,
-    /// Never returned.
-    NotFinalized,
     /// The change would end a topic's compaction.
     EndsCompaction,
     /// A drive that the request needs is offline. It can be repeated. A change that the failure has interrupted may
@@ -92,14 +90,6 @@ impl Reason {
     pub(super) fn because(self, message: impl Into<String>) -> NodeError {
         NodeError::Refused(self, message.into())
     }
-
-    /// The reason that a refusal's message shows.
-    #[deprecated(note = "match on the Reason of NodeError::Refused")]
-    #[must_use]
-    pub fn of_message(message: &str) -> Option<Reason> {
-        let prefixes = [(Reason::NoSuchTopic, "no topic "), (Reason::Limit, "the limit of ")];
-        prefixes.into_iter().find(|(_, prefix)| message.starts_with(prefix)).map(|(reason, _)| reason)
-    }
 }
 
 impl AuditedRefusal for NodeError {
@@ -115,7 +105,6 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::NotATable, _) => "not_a_table",
             NodeError::Refused(Reason::BadGroup, _) => "bad_group",
             NodeError::Refused(Reason::Limit, _) => "limit_reached",
-            NodeError::Refused(Reason::NotFinalized, _) => "not_finalized",
             NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
             NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
             NodeError::Refused(Reason::BadDrive, _) => "drive_refused",

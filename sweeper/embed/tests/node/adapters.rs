@@ -123,7 +123,6 @@ fn each_reason_has_one_kind() {
         (Reason::NotATable, ErrorKind::Invalid),
         (Reason::BadGroup, ErrorKind::Invalid),
         (Reason::Limit, ErrorKind::Limit),
-        (Reason::NotFinalized, ErrorKind::Invalid),
         (Reason::EndsCompaction, ErrorKind::Invalid),
         (Reason::DriveOffline, ErrorKind::Unavailable),
         (Reason::BadDrive, ErrorKind::Invalid),
