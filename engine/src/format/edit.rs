@@ -1,7 +1,11 @@
 //! The manifest edit types. [`super::edit_bytes`] encodes them, and the `manifest` module applies them.
 
+use super::key::KeyRecord;
 use super::policy_edit::PolicyEdit;
+use super::provenance::Provenance;
+use super::remote_entry::RemoteEntry;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
+use std::num::NonZeroU64;
 use strandline_disk::Position;
 
 /// Why a segment file was released for deletion.
@@ -218,6 +222,40 @@ pub enum Edit {
         log: LogId,
         /// The compaction checkpoint.
         cleaned: Cleaned,
+    },
+    /// A leader epoch began. It replaces the epochs that conflict with it.
+    LeaderEpoch {
+        /// The log.
+        log: LogId,
+        /// The leader epoch.
+        epoch: u64,
+        /// The offset of its first record.
+        start: Offset,
+    },
+    /// A replicated log's high watermark was saved or cleared.
+    HighWatermark {
+        /// The log.
+        log: LogId,
+        /// The high watermark.
+        offset: Option<Offset>,
+    },
+    /// A change in tiered storage.
+    Remote(RemoteEntry),
+    /// A wrapped topic key. It appears only in the catalog of a bucket.
+    Key(Box<KeyRecord>),
+    /// Distinguishes a log from earlier and later logs of the same name.
+    Incarnation {
+        /// The log.
+        log: LogId,
+        /// A random number.
+        id: NonZeroU64,
+    },
+    /// Records where a replicated log's records came from.
+    Provenance {
+        /// The log.
+        log: LogId,
+        /// Its provenance from now on.
+        provenance: Provenance,
     },
 }
 

@@ -2,8 +2,12 @@
 
 use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 use super::field::{Reader, Writer, checked_counter, checked_generation, log_of, segment_of};
+use super::key::KeyRecord;
 use super::policy_edit::PolicyEdit;
+use super::provenance::Provenance;
+use super::remote_entry::RemoteEntry;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
+use std::num::NonZeroU64;
 use strandline_disk::Position;
 
 /// The size of an edit's header: its kind and length.
@@ -37,6 +41,12 @@ impl Edit {
             Edit::SealRestamped { .. } => 25,
             Edit::Scrubbed(_) => 26,
             Edit::Cleaned { .. } => 27,
+            Edit::LeaderEpoch { .. } => 30,
+            Edit::HighWatermark { .. } => 31,
+            Edit::Remote(edit) => edit.kind(),
+            Edit::Key(_) => 36,
+            Edit::Incarnation { .. } => 37,
+            Edit::Provenance { .. } => 38,
         }
     }
 
@@ -56,17 +66,21 @@ impl Edit {
             Edit::StartOffset { log: of, .. } => log(of) + 8 + 8,
             Edit::Released { segment: of, .. } => segment(of) + 16 + 4 + 1 + 8,
             Edit::Gone { .. } => 16,
-            Edit::Truncated { log: of, .. } => log(of) + 8 + 8,
+            Edit::Truncated { log: of, .. } | Edit::LeaderEpoch { log: of, .. } => log(of) + 8 + 8,
             Edit::Replaced { segment: of, .. } => segment(of) + FILE_BYTES + 7 * 8,
             Edit::Shrunk { segment: of, .. } | Edit::SealRestamped { segment: of, .. } => segment(of) + 8,
             Edit::LogDeleted { log: of } | Edit::Dirty { log: of } => log(of),
-            Edit::LogFenced { log: of, .. } => log(of) + 1 + 8,
+            Edit::LogFenced { log: of, .. } | Edit::HighWatermark { log: of, .. } => log(of) + 1 + 8,
             Edit::Clean { segment: of, .. } => segment(of) + 8 + 8 + 8,
             Edit::SeqUsed { segment: of } => segment(of),
             Edit::Scrubbed(ScrubCursor { at: ScrubAt::Behind(of), .. }) => 8 + 1 + segment(of),
             Edit::Scrubbed(_) => 8 + 1,
             Edit::Cleaned { log: of, .. } => log(of) + 8 + 8 + 8,
             Edit::Policy(edit) => edit.fields_bytes(),
+            Edit::Remote(edit) => edit.fields_bytes(),
+            Edit::Key(record) => record.fields_bytes(),
+            Edit::Incarnation { log: of, .. } => log(of) + 8,
+            Edit::Provenance { log: of, .. } => log(of) + Provenance::BYTES,
         };
         EDIT_HEADER_BYTES + fields
     }
@@ -98,8 +112,7 @@ impl Edit {
                 write_numbers(writer, [end.0, end_position.0]);
             }
             Edit::StartOffset { log, start: offset, epoch } | Edit::Truncated { log, end: offset, epoch } => {
-                write_log(writer, log);
-                write_numbers(writer, [offset.0, epoch.0]);
+                write_log_numbers(writer, log, [offset.0, epoch.0]);
             }
             Edit::Released { segment, uid, generation, reason, hold_until_ms } => {
                 write_segment(writer, segment);
@@ -114,21 +127,26 @@ impl Edit {
                 write_segment(writer, segment);
                 writer.u64(*number);
             }
-            Edit::LogFenced { log, until } => {
-                write_log(writer, log);
-                writer.u8(u8::from(until.is_some()));
-                writer.u64(until.unwrap_or_default().0);
+            Edit::LogFenced { log, until: offset } | Edit::HighWatermark { log, offset } => {
+                write_log_offset(writer, log, *offset)
             }
             Edit::SeqUsed { segment } => write_segment(writer, segment),
             Edit::Scrubbed(cursor) => write_cursor(writer, cursor),
             Edit::Cleaned { log, cleaned: Cleaned { to, map_from, tombstones_ms } } => {
-                write_log(writer, log);
-                write_numbers(writer, [to.0, map_from.0, *tombstones_ms]);
+                write_log_numbers(writer, log, [to.0, map_from.0, *tombstones_ms]);
             }
             Edit::Policy(edit) => edit.write_fields(writer),
             Edit::Clean { segment, end, end_position, last_store_time_ms } => {
                 write_segment(writer, segment);
                 write_numbers(writer, [end.0, end_position.0, *last_store_time_ms]);
+            }
+            Edit::LeaderEpoch { log, epoch, start } => write_log_numbers(writer, log, [*epoch, start.0]),
+            Edit::Remote(edit) => edit.write_fields(writer),
+            Edit::Key(record) => record.write_fields(writer),
+            Edit::Incarnation { log, id } => write_log_numbers(writer, log, [id.get()]),
+            Edit::Provenance { log, provenance } => {
+                write_log(writer, log);
+                provenance.write(writer);
             }
         }
     }
@@ -166,6 +184,17 @@ impl Edit {
         let edit = read_fields(kind, &mut fields)?;
         if fields.rest().is_empty() { Ok(edit) } else { Err(EditError::Long) }
     }
+}
+
+fn write_log_numbers<const N: usize>(writer: &mut Writer<'_>, log: &LogId, numbers: [u64; N]) {
+    write_log(writer, log);
+    write_numbers(writer, numbers);
+}
+
+fn write_log_offset(writer: &mut Writer<'_>, log: &LogId, offset: Option<Offset>) {
+    write_log(writer, log);
+    writer.u8(u8::from(offset.is_some()));
+    writer.u64(offset.unwrap_or_default().0);
 }
 
 fn write_cursor(writer: &mut Writer<'_>, ScrubCursor { begun_ms, at }: &ScrubCursor) {
@@ -250,6 +279,15 @@ fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
         25 => Edit::SealRestamped { segment: read_segment(fields)?, sealed_at_ms: read_u64(fields)? },
         26 => Edit::Scrubbed(read_cursor(fields)?),
         27 => Edit::Cleaned { log: read_log(fields)?, cleaned: read_cleaned(fields)? },
+        30 => Edit::LeaderEpoch { log: read_log(fields)?, epoch: read_u64(fields)?, start: read_offset(fields)? },
+        31 => Edit::HighWatermark { log: read_log(fields)?, offset: read_until(fields)? },
+        32..=35 => Edit::Remote(RemoteEntry::read_fields(kind, fields)?),
+        36 => Edit::Key(Box::new(KeyRecord::read_fields(fields).ok_or(EditError::Field("key"))?)),
+        37 => Edit::Incarnation {
+            log: read_log(fields)?,
+            id: NonZeroU64::new(read_u64(fields)?).ok_or(EditError::Field("incarnation"))?,
+        },
+        38 => Edit::Provenance { log: read_log(fields)?, provenance: Provenance::read(fields)? },
         unknown => return Err(EditError::Kind(unknown)),
     };
     Ok(edit)
@@ -283,7 +321,7 @@ pub(super) fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, Edit
     }
 }
 
-pub(super) fn write_log(writer: &mut Writer<'_>, log: &LogId) {
+fn write_log(writer: &mut Writer<'_>, log: &LogId) {
     let topic = log.topic.as_bytes();
     writer.u32(log.range.get());
     writer.u16(topic.len() as u16);
@@ -306,7 +344,7 @@ fn write_numbers<const N: usize>(writer: &mut Writer<'_>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| writer.u64(number));
 }
 
-pub(super) fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
+fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
     let range = read_u32(fields)?;
     let topic = fields.short_bytes().ok_or(EditError::Short)?;
     log_of(range, topic).map_err(EditError::Field)

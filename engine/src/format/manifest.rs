@@ -2,7 +2,6 @@
 
 use super::block::{self, BLOCK_BYTES, BlockError, Magic, check_rest_is_zero};
 use super::checksum::{Checksum, Sums};
-use super::entry::Entry;
 use super::field::{Reader, Writer, checked_counter};
 use crate::id::StoreId;
 use strandline_disk::Position;
@@ -138,12 +137,7 @@ pub fn edits_that_fit(edits: &[Edit]) -> usize {
 /// If the edits exceed [`FRAME_BYTES_MAX`]; check with [`edits_that_fit`].
 #[must_use]
 pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
-    encode_entries(&edits.iter().cloned().map(Entry::Edit).collect::<Vec<_>>(), number, place)
-}
-
-#[doc(hidden)]
-pub fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) -> Vec<u8> {
-    let payload_bytes = edits.iter().map(Entry::encoded_bytes).sum::<usize>();
+    let payload_bytes = edits.iter().map(Edit::encoded_bytes).sum::<usize>();
     assert!(payload_bytes <= FRAME_BYTES_MAX, "a frame with {payload_bytes} bytes of edits");
     let mut bytes = vec![0; frame_bytes(payload_bytes)];
     let mut writer = Writer::new(&mut bytes);
@@ -165,18 +159,11 @@ pub fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) -> Vec<u8
     bytes
 }
 
-/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length. Entries that
-/// are not an [`Edit`] are validated and left out.
+/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length.
 ///
 /// # Errors
 /// [`NotAFrame`].
 pub fn decode_frame(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Frame, usize), NotAFrame> {
-    let (entries, length) = decode_entries(bytes, expected, place)?;
-    Ok((Frame { number: expected, edits: entries.into_iter().filter_map(Entry::into_edit).collect() }, length))
-}
-
-#[doc(hidden)]
-pub fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Vec<Entry>, usize), NotAFrame> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
         return Err(NotAFrame::Short);
     };
@@ -204,7 +191,7 @@ pub fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> Result<
         return Err(NotAFrame::Number { expected, found: number });
     }
     let edits = read_edits(reader.bytes(payload_bytes).ok_or(NotAFrame::Short)?, count)?;
-    Ok((edits, frame_bytes(payload_bytes)))
+    Ok((Frame { number, edits }, frame_bytes(payload_bytes)))
 }
 
 /// The padded length of a frame with `payload_bytes` of edits, which [`FRAME_BYTES_MAX`] bounds.
@@ -233,7 +220,7 @@ pub fn frame_number(bytes: &[u8], sums: &Sums<'_>, place: FramePlace) -> Option<
     (reader.u64() == Some(0) && with_place(covered, place) == checksum).then_some(number)
 }
 
-fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Entry>, NotAFrame> {
+fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Edit>, NotAFrame> {
     // Reject a count that the payload cannot hold, before allocating for it.
     if count as usize > payload.len() / EDIT_HEADER_BYTES {
         return Err(NotAFrame::Field("number of edits"));
@@ -241,7 +228,7 @@ fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Entry>, NotAFrame> {
     let mut reader = Reader::new(payload);
     let mut edits = Vec::with_capacity(count as usize);
     for index in 0..count {
-        edits.push(Entry::read(&mut reader).map_err(|error| NotAFrame::Edit { index, error })?);
+        edits.push(Edit::read(&mut reader).map_err(|error| NotAFrame::Edit { index, error })?);
     }
     if reader.rest().is_empty() { Ok(edits) } else { Err(NotAFrame::Field("number of edits")) }
 }

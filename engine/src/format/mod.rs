@@ -22,8 +22,6 @@ pub mod checksum;
 pub mod codec;
 mod edit;
 mod edit_bytes;
-#[doc(hidden)]
-pub mod entry;
 mod field;
 pub mod index;
 #[doc(hidden)]

@@ -1,6 +1,5 @@
 //! Policy edits as text, for files other than the manifest.
 
-use super::entry::Entry;
 use super::field::{Reader, Writer};
 use super::manifest::{Edit, PolicyEdit};
 use base64::Engine;
@@ -11,7 +10,7 @@ impl PolicyEdit {
     /// Its bytes in the manifest, in Base64.
     #[must_use]
     pub fn into_text(self) -> String {
-        let entry = Entry::Edit(Edit::Policy(self));
+        let entry = Edit::Policy(self);
         let mut bytes = vec![0; entry.encoded_bytes()];
         entry.write(&mut Writer::new(&mut bytes));
         STANDARD.encode(bytes)
@@ -19,8 +18,8 @@ impl PolicyEdit {
 
     #[must_use]
     pub fn from_text(text: &str) -> Option<PolicyEdit> {
-        match Entry::read(&mut Reader::new(&STANDARD.decode(text).ok()?)) {
-            Ok(Entry::Edit(Edit::Policy(edit))) => Some(edit),
+        match Edit::read(&mut Reader::new(&STANDARD.decode(text).ok()?)) {
+            Ok(Edit::Policy(edit)) => Some(edit),
             _ => None,
         }
     }

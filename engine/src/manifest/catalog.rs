@@ -2,7 +2,6 @@
 
 use super::segment_map::SegmentMap;
 use super::state::{LogRecord, SegmentRecord, Stage, State};
-use crate::format::entry::Entry;
 use crate::format::manifest::{self as format, Edit, FramePlace};
 use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::id::{Seq, StoreId};
@@ -139,16 +138,16 @@ fn place(store: StoreId) -> FramePlace {
 /// Encodes one page at a time. The logs come from [`LogRecord::for_catalog`].
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
-        let entries = log.snapshot(id).map(Entry::Edit).chain(log.entries_beyond_format_1(id));
+        let entries = log.snapshot(id).chain(log.replication_edits(id));
         Vec::from_iter(entries.chain(log.upload_entries(id, |_| false)))
     });
-    let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));
-    let keys = state.keys.iter().map(|record| Entry::Key(Box::new(record.clone())));
-    let mut entries = opened.chain(logs).chain(state.policy_edits().into_iter().map(Entry::Edit)).chain(keys);
+    let opened = std::iter::once(Edit::Opened { life: state.life });
+    let keys = state.keys.iter().map(|record| Edit::Key(Box::new(record.clone())));
+    let mut entries = opened.chain(logs).chain(state.policy_edits()).chain(keys);
     std::iter::from_fn(move || {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for entry in entries.by_ref() {
-            let is_boundary = matches!(&entry, Entry::Edit(Edit::Prepared { uid, .. }) | Entry::Remote(RemoteEntry::Moved { uid, .. })
+            let is_boundary = matches!(&entry, Edit::Prepared { uid, .. } | Edit::Remote(RemoteEntry::Moved { uid, .. })
                 if uid.0.is_multiple_of(UIDS_PER_PAGE));
             bytes += entry.encoded_bytes();
             page.push(entry);
@@ -156,7 +155,7 @@ pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
                 break;
             }
         }
-        (!page.is_empty()).then(|| format::encode_entries(&page, 0, place(store)))
+        (!page.is_empty()).then(|| format::encode_frame(&page, 0, place(store)))
     })
 }
 
@@ -165,7 +164,7 @@ pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
 /// # Errors
 /// A description of the first problem in the page.
 pub fn apply_page(store: StoreId, state: &mut State, page: &[u8]) -> Result<(), String> {
-    let (entries, _) = format::decode_entries(page, 0, place(store)).map_err(|error| error.to_string())?;
-    let errors = Vec::from_iter(entries.iter().filter_map(|entry| state.apply_entry(entry).err()));
+    let (frame, _) = format::decode_frame(page, 0, place(store)).map_err(|error| error.to_string())?;
+    let errors = Vec::from_iter(frame.edits.iter().filter_map(|edit| state.apply(edit).err()));
     errors.into_iter().next().map_or(Ok(()), Err)
 }

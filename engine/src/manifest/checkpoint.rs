@@ -75,7 +75,7 @@ impl<D: Disk> CheckpointWriter<D> {
         state: &State,
     ) -> Result<Page, DiskError> {
         repeat_after_failed_flush(watch, async || {
-            let (mut page, mut edits) = (Page::new(store, sequence), state.entries().peekable());
+            let (mut page, mut edits) = (Page::new(store, sequence), state.edits().peekable());
             // Durable before the rest: the next open recognizes an abandoned checkpoint by its first frame.
             page.fill(&mut edits, 1);
             copies.write_frames(&self.disk, watch, sequence, &page.take()).await?;

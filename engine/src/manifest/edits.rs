@@ -4,7 +4,6 @@
 //! [`ManifestError::Gone`] if the manifest's shard exits first.
 
 use crate::error::ManifestError;
-use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crossbeam_queue::SegQueue;
 use futures_channel::oneshot;
@@ -18,7 +17,7 @@ pub(super) type EditResult = Result<(), ManifestError>;
 
 /// An atomic group of edits, and the channel for its result.
 pub(super) struct Submitted {
-    pub(super) edits: Vec<Entry>,
+    pub(super) edits: Vec<Edit>,
     pub(super) answer: oneshot::Sender<EditResult>,
 }
 
@@ -54,13 +53,6 @@ impl Edits {
     pub fn submit(
         &self,
         edits: Vec<Edit>,
-    ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
-        self.submit_entries(edits.into_iter().map(Entry::Edit).collect())
-    }
-
-    pub fn submit_entries(
-        &self,
-        edits: Vec<Entry>,
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
         let (answer, receiver) = oneshot::channel();
         let pending = PendingEdit { receiver, _count: self.0.pending.clone() };
@@ -195,7 +187,7 @@ mod tests {
         let mut completed = 0;
         while completed < 400 {
             for Submitted { edits, answer } in inbox.waiting().drain(..) {
-                let [Entry::Edit(Edit::Gone { uid })] = edits[..] else { panic!("{edits:?}") };
+                let [Edit::Gone { uid }] = edits[..] else { panic!("{edits:?}") };
                 let (producer, number) = ((uid.0 >> 64) as usize, uid.0 as u64);
                 assert_eq!(taken[producer], number);
                 taken[producer] += 1;

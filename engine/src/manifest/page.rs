@@ -3,7 +3,7 @@
 
 use super::state::State;
 use crate::format::checksum::Sums;
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::manifest::{self as format, FramePlace, NotAFrame};
 use crate::format::scan::last_nonzero;
 use crate::id::StoreId;
@@ -46,12 +46,12 @@ impl Page {
     #[must_use]
     pub fn snapshot(store: StoreId, sequence: u64, state: &State) -> Page {
         let mut page = Page::new(store, sequence);
-        page.fill(&mut state.entries().peekable(), usize::MAX);
+        page.fill(&mut state.edits().peekable(), usize::MAX);
         page
     }
 
     /// Adds frames of `edits` until they run out or `bytes` are waiting to be written.
-    pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Entry>>, bytes: usize) {
+    pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Edit>>, bytes: usize) {
         while self.bytes.len() < bytes
             && let Some(first) = edits.next()
         {
@@ -75,10 +75,10 @@ impl Page {
         (start, std::mem::replace(&mut self.bytes, kept))
     }
 
-    pub(super) fn push(&mut self, edits: &[Entry]) {
+    pub(super) fn push(&mut self, edits: &[Edit]) {
         let frame = {
             let place = FramePlace { store: self.store, sequence: self.sequence, position: self.end() };
-            format::encode_entries(edits, self.number, place)
+            format::encode_frame(edits, self.number, place)
         };
         self.bytes.extend_from_slice(&frame);
         self.number = self.number.saturating_add(1);
@@ -146,7 +146,7 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
             }
         }
         for edit in edits {
-            merged.state.apply_entry(edit).map_err(Unreadable::Contradiction)?;
+            merged.state.apply(edit).map_err(Unreadable::Contradiction)?;
         }
         position = position.plus(*consumed);
         number = number.saturating_add(1);
@@ -165,11 +165,11 @@ pub(super) fn has_frames(bytes: &[u8], store: StoreId, sequence: u64) -> bool {
         || verifies_later(bytes, 0, FramePlace { store, sequence, position: format::FRAMES_START })
 }
 
-type FrameRead = Result<(Vec<Entry>, usize), NotAFrame>;
+type FrameRead = Result<(Vec<Edit>, usize), NotAFrame>;
 
 fn frame_at(bytes: &[u8], number: u64, place: FramePlace) -> FrameRead {
     let rest = bytes.get(place.position.0 as usize..).unwrap_or_default();
-    format::decode_entries(rest, number, place)
+    format::decode_frame(rest, number, place).map(|(frame, length)| (frame.edits, length))
 }
 
 /// Whether a frame with a higher number verifies after `place`. Corrupt input may claim many overlapping frames, so

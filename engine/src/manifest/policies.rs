@@ -199,7 +199,7 @@ mod tests {
         let mut publisher = crate::manifest::published::Publisher::new(state.policies.clone());
         let published = publisher.published.clone();
         let before = published.read();
-        publisher.prepare(&mut state.policies, &[bind().into()]);
+        publisher.prepare(&mut state.policies, &[bind()]);
         state.apply(&bind()).expect("bound");
         assert!(published.read().bindings.is_empty(), "not durable yet");
         publisher.publish(&state.policies);

@@ -2,7 +2,6 @@
 //! cost does not grow with the number of policies.
 
 use super::changes::TopicChanges;
-use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
 use crate::policy::{POLICIES_MAX, Policies, PolicyName, RETENTION_HOLD};
@@ -106,8 +105,7 @@ enum Key {
 }
 
 impl Key {
-    fn of(entry: &Entry, policies: &Policies) -> Option<Key> {
-        let Entry::Edit(edit) = entry else { return None };
+    fn of(edit: &Edit, policies: &Policies) -> Option<Key> {
         Some(match edit {
             Edit::Policy(PolicyEdit::Defined { name, .. } | PolicyEdit::Deleted { name }) => {
                 Key::Definition(name.clone())
@@ -175,7 +173,7 @@ impl Publisher {
 
     /// Call this before applying `entries` to `policies`. It replaces `policies` with an equal value that is not
     /// shared.
-    pub fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Entry]) {
+    pub fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Edit]) {
         let is_published = self.edited.is_empty();
         self.edited.extend(entries.iter().filter_map(|entry| Key::of(entry, policies)));
         if is_published

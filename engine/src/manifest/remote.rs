@@ -1,7 +1,7 @@
 //! What the manifest records of the bucket: the claim on it, each segment's upload state, and the objects to delete.
 
 use super::state::{LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::manifest::ReleaseReason;
 use crate::format::object::Objects;
 use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, UploadState};
@@ -87,10 +87,10 @@ impl SegmentRecord {
 }
 
 impl LogRecord {
-    pub(super) fn upload_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Entry> {
+    pub(super) fn upload_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Edit> {
         self.segments.iter().filter(|(_, record)| record.tier.location != Location::Local).map(move |(seq, record)| {
             let (segment, SegmentRecord { uid, tier, .. }) = (SegmentId { log: id.clone(), seq: *seq }, *record);
-            Entry::Remote(RemoteEntry::Moved { segment, uid, tier, releases_file: is_released(uid) })
+            Edit::Remote(RemoteEntry::Moved { segment, uid, tier, releases_file: is_released(uid) })
         })
     }
 }
@@ -123,12 +123,12 @@ impl State {
         log.and_then(|log| log.segments.get(&released.segment.seq)).is_some_and(|record| record.uid == uid)
     }
 
-    pub(super) fn remote_entries(&self) -> impl Iterator<Item = Entry> {
+    pub(super) fn remote_entries(&self) -> impl Iterator<Item = Edit> {
         let tiers =
             self.logs.iter().flat_map(|(id, log)| log.upload_entries(id, |uid| self.released.contains_key(&uid)));
         let claim = self.remote.claim.clone().map(RemoteEntry::Claim);
         let deletions = self.remote.deletions.values().copied().map(RemoteEntry::Deleting);
-        claim.into_iter().chain(deletions).map(Entry::Remote).chain(tiers)
+        claim.into_iter().chain(deletions).map(Edit::Remote).chain(tiers)
     }
 
     /// Whether the entry needs more checkpoint space. An upload's first entry reserves the space for all later ones, so

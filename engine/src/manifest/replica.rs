@@ -1,7 +1,7 @@
 //! A log's leader epochs and high watermark.
 
 use super::state::{LogRecord, State};
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::provenance::Provenance;
 use crate::id::{LogId, Offset};
 
@@ -17,6 +17,10 @@ pub struct ReplicaRecord {
 impl ReplicaRecord {
     pub fn provenance(&self) -> Provenance {
         self.provenance.as_deref().copied().unwrap_or_default()
+    }
+
+    pub(super) fn has_provenance(&self) -> bool {
+        self.provenance.is_some()
     }
 
     pub fn set_provenance(&mut self, provenance: Provenance) {
@@ -60,62 +64,25 @@ impl ReplicaRecord {
         self.high_watermark = self.high_watermark.map(|offset| offset.max(start));
     }
 
-    fn entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
-        let epochs = self.epochs.iter().map(|&(epoch, start)| Entry::LeaderEpoch { log: id.clone(), epoch, start });
-        let watermark =
-            self.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) });
-        let provenance =
-            self.provenance.as_deref().map(|&provenance| Entry::Provenance { log: id.clone(), provenance });
+    fn edits(&self, id: &LogId) -> impl Iterator<Item = Edit> {
+        let epochs = self.epochs.iter().map(|&(epoch, start)| Edit::LeaderEpoch { log: id.clone(), epoch, start });
+        let watermark = self.high_watermark.map(|offset| Edit::HighWatermark { log: id.clone(), offset: Some(offset) });
+        let provenance = self.provenance.as_deref().map(|&provenance| Edit::Provenance { log: id.clone(), provenance });
         epochs.chain(watermark).chain(provenance)
     }
 }
 
 impl LogRecord {
-    /// This log's checkpoint entries that were added after format 1, except for its segments' upload states.
-    pub(super) fn entries_beyond_format_1(&self, id: &LogId) -> impl Iterator<Item = Entry> {
-        let incarnation = self.incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
-        self.replica.entries(id).chain(incarnation)
+    /// The checkpoint's edits for this log's leader epochs, high watermark, provenance and incarnation.
+    pub(super) fn replication_edits(&self, id: &LogId) -> impl Iterator<Item = Edit> {
+        let incarnation = self.incarnation.map(|incarnation| Edit::Incarnation { log: id.clone(), id: incarnation });
+        self.replica.edits(id).chain(incarnation)
     }
 }
 
 impl State {
-    /// Like [`State::apply`], for any entry.
-    pub fn apply_entry(&mut self, entry: &Entry) -> Result<(), String> {
-        match entry {
-            Entry::Edit(edit) => self.apply(edit)?,
-            Entry::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
-            Entry::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
-            Entry::Incarnation { log, id } => self.log(log)?.incarnation = Some(*id),
-            Entry::Provenance { log, provenance } => self.log(log)?.replica.set_provenance(*provenance),
-            Entry::Remote(entry) => self.apply_remote(entry),
-            Entry::Key(record) => self.keys.push((**record).clone()),
-        }
-        Ok(())
-    }
-
-    pub(super) fn entry_growth(&self, entry: &Entry) -> usize {
-        match entry {
-            Entry::Edit(edit) => self.growth(edit),
-            Entry::HighWatermark { log, .. }
-                if self.logs.get(log).is_some_and(|log| log.replica.high_watermark.is_some()) =>
-            {
-                0
-            }
-            Entry::Provenance { log, .. } if self.logs.get(log).is_some_and(|log| log.replica.provenance.is_some()) => {
-                0
-            }
-            Entry::Remote(remote) if !self.remote_grows(remote) => 0,
-            _ => entry.encoded_bytes(),
-        }
-    }
-
-    /// A complete checkpoint.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.edits().map(Entry::Edit).chain(self.entries_beyond_format_1())
-    }
-
-    /// The checkpoint entries that were added after format 1.
-    pub(super) fn entries_beyond_format_1(&self) -> impl Iterator<Item = Entry> {
-        self.logs.iter().flat_map(|(id, log)| log.entries_beyond_format_1(id)).chain(self.remote_entries())
+    /// The checkpoint's edits of replication and tiered storage. Unlike the others, they take space only once they exist.
+    pub(super) fn optional_edits(&self) -> impl Iterator<Item = Edit> {
+        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_entries())
     }
 }

@@ -16,7 +16,6 @@ use super::published::{PublishedPolicies, Publisher};
 use super::state::State;
 use crate::claimant::Claimant;
 use crate::error::ManifestError;
-use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::format::manifest::{self as format};
 use crate::id::StoreId;
@@ -70,7 +69,7 @@ impl<D> std::fmt::Debug for Manifest<D> {
 /// A background checkpoint.
 struct Checkpoint {
     /// The edits since its state was copied.
-    later: Vec<Entry>,
+    later: Vec<Edit>,
     /// How many more bytes of edits fit in the new region after the checkpoint.
     space: usize,
     blocks_edits: Rc<Cell<bool>>,
@@ -268,10 +267,10 @@ impl<D: Disk> Manifest<D> {
     }
 
     /// Takes as many groups of edits as fit one frame. Rejects a group for which the region has no space.
-    fn take_edits(&mut self, bytes_max: usize) -> Vec<Entry> {
+    fn take_edits(&mut self, bytes_max: usize) -> Vec<Edit> {
         let (mut batch, mut bytes, mut grown) = (Vec::new(), 0, 0);
         while let Some(next) = self.inbox.waiting().front() {
-            bytes += next.edits.iter().map(Entry::encoded_bytes).sum::<usize>();
+            bytes += next.edits.iter().map(Edit::encoded_bytes).sum::<usize>();
             if bytes > bytes_max || (bytes > format::FRAME_BYTES_MAX / 4 && !batch.is_empty()) {
                 break;
             }
@@ -296,12 +295,12 @@ impl<D: Disk> Manifest<D> {
 
     /// Reserves space for edits that grow the state, on top of `grown` bytes that are reserved but not yet applied. The
     /// checkpoint must always fit a region, or the store could never be opened again.
-    fn reserve(&mut self, edits: &[Entry], grown: usize) -> Result<usize, ManifestError> {
-        let more: usize = edits.iter().map(|edit| self.state.entry_growth(edit)).sum();
+    fn reserve(&mut self, edits: &[Edit], grown: usize) -> Result<usize, ManifestError> {
+        let more: usize = edits.iter().map(|edit| self.state.growth(edit)).sum();
         let room = self.copies.region_bytes();
-        let creates = edits.iter().any(
-            |edit| matches!(edit, Entry::Edit(Edit::LogCreated { log }) if Claimant::of(&log.topic) == Claimant::Producer),
-        );
+        let creates = edits
+            .iter()
+            .any(|edit| matches!(edit, Edit::LogCreated { log } if Claimant::of(&log.topic) == Claimant::Producer));
         let headroom = if creates { room / HEADROOM_DIVISOR } else { 0 };
         if more > 0 && page::bytes_at_most(self.reserved + more) + headroom > room {
             // Recount, since deletions may have freed space.
@@ -322,7 +321,7 @@ impl<D: Disk> Manifest<D> {
         let free = free.saturating_sub(format::FRAME_HEADER_BYTES + format::FRAME_ALIGN).min(format::FRAME_BYTES_MAX);
         let has_waiting = !self.inbox.is_empty();
         let batch = self.take_edits(self.checkpoint.as_ref().map_or(usize::MAX, |next| next.space.min(free)));
-        let bytes: usize = batch.iter().map(Entry::encoded_bytes).sum();
+        let bytes: usize = batch.iter().map(Edit::encoded_bytes).sum();
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.blocks_edits.set(has_waiting && batch.is_empty() && !self.inbox.is_empty());
             checkpoint.later.extend_from_slice(&batch);
@@ -398,8 +397,7 @@ impl<D: Disk> Manifest<D> {
 
     fn should_grow(&mut self) -> bool {
         let edits = self.inbox.waiting().iter().flat_map(|submitted| &submitted.edits);
-        let (more, room): (usize, _) =
-            (edits.map(|edit| self.state.entry_growth(edit)).sum(), self.copies.region_bytes());
+        let (more, room): (usize, _) = (edits.map(|edit| self.state.growth(edit)).sum(), self.copies.region_bytes());
         let may_grow = more > 0 && 2 * room <= REGION_BYTES_MAX && self.disk.now().boot_ns >= self.grow_from_ns;
         if !may_grow || page::bytes_at_most(self.reserved + more) <= room / 8 * 7 {
             return false;
@@ -411,8 +409,8 @@ impl<D: Disk> Manifest<D> {
 }
 
 /// Applies edits from the shards. They know the state, so a contradiction is a bug and not disk corruption.
-fn apply(state: &mut State, edits: &[Entry]) {
+fn apply(state: &mut State, edits: &[Edit]) {
     for edit in edits {
-        state.apply_entry(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));
+        state.apply(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));
     }
 }

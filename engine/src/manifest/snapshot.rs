@@ -24,12 +24,13 @@ impl State {
             + logs
             + released
             + self.policies_bytes()
-            + self.entries_beyond_format_1().map(|entry| entry.encoded_bytes()).sum::<usize>()
+            + self.optional_edits().map(|edit| edit.encoded_bytes()).sum::<usize>()
     }
 
     /// The extra bytes that this edit must reserve, or 0 if an earlier reservation covers it.
     #[must_use]
     pub fn growth(&self, edit: &Edit) -> usize {
+        let replica = |log| self.logs.get(log).map(|log| &log.replica);
         match edit {
             Edit::LogCreated { log } => LogRecord::default().reserved_bytes(log),
             Edit::Prepared { segment, .. } => segment_bytes(segment),
@@ -46,6 +47,17 @@ impl State {
                 if is_known { 0 } else { edit.encoded_bytes() }
             }
             Edit::Policy(edit) => self.policy_growth(edit),
+            Edit::HighWatermark { log, .. } if replica(log).is_some_and(|replica| replica.high_watermark.is_some()) => {
+                0
+            }
+            Edit::Provenance { log, .. } if replica(log).is_some_and(|replica| replica.has_provenance()) => 0,
+            Edit::Remote(remote) if !self.remote_grows(remote) => 0,
+            Edit::LeaderEpoch { .. }
+            | Edit::HighWatermark { .. }
+            | Edit::Provenance { .. }
+            | Edit::Incarnation { .. }
+            | Edit::Remote(_)
+            | Edit::Key(_) => edit.encoded_bytes(),
             _ => 0,
         }
     }
@@ -64,8 +76,8 @@ impl State {
         let of_logs = self.logs.iter().flat_map(|(id, log)| log.snapshot(id));
         let released = self.released.iter().filter(|(uid, released)| !self.is_evicted(**uid, released));
         let released = released.map(|(uid, released)| released.edit(*uid));
-        // Policies come last, since a binding is ignored if its topic has no logs.
-        first.into_iter().chain(of_logs).chain(released).chain(self.policy_edits())
+        // Policies follow the logs, since a binding is ignored if its topic has no logs.
+        first.into_iter().chain(of_logs).chain(released).chain(self.policy_edits()).chain(self.optional_edits())
     }
 }
 

@@ -222,6 +222,12 @@ impl State {
             Edit::Scrubbed(cursor) => self.scrub = Some(cursor.clone()),
             Edit::Cleaned { log, cleaned } => self.log(log)?.cleaned = Some(*cleaned),
             Edit::SealRestamped { segment, sealed_at_ms } => self.restamp(segment, *sealed_at_ms)?,
+            Edit::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
+            Edit::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
+            Edit::Incarnation { log, id } => self.log(log)?.incarnation = Some(*id),
+            Edit::Provenance { log, provenance } => self.log(log)?.replica.set_provenance(*provenance),
+            Edit::Remote(edit) => self.apply_remote(edit),
+            Edit::Key(record) => self.keys.push((**record).clone()),
         }
         Ok(())
     }

@@ -4,7 +4,6 @@ use super::{Audited, Log, Snapshot, Store};
 use crate::audit::{self, AuditRecord};
 use crate::config::LogOptions;
 use crate::error::{AppendError, LogError, OperationError, ReadError, SnapshotError};
-use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{Epoch, LogId, Offset, SegmentId, Topic};
 use crate::pending::Pending;
@@ -74,12 +73,10 @@ impl Store {
         let (_, state) = self.tiers().state().wait()?;
         let logs = state.logs.into_iter().filter(|(id, log)| log.epoch == Epoch(0) && is_affected(id));
         let edits = logs.map(|(id, log)| Edit::StartOffset { log: id, start: log.start, epoch: Epoch(1) });
-        Vec::from_iter(edits.map(Entry::Edit))
-            .chunks(ENTRIES_PER_COMMIT)
-            .try_for_each(|some| self.commit(some.to_vec()))
+        Vec::from_iter(edits).chunks(ENTRIES_PER_COMMIT).try_for_each(|some| self.commit(some.to_vec()))
     }
 
-    pub(super) fn commit(&self, entries: Vec<Entry>) -> Result<(), OperationError> {
+    pub(super) fn commit(&self, entries: Vec<Edit>) -> Result<(), OperationError> {
         let commit = |answer, admitted| Command::Commit { entries, answer, admitted };
         self.manifest_queue().request(Class::Control, commit).wait()
     }
@@ -101,7 +98,7 @@ impl Store {
 
     /// The non-blocking form of [`Store::edit_policies`]. Edits apply in the order of the calls.
     pub fn submit_policy_edits(&self, edits: Vec<PolicyEdit>) -> Pending<Result<(), OperationError>> {
-        let entries = edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect();
+        let entries = edits.into_iter().map(Edit::Policy).collect();
         self.manifest_queue().request(Class::Control, |answer, admitted| Command::Commit { entries, answer, admitted })
     }
 

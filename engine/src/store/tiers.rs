@@ -7,7 +7,7 @@ use crate::batch::ReadMemory;
 use crate::config::CheckedConfig;
 use crate::encryption::{KeyId, Keyring, StoredKey};
 use crate::error::{OpenError, OperationError, ReadError};
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::object::Objects;
 use crate::format::remote_entry::RemoteEntry;
 use crate::format::segment::{SegmentHeader, SegmentState};
@@ -103,9 +103,9 @@ impl Tiers {
         if self.common.has_ended.load(Ordering::SeqCst) {
             return pair().1;
         }
-        let entries = Vec::from_iter(entries.into_iter().map(Entry::Remote));
+        let entries = Vec::from_iter(entries.into_iter().map(Edit::Remote));
         for entry in &entries {
-            if let Entry::Remote(RemoteEntry::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
+            if let Edit::Remote(RemoteEntry::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
                 let segment = Uploaded { seq: *seq, uid: *uid, tier: *tier };
                 self.queue_of(log).push(Command::Uploading { log: log.clone(), segment });
             }

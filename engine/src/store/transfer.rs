@@ -3,7 +3,6 @@
 use super::encryption::change_keys;
 use super::node::ENTRIES_PER_COMMIT;
 use super::{Log, Store};
-use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::format::segment::SegmentHeader;
@@ -59,10 +58,10 @@ impl Store {
             self.copy_objects(source, record, owner_epoch).map_err(|error| format!("segment {id}: {error}"))?;
             // Cancel the pending deletion of an earlier copy, which had the same objects.
             if own.remote.deletions.contains_key(&record.uid) {
-                entries.push(Entry::Remote(RemoteEntry::Deleted(record.uid)));
+                entries.push(Edit::Remote(RemoteEntry::Deleted(record.uid)));
             }
         }
-        entries.extend(moved.entries().filter_map(|entry| for_import(entry, owner_epoch)));
+        entries.extend(moved.edits().filter_map(|entry| for_import(entry, owner_epoch)));
         entries.chunks(ENTRIES_PER_COMMIT).try_for_each(|some| self.commit(some.to_vec()))?;
         for directory in fs::read_dir(&staging)?.collect::<Result<Vec<_>, _>>()? {
             fs::rename(directory.path(), root.join(directory.file_name()))?;
@@ -143,17 +142,17 @@ impl Store {
 }
 
 /// Adapts a manifest entry of the source to this store. Returns `None` for policies and unfinished uploads.
-fn for_import(entry: Entry, owner_epoch: u16) -> Option<Entry> {
+fn for_import(entry: Edit, owner_epoch: u16) -> Option<Edit> {
     match entry {
-        Entry::Edit(Edit::Policy(_)) => None,
-        Entry::Remote(RemoteEntry::Moved { segment, uid, tier, .. }) => {
+        Edit::Policy(_) => None,
+        Edit::Remote(RemoteEntry::Moved { segment, uid, tier, .. }) => {
             let moved = RemoteEntry::Moved {
                 segment,
                 uid,
                 tier: UploadState { term: owner_epoch, ..tier },
                 releases_file: false,
             };
-            tier.location.is_uploaded().then_some(Entry::Remote(moved))
+            tier.location.is_uploaded().then_some(Edit::Remote(moved))
         }
         other => Some(other),
     }

@@ -53,7 +53,6 @@ const POLICY_SURFACES: &str = "tests/tests/policies/surfaces.rs";
 const SNAPSHOTS: &str = "tests/tests/simulated/snapshots.rs";
 const ORPHANS: &str = "sweeper/tests/passes/orphans.rs";
 const CLOCK: &str = "tests/tests/simulated/clock.rs";
-const RESTARTS: &str = "sweeper/tests/passes/restarts.rs";
 const COMPACTION: &str = "sweeper/tests/passes/compaction.rs";
 const HOSTS: &str = "sweeper/tests/passes/hosts.rs";
 const PRESSURE: &str = "tests/tests/simulated/pressure.rs";

@@ -283,17 +283,17 @@ fn manifest() {
 
 /// Manifest entries that format 1 lacks.
 fn later_entries() {
-    use strandline::format::entry::Entry;
-    use strandline::format::manifest::{FramePlace, encode_entries};
+    use strandline::format::manifest::Edit;
+    use strandline::format::manifest::{FramePlace, encode_frame};
     let log = || LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
     let entries = [
-        Entry::LeaderEpoch { log: log(), epoch: 2, start: Offset(3) },
-        Entry::HighWatermark { log: log(), offset: Some(Offset(3)) },
-        Entry::Incarnation { log: log(), id: std::num::NonZeroU64::MAX },
-        Entry::Provenance { log: log(), provenance: Default::default() },
+        Edit::LeaderEpoch { log: log(), epoch: 2, start: Offset(3) },
+        Edit::HighWatermark { log: log(), offset: Some(Offset(3)) },
+        Edit::Incarnation { log: log(), id: std::num::NonZeroU64::MAX },
+        Edit::Provenance { log: log(), provenance: Default::default() },
     ];
     let place = FramePlace { store: STORE, sequence: 0, position: Position(0) };
-    save("frame", "later-entries", &payload(&encode_entries(&entries, 0, place)));
+    save("frame", "later-entries", &payload(&encode_frame(&entries, 0, place)));
 }
 
 /// The edits of a frame.

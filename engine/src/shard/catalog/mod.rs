@@ -97,7 +97,7 @@ impl<D: Disk> Catalog<D> {
             }
             Command::DestroyKeys { topic, answer } => self.destroy_keys(cx, &topic, answer),
             Command::Commit { entries, answer, admitted } => {
-                let durable = cx.edits.submit_entries(entries);
+                let durable = cx.edits.submit(entries);
                 cx.spawn(&self.mailbox, async move {
                     CatalogCompletion::Saved(None, durable.await.map_err(OperationError::from), answer, admitted)
                 });

@@ -2,7 +2,7 @@
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::remote_entry::{RemoteEntry, UploadState};
 use crate::id::LogId;
 use crate::remote::Location;
@@ -35,9 +35,9 @@ impl<D: Disk> Runner<'_, D> {
         });
         let entries = segments.iter().map(|&Uploaded { seq, uid, tier }| {
             let tier = UploadState { location: Location::Remote, ..tier };
-            Entry::Remote(RemoteEntry::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
+            Edit::Remote(RemoteEntry::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
         });
-        let durable = self.core.cx.edits.submit_entries(entries.collect());
+        let durable = self.core.cx.edits.submit(entries.collect());
         self.segments.cancel_shrinks(self.number, |seq| segments.iter().any(|segment| segment.seq == seq));
         self.spawn(Blocks::Operations, async move {
             Outcome::Evicted(durable.await.map(|()| segments).map_err(OperationError::from), answer)

@@ -5,7 +5,6 @@
 use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
-use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason};
 use crate::format::provenance::{Provenance, ProvenanceChange};
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
@@ -160,9 +159,8 @@ impl<D: Disk> RepairTask<D> {
             edits.push(Edit::Policy(PolicyEdit::Defined { name, policy: Default::default() }));
         }
         let provenance = self.provenance_after(&found);
-        let mut entries = Vec::from_iter(edits.into_iter().map(Entry::Edit));
-        entries.extend(provenance.map(|provenance| Entry::Provenance { log: closed.id.log.clone(), provenance }));
-        let committed = self.env.edits.submit_entries(entries).await;
+        edits.extend(provenance.map(|provenance| Edit::Provenance { log: closed.id.log.clone(), provenance }));
+        let committed = self.env.edits.submit(edits).await;
         if !matches!(committed, Err(ManifestError::Full { .. })) {
             successor.keep(); // The edit may be durable despite the error; the next open decides.
         }

@@ -3,7 +3,7 @@
 use super::runner::{Blocks, Outcome, Runner};
 use super::{Control, Parts};
 use crate::error::{AppendError, OperationError, ReplicationError};
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::id::Offset;
 use crate::pending::{Answer, pair};
 use crate::shard::context::timers::Timer;
@@ -63,33 +63,33 @@ impl<D: Disk> Runner<'_, D> {
             ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) if epoch == current => {
                 return answer.give(Ok(end));
             }
-            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) => Entry::LeaderEpoch { log, epoch, start: end },
+            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) => Edit::LeaderEpoch { log, epoch, start: end },
             ReplicaChange::Provenance(change) => {
                 let old = self.log().shared.replica.with(|replica| replica.provenance());
-                Entry::Provenance { log, provenance: old.changed(change, end) }
+                Edit::Provenance { log, provenance: old.changed(change, end) }
             }
             ReplicaChange::HighWatermark(offset) => {
-                Entry::HighWatermark { log, offset: offset.map(|offset| offset.min(end).max(self.log().meta.start())) }
+                Edit::HighWatermark { log, offset: offset.map(|offset| offset.min(end).max(self.log().meta.start())) }
             }
         };
-        let durable = self.core.cx.edits.submit_entries(vec![entry.clone()]);
+        let durable = self.core.cx.edits.submit(vec![entry.clone()]);
         self.spawn(Blocks::AppendsAndOperations, async move {
             Outcome::Replica(durable.await.map(|()| entry).map_err(OperationError::from), answer)
         });
     }
 
-    pub fn complete_replica(&mut self, result: OperationResult<Entry>, answer: ReplicaReply) {
+    pub fn complete_replica(&mut self, result: OperationResult<Edit>, answer: ReplicaReply) {
         let log = self.log_mut();
         match result {
-            Ok(Entry::LeaderEpoch { epoch, start, .. }) => {
+            Ok(Edit::LeaderEpoch { epoch, start, .. }) => {
                 log.shared.replica.with(|replica| replica.begin_epoch(epoch, start))
             }
-            Ok(Entry::HighWatermark { offset, .. }) => {
+            Ok(Edit::HighWatermark { offset, .. }) => {
                 log.shared.replica.with(|replica| replica.high_watermark = offset);
                 log.meta.saved_watermark = offset;
                 log.shared.wake_tailing_readers();
             }
-            Ok(Entry::Provenance { provenance, .. }) => {
+            Ok(Edit::Provenance { provenance, .. }) => {
                 log.shared.replica.with(|replica| replica.set_provenance(provenance))
             }
             Ok(_) => {}
@@ -143,17 +143,17 @@ pub fn save_watermarks<D: Disk>(core: &mut Core<D>, numbers: Vec<LogNumber>) {
         let offset = log.shared.replica.high_watermark();
         if offset.is_some() && log.meta.saved_watermark != offset {
             log.meta.saved_watermark = offset;
-            entries.push(Entry::HighWatermark { log: log.id.clone(), offset });
+            entries.push(Edit::HighWatermark { log: log.id.clone(), offset });
         }
     }
     for some in entries.chunks(WATERMARKS_PER_COMMIT) {
-        let durable = core.cx.edits.submit_entries(some.to_vec());
+        let durable = core.cx.edits.submit(some.to_vec());
         core.cx.spawn_detached(async move { drop(durable.await) });
     }
 }
 
 /// Lowers epochs and high watermarks that lie past a log's recovered end, which only damage or repair can cause.
-pub fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Entry> {
+pub fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Edit> {
     let mut entries = Vec::new();
     for number in logs.numbers() {
         let log = &mut logs[number];
@@ -165,11 +165,11 @@ pub fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Entry> {
             let epoch = replica.latest_epoch();
             if replica.epoch_at(end) != epoch {
                 replica.begin_epoch(epoch, end);
-                entries.push(Entry::LeaderEpoch { log: log.id.clone(), epoch, start: end });
+                entries.push(Edit::LeaderEpoch { log: log.id.clone(), epoch, start: end });
             }
             if replica.high_watermark > Some(end) {
                 (replica.high_watermark, log.meta.saved_watermark) = (Some(end), Some(end));
-                entries.push(Entry::HighWatermark { log: log.id.clone(), offset: Some(end) });
+                entries.push(Edit::HighWatermark { log: log.id.clone(), offset: Some(end) });
             }
         });
     }

@@ -8,7 +8,7 @@ use super::repair::RepairDone;
 use super::truncate::{AfterTruncation, TruncationDone};
 use super::{Control, Parts};
 use crate::error::OperationError;
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::id::{Offset, Seq};
 use crate::log::Log;
 use crate::manifest::ManifestError;
@@ -35,7 +35,7 @@ pub enum Blocks {
 pub enum Outcome {
     Edited(Change, OperationResult<()>),
     Truncated(TruncationDone),
-    Replica(OperationResult<Entry>, super::replica::ReplicaReply),
+    Replica(OperationResult<Edit>, super::replica::ReplicaReply),
     Verified(OperationResult<Verified>, Reply<Verified>),
     Reindexed(Seq, OperationResult<()>, Reply<()>),
     Swapped(Swap, Result<(), ManifestError>),

@@ -7,7 +7,6 @@ use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::config::OFFSET_MAX;
 use crate::config::sabotaged;
 use crate::error::OperationError;
-use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
@@ -108,12 +107,12 @@ impl<D: Disk> Runner<'_, D> {
             Edit::StartOffset { log: id(), start, epoch: log.meta.epoch() },
             Edit::Truncated { log: id(), end: start, epoch: cut.epoch },
         ];
-        let edits = edits.into_iter().chain(released.iter().map(|file| file.expired_edit(&log.id))).map(Entry::Edit);
+        let edits = edits.into_iter().chain(released.iter().map(|file| file.expired_edit(&log.id)));
         let cleared =
-            (log.shared.replica.epoch() > 0).then(|| Entry::LeaderEpoch { log: id(), epoch: 0, start: Offset(0) });
+            (log.shared.replica.epoch() > 0).then(|| Edit::LeaderEpoch { log: id(), epoch: 0, start: Offset(0) });
         let last = Offset(start.0.saturating_sub(1));
-        let kept = (epoch > 0).then(|| Entry::LeaderEpoch { log: id(), epoch, start: last });
-        let durable = self.core.cx.edits.submit_entries(edits.chain(cleared).chain(kept).collect());
+        let kept = (epoch > 0).then(|| Edit::LeaderEpoch { log: id(), epoch, start: last });
+        let durable = self.core.cx.edits.submit(edits.chain(cleared).chain(kept).collect());
         let then = AfterTruncation::Respond(answer);
         self.log_mut().gate.set_truncating(true);
         self.spawn(Blocks::AppendsAndOperations, async move {
@@ -267,14 +266,14 @@ impl<D: Disk> Truncation<D> {
     /// Makes the new end durable, in one frame with `more` and the releases.
     async fn commit(&mut self, end: Offset, more: Vec<Edit>) -> Result<(), ManifestError> {
         let edits = [Edit::Truncated { log: self.log.clone(), end, epoch: self.epoch }].into_iter().chain(more);
-        let edits = edits.chain(self.released.iter().map(|file| file.expired_edit(&self.log))).map(Entry::Edit);
+        let edits = edits.chain(self.released.iter().map(|file| file.expired_edit(&self.log)));
         // `Truncated` drops the epochs from `end` on, but the latest one must keep fencing older leaders.
-        let latest = (self.leader_epoch > 0).then(|| Entry::LeaderEpoch {
+        let latest = (self.leader_epoch > 0).then(|| Edit::LeaderEpoch {
             log: self.log.clone(),
             epoch: self.leader_epoch,
             start: end,
         });
-        let durable = self.env.edits.submit_entries(edits.chain(latest).collect());
+        let durable = self.env.edits.submit(edits.chain(latest).collect());
         self.submitted = true;
         if sabotaged!(self.env.config, CutBeforeEdit) { Ok(()) } else { durable.await }
     }

@@ -108,7 +108,7 @@ pub async fn open_logs<D: Disk>(
     release_recovery_memory(&core);
     let clamped = clamp_replicas(&mut core);
     if !clamped.is_empty()
-        && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit_entries(clamped)).await
+        && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit(clamped)).await
     {
         tracing::warn!(?error, "cannot save the leader epochs and high watermarks of damaged logs");
     }

@@ -4,7 +4,6 @@ mod handover;
 
 use crate::config::LogOptions;
 use crate::error::{AppendError, LogError, OperationError};
-use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::id::{Epoch, LogId, Offset, RangeNumber, Seq, Topic};
 use crate::log::lineage::Origin;
@@ -28,7 +27,7 @@ const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 
 /// The outcome of recording a new log in the manifest, with its incarnation.
-pub type Created = (LogId, Result<Option<NonZeroU64>, ManifestError>);
+pub type Created = (LogId, Result<NonZeroU64, ManifestError>);
 
 struct Slot {
     /// That of its present or last log.
@@ -199,10 +198,10 @@ impl LogTable {
             if options.begins_at > Offset(0) {
                 edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
             }
-            let incarnation = Some(NonZeroU64::MIN | cx.disk.random() as u64);
-            let last = incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
+            let incarnation = NonZeroU64::MIN | cx.disk.random() as u64;
+            edits.push(Edit::Incarnation { log: id.clone(), id: incarnation });
             // Must be durable first: the edit of the log's first segment refers to it.
-            let durable = cx.edits.submit_entries(edits.into_iter().map(Entry::Edit).chain(last).collect());
+            let durable = cx.edits.submit(edits);
             cx.spawn(&self.mailbox, async move { (id, durable.await.map(|()| incarnation)) });
         } else {
             answer.give(Err(LogError::TooManyLogs { limit: cx.config.logs_max }));
@@ -222,7 +221,10 @@ impl LogTable {
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
                 cx.common.log_changes.note(Some(&log.id.topic));
                 let log_changes = cx.common.log_changes.count();
-                log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation, log_changes }, Epoch(0));
+                log.shared.lineage.begin(
+                    Origin { store: cx.store, life: cx.life, incarnation: Some(incarnation), log_changes },
+                    Epoch(0),
+                );
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
             Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),

@@ -8,7 +8,7 @@ use super::read::{RawAnswer, SeekAnswer};
 use crate::batch::Batch;
 use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
-use crate::format::entry::Entry;
+use crate::format::manifest::Edit;
 use crate::format::manifest::ScrubCursor;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::log::access::{ChangeNumber, Reservation};
@@ -160,7 +160,7 @@ pub enum Command {
     },
     /// Commits entries that no shard has to know of.
     Commit {
-        entries: Vec<Entry>,
+        entries: Vec<Edit>,
         answer: Answer<OperationResult<()>>,
         admitted: Admitted,
     },

@@ -1,10 +1,8 @@
 //! Fuzzes manifest frames, with edits of every kind.
 
 use super::{STORE, cut, sign};
-use strandline::format::entry::Entry;
 use strandline::format::manifest::{
-    Edit, FRAME_ALIGN, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FramePlace, decode_entries, decode_frame, edits_that_fit,
-    encode_entries, encode_frame,
+    Edit, FRAME_ALIGN, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FramePlace, decode_frame, edits_that_fit, encode_frame,
 };
 use strandline_disk::Position;
 
@@ -50,13 +48,12 @@ pub(super) fn round_trip(edit: &Edit) -> Vec<Edit> {
 pub(super) fn read(bytes: &[u8], place: FramePlace) -> Vec<Edit> {
     let Ok((frame, consumed)) = decode_frame(bytes, NUMBER, place) else { return Vec::new() };
     assert_eq!(frame.number, NUMBER);
-    let (entries, _) = decode_entries(bytes, NUMBER, place).expect("it was just decoded");
-    let payload: usize = entries.iter().map(Entry::encoded_bytes).sum();
+    let payload: usize = frame.edits.iter().map(Edit::encoded_bytes).sum();
     assert!(payload <= FRAME_BYTES_MAX && edits_that_fit(&frame.edits) == frame.edits.len());
     assert_eq!(consumed, (FRAME_HEADER_BYTES + payload).next_multiple_of(FRAME_ALIGN));
-    let again = encode_entries(&entries, NUMBER, place);
+    let again = encode_frame(&frame.edits, NUMBER, place);
     let covered = FRAME_HEADER_BYTES + payload;
-    assert_eq!(again[..covered], bytes[..covered], "a frame is written as it was read: {entries:?}");
+    assert_eq!(again[..covered], bytes[..covered], "a frame is written as it was read: {frame:?}");
     let elsewhere = FramePlace { position: place.position.plus(FRAME_ALIGN), ..place };
     assert!(decode_frame(bytes, NUMBER, elsewhere).is_err(), "at another place");
     frame.edits

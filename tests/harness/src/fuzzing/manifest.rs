@@ -1,7 +1,7 @@
 //! Fuzzes the merging of a manifest region's two copies, the resulting state, and its snapshot.
 
 use super::{STORE, choices, cut, sign};
-use strandline::format::entry::Entry;
+use strandline::format::manifest::Edit;
 use strandline::format::manifest::FramePlace;
 use strandline::manifest::page::{self, Merged, Page, Unreadable};
 use strandline::manifest::state::State;
@@ -57,13 +57,13 @@ fn snapshot(merged: &Merged, region: &[u8]) {
     for (copy, position) in &merged.damage {
         assert!(*copy < 2 && position.0 <= region.len() as u64, "{position}");
     }
-    let entries = Vec::from_iter(merged.state.entries());
+    let entries = Vec::from_iter(merged.state.edits());
     let mut again = State::default();
     for entry in &entries {
-        assert_eq!(again.apply_entry(entry), Ok(()), "{entry:?}");
+        assert_eq!(again.apply(entry), Ok(()), "{entry:?}");
     }
     assert_eq!(again, merged.state);
-    let needed: usize = entries.iter().map(Entry::encoded_bytes).sum();
+    let needed: usize = entries.iter().map(Edit::encoded_bytes).sum();
     assert!(needed <= merged.state.reserved_bytes(), "{needed} <= {}", merged.state.reserved_bytes());
     let page = Page::snapshot(STORE, SEQUENCE, &merged.state);
     let whole = [&[0; BLOCK][..], &page.bytes].concat();

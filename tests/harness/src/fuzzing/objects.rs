@@ -19,8 +19,8 @@ pub fn check(bytes: &[u8]) {
         let mut state = State::default();
         if catalog::apply_page(STORE, &mut state, page).is_ok() {
             let mut restored = State::default();
-            for entry in state.entries() {
-                restored.apply_entry(&entry).expect("a restored store can read its own manifest");
+            for entry in state.edits() {
+                restored.apply(&entry).expect("a restored store can read its own manifest");
             }
         }
     }

@@ -1,14 +1,13 @@
 //! The bucket's copy of a compacted log is always a state that the log once had.
 
 use super::*;
-use strandline::format::entry::Entry;
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::shard::protocol::{Class, Command};
 use strandline::{Cleanup, Offset, Policy};
 
 fn compact_everything(store: &mut Tiered) {
     let policy = Policy::default().with_cleanup(Cleanup::Compact);
-    let entries = vec![Entry::Edit(Edit::Policy(PolicyEdit::Global { policy }))];
+    let entries = vec![Edit::Policy(PolicyEdit::Global { policy })];
     let (queue, (answer, committed)) = (store.sim.machine.running().queues[0].clone(), strandline::pending::pair());
     queue.push(Command::Commit { entries, answer, admitted: queue.admit(Class::Control).expect("admitted") });
     store.sim.wait(committed).expect("a policy");
