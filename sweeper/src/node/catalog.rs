@@ -10,7 +10,7 @@ use strandline::outlined;
 use strandline::policy::DefaultRetention;
 use strandline::{Log, LogId, Policies, RangeNumber, Topic, TopicPolicy};
 
-/// Identifies a topic across restarts, snapshots and restores. From format 4 on, a recreated topic has a new one.
+/// Identifies a topic across restarts, snapshots and restores. A recreated topic has a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(pub(super) u128);
 
