@@ -1,15 +1,17 @@
 //! Command-line syntax.
 
 use crate::commands::{
-    clock::Clock, completions::Completions, config::ConfigCommand, doctor::Doctor, du::Du, dump::Dump,
-    explain::Explain, ls::Ls, man::Man, orphans::OrphansCommand, pass::Compact, pass::Sweep, policy::PolicyCommand,
-    repair::Repair, restamp::Restamp, restore::Restore, snapshot::SnapshotCommand, trim::Trim, upgrade::Upgrade,
+    audit::Audit, backup::Backup, clock::Clock, completions::Completions, config::ConfigCommand,
+    debug_bundle::DebugBundle, doctor::Doctor, drive::DriveCommand, du::Du, dump::Dump, explain::Explain,
+    group::GroupCommand, key::KeyCommand, ls::Ls, man::Man, orphans::OrphansCommand, pass::Compact, pass::Sweep,
+    policy::PolicyCommand, reattach::Reattach, repair::Repair, replication::ReplicationCommand, restamp::Restamp,
+    restore::Restore, snapshot::SnapshotCommand, topic::Seal, topic::TopicCommand, trim::Trim, upgrade::Upgrade,
     verify::Verify,
 };
 use crate::error::{Exit, OpsError};
 use crate::serve::Serve;
 use crate::settings::Settings;
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use std::path::{Path, PathBuf};
 
 /// Footer of the top-level help.
@@ -25,8 +27,17 @@ Example:
   strandline --root /var/lib/broker ls";
 
 /// Inspect and administer a Strandline store, running or offline.
-#[derive(Clone, Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "strandline", version, after_help = EXITS, arg_required_else_help = true)]
+pub(crate) struct CommandLine {
+    #[command(flatten)]
+    pub cli: Cli,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The options that every command takes.
+#[derive(Clone, Debug, Args)]
 pub struct Cli {
     /// Store directory.
     #[arg(long, short, global = true, env = "STRANDLINE_ROOT", value_name = "DIR")]
@@ -37,14 +48,14 @@ pub struct Cli {
     /// Print results and errors as JSON.
     #[arg(long, global = true)]
     pub json: bool,
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: Command,
+    /// Cover all drives of the node, with a command that covers only that of --root.
+    #[arg(long, global = true)]
+    pub all_drives: bool,
 }
 
 /// Top-level subcommands.
-#[derive(Clone, Debug, Subcommand)]
-pub enum Command {
+#[derive(Subcommand)]
+pub(crate) enum Command {
     /// List topics, or the segments of one topic.
     #[command(after_help = "Example:\n  strandline ls clicks")]
     Ls(Ls),
@@ -103,8 +114,8 @@ pub enum Command {
     /// Resume age-based expiry after a clock jump.
     #[command(subcommand, after_help = "Example:\n  strandline clock confirm")]
     Clock(Clock),
-    /// Finalize an upgrade to format 7 (irreversible).
-    #[command(after_help = "Example:\n  strandline upgrade --finalize")]
+    /// Migrate a stopped store to the current format. Older releases can then no longer open it.
+    #[command(after_help = "Example:\n  strandline upgrade")]
     Upgrade(Upgrade),
     /// Run the store with background maintenance, the HTTP API, metrics and the dashboard.
     #[command(
@@ -117,6 +128,39 @@ pub enum Command {
     /// Print a man page.
     #[command(after_help = "Example:\n  strandline man > /usr/local/share/man/man1/strandline.1")]
     Man(Man),
+    /// Copy a verified snapshot to another directory, sharing what is unchanged with the previous backup.
+    #[command(after_help = "Example:\n  strandline backup /backup/broker-1")]
+    Backup(Backup),
+    /// Write the store's state and settings to a file for a bug report, without records or secrets.
+    #[command(after_help = "Example:\n  strandline debug-bundle bundle.json")]
+    DebugBundle(DebugBundle),
+    /// List, add, cordon, drain or retire drives.
+    #[command(subcommand, after_help = "Example:\n  strandline drive list")]
+    Drive(DriveCommand),
+    /// Create, change or delete a topic.
+    #[command(subcommand, after_help = "Example:\n  strandline topic create clicks --partitions 12")]
+    Topic(TopicCommand),
+    /// Seal a topic's active segments, so that retention, compaction and uploads apply to them.
+    #[command(after_help = "Example:\n  strandline seal clicks --range 3")]
+    Seal(Seal),
+    /// List the consumer groups of a running broker, reset their offsets or delete one.
+    #[command(subcommand, after_help = "Example:\n  strandline group list")]
+    Group(GroupCommand),
+    /// Show the roles of partitions and the lag of their replicas, or reset a replica.
+    #[command(subcommand, after_help = "Example:\n  strandline replication list")]
+    Replication(ReplicationCommand),
+    /// Generate or rotate the master key for encryption.
+    #[command(subcommand, after_help = "Example:\n  strandline key generate master.key")]
+    Key(KeyCommand),
+    /// Move a stopped store to the empty prefix at remote.url. Copy the objects of evicted segments there first.
+    #[command(after_help = "Example:\n  strandline --config new-bucket.toml move-bucket")]
+    MoveBucket,
+    /// Print the audit log, oldest record first.
+    #[command(after_help = "Example:\n  strandline audit --last 20")]
+    Audit(Audit),
+    /// Move a stopped store's files back from lost+found.
+    #[command(after_help = "Example:\n  strandline reattach /mnt/data/lost+found --apply")]
+    Reattach(Reattach),
 }
 
 impl Cli {
@@ -125,7 +169,9 @@ impl Cli {
     /// # Errors
     /// Neither `--root` nor `STRANDLINE_ROOT` is set.
     pub fn root(&self) -> Result<&Path, OpsError> {
-        required_root(self.root.as_ref())
+        self.root.as_deref().ok_or_else(|| {
+            OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT")
+        })
     }
 
     /// Loads settings from the configuration file and the environment.
@@ -136,10 +182,4 @@ impl Cli {
         let root = self.root.as_deref().unwrap_or(Path::new("."));
         Settings::load(root, self.config.as_deref(), std::env::vars_os())
     }
-}
-
-pub(crate) fn required_root(root: Option<&PathBuf>) -> Result<&Path, OpsError> {
-    root.map(PathBuf::as_path).ok_or_else(|| {
-        OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT")
-    })
 }

@@ -19,14 +19,13 @@ mod warnings;
 
 pub use application::{Application, GroupMember};
 pub use consumers::ConsumerLag;
-pub(crate) use drives::{DriveChange, OnDrive};
-pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
+pub(crate) use drives::OnDrive;
+pub(crate) use groups::{Group, OffsetsReset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
-pub(crate) use operation::{OPERATION_ROUTE, Operation};
 pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub(crate) use policies::{of_topic, policies_to_wire};
-pub(crate) use records::{Browse, ReadRecords, RecordsRead};
+pub(crate) use records::{Browse, RecordsRead};
 
 use crate::ask::AdminRequest;
 use crate::error::{Exit, OpsError};
@@ -34,6 +33,7 @@ use crate::wire::Done;
 use serde::Serialize;
 use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::time::Duration;
 use strandline::{DiskError, Store, Topic};
 use strandline_sweeper::node::{Node, TopicEntry};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
@@ -49,14 +49,12 @@ pub struct AdminService {
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
     pub(crate) application: Option<Arc<dyn Application>>,
+    pub(crate) sampling_interval: Duration,
     changing_topics: Arc<Mutex<()>>,
     /// Whether the caller has chosen this drive, as the CLI does with `--root`.
     is_pinned_to_drive: bool,
     node: Node,
 }
-
-/// The former name of [`AdminService`].
-pub use AdminService as Desk;
 
 impl AdminService {
     /// Creates the service. `schedule` applies when there is no sweeper.
@@ -71,6 +69,7 @@ impl AdminService {
             settings: Arc::default(),
             consumers: None,
             application: None,
+            sampling_interval: strandline_sweeper::series::EVERY,
             changing_topics: Arc::default(),
         }
     }
@@ -81,7 +80,13 @@ impl AdminService {
         AdminService::new(node.store().clone(), node.sweeper().cloned(), Schedule::default())
     }
 
-    #[doc(hidden)]
+    /// Sets how often the HTTP API samples rates and latencies for the dashboard and the metrics.
+    #[must_use]
+    pub fn with_sampling_interval(self, sampling_interval: Duration) -> AdminService {
+        AdminService { sampling_interval, ..self }
+    }
+
+    /// The node that the store belongs to.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node

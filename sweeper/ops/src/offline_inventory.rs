@@ -1,8 +1,9 @@
 //! Reads a store's inventory from its files without locking it, and converts it to wire types.
 
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{Operation, state};
+use crate::desk::state;
 use crate::error::{BAD_KEY, OpsError};
 use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
@@ -88,7 +89,8 @@ pub(crate) fn tiers(
         return Ok(None);
     }
     // An older server does not know the request, and has no bucket.
-    let query = |client| StoreHandle::Socket(client).perform(Operation::Tiers { topic: topic.map(str::to_owned) }).ok();
+    let query =
+        |client| StoreHandle::Socket(client).request(AdminRequest::Tiers { topic: topic.map(str::to_owned) }).ok();
     if let Some(tiers) = Client::find(cli.root()?).and_then(query) {
         return Ok(tiers);
     }

@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind, Write};
 ///
 /// # Errors
 /// Writing to standard output failed. A broken pipe is ignored.
-pub fn print<T: Serialize + Display>(cli: &Cli, result: &T) -> Result<(), OpsError> {
+pub(crate) fn print<T: Serialize + Display>(cli: &Cli, result: &T) -> Result<(), OpsError> {
     if cli.json { print_json(result) } else { print_text(&crate::text::escaped_lines(&result.to_string())) }
 }
 
@@ -20,7 +20,7 @@ pub fn print<T: Serialize + Display>(cli: &Cli, result: &T) -> Result<(), OpsErr
 ///
 /// # Errors
 /// See [`print()`].
-pub fn print_json<T: Serialize>(result: &T) -> Result<(), OpsError> {
+pub(crate) fn print_json<T: Serialize>(result: &T) -> Result<(), OpsError> {
     let json = serde_json::to_string(result);
     let json = json.map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))?;
     print_text(&(crate::text::escaped_json(&json) + "\n"))
@@ -29,7 +29,7 @@ pub fn print_json<T: Serialize>(result: &T) -> Result<(), OpsError> {
 /// Prints text verbatim.
 ///
 /// # Errors
-/// See [`print()`].
+/// Writing to standard output failed. A broken pipe is ignored.
 pub fn print_text(text: &str) -> Result<(), OpsError> {
     if CAPTURED.with_borrow_mut(|captured| captured.as_mut().map(|captured| captured.push_str(text))).is_some() {
         return Ok(());

@@ -1,12 +1,12 @@
 //! Renders stored batches as JSON, and that JSON as text.
 
-use crate::kafka;
 use crate::text::{escaped, instant};
 use crate::topic_text::show_bytes;
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strandline::{Offset, StoredBatch, StoredRecord};
+use strandline_kafka as kafka;
 
 /// How bytes are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -51,8 +51,8 @@ fn keeps_numbers(json: &[u8]) -> bool {
     })
 }
 
-#[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
-pub(crate) struct Forms {
+#[derive(Clone, Copy, Debug, PartialEq, Args, Serialize, Deserialize)]
+pub struct Forms {
     /// Output format for keys.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Form::Text)]
     keys: Form,

@@ -1,18 +1,19 @@
 //! Connects a command to a store, either through the admin socket or by opening the store temporarily.
 
 use crate::admin::{ASK_ROUTE, SOCKET};
-use crate::ask::AdminRequest;
+use crate::ask::{AdminRequest, Effect};
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{AdminService, OPERATION_ROUTE, Operation, actor};
+use crate::desk::{AdminService, actor};
 use crate::error::{Exit, OpsError};
 use crate::settings::Settings;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::layout::{FORMAT_FILE, ID_FILE, SNAPSHOT_FILE};
-use strandline::{AuditEvent, Audited, Config, OpenError, OperationError, Store};
+use strandline::{AuditEvent, Audited, Config, OpenError, OperationError, Store, needs_migration};
 use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::{Discovery, Node, NodeError, SavedLayout, TopicLimits};
@@ -42,38 +43,86 @@ pub enum StoreHandle {
     Local(Box<AdminService>),
 }
 
+/// How this process opens a stopped store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Recovery and the migration happen in memory, and only snapshots are written.
+    DryRun,
+    Write,
+    Restore,
+}
+
 impl StoreHandle {
-    /// Connects to the store at `--root`.
+    /// Connects to the store at `--root` in order to read it or back it up. A stopped store of an older format stays
+    /// unchanged.
     ///
     /// # Errors
     /// There is no store, or another process has it open and has no admin socket.
     pub fn open(cli: &Cli) -> Result<StoreHandle, OpsError> {
+        if let Some(client) = StoreHandle::find_server(cli)? {
+            return Ok(StoreHandle::Socket(client));
+        }
+        StoreHandle::open_files(cli, if would_migrate(cli)? { Mode::DryRun } else { Mode::Write })
+    }
+
+    /// Like [`StoreHandle::open`], but migrates a stopped store of an older format.
+    pub fn open_for_writing(cli: &Cli) -> Result<StoreHandle, OpsError> {
+        match StoreHandle::find_server(cli)? {
+            Some(client) => Ok(StoreHandle::Socket(client)),
+            None => StoreHandle::open_files(cli, Mode::Write),
+        }
+    }
+
+    /// Connects in the way that `request` needs. An edit that the store refuses does not migrate it.
+    pub fn open_for(cli: &Cli, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
+        match request.effect() {
+            Effect::Reads => StoreHandle::open(cli),
+            Effect::Edits => StoreHandle::open_for_edit(cli, request),
+            Effect::Writes => StoreHandle::open_for_writing(cli),
+        }
+    }
+
+    fn open_for_edit(cli: &Cli, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
+        if let Some(client) = StoreHandle::find_server(cli)? {
+            return Ok(StoreHandle::Socket(client));
+        }
+        // Any failure but a refusal is left for the real attempt to report.
+        if would_migrate(cli)?
+            && let Ok(StoreHandle::Local(service)) = StoreHandle::open_files(cli, Mode::DryRun)
+        {
+            let error = service.execute(request.clone(), &actor("cli")).err();
+            StoreHandle::Local(service).close()?;
+            if let Some(refusal) = error.filter(|error| matches!(error.exit, Exit::Usage | Exit::Refused)) {
+                return Err(refusal);
+            }
+        }
+        StoreHandle::open_files(cli, Mode::Write)
+    }
+
+    /// The server of the store at `--root`, or `None` if the store is stopped.
+    fn find_server(cli: &Cli) -> Result<Option<Client>, OpsError> {
         let root = cli.root()?;
         if let Some(client) = Client::find(root) {
-            return Ok(StoreHandle::Socket(client));
+            return Ok(Some(client));
         }
         if other_drive(root).is_some() {
             let message = format!("the drive at {} is offline: use the --root of another drive", root.display());
             return Err(OpsError::new(Exit::Failed, "drive_offline", message));
         }
-        check_store(root)?;
-        StoreHandle::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
+        check_store(root).map(|()| None)
     }
 
-    /// Temporarily opens a stopped store.
-    ///
-    /// # Errors
-    /// As [`StoreHandle::open`].
-    pub fn open_files(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
-        StoreHandle::open_stopped(root, settings, false)
+    fn open_files(cli: &Cli, mode: Mode) -> Result<StoreHandle, OpsError> {
+        let root = cli.root()?;
+        StoreHandle::open_stopped(root, &sized_for(cli, offline_settings(cli)?, root), mode)
     }
 
     /// Opens a store that this process is restoring.
     pub(crate) fn open_restoring(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
-        StoreHandle::open_stopped(root, settings, true)
+        StoreHandle::open_stopped(root, settings, Mode::Restore)
     }
 
-    fn open_stopped(root: &Path, settings: &Settings, is_restoring: bool) -> Result<StoreHandle, OpsError> {
+    fn open_stopped(root: &Path, settings: &Settings, mode: Mode) -> Result<StoreHandle, OpsError> {
         let (logs_max, mut settings) = (settings.config.logs_max, settings.clone());
         settings.config = Config {
             root: root.to_owned(),
@@ -89,7 +138,7 @@ impl StoreHandle {
         let advice = format!(
             " that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work"
         );
-        let node = open_node(root, &settings, is_restoring).map_err(|error| match error {
+        let node = open_node(root, &settings, mode).map_err(|error| match error {
             NodeError::Open(error) => open_error(root, error, &advice),
             error => error.into(),
         })?;
@@ -112,22 +161,17 @@ impl StoreHandle {
     /// # Errors
     /// The request was rejected or failed.
     pub fn request<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, OpsError> {
-        self.perform(Operation::Request(request))
-    }
-
-    /// Like [`StoreHandle::request`], for any request.
-    pub(crate) fn perform<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, OpsError> {
-        let response = match (self, operation) {
-            (StoreHandle::Local(service), operation) => crate::desk::json(&service.perform(operation, &actor("cli"))?),
-            (StoreHandle::Socket(client), Operation::Request(request)) => {
-                client.call(&format!("POST {ASK_ROUTE}"), &request)
+        let response = match self {
+            StoreHandle::Local(service) => {
+                let is_snapshot =
+                    matches!(request, AdminRequest::TakeSnapshot { .. } | AdminRequest::SnapshotNode { .. });
+                let is_kept = is_snapshot || !service.store.config().is_dry_run();
+                assert!(is_kept || request.effect() == Effect::Reads, "a dry run would drop {request:?}");
+                crate::desk::json(&service.execute(request, &actor("cli"))?)?
             }
-            (StoreHandle::Socket(client), operation) => client.call(&format!("POST {OPERATION_ROUTE}"), &operation),
+            StoreHandle::Socket(client) => client.call(&format!("POST {ASK_ROUTE}"), &request)?,
         };
-        match response {
-            Err(error) if error.code == "no_such_route" => Err(another_release("it lacks this operation")),
-            response => serde_json::from_value(response?).map_err(another_release),
-        }
+        serde_json::from_value(response).map_err(another_release)
     }
 
     /// Records the source snapshot in the audit log of a store that this process has opened.
@@ -186,6 +230,18 @@ impl StoreHandle {
     }
 }
 
+/// Whether the store at `root`, or another drive of its node, has an older format.
+fn would_migrate(cli: &Cli) -> Result<bool, OpsError> {
+    let root = cli.root()?;
+    let mut drives = BTreeSet::from([root.to_owned()]);
+    // A drive that has moved is known only to the settings.
+    drives.extend(cli.settings()?.drives().iter().cloned());
+    if let Ok(Some(node)) = Discovery::of(root) {
+        drives.extend(node.drives().map(|(_, path, _)| path.to_owned()));
+    }
+    Ok(drives.iter().any(|drive| needs_migration(drive)))
+}
+
 /// The server of another drive of the same node.
 fn other_drive(root: &Path) -> Option<Client> {
     Discovery::of(root)
@@ -197,8 +253,8 @@ fn other_drive(root: &Path) -> Option<Client> {
 
 /// Opens the store at `root` and the other drives of its node. Configured directories that are not drives yet are
 /// ignored.
-fn open_node(root: &Path, settings: &Settings, is_restoring: bool) -> Result<Node, NodeError> {
-    let options = with_kafka_layout(settings).restoring(is_restoring);
+fn open_node(root: &Path, settings: &Settings, mode: Mode) -> Result<Node, NodeError> {
+    let options = with_kafka_layout(settings).restoring(mode == Mode::Restore).dry_run(mode == Mode::DryRun);
     if matches!(Discovery::of(root), Ok(None)) {
         return Ok(Node::attach(Arc::new(Store::open_with(options)?), None));
     }
@@ -255,9 +311,9 @@ pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
 
 /// Lets compaction read a broker's batches. It leaves batches in other layouts alone.
 pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Options {
-    settings
-        .options()
-        .configure(|config| config.layout = Some(strandline::SharedLayout(Arc::new(crate::kafka::layout::KafkaLayout))))
+    settings.options().configure(|config| {
+        config.layout = Some(strandline::SharedLayout(Arc::new(strandline_kafka::layout::KafkaLayout)))
+    })
 }
 
 /// Reports a held lock as `in_use`, with the holder's pid followed by `advice`.

@@ -1,7 +1,7 @@
 //! What `--root` names. It is resolved once for each command, and nothing else is used in its place.
 
 use crate::backups::NodeBackup;
-use crate::cli::{Cli, Command};
+use crate::cli::Cli;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::store_handle::check_store;
@@ -129,10 +129,12 @@ impl Target {
         })
     }
 
-    /// With `all_drives`, one drive of a node's backup stands for that whole backup.
-    pub fn covering(cli: &Cli, all_drives: bool) -> Result<Target, OpsError> {
+    /// With `--all-drives`, one drive of a node's backup stands for that whole backup.
+    pub fn covering(cli: &Cli) -> Result<Target, OpsError> {
         let target = Target::resolve(cli)?;
-        if all_drives && let Some(whole) = target.whole_backup() {
+        if cli.all_drives
+            && let Some(whole) = target.whole_backup()
+        {
             return Ok(whole);
         }
         Ok(target)
@@ -207,11 +209,7 @@ pub(crate) fn for_node(cli: &Cli) -> Result<Cli, OpsError> {
     if cli.root.as_deref().is_some_and(|root| Discovery::is_drive(root) && Client::find(root).is_some()) {
         return Ok(cli.clone());
     }
-    let target = Target::resolve(cli)?;
-    if matches!(cli.command, Command::Ls(_) | Command::Policy(_)) {
-        target.refuse_node_backup(cli)?;
-    }
-    Ok(target.for_node(cli))
+    Ok(Target::resolve(cli)?.for_node(cli))
 }
 
 pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {

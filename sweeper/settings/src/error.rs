@@ -77,7 +77,6 @@ impl OpsError {
 }
 
 /// Maps an error code, local or from the server, to the exit code.
-#[doc(hidden)]
 pub fn exit_of(code: &str) -> Exit {
     match code {
         _ if code.starts_with("bad_") => Exit::Usage,
@@ -132,7 +131,6 @@ impl From<SnapshotError> for OpsError {
 }
 
 /// The error code for a key that is missing, wrong or unsafe.
-#[doc(hidden)]
 pub const BAD_KEY: &str = "bad_key";
 
 impl From<strandline::encryption::KeyError> for OpsError {

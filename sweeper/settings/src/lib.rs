@@ -5,7 +5,6 @@
 #![forbid(unsafe_code)]
 
 pub mod error;
-#[doc(hidden)]
 pub mod files;
 pub mod settings;
 pub mod text;

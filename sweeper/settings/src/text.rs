@@ -85,7 +85,6 @@ pub fn escaped_lines(text: &str) -> String {
 
 /// Makes a name unambiguous in a table: characters that look like nothing or like a space, and spaces at either end,
 /// become `\xHH`, which commands accept as input.
-#[doc(hidden)]
 pub fn visible(name: &str) -> String {
     let mut shown = String::with_capacity(name.len());
     let inner = name.len() - name.trim_start_matches(' ').len()..name.trim_end_matches(' ').len();
@@ -103,14 +102,12 @@ pub fn visible(name: &str) -> String {
 }
 
 /// A policy's name, quoted if it could be taken for a placeholder or has invisible characters.
-#[doc(hidden)]
 pub fn policy_name(name: &str) -> String {
     let is_plain = !["-", "none", "(global)"].contains(&name) && !name.starts_with('"') && visible(name) == name;
     if is_plain { name.to_owned() } else { format!("{name:?}") }
 }
 
 /// Escapes the same characters as [`escaped`] in compact JSON, without changing its value.
-#[doc(hidden)]
 pub fn escaped_json(json: &str) -> String {
     let mut shown = String::with_capacity(json.len());
     for letter in json.chars() {

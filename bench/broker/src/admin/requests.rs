@@ -30,8 +30,8 @@ pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
         DELETE => AdminRequest::DeletePolicy { name: body.text()?, force: body.u8()? != 0 },
         LIST => AdminRequest::Policies {},
         BIND => match (body.text()?, body.optional()?) {
-            (topic, Some(policy)) => AdminRequest::BindPolicy { topic, policy },
-            (topic, None) => AdminRequest::UnbindPolicy { topic },
+            (topic, Some(policy)) => AdminRequest::BindPolicy { topic, policy, force: false },
+            (topic, None) => AdminRequest::UnbindPolicy { topic, force: false },
         },
         GET => AdminRequest::TopicPolicy { topic: body.text()? },
         _ => return Err(BadFrame),

@@ -52,7 +52,7 @@ impl SegmentFile {
         self.footer.is_some() && (self.size, self.footer) == (other.size, other.footer)
     }
 
-    /// Whether the file is all zeros between the index and the footer. Releases up to 0.1.3 copied whole files.
+    /// Whether the file is all zeros between the index and the footer. Otherwise it may hold deleted records.
     pub fn is_clean(&self) -> bool {
         let (mut at, end) = (self.live_bytes, self.size.saturating_sub(BLOCK as u64));
         let mut piece = Vec::new();

@@ -11,10 +11,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use strandline_sweeper::audit::{Content, KINDS, Line};
 
-/// Print the audit log, oldest record first.
+/// Arguments of `audit`.
 #[derive(Args)]
-#[command(after_help = "Example:\n  strandline audit --last 20")]
-pub(super) struct Audit {
+pub(crate) struct Audit {
     /// Print only the newest N records.
     #[arg(long, value_name = "N", value_parser = crate::text::any_count::<usize>)]
     last: Option<usize>,
@@ -70,7 +69,7 @@ impl Records {
 
 impl Audit {
     /// Prints the trail of the whole node, or with `all_drives` that of each drive in turn.
-    pub(super) fn run(&self, cli: &Cli, target: &Target, all_drives: bool) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, cli: &Cli, target: &Target) -> Result<Exit, OpsError> {
         let drives = target.drives().unwrap_or_default();
         let mut all = Vec::from_iter(present(&drives).map(|root| (root, Records::read(root))));
         if all.is_empty() {
@@ -101,7 +100,7 @@ impl Audit {
             }
             self.print(&lines, cli.json).and(exit)
         };
-        if all_drives { super::scope::on_all(cli, target, |cli| print(cli.root.as_deref())) } else { print(None) }
+        if cli.all_drives { super::scope::on_all(cli, target, |cli| print(cli.root.as_deref())) } else { print(None) }
     }
 
     fn print(&self, lines: &[Line], as_json: bool) -> Result<(), OpsError> {

@@ -6,7 +6,7 @@ use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Pruned, Source, part_name, remove, snapshots};
 use crate::cli::Cli;
-use crate::desk::{OnDrive, Operation};
+use crate::desk::OnDrive;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::restoring::sync;
@@ -31,8 +31,8 @@ use strandline::remote::Location;
 use strandline_sweeper::node::SavedLayout;
 use strandline_sweeper::{backups, clock};
 
-#[derive(Args)]
-pub(super) struct Backup {
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Backup {
     /// The directory that holds this store's backups. Each run adds one, named by its time.
     #[arg(value_name = "DEST")]
     destination: PathBuf,
@@ -133,13 +133,13 @@ impl Backup {
         OpsError::new(Exit::Failed, "not_backed_up", message)
     }
 
-    pub(super) fn run(&self, cli: &Cli, target: &Target, all_drives: bool) -> Result<Exit, OpsError> {
-        let cli = &if all_drives { target.for_node(cli) } else { cli.clone() };
+    pub(super) fn run(&self, cli: &Cli, target: &Target) -> Result<Exit, OpsError> {
+        let cli = &if cli.all_drives { target.for_node(cli) } else { cli.clone() };
         check_store(cli.root()?)?;
-        let drives = if all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
-        let node = all_drives.then(|| scope::layout(cli)).flatten().and_then(|node| node.layout.first_store());
+        let drives = if cli.all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
+        let node = cli.all_drives.then(|| scope::layout(cli)).flatten().and_then(|node| node.layout.first_store());
         if let Some(keep) = self.keep.filter(|_| self.prune_only) {
-            if !all_drives {
+            if !cli.all_drives {
                 scope::note_one_drive(target, scope::USE_ALL_DRIVES);
             }
             return self.prune(cli, node, keep.get());
@@ -217,7 +217,7 @@ impl Backup {
     fn run_on_all(&self, cli: &Cli, target: &Target, drives: &[DriveRoot]) -> Result<Exit, OpsError> {
         let run = self.begin(cli, target::present(drives).collect())?;
         let taken = run.take_snapshots(self.connect(|| StoreHandle::open(&target.for_node(cli))), |handle, name| {
-            handle.perform(Operation::SnapshotNode { name })
+            handle.request(AdminRequest::SnapshotNode { name })
         });
         let report = run.finish(taken.and_then(|taken| run.copy_all(cli, drives, taken)))?;
         print(cli, &report)?;

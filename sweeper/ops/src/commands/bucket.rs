@@ -30,7 +30,7 @@ pub(super) fn refusal(error: impl Into<TierError>) -> OpsError {
 
 pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
     let bucket = bucket_of(&cli.settings()?, "move-bucket")?;
-    let handle = StoreHandle::open(cli)?;
+    let handle = StoreHandle::open_for_writing(cli)?;
     let StoreHandle::Local(service) = &handle else {
         return Err(OpsError::new(Exit::Refused, "running", "the store is running: stop it first"));
     };
@@ -111,10 +111,6 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
             return None;
         } else if state.policies.is_raft(topic) {
             "it is a Raft log, which will refuse to open; add the node under a new ID"
-        } else if state.policies.cleanup(topic).compacts()
-            && state.policies.levels.fields < strandline::policy::FORMAT_4_LEVEL
-        {
-            "compacted topics are not uploaded before format 4"
         } else if !state.policies.tiering(topic, defaults).is_enabled && !state.policies.is_copied(topic, defaults) {
             "its uploads were turned off"
         } else if !uploaded.contains(topic) {

@@ -38,12 +38,8 @@ impl fmt::Display for SettingList {
 impl ConfigCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let running = cli.root.as_deref().filter(|_| matches!(self, ConfigCommand::Show)).and_then(Client::find);
-        let mut all = SettingList(match running.map(|client| client.call("GET /config", &())) {
-            Some(Err(error)) if error.code == "no_such_route" => {
-                eprintln!("the running process is of an older release; showing the local configuration");
-                cli.settings()?.shown()
-            }
-            Some(shown) => shown?,
+        let mut all = SettingList(match running {
+            Some(client) => client.call("GET /config", &())?,
             None => cli.settings()?.shown(),
         });
         if matches!(self, ConfigCommand::Check) {

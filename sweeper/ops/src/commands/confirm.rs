@@ -10,10 +10,9 @@ use clap::Args;
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
 
-/// List the directories that the circuit breaker holds, and confirm that they are orphans.
-#[derive(Args)]
-#[command(after_help = "Example:\n  strandline orphans confirm")]
-pub(super) struct Confirm {
+/// Arguments of `orphans confirm`.
+#[derive(Clone, Debug, Args)]
+pub struct Confirm {
     /// Do not ask. Required without a terminal.
     #[arg(long, short)]
     yes: bool,

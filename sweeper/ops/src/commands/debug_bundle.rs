@@ -14,8 +14,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use strandline::view::View;
 
-#[derive(Args)]
-pub(super) struct DebugBundle {
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DebugBundle {
     /// The JSON file to create.
     file: PathBuf,
 }

@@ -1,16 +1,15 @@
 //! `drive`: lists and changes the drives.
 
+use crate::ask::{AdminRequest, DriveChange};
 use crate::cli::Cli;
-use crate::desk::{DriveChange, Operation};
 use crate::error::{Exit, OpsError};
-use crate::print::{print, print_json, print_text, titled};
+use crate::print::{print_json, print_text, titled};
 use crate::store_handle::StoreHandle;
 use crate::text::{bytes, escaped};
-use crate::wire::Done;
 use strandline_sweeper::node::DriveInfo;
 
-#[derive(clap::Subcommand)]
-pub(super) enum DriveCommand {
+#[derive(Clone, Debug, clap::Subcommand)]
+pub(crate) enum DriveCommand {
     /// List the drives. The exit code is 1 if one is offline or lacks partitions.
     #[command(after_help = "Example:\n  strandline drive list")]
     List,
@@ -20,9 +19,9 @@ pub(super) enum DriveCommand {
 
 impl DriveCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let handle = StoreHandle::open(cli)?;
         let DriveCommand::Change(mut change) = self else {
-            let exit = list(cli, &handle.perform::<Vec<DriveInfo>>(Operation::Drives {})?)?;
+            let handle = StoreHandle::open(cli)?;
+            let exit = list(cli, &handle.request::<Vec<DriveInfo>>(AdminRequest::Drives {})?)?;
             return handle.close().map(|()| exit);
         };
         if let DriveChange::Retire { drive, discard: true, yes } = change {
@@ -35,9 +34,7 @@ impl DriveCommand {
             *path = std::path::absolute(&path)
                 .map_err(|error| OpsError::new(Exit::Usage, "bad_usage", error.to_string()))?;
         }
-        print(cli, &handle.perform::<Done>(Operation::ChangeDrive(change))?)?;
-        handle.wait_for_removal();
-        handle.close().map(|()| Exit::Well)
+        super::topic::perform(cli, AdminRequest::ChangeDrive { change })
     }
 }
 

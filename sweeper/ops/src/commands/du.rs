@@ -1,9 +1,9 @@
 //! `du`: reports disk usage.
 
 use super::key_usage;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::offline_inventory::per_segment;
 use crate::print::{print, titled};
@@ -92,7 +92,7 @@ impl Du {
 /// Queries the running server. For a stopped store, the manifest's last write gives a lower bound on the age.
 fn pending_age_ms(root: &Path) -> Option<u64> {
     if let Some(client) = Client::find(root) {
-        return StoreHandle::Socket(client).perform(Operation::PendingRemovalAge {}).ok();
+        return StoreHandle::Socket(client).request(AdminRequest::PendingRemovalAge {}).ok();
     }
     let copies = fs::read_dir(root.join(MANIFEST_DIRECTORY)).ok()?;
     let written = copies.filter_map(|copy| copy.ok()?.metadata().ok()?.modified().ok()).max()?;

@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::Fields;
-use strandline::policy::{FORMAT_4_LEVEL, RETENTION_HOLD};
+use strandline::policy::RETENTION_HOLD;
 use strandline_sweeper::decide::Fate;
 
 /// Data that expires within this time of the restore counts too.
@@ -26,10 +26,6 @@ pub(super) struct Expiring {
     /// What is due to expire in each topic, unless retention is on hold.
     expiring: BTreeMap<String, Due>,
     retention_held: bool,
-    #[serde(skip)]
-    wants_hold: bool,
-    #[serde(skip)]
-    needs_finalizing: bool,
     /// The age of the oldest segment, if the application may have limits that are unknown here.
     #[serde(skip)]
     unchecked_age_ms: Option<u64>,
@@ -50,8 +46,7 @@ impl Expiring {
     pub fn check(service: &AdminService, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
         let now_ms = service.store.now().wall_ms;
         let policies = service.store.policies();
-        let needs_finalizing = policies.stored().levels.fields < FORMAT_4_LEVEL;
-        let mut found = Expiring { wants_hold, needs_finalizing, ..Expiring::default() };
+        let mut found = Expiring::default();
         for (info, log) in service.explain_all()? {
             let is_soon = |at_ms: u64| at_ms <= now_ms + HORIZON_MS;
             let due = log.segments.iter().take_while(|segment| {
@@ -69,15 +64,11 @@ impl Expiring {
             found.unchecked_age_ms = found.unchecked_age_ms.max(age_ms.filter(|_| !knows_defaults));
         }
         found.expiring.retain(|_, due| due.offsets > 0);
-        if wants_hold && !needs_finalizing {
+        if wants_hold {
             policies.define(RETENTION_HOLD, Fields::new(), &actor("cli"))?;
         }
         found.retention_held = policies.stored().definitions.contains_key(RETENTION_HOLD);
         Ok(found)
-    }
-
-    pub fn lacks_hold(&self) -> bool {
-        self.wants_hold && !self.retention_held
     }
 }
 
@@ -102,11 +93,10 @@ impl fmt::Display for Expiring {
             let age = duration(age_ms / 1_000 * 1_000);
             writeln!(f, "the oldest segment is {age} old; limits in a settings file are checked only with --config")?;
         }
-        if self.wants_hold || self.unchecked_age_ms.is_some() || !self.expiring.is_empty() {
-            let first = if self.needs_finalizing { "`strandline upgrade --finalize` and " } else { "" };
+        if self.unchecked_age_ms.is_some() || !self.expiring.is_empty() {
             writeln!(
                 f,
-                "retention is not on hold: to keep all data, run {first}`strandline policy define {RETENTION_HOLD}` on the new store before it starts"
+                "retention is not on hold: to keep all data, run `strandline policy define {RETENTION_HOLD}` on the new store before it starts"
             )?;
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! `dump --follow`: polls the running store through its admin socket, or else its files.
 
 use super::dump::{Dump, Output};
+use crate::ask::{AdminRequest, ReadRecords};
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{Operation, ReadRecords, RecordsRead, no_such_topic};
+use crate::desk::{RecordsRead, no_such_topic};
 use crate::error::OpsError;
 use crate::offline_inventory::view_of_records;
 use crate::store_handle::StoreHandle;
@@ -29,14 +30,17 @@ pub(super) fn run(dump: &Dump, cli: &Cli, view: View, output: &mut Output) -> Re
     let (mut next, mut from) = (BTreeMap::new(), (!dump.from_end).then_some(dump.from));
     let mut followed = None;
     while output.left > 0 {
-        let request =
-            ReadRecords { topic: dump.what.clone(), range: dump.range, next: next.clone(), from, forms: dump.forms };
+        let request = ReadRecords {
+            topic: dump.what.clone(),
+            range: dump.range,
+            next: Vec::from_iter(next.clone()),
+            from,
+            forms: dump.forms,
+        };
         let live = Client::find(root)
-            .and_then(|client| StoreHandle::Socket(client).perform(Operation::ReadRecords(request)).ok());
+            .and_then(|client| StoreHandle::Socket(client).request(AdminRequest::ReadRecords(request)).ok());
         let pause = if let Some(RecordsRead { batches, topic_id, next: reached }) = live {
-            if topic_id.is_some()
-                && std::mem::replace(&mut followed, topic_id.clone()).is_some_and(|old| Some(old) != topic_id)
-            {
+            if followed.replace(topic_id.clone()).is_some_and(|old| old != topic_id) {
                 eprintln!("The topic was recreated; following it from its start.");
                 next.clear();
                 continue;

@@ -1,9 +1,10 @@
 //! `group`: lists the consumer groups of a running broker and resets their offsets.
 
 use super::prompt;
+use crate::ask::{AdminRequest, Reset};
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{ConsumerLag, Group, OffsetsReset, Operation, Reset, no_such_group};
+use crate::desk::{ConsumerLag, Group, OffsetsReset, no_such_group};
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
 use crate::store_handle::{StoreHandle, check_store};
@@ -11,8 +12,8 @@ use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
 use serde::Serialize;
 
-#[derive(Subcommand)]
-pub(super) enum GroupCommand {
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum GroupCommand {
     /// List groups with their total lag, or the partitions of one group.
     #[command(after_help = "Example:\n  strandline group list\n  strandline group list billing")]
     List {
@@ -67,17 +68,17 @@ impl GroupCommand {
                     yes,
                     &format!("This permanently deletes the offsets of group {group} in topic {topic}."),
                 )?;
-                super::topic::perform(cli, Operation::DeleteOffsets { group: name(&group)?, topic }).map(drop)
+                super::topic::perform(cli, AdminRequest::DeleteOffsets { group: name(&group)?, topic }).map(drop)
             }
             GroupCommand::Delete { group, topic: None, yes } => {
                 prompt::require(yes, &format!("This permanently deletes the committed offsets of group {group}."))?;
-                super::topic::perform(cli, Operation::DeleteGroup { group: name(&group)? }).map(drop)
+                super::topic::perform(cli, AdminRequest::DeleteGroup { group: name(&group)? }).map(drop)
             }
             GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
                 let (handle, reset) =
                     (StoreHandle::Socket(client), Reset { group: name(&group)?, topic, range, to, dry_run });
                 let send = |dry_run| {
-                    handle.perform::<OffsetsReset>(Operation::ResetOffsets(Reset { dry_run, ..reset.clone() }))
+                    handle.request::<OffsetsReset>(AdminRequest::ResetOffsets(Reset { dry_run, ..reset.clone() }))
                 };
                 if !dry_run && !yes {
                     let plan = moves(&send(true)?);

@@ -1,7 +1,7 @@
 //! `key`: generates and rotates master keys.
 
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
-use crate::desk::Operation;
 use crate::error::{BAD_KEY, Exit, OpsError};
 use crate::print::print;
 use crate::store_handle::StoreHandle;
@@ -12,7 +12,7 @@ use strandline::encryption::{KeyError, KeyFile, KeyProvider};
 use strandline::view::View;
 
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum KeyCommand {
+pub(crate) enum KeyCommand {
     /// Create a file with a new master key, for encryption.key_file.
     #[command(after_help = "Example:\n  strandline key generate /etc/strandline/master.key")]
     Generate {
@@ -49,9 +49,9 @@ fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
     let file = cli.settings()?.key_file().ok_or(unset)?;
     // Check that the file decrypts the store before changing it.
     View::open(cli.root()?)?.decrypting(Some(&file))?;
-    let handle = StoreHandle::open(cli)?;
+    let handle = StoreHandle::open_for_writing(cli)?;
     let rotate = |note: &str| {
-        let (master, done): (String, Done) = handle.perform(Operation::RotateKeys {})?;
+        let (master, done): (String, Done) = handle.request(AdminRequest::RotateKeys {})?;
         let is_ours = file.master_keys()?.first().is_some_and(|first| first.id().to_string() == master);
         let other = OpsError::new(
             Exit::Usage,

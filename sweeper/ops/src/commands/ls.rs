@@ -37,7 +37,7 @@ impl Ls {
         };
         let topic = self.topic.as_deref().map(crate::desk::canonical);
         let tiers = match node {
-            Some(handle) => handle.perform(crate::desk::Operation::Tiers { topic: Some(topic.unwrap_or_default()) })?,
+            Some(handle) => handle.request(AdminRequest::Tiers { topic: Some(topic.unwrap_or_default()) })?,
             None => offline_inventory::tiers(cli, listing.as_ref(), topic.as_deref())?,
         };
         let remote = tiers.as_ref();

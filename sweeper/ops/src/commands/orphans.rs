@@ -1,5 +1,6 @@
 //! `orphans`: manages directories quarantined by the orphan sweep.
 
+use super::confirm::Confirm;
 use super::run_request;
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
@@ -25,6 +26,9 @@ pub enum OrphansCommand {
         /// UID from `orphans list`.
         uid: String,
     },
+    /// List the directories that the circuit breaker holds, and confirm that they are orphans.
+    #[command(after_help = "Example:\n  strandline orphans confirm")]
+    Confirm(Confirm),
 }
 
 impl OrphansCommand {
@@ -33,6 +37,7 @@ impl OrphansCommand {
             OrphansCommand::List => run_request::<Orphans>(cli, AdminRequest::Orphans {}).map(drop),
             OrphansCommand::Restore { uid } => run_request::<Done>(cli, AdminRequest::RestoreOrphan { uid }).map(drop),
             OrphansCommand::Drop { uid } => run_request::<Done>(cli, AdminRequest::DropOrphan { uid }).map(drop),
+            OrphansCommand::Confirm(confirm) => confirm.run(cli.root()?, cli.json).map(drop),
         }?;
         Ok(Exit::Well)
     }

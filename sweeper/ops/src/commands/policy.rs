@@ -80,12 +80,18 @@ pub enum PolicyCommand {
         topic: String,
         /// Policy name.
         policy: String,
+        /// Do it even if the topic is compacted and would no longer be.
+        #[arg(long)]
+        force: bool,
     },
     /// Remove a topic's binding so that the global values apply.
     #[command(after_help = "Example:\n  strandline policy unbind clicks")]
     Unbind {
         /// Topic name.
         topic: String,
+        /// Do it even if the topic is compacted and would no longer be.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -107,9 +113,6 @@ pub struct GlobalArgs {
     #[command(flatten)]
     fields: FieldArgs,
 }
-
-/// The former name of [`GlobalArgs`].
-pub use GlobalArgs as Said;
 
 #[derive(Clone, Debug, Args)]
 struct FieldArgs {
@@ -149,10 +152,12 @@ impl PolicyCommand {
                 run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy })
                     .map(|_| super::expiring::note_hold(cli))
             }
-            PolicyCommand::Bind { topic, policy } => {
-                run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy }).map(drop)
+            PolicyCommand::Bind { topic, policy, force } => {
+                run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy, force }).map(drop)
             }
-            PolicyCommand::Unbind { topic } => run_request::<Done>(cli, AdminRequest::UnbindPolicy { topic }).map(drop),
+            PolicyCommand::Unbind { topic, force } => {
+                run_request::<Done>(cli, AdminRequest::UnbindPolicy { topic, force }).map(drop)
+            }
         }?;
         Ok(Exit::Well)
     }

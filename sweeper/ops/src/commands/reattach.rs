@@ -24,10 +24,9 @@ use strandline::layout::{self, FORMAT_FILE, ID_FILE, JOURNAL_DIRECTORY, MANIFEST
 use strandline_disk::BLOCK;
 use strandline_disk::host::RootLock;
 
-/// Move a stopped store's files back from lost+found.
+/// Arguments of `reattach`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Example:\n  strandline reattach /mnt/data/lost+found --apply")]
-pub(super) struct Reattach {
+pub(crate) struct Reattach {
     /// The lost+found directory of the store's file system.
     #[arg(value_name = "DIR")]
     from: PathBuf,

@@ -5,7 +5,6 @@ use super::repair_from::{self, Copies};
 use super::verify_segments::{ScanReport, verify_segments};
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
-use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::metadata::is_about_journal;
 use crate::print::print;
@@ -165,9 +164,9 @@ impl Plan {
     /// Requests the repairs one at a time. The store verifies each segment again, since only it knows about concurrent
     /// changes.
     fn apply(&mut self, cli: &Cli, has_bucket: bool) -> Result<(), OpsError> {
-        let handle = StoreHandle::open(cli)?;
+        let handle = StoreHandle::open_for_writing(cli)?;
         if has_bucket && !self.keys.is_empty() {
-            self.keys_restored = handle.perform(Operation::RestoreKeys {})?;
+            self.keys_restored = handle.request(AdminRequest::RestoreKeys {})?;
         }
         for (name, planned) in
             self.segments.iter_mut().filter(|(_, planned)| planned.step != Step::Nothing && planned.refused.is_none())

@@ -1,16 +1,16 @@
 //! `replication`: shows roles and lag, resets a replica, and accepts the loss of records.
 
 use super::prompt;
+use crate::ask::AdminRequest;
 use crate::cli::Cli;
-use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
 use crate::store_handle::StoreHandle;
 use crate::text::escaped;
 use strandline_sweeper::node::{ReplicaStatus, ReplicationStatus};
 
-#[derive(clap::Subcommand)]
-pub(super) enum ReplicationCommand {
+#[derive(Clone, Debug, clap::Subcommand)]
+pub(crate) enum ReplicationCommand {
     /// List the partitions that have a role. The exit code is 1 if one is in conflict, stalled or damaged.
     #[command(after_help = "Example:\n  strandline replication list")]
     List,
@@ -22,8 +22,8 @@ pub(super) enum ReplicationCommand {
     AcceptLoss(Target),
 }
 
-#[derive(clap::Args)]
-pub(super) struct Target {
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Target {
     /// Topic name.
     topic: String,
     /// Partition number.
@@ -36,27 +36,27 @@ pub(super) struct Target {
 
 impl ReplicationCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let operation = match self {
+        let request = match self {
             ReplicationCommand::List => return list(cli),
             ReplicationCommand::Reset(Target { topic, partition, yes }) => {
                 prompt::require(
                     yes,
                     "This permanently deletes this node's copy of the partition, with the records that its leader lacks.",
                 )?;
-                Operation::ResetReplica { topic, partition }
+                AdminRequest::ResetReplica { topic, partition }
             }
             ReplicationCommand::AcceptLoss(Target { topic, partition, yes }) => {
                 prompt::require(yes, "This lets the copy lead without the acknowledged records that it lacks.")?;
-                Operation::AcceptLoss { topic, partition }
+                AdminRequest::AcceptLoss { topic, partition }
             }
         };
-        super::topic::perform(cli, operation)
+        super::topic::perform(cli, request)
     }
 }
 
 fn list(cli: &Cli) -> Result<Exit, OpsError> {
     let handle = StoreHandle::open(cli)?;
-    let all: Vec<ReplicationStatus> = handle.perform(Operation::Replication {})?;
+    let all: Vec<ReplicationStatus> = handle.request(AdminRequest::Replication {})?;
     handle.close()?;
     let mut text = titled(["TOPIC", "PARTITION", "ROLE", "EPOCH", "WATERMARK", "END", "REPLICAS"], all.iter().map(row));
     for ReplicationStatus { topic, partition, cause, .. } in &all {

@@ -193,8 +193,7 @@ impl Part<'_> {
         let bucket = settings.bucket().filter(|_| remote.is_some());
         let mut not_restored =
             bucket.map(|bucket| super::bucket::missing(&**bucket, &listing.state)).unwrap_or_default();
-        let is_whole =
-            report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty() && !expiring.lacks_hold();
+        let is_whole = report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty();
         if is_url {
             not_restored.extend(super::bucket::omitted(&listing.state, settings.retention()));
         }

@@ -4,7 +4,7 @@ use super::bucket::refusal;
 use super::restore::{Part, Restore, bucket_of, download, drives_in_bucket};
 use crate::backups::{NodeBackup, latest_layout, remove};
 use crate::cli::Cli;
-use crate::desk::{OnDrive, actor};
+use crate::desk::OnDrive;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
 use crate::restoring::{is_unused, restore, while_marked};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use strandline::id::StoreId;
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::manifest::state::State;
-use strandline::{Gate, LogId, Store};
+use strandline::{LogId, Store};
 use strandline_sweeper::node::layout::{DriveRecord, Layout};
 use strandline_sweeper::node::{Discovery, NodeError, SavedLayout, create_empty};
 use strandline_sweeper::tiering;
@@ -323,9 +323,6 @@ fn import(cli: &Cli, settings: &Settings, source: &str, to: &Path, logs: &[LogId
         let source = restore(Path::new(source), &donor).and_then(|_| open(&donor))?;
         if let (StoreHandle::Local(target), StoreHandle::Local(source)) = (&target, &source) {
             target.node().import(source.node(), logs)?;
-            if source.store.policies().stored().levels.fields > target.store.policies().stored().levels.fields {
-                target.store.policies().finalize(Gate::Bindings, &actor("cli"))?;
-            }
         }
         source.close().and(target.close())
     };

@@ -1,10 +1,12 @@
 //! Which drives a command covers.
 
 use super::orphans::OrphansCommand;
+use super::snapshot::SnapshotCommand;
 use crate::cli::{Cli, Command};
 use crate::desk::{self, OnDrive};
 use crate::error::{Exit, OpsError};
 use crate::print::{capture, print_json, print_text};
+use crate::store_handle::check_store;
 use crate::target::{self, DriveRoot, Target, at};
 use crate::text::escaped;
 use serde_json::{Value, json};
@@ -27,31 +29,69 @@ pub(super) fn note_one_drive(target: &Target, remedy: &str) {
 
 pub(super) const USE_ALL_DRIVES: &str = "Add --all-drives to cover the node.";
 
-/// Whether a command is about the files of one store.
-pub(super) fn is_per_drive(command: &Command) -> bool {
+/// Runs a command on the drives that it is about, by pointing `--root` at each.
+pub(super) fn dispatch(
+    cli: &Cli,
+    command: &Command,
+    run: impl Fn(&Cli) -> Result<Exit, OpsError>,
+) -> Result<Exit, OpsError> {
     use Command::*;
-    matches!(
-        command,
-        Du(_) | Doctor(_) | Verify(_) | Repair(_) | Sweep(_) | Compact(_) | Snapshot(_) | Orphans(OrphansCommand::List)
-    )
+    match command {
+        // These need no store, or find its drives themselves.
+        Config(_) | Completions(_) | Man(_) | Serve(_) | Restore(_) | Backup(_) | Audit(_) | Key(_) => run(cli),
+        Ls(_) => {
+            note_partial_copy(cli)?;
+            run(&for_listing(cli)?)
+        }
+        Policy(_) => run(&for_listing(cli)?),
+        Dump(dump) => {
+            note_partial_copy(cli)?;
+            run(&for_dump(cli, dump)?)
+        }
+        Snapshot(SnapshotCommand::Take { .. }) if cli.all_drives => run(&target::for_node(cli)?),
+        Explain(_)
+        | Trim(_)
+        | Restamp(_)
+        | Clock(_)
+        | Upgrade(_)
+        | DebugBundle(_)
+        | Drive(_)
+        | Topic(_)
+        | Seal(_)
+        | Group(_)
+        | Replication(_)
+        | Orphans(OrphansCommand::Restore { .. } | OrphansCommand::Drop { .. }) => run(&target::for_node(cli)?),
+        Du(_)
+        | Doctor(_)
+        | Verify(_)
+        | Repair(_)
+        | Sweep(_)
+        | Compact(_)
+        | Snapshot(_)
+        | Orphans(OrphansCommand::List) => on_each_by_default(cli, run),
+        MoveBucket | Orphans(OrphansCommand::Confirm(_)) => {
+            let target = Target::covering(cli)?;
+            if cli.all_drives {
+                return on_all(cli, &target, run);
+            }
+            run(cli).inspect(|_| note_one_drive(&target, USE_ALL_DRIVES))
+        }
+        Reattach(_) => {
+            let exit = run(cli)?;
+            // Only now may the root be a store again.
+            if let Ok(target) = Target::resolve(cli) {
+                note_one_drive(&target, "Each file system has its own lost+found.");
+            }
+            Ok(exit)
+        }
+    }
 }
 
-/// Runs a command without `--all-drives` on the drives that it is about.
-pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
-    if let Command::Dump(dump) = &cli.command {
-        return run(&for_dump(cli, dump)?);
-    }
-    if matches!(
-        cli.command,
-        Command::Config(_) | Command::Completions(_) | Command::Man(_) | Command::Serve(_) | Command::Restore(_)
-    ) {
-        return run(cli);
-    }
-    if !is_per_drive(&cli.command) {
-        return run(&target::for_node(cli)?);
-    }
-    match Target::resolve(cli)? {
-        // For compatibility, JSON output is that of the named drive.
+/// Runs a command that is about the files of one store.
+fn on_each_by_default(cli: &Cli, run: impl Fn(&Cli) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+    match Target::covering(cli)? {
+        target if cli.all_drives => on_all(cli, &target, run),
+        // Without `--all-drives`, JSON output has the form for one drive.
         Target::Drive { node, .. } | Target::Node(node) if !cli.json => on_each(cli, &node.drives, run),
         backup @ Target::NodeBackup(_) => on_all(cli, &backup, run),
         target => {
@@ -59,6 +99,22 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
             run(cli)
         }
     }
+}
+
+/// Prints a note if `--all-drives` cannot extend a command to the other drives.
+fn note_partial_copy(cli: &Cli) -> Result<(), OpsError> {
+    if cli.all_drives && matches!(Target::covering(cli)?, Target::NodeBackup(_) | Target::Detached(_)) {
+        eprintln!("In a backup or a copy, this command covers only the drive at --root.");
+    }
+    Ok(())
+}
+
+/// [`target::for_node`], for a command that also reads the backup of one drive.
+fn for_listing(cli: &Cli) -> Result<Cli, OpsError> {
+    if cli.root.as_deref().is_some_and(|root| check_store(root).is_err()) {
+        Target::resolve(cli)?.refuse_node_backup(cli)?;
+    }
+    target::for_node(cli)
 }
 
 /// Points `--root` at the drive that has the partition or segment.

@@ -3,7 +3,7 @@
 use super::key_usage;
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
-use crate::desk::{OnDrive, Operation};
+use crate::desk::OnDrive;
 use crate::error::{Exit, OpsError, exit_of};
 use crate::print::{print, print_json, print_text, titled};
 use crate::store_handle::{StoreHandle, check_store};
@@ -67,7 +67,7 @@ impl SnapshotCommand {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         match self {
             SnapshotCommand::Take { name } => {
-                let handle = StoreHandle::open(cli)?;
+                let handle = StoreHandle::open_for_writing(cli)?;
                 let snapshot: SnapshotTaken = handle.request(AdminRequest::TakeSnapshot { name: name.clone() })?;
                 // A client of the admin socket may have no access to the files.
                 let path = cli.root()?.join(&snapshot.path);
@@ -93,8 +93,8 @@ impl SnapshotCommand {
 
 /// Takes a snapshot of every drive, with the same topics in all.
 pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open(cli)?;
-    let drives: Vec<OnDrive<SnapshotTaken>> = handle.perform(Operation::SnapshotNode { name: name.to_owned() })?;
+    let handle = StoreHandle::open_for_writing(cli)?;
+    let drives: Vec<OnDrive<SnapshotTaken>> = handle.request(AdminRequest::SnapshotNode { name: name.to_owned() })?;
     let describe = |drive: &OnDrive<SnapshotTaken>| {
         let outcome = drive
             .result

@@ -3,7 +3,7 @@
 use super::prompt;
 use crate::ask::AdminRequest;
 use crate::cli::Cli;
-use crate::desk::{self, Operation};
+use crate::desk;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::store_handle::StoreHandle;
@@ -12,8 +12,8 @@ use crate::topic_text::show;
 use crate::wire::{Done, Topics};
 use clap::{Args, Subcommand};
 
-#[derive(Subcommand)]
-pub(super) enum TopicCommand {
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum TopicCommand {
     /// Create a topic.
     #[command(after_help = "Example:\n  strandline topic create clicks --partitions 12 --policy week")]
     Create {
@@ -58,8 +58,8 @@ pub(super) enum TopicCommand {
     },
 }
 
-#[derive(Args)]
-pub(super) struct Seal {
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Seal {
     /// Topic name.
     topic: String,
     /// Partition number. Default: all.
@@ -69,26 +69,28 @@ pub(super) struct Seal {
 
 impl TopicCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let operation = match self {
-            TopicCommand::Create { topic, partitions, policy } => Operation::CreateTopic { topic, partitions, policy },
-            TopicCommand::AddPartitions { topic, to } => Operation::AddPartitions { topic, partitions: to },
+        let request = match self {
+            TopicCommand::Create { topic, partitions, policy } => {
+                AdminRequest::CreateTopic { topic, partitions, policy }
+            }
+            TopicCommand::AddPartitions { topic, to } => AdminRequest::AddPartitions { topic, partitions: to },
             TopicCommand::Set { topic, set, inherit } => {
-                Operation::SetTopic { topic, set: super::policy::assignments(&set)?, inherit }
+                AdminRequest::SetTopic { topic, set: super::policy::assignments(&set)?, inherit }
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {
                     prompt::require(false, &describe_loss(cli, &topic)?)?;
                 }
-                Operation::DeleteTopic { topic }
+                AdminRequest::DeleteTopic { topic }
             }
         };
-        perform(cli, operation)
+        perform(cli, request)
     }
 }
 
 impl Seal {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        perform(cli, Operation::seal(self.topic, self.range))
+        perform(cli, AdminRequest::Seal { topic: self.topic, range: self.range })
     }
 }
 
@@ -113,9 +115,9 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}{more}.{key}"))
 }
 
-pub(super) fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open(cli)?;
-    print(cli, &handle.perform::<Done>(operation)?)?;
+pub(super) fn perform(cli: &Cli, request: AdminRequest) -> Result<Exit, OpsError> {
+    let handle = StoreHandle::open_for(cli, &request)?;
+    print(cli, &handle.request::<Done>(request)?)?;
     handle.wait_for_removal();
     handle.close().map(|()| Exit::Well)
 }

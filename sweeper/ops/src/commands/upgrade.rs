@@ -1,4 +1,4 @@
-//! `upgrade`: finalizes an upgrade. This is irreversible, so `--finalize` is required.
+//! `upgrade`: migrates a stopped store to the current format, by opening it for writing.
 
 use super::run_request;
 use crate::ask::AdminRequest;
@@ -10,9 +10,9 @@ use clap::Args;
 /// Arguments of `upgrade`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Upgrade {
-    /// Enable format 7 and all other features of this release. Older releases can no longer open the store.
-    #[arg(long, required = true)]
-    finalize: bool,
+    /// The same as without this flag.
+    #[arg(long = "finalize")]
+    _finalize: bool,
 }
 
 impl Upgrade {

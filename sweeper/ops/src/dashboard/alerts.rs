@@ -76,7 +76,6 @@ impl Circumstances {
             _ if CRITICAL_CODES.contains(&code) => Severity::Critical,
             "queue_held" if self.has_full_queue => Severity::Critical,
             "policy" if !self.never_expiring.iter().any(|text| message.ends_with(text)) => Severity::Note,
-            "old_format" => Severity::Note,
             _ => Severity::Warning,
         }
     }

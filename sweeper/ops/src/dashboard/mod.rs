@@ -10,4 +10,4 @@ pub mod passes;
 
 pub use overview::Overview;
 pub use page::page;
-pub use passes::{PassTold, WorkerStatus};
+pub use passes::WorkerStatus;

@@ -27,9 +27,6 @@ pub struct WorkerStatus {
     pub report: Vec<String>,
 }
 
-/// The former name of [`WorkerStatus`].
-pub use WorkerStatus as PassTold;
-
 /// Returns the status of every worker; empty without a sweeper.
 #[must_use]
 pub fn of(service: &AdminService) -> Vec<WorkerStatus> {

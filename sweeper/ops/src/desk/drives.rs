@@ -1,63 +1,15 @@
 //! Handles drive requests, and selects the drive that serves each other request.
 
 use super::{AdminService, done};
-use crate::ask::AdminRequest;
+use crate::ask::{AdminRequest, DriveChange};
 use crate::error::OpsError;
 use crate::text::count;
 use crate::wire::{Done, Refusal, SnapshotTaken};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use strandline::{Audited, LogId};
 use strandline_sweeper::node::{Drive, Node};
-
-#[derive(Clone, Debug, Serialize, Deserialize, clap::Subcommand)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum DriveChange {
-    /// Add an empty directory as a new drive, or take back a drive that was restored, rolled back or moved to it.
-    #[command(after_help = "Example:\n  strandline drive add /mnt/nvme1/strandline")]
-    Add {
-        /// Data directory.
-        path: PathBuf,
-        /// Take back a drive even if that drops newer records: uploads that it lacks, or logs that a restored node lacks.
-        #[arg(long)]
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        discard_newer: bool,
-    },
-    /// Keep new partitions off a drive.
-    #[command(after_help = "Example:\n  strandline drive cordon 1")]
-    Cordon {
-        /// Drive number, from `drive list`.
-        drive: usize,
-        /// Let it get new partitions again.
-        #[arg(long)]
-        undo: bool,
-    },
-    /// Cordon a drive and move its partitions to the others. The node must be stopped.
-    #[command(after_help = "Example:\n  strandline drive drain 1")]
-    Drain {
-        /// Drive number, from `drive list`.
-        drive: usize,
-    },
-    /// Remove a drained drive from the node.
-    #[command(after_help = "Example:\n  strandline drive retire 1")]
-    Retire {
-        /// Drive number, from `drive list`.
-        drive: usize,
-        /// Permanently give up the records and offsets of an offline drive, or of failed partitions. They start empty elsewhere.
-        #[arg(long)]
-        discard: bool,
-        /// Do not ask for confirmation.
-        #[arg(long, requires = "discard")]
-        yes: bool,
-    },
-    /// Create the partitions that a restored drive lacks, without their records. This deletes its logs of deleted topics, and any other log that has the name of such a partition.
-    #[command(after_help = "Example:\n  strandline drive recreate 1")]
-    Recreate {
-        /// Drive number, from `drive list`.
-        drive: usize,
-    },
-}
 
 /// The result of a request on one drive.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Lists consumer groups and resets their offsets.
 
 use super::{AdminService, ConsumerLag, topic};
+use crate::ask::Reset;
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use crate::wire::Done;
@@ -22,20 +23,6 @@ pub(crate) struct Group {
     pub partitions: usize,
     /// Total lag over the topics in which the group has committed.
     pub lag: u64,
-}
-
-/// A request to reset a group's offsets in one topic.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Reset {
-    pub group: String,
-    pub topic: String,
-    /// All partitions if absent.
-    pub range: Option<u32>,
-    /// `earliest`, `latest`, an offset or an RFC 3339 time.
-    pub to: String,
-    #[serde(default)]
-    pub dry_run: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

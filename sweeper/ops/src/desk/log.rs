@@ -6,7 +6,7 @@ use crate::text::instant;
 use crate::wire::{Done, Repaired, SnapshotTaken};
 use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
-use strandline::{AuditEvent, Audited, Gate, LogId, Offset, PolicyChange};
+use strandline::{AuditEvent, Audited, FORMAT, LogId, Offset};
 
 impl AdminService {
     /// Parses a topic name and a partition number.
@@ -76,10 +76,25 @@ impl AdminService {
         Ok(done(format!("clock confirmed at {}: age-based expiry resumes", instant(now_ms)), unaudited))
     }
 
-    pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.node.change_policy(PolicyChange::Finalize { gate: Gate::Bindings }, actor)?;
-        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 7";
-        Ok(done(message.to_owned(), changed.unaudited))
+    pub(super) fn reset_replica(&self, topic: &str, partition: u32, actor: &str) -> Result<Done, OpsError> {
+        let log = self.log(topic, partition)?;
+        let Audited { unaudited, .. } = self.node().reset_replica(&log, actor)?;
+        Ok(done(format!("replica {} is empty, and copies its leader from the start", log.id()), unaudited))
+    }
+
+    pub(super) fn accept_loss(&self, topic: &str, partition: u32, actor: &str) -> Result<Done, OpsError> {
+        let log = self.log(topic, partition)?;
+        let Audited { unaudited, .. } = self.node().accept_loss(&log, actor)?;
+        Ok(done(format!("this copy of {} can lead", log.id()), unaudited))
+    }
+
+    pub(super) fn format_status(&self) -> Done {
+        let mut message = format!("the store is current: it has format {FORMAT}");
+        let drives = self.node.all_drives();
+        if let Some(format) = drives.iter().filter_map(|drive| drive.store().report().migrated_from).min() {
+            message += &format!(", and was migrated from format {format} when it was opened");
+        }
+        done(message, None)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads records for `dump --follow` and the dashboard. Recent ones come from the tail cache.
 
 use super::AdminService;
+use crate::ask::ReadRecords;
 use crate::error::{Exit, OpsError};
 use crate::render::Forms;
 use serde::{Deserialize, Serialize};
@@ -13,25 +14,10 @@ use strandline::{Offset, ReadError};
 /// The approximate payload limit of one response.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ReadRecords {
-    pub topic: String,
-    /// All partitions if absent.
-    pub range: Option<u32>,
-    /// The next offset of each partition that has been read before.
-    pub next: BTreeMap<u32, u64>,
-    /// The starting offset of the other partitions, or their end if absent.
-    pub from: Option<u64>,
-    pub forms: Forms,
-}
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecordsRead {
     pub batches: Vec<Value>,
-    /// Earlier releases send none.
-    #[serde(default)]
-    pub topic_id: Option<String>,
+    pub topic_id: String,
     pub next: BTreeMap<u32, u64>,
 }
 
@@ -120,9 +106,10 @@ impl AdminService {
         let entry = self.entry(&request.topic)?;
         let mut ranges = entry.partitions.clone();
         ranges.retain(|range, _| request.range.is_none_or(|wanted| wanted == range.get()));
-        let mut response = RecordsRead { topic_id: Some(entry.id.as_u128().to_string()), ..RecordsRead::default() };
+        let reached = BTreeMap::from_iter(request.next.iter().copied());
+        let mut response = RecordsRead { topic_id: entry.id.as_u128().to_string(), ..RecordsRead::default() };
         for (range, log) in &ranges {
-            let from = request.next.get(&range.get()).copied().or(request.from).map_or(log.latest(), Offset);
+            let from = reached.get(&range.get()).copied().or(request.from).map_or(log.latest(), Offset);
             let mut next = from.max(log.earliest());
             if next < log.latest() {
                 match log.read(next, RESPONSE_BYTES / ranges.len()).wait() {

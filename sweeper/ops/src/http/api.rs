@@ -5,9 +5,9 @@ use super::guard::{self, Caller};
 use super::refusal::{HttpError, json};
 use super::routes;
 use super::scrape::Scrape;
-use crate::ask::Role;
+use crate::ask::{AdminRequest, Effect};
 use crate::dashboard::{Overview, page};
-use crate::desk::{AdminService, Operation};
+use crate::desk::AdminService;
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -17,7 +17,6 @@ use axum::routing::get;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_sweeper::node::{Drive, Problem};
-use strandline_sweeper::series::EVERY;
 use tokio::sync::Semaphore;
 
 /// The limit on concurrent requests. Each occupies a thread, and some add load to the store.
@@ -47,16 +46,9 @@ impl HttpApi {
     /// # Errors
     /// The sampling thread could not be started.
     pub fn open(service: AdminService, access: Access) -> std::io::Result<HttpApi> {
-        HttpApi::open_with_pulse(service, access, EVERY)
-    }
-
-    /// Like [`HttpApi::open`], with a custom sampling interval.
-    ///
-    /// # Errors
-    /// See [`HttpApi::open`].
-    pub fn open_with_pulse(service: AdminService, access: Access, every: Duration) -> std::io::Result<HttpApi> {
         let application = service.application.clone();
-        let pulse = Arc::new(service.node().pulse(every, move || application.as_ref()?.bytes_out())?);
+        let pulse =
+            Arc::new(service.node().pulse(service.sampling_interval, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
         Ok(HttpApi(
@@ -98,19 +90,19 @@ impl HttpApi {
         Ok(json(StatusCode::OK, &self.run_blocking(work).await??))
     }
 
-    /// Executes an operation if the caller's role allows it.
-    pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, HttpError> {
-        caller.check(operation.needs())?;
-        let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
-        let perform = move |service: &AdminService| {
+    /// Executes a request if the caller's role allows it.
+    pub(super) async fn execute(&self, caller: Caller, request: AdminRequest) -> Result<Response, HttpError> {
+        caller.check(request.needs())?;
+        let changes = request.effect() != Effect::Reads;
+        let execute = move |service: &AdminService| {
             let drive =
-                Some(service.node().home()).filter(|drive| operation.covers_one_drive() && drive.can_go_offline());
+                Some(service.node().home()).filter(|drive| request.covers_one_drive() && drive.can_go_offline());
             (
                 drive.map(Drive::number),
-                service.perform(operation, &caller.actor).and_then(|done| crate::desk::json(&done)),
+                service.execute(request, &caller.actor).and_then(|done| crate::desk::json(&done)),
             )
         };
-        let (drive, result) = self.run_blocking(perform).await?;
+        let (drive, result) = self.run_blocking(execute).await?;
         if changes {
             self.0.overview.forget();
         }

@@ -40,13 +40,10 @@ mod socket;
 
 pub use access::{Access, AccessError, Holder, Token};
 pub use api::HttpApi;
-/// The former name of [`HttpApi`].
-pub use api::HttpApi as Office;
 pub use budget::Budget;
 pub(crate) use fresh::ResponseCache;
 pub use guard::Caller;
 pub(crate) use refusal::typed;
-#[doc(hidden)]
 pub use scrape::Scrape;
 pub use server::AdminServer;
-pub use socket::bind as bind_socket;
+pub use socket::bind_socket;

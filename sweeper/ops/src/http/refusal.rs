@@ -34,7 +34,6 @@ impl From<OpsError> for HttpError {
             (code, _) if code.starts_with("no_such_") || code == "not_held" => StatusCode::NOT_FOUND,
             (
                 "policy_in_use"
-                | "not_finalized"
                 | "host_keeps_bindings"
                 | "taken"
                 | "topic_exists"

@@ -8,7 +8,7 @@ use super::parts::{
 use super::refusal::{HttpError, json, typed};
 use crate::ask::{AdminRequest, Role};
 use crate::dashboard::details;
-use crate::desk::{Browse, OPERATION_ROUTE, Operation};
+use crate::desk::Browse;
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
 use axum::http::request::Parts;
@@ -48,11 +48,7 @@ impl FromRequestParts<HttpApi> for Session {
 
 impl Session {
     async fn execute(self, request: AdminRequest) -> ApiResult {
-        self.perform(Operation::Request(request)).await
-    }
-
-    async fn perform(self, operation: Operation) -> ApiResult {
-        self.0.perform(self.1, operation).await
+        self.0.execute(self.1, request).await
     }
 
     /// Reads the body of a request that only an administrator may send.
@@ -72,10 +68,11 @@ pub(super) fn all() -> Router<HttpApi> {
     let pass = |build: fn(bool) -> AdminRequest| {
         move |session: Session, Params(DryRun { dry_run })| session.execute(build(dry_run))
     };
-    let read_each = |request: AdminRequest| get(|session: Session| session.perform(Operation::OnEachDrive(request)));
+    let read_each =
+        |request: AdminRequest| get(|session: Session| session.execute(AdminRequest::OnEachDrive(Box::new(request))));
     let pass_each = |build: fn(bool) -> AdminRequest| {
         post(move |session: Session, Params(DryRun { dry_run })| {
-            session.perform(Operation::OnEachDrive(build(dry_run)))
+            session.execute(AdminRequest::OnEachDrive(Box::new(build(dry_run))))
         })
     };
     let replication = async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await;
@@ -134,14 +131,9 @@ pub(super) fn all() -> Router<HttpApi> {
         .method_not_allowed_fallback(method_not_allowed)
 }
 
-/// The CLI's routes, served only on the admin socket.
+/// The CLI's route, served only on the admin socket.
 pub(super) fn socket_only() -> Router<HttpApi> {
-    Router::new().route(crate::admin::ASK_ROUTE, post(any_request)).route(OPERATION_ROUTE, post(any_operation))
-}
-
-async fn any_operation(session: Session, request: Request) -> ApiResult {
-    let operation = session.body(request, "an operation of the CLI").await?;
-    session.perform(operation).await
+    Router::new().route(crate::admin::ASK_ROUTE, post(any_request))
 }
 
 #[derive(Deserialize)]
@@ -152,11 +144,13 @@ struct NewTopic {
 }
 
 async fn create_topic(session: Session, PathName(topic): PathName, Params(new): Params<NewTopic>) -> ApiResult {
-    session.perform(Operation::CreateTopic { topic, partitions: new.partitions.unwrap_or(1), policy: new.policy }).await
+    session
+        .execute(AdminRequest::CreateTopic { topic, partitions: new.partitions.unwrap_or(1), policy: new.policy })
+        .await
 }
 
 async fn delete_topic(session: Session, PathName(topic): PathName, _: Params<NoParams>) -> ApiResult {
-    session.perform(Operation::DeleteTopic { topic }).await
+    session.execute(AdminRequest::DeleteTopic { topic }).await
 }
 
 async fn seal(
@@ -164,12 +158,12 @@ async fn seal(
     PathName(topic): PathName,
     Params(PartitionParam { range }): Params<PartitionParam>,
 ) -> ApiResult {
-    session.perform(Operation::seal(topic, range)).await
+    session.execute(AdminRequest::Seal { topic, range }).await
 }
 
 async fn reset_offsets(session: Session, request: Request) -> ApiResult {
     let reset = json_body(request, "`{\"group\": \"NAME\", \"topic\": \"NAME\", \"to\": \"earliest\"}`").await?;
-    session.perform(Operation::ResetOffsets(reset)).await
+    session.execute(AdminRequest::ResetOffsets(reset)).await
 }
 
 async fn any_request(session: Session, request: Request) -> ApiResult {
@@ -273,17 +267,11 @@ async fn preview(session: Session, PathName(topic): PathName, uri: Uri) -> ApiRe
 async fn bind(session: Session, PathName(topic): PathName, mut request: Request) -> ApiResult {
     let Force { force } = query(&std::mem::take(request.uri_mut()))?;
     let PolicyParam { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
-    if force {
-        return session.perform(Operation::ForceBinding { topic, policy: Some(policy) }).await;
-    }
-    session.execute(AdminRequest::BindPolicy { topic, policy }).await
+    session.execute(AdminRequest::BindPolicy { topic, policy, force }).await
 }
 
 async fn unbind(session: Session, PathName(topic): PathName, Params(Force { force }): Params<Force>) -> ApiResult {
-    if force {
-        return session.perform(Operation::ForceBinding { topic, policy: None }).await;
-    }
-    session.execute(AdminRequest::UnbindPolicy { topic }).await
+    session.execute(AdminRequest::UnbindPolicy { topic, force }).await
 }
 
 async fn define(session: Session, PathName(name): PathName, request: Request) -> ApiResult {

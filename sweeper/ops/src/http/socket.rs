@@ -12,7 +12,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// The socket could not be replaced, bound or restricted to its owner.
-pub fn bind(root: &Path) -> io::Result<UnixListener> {
+pub fn bind_socket(root: &Path) -> io::Result<UnixListener> {
     let root = File::open(root)?;
     let path = socket_path(&root);
     match std::fs::remove_file(&path) {

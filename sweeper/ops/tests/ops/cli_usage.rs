@@ -155,3 +155,18 @@ fn the_budget_for_threads_is_a_setting() {
     assert_eq!(check("1024").expect("a count").expect("valid").io_threads_max(), Some(1024));
     assert!(!matches!(check("0"), Ok(Ok(_))));
 }
+
+#[test]
+fn a_setting_without_effect_is_refused_with_the_advice_to_remove_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("store.toml");
+    for (name, value) in [("spare_files_min", "2"), ("sync", "barrier")] {
+        std::fs::write(&file, format!("{name} = {value:?}")).expect("written");
+        let in_file = run(&["--config", file.to_str().expect("text"), "config", "check"], &[]);
+        let in_environment = run(&["config", "check"], &[(&format!("STRANDLINE_{}", name.to_uppercase()), value)]);
+        for output in [in_file, in_environment] {
+            let error = output.err.to_lowercase();
+            assert!(output.code == 2 && error.contains(name) && error.contains("remove it"), "{error}");
+        }
+    }
+}

@@ -166,8 +166,6 @@ fn the_clock_is_confirmed_and_a_valid_seal_time_is_not_restamped() {
     assert!(dir.run(&["clock", "confirm"]).out.contains("age-based expiry resumes"));
     let refused = dir.run(&["--json", "restamp", "clicks-r0-s0"]);
     assert_eq!((refused.code, refused.err.contains("seal_time_not_ahead")), (3, true), "{}", refused.err);
-    assert_eq!(dir.run(&["upgrade"]).code, 2, "--finalize is required");
-    assert_eq!(dir.run(&["upgrade", "--finalize"]).code, 0);
 }
 
 #[test]

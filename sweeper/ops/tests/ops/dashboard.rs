@@ -245,8 +245,11 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
         .with_application(broker.clone());
     let token = Token::random().expect("a token");
     let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
-    let address = server
-        .also(HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API").router());
+    let address = server.also(
+        HttpApi::open(service.with_sampling_interval(Duration::from_millis(200)), access)
+            .expect("an HTTP API")
+            .router(),
+    );
     let since = Instant::now();
     // Generate traffic until a throughput sample includes it.
     let rate = loop {

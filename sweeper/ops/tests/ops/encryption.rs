@@ -462,21 +462,3 @@ fn a_key_that_is_pasted_as_the_key_file_is_not_echoed() {
         );
     }
 }
-
-#[test]
-fn a_key_is_refused_at_start_before_format_3() {
-    let store = Encrypted::new();
-    fs::create_dir(&store.root).expect("created");
-    let mut tar = std::process::Command::new("tar");
-    assert!(
-        tar.args(["-xzf", "../../tests/golden/store-2-killed.tar.gz", "-C"])
-            .arg(&store.root)
-            .status()
-            .expect("tar")
-            .success()
-    );
-    let key = Arc::new(strandline::encryption::MasterKey::new([1; 32]));
-    let options = strandline::Options::new(strandline::Config::new(&store.root)).encryption(key);
-    let error = strandline_sweeper::node::Node::open(options).map(drop).expect_err("format 2").to_string();
-    assert!(error.contains("upgrade --finalize"), "{error}");
-}

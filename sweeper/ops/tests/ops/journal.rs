@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strandline::{Config, Options, Store, view::View};
+use strandline::{Config, Options, Store};
 use strandline_testkit::child::{child_at, root_of_child};
 
 const JOURNAL_BYTES: u64 = 2 << 20;
@@ -72,10 +72,6 @@ fn restored(root: &Path, name: &str) -> StoreDir {
         assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
     }
     copy
-}
-
-fn field_level(dir: &StoreDir) -> u32 {
-    View::open(&dir.root()).and_then(|view| view.read()).expect("a manifest").state.policies.levels.fields
 }
 
 #[test]
@@ -156,7 +152,7 @@ fn journal_settings_come_from_the_file_and_the_environment() {
 }
 
 #[test]
-fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
+fn a_store_of_format_1_gets_a_journal_and_is_maintained() {
     let dir = StoreDir::new();
     let (root, archive) = (dir.root(), "../../tests/golden/store-1-killed.tar.gz");
     fs::create_dir(&root).expect("created");
@@ -171,20 +167,9 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert_eq!(offsets(&dir, "table"), Vec::from_iter(20..40));
     corrupt(&root.join("rolled-r0-s0/data.0"), 4096 + 130);
     assert!(dir.json(&["repair", "--apply"])["segments"]["rolled-r0-s0"]["repaired"].is_object());
-    for dir in [&dir, &restored(&root, "before")] {
-        assert_eq!((field_level(dir), dir.root().join("journal").exists()), (2, false));
-    }
-
-    let is_advised = || dir.run(&["doctor"]).out.contains("strandline upgrade --finalize");
-    assert!(is_advised());
-    for args in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
-        let output = dir.run(&args);
-        assert!(output.code == 0 && output.out.contains("format 7"), "{}{}", output.out, output.err);
-    }
-    assert!(!is_advised());
     for dir in [&dir, &restored(&root, "after")] {
         dir.open().close().expect("closed"); // The application creates the journal, in its own size.
-        assert_eq!((field_level(dir), journals(&dir.root()).len()), (8, 1));
+        assert_eq!(journals(&dir.root()).len(), 1);
         assert_eq!(offsets(dir, "rolled"), Vec::from_iter(20..600));
     }
 }

@@ -4,7 +4,7 @@ use crate::common::*;
 use serde_json::json;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, Codec, ForeignBatch, Header};
-use strandline_ops::kafka::{BatchHeader, normalize, own};
+use strandline_kafka::{BatchHeader, normalize, own};
 
 /// A compacted topic with two batches of two values for one key.
 fn store_with(change: fn(&mut [u8])) -> StoreDir {

@@ -26,6 +26,7 @@ mod kafka;
 mod live;
 mod manual_links;
 mod metrics;
+mod migration;
 mod operations;
 mod parameters;
 mod policies;

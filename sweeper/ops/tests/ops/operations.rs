@@ -3,13 +3,11 @@
 
 use crate::common::{StoreDir, audit, fill, log, run};
 use crate::server::{TestServer, request_over};
-use clap::CommandFactory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use strandline::Store;
 use strandline_ops::ask::{AdminRequest, Role};
-use strandline_ops::cli::Cli;
 use strandline_ops::settings::Settings;
 
 /// One admin request, as each interface expresses it.
@@ -32,7 +30,7 @@ const fn case(
     Case { request, event, command, route, body }
 }
 
-/// Every admin request.
+/// The requests that a single store serves over every interface.
 #[rustfmt::skip]
 pub const CASES: [Case; 25] = [
     case(r#"{"ask":"topics"}"#, "", "ls", "GET /topics", ""),
@@ -57,14 +55,36 @@ pub const CASES: [Case; 25] = [
     case(r#"{"ask":"repair","segment":"orders-r0-s0"}"#, "segment_repaired", "repair --apply", "POST /segments/orders-r0-s0/repair", ""),
     case(r#"{"ask":"take_snapshot","name":"monday"}"#, "snapshot_taken", "snapshot take monday", "PUT /snapshots/monday", ""),
     case(r#"{"ask":"confirm_clock"}"#, "clock_confirmed", "clock confirm", "POST /clock/confirm", ""),
-    case(r#"{"ask":"finalize"}"#, "upgrade_finalized", "upgrade --finalize", "POST /upgrade/finalize", ""),
+    case(r#"{"ask":"finalize"}"#, "", "upgrade --finalize", "POST /upgrade/finalize", ""),
     case(r#"{"ask":"capabilities"}"#, "", "doctor", "GET /capabilities", ""),
     case(r#"{"ask":"warnings"}"#, "", "doctor", "GET /warnings", ""),
 ];
 
-/// Commands that send no request to an open store. All are read-only except `restore`, which creates another store, and
-/// `serve`, which can reload its configuration. Their own tests check their audit records.
-const OTHER_COMMANDS: [&str; 11] = [
+/// Requests that need groups, drives, roles, keys or a bucket, or that change which topics exist. They are tested with those.
+const OTHER_REQUESTS: [&str; 19] = [
+    "create_topic",
+    "delete_topic",
+    "seal",
+    "add_partitions",
+    "set_topic",
+    "delete_group",
+    "delete_offsets",
+    "reset_offsets",
+    "drives",
+    "change_drive",
+    "snapshot_node",
+    "replication",
+    "reset_replica",
+    "accept_loss",
+    "rotate_keys",
+    "restore_keys",
+    "pending_removal_age",
+    "tiers",
+    "read_records",
+];
+
+/// The commands that send those requests, or none. Their own tests check their audit records.
+const OTHER_COMMANDS: [&str; 23] = [
     "du",
     "verify",
     "repair",
@@ -76,6 +96,18 @@ const OTHER_COMMANDS: [&str; 11] = [
     "serve",
     "completions",
     "man",
+    "backup",
+    "debug-bundle",
+    "drive",
+    "topic",
+    "seal",
+    "group",
+    "replication",
+    "key",
+    "move-bucket",
+    "audit",
+    "reattach",
+    "orphans confirm",
 ];
 
 /// The allowed exit codes on a store with no orphans and a correct clock, where orphan and restamp requests are
@@ -105,12 +137,14 @@ fn every_request_has_a_case_and_only_reads_are_unaudited() {
     let names = |text: &str| text.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<String>>();
     let mut known = names(&unknown);
     assert!(known.remove("?") && known.len() > 15, "{unknown}");
-    let here: BTreeSet<String> =
-        CASES.iter().filter_map(|case| case.request.split('"').nth(3)).map(str::to_owned).collect();
+    let cases = CASES.iter().filter_map(|case| case.request.split('"').nth(3));
+    let here: BTreeSet<String> = cases.chain(OTHER_REQUESTS).map(str::to_owned).collect();
     assert_eq!(here, known);
     for case in &CASES {
         let request: AdminRequest = serde_json::from_str(case.request).expect("a request");
-        assert_eq!(request.needs() == Role::Reader, case.event.is_empty(), "{}", case.request);
+        // An upgrade opens a stopped store for writing, and then has nothing left to change.
+        let only_reads = case.event.is_empty() && request != AdminRequest::Finalize {};
+        assert_eq!(request.needs() == Role::Reader, only_reads, "{}", case.request);
     }
 }
 
@@ -124,8 +158,8 @@ fn every_command_has_a_case() {
         }
     }
     let mut left = BTreeSet::new();
-    leaves(&Cli::command(), "", &mut left);
-    left.retain(|command| !OTHER_COMMANDS.contains(&command.as_str()));
+    leaves(&strandline_ops::commands::syntax(), "", &mut left);
+    left.retain(|command| !OTHER_COMMANDS.iter().any(|other| format!("{command} ").starts_with(&format!("{other} "))));
     left.retain(|command| !CASES.iter().any(|case| format!("{} ", case.command).starts_with(&format!("{command} "))));
     assert_eq!(left, BTreeSet::new());
 }
@@ -225,7 +259,7 @@ fn every_command_works_on_a_store_of_the_smallest_segments() {
 
 #[test]
 fn every_command_works_on_a_store_of_segments_larger_than_the_defaults() {
-    works_on("segment_bytes = \"256MiB\"\npreallocate = \"allocated\"\nspare_files_min = 0\n");
+    works_on("segment_bytes = \"256MiB\"\npreallocate = \"allocated\"\n");
 }
 
 /// The length of every file, by top-level directory and in ascending order. Names are left out because they change, as

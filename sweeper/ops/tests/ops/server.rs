@@ -74,7 +74,8 @@ impl TestServer {
         let [reader, administrator] = [Token::random(), Token::random()].map(|token| token.expect("random bytes"));
         let lines = [reader.line("ann", Role::Reader), administrator.line("bo", Role::Administrator)].join("\n");
         let access = Access::parse(&lines, Budget::default()).expect("two tokens");
-        let api = HttpApi::open_with_pulse(service, access, Duration::from_millis(200)).expect("an HTTP API");
+        let api =
+            HttpApi::open(service.with_sampling_interval(Duration::from_millis(200)), access).expect("an HTTP API");
         let runtime = Runtime::new().expect("a runtime");
         let (stop, stopped) = watch::channel(false);
         let (listener, socket) = runtime.block_on(async {

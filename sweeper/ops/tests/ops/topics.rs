@@ -60,7 +60,7 @@ fn http_changes_topics_for_administrators_only() {
         400
     );
     assert_eq!(
-        http_request(server.address, "POST", "/operation", &server.administrator, b"{}").status,
+        http_request(server.address, "POST", "/ask", &server.administrator, b"{}").status,
         404,
         "no records over TCP"
     );

@@ -70,7 +70,6 @@ pub const KNOBS: &[Knob] = &[
     knob!("spare_bytes_max", Bytes, config.spare_bytes_max, "maximum size of the pool of reusable files"),
     knob!("spare_max_age", Time, spare_max_age, "time after which an unused spare file is deleted"),
     knob!("erase_within", TimeOrOff, erase_within, "deadline for removing deleted records from all files"),
-    knob!("spare_files_min", Count, config.spare_files_min, "no effect; accepted for compatibility"),
     knob!("free_soft_bytes", BytesOrAuto, config.free_soft_bytes, "free space below which deletion accelerates"),
     knob!("free_hard_bytes", BytesOrAuto, config.free_hard_bytes, "free space below which appends are rejected"),
     knob!("reserve_bytes", Bytes, config.reserve_bytes, "space reserved so that deletion works on a full disk"),

@@ -12,12 +12,7 @@ mod value;
 
 pub use knob::Knob;
 pub use knobs::KNOBS;
-/// The former name of [`ChangedSetting`].
-pub use reload::ChangedSetting as Turned;
-#[doc(hidden)]
-pub use reload::SettingRow;
-pub use reload::{ChangedSetting, Reloaded};
-#[doc(hidden)]
+pub use reload::{ChangedSetting, Reloaded, SettingRow};
 pub use remote::BAD_REMOTE;
 
 use crate::error::{Exit, OpsError};
@@ -192,7 +187,7 @@ impl Settings {
         self
     }
 
-    #[doc(hidden)]
+    /// The value of `remote.url`.
     pub fn remote_url(&self) -> Option<&str> {
         self.remote.url.as_deref()
     }
@@ -219,7 +214,6 @@ impl Settings {
     }
 
     /// Uses the part of `remote.url` below `prefix` as the bucket, whichever drive the root is.
-    #[doc(hidden)]
     pub fn with_prefix(mut self, prefix: &str) -> Settings {
         self.bucket = self.bucket.map(|bucket| strandline_sweeper::tiering::below(bucket, prefix));
         self.own_bucket = self.bucket.clone().into();
@@ -263,6 +257,9 @@ impl Settings {
     fn set(&mut self, name: &str, text: &str, origin: Origin) -> Result<(), OpsError> {
         let knob = KNOBS.iter().find(|knob| knob.name == name);
         let knob = knob.ok_or_else(|| unknown(name, |knob| knob.name.to_owned()))?;
+        if name == "sync" && text.trim().eq_ignore_ascii_case("barrier") {
+            return Err(without_effect(&format!("sync = {text:?} ({origin})")));
+        }
         (knob.set)(self, text.trim()).map_err(|wanted| refused(format!("{name} = {text:?} ({origin}): {wanted}")))?;
         self.origins.insert(knob.name, origin);
         Ok(())
@@ -360,8 +357,15 @@ fn refused(message: String) -> OpsError {
     OpsError::new(Exit::Usage, "bad_config", strandline::encryption::redact_keys(&message))
 }
 
+fn without_effect(setting: &str) -> OpsError {
+    refused(format!("{setting} has no effect, and is not accepted: remove it"))
+}
+
 /// `spell` gives a setting's name as the file or the environment has it.
 fn unknown(name: &str, spell: fn(&Knob) -> String) -> OpsError {
+    if ["spare_files_min", "STRANDLINE_SPARE_FILES_MIN"].contains(&name) {
+        return without_effect(name);
+    }
     let name = &name[..name.floor_char_boundary(suggest::NAME_BYTES_MAX)];
     let misplaced = name.split_once('.').filter(|(_, key)| KNOBS.iter().any(|knob| knob.name == *key));
     let setting = suggest::setting(name).and_then(|meant| KNOBS.iter().find(|knob| knob.name == meant));

@@ -4,12 +4,16 @@ use super::{KNOBS, Settings};
 use serde::Serialize;
 use std::fmt;
 
+/// One row of `config show`.
 #[derive(Serialize, serde::Deserialize)]
-#[doc(hidden)]
 pub struct SettingRow {
+    /// The name in a configuration file.
     pub name: String,
+    /// The value, in configuration syntax.
     pub value: String,
+    /// Where the value was set.
     pub origin: String,
+    /// What the setting does.
     pub about: String,
 }
 
@@ -52,7 +56,6 @@ impl Settings {
     }
 
     /// Takes the values of an open store and its sweeper.
-    #[doc(hidden)]
     pub fn adopt(
         &mut self,
         config: &strandline::config::CheckedConfig,
@@ -77,7 +80,6 @@ impl Settings {
     }
 
     /// Every setting with its value and origin.
-    #[doc(hidden)]
     pub fn shown(&self) -> Vec<SettingRow> {
         let defaults = Settings::new(&self.config.root);
         KNOBS
@@ -95,7 +97,6 @@ impl Settings {
     }
 
     /// Adopts the applied changes. Those that need a restart are reported again by the next reload.
-    #[doc(hidden)]
     pub fn apply_changes(&mut self, reloaded: &Reloaded, next: &Settings) {
         for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|change| change.name == knob.name)) {
             (knob.copy)(self, next);

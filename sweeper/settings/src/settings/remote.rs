@@ -6,7 +6,6 @@ use std::time::Duration;
 use strandline::remote::Bucket;
 
 /// The error code for these settings.
-#[doc(hidden)]
 pub const BAD_REMOTE: &str = "bad_remote";
 
 #[derive(Clone, Debug)]

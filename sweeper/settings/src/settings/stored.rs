@@ -11,7 +11,6 @@ const AUDIT_BYTES_MIN: u64 = 64 << 10;
 
 impl Settings {
     /// Matches each size that is not set explicitly to the files under `root`.
-    #[doc(hidden)]
     pub fn with_stored_sizes(mut self, root: &Path) -> Settings {
         let length = |path: &Path| metadata(path).map_or(0, |file| file.len());
         let is_ring = |entry: &DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"ring.");

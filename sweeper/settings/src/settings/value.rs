@@ -222,7 +222,7 @@ macro_rules! words {
 words!(Preallocate, "written" => Written, "allocated" => Allocated, "off" => Off);
 words!(DirectIo, "auto" => Auto, "off" => Off);
 words!(Backend, "auto" => Auto, "uring" => Uring, "posix" => Posix);
-words!(SyncMode, "auto" => Auto, "dsync" => Dsync, "barrier" => Barrier, "per_file" => PerFile);
+words!(SyncMode, "auto" => Auto, "dsync" => Dsync, "per_file" => PerFile);
 words!(WriteRoute, "auto" => Auto, "journal" => Journal, "direct" => Direct, "spill" => Spill);
 words!(WriteCache, "auto" => Auto, "off" => Off);
 words!(SmallCommits, "rewrite" => Rewrite, "pad" => Pad);
