@@ -27,8 +27,8 @@ impl Strandline {
     }
 
     /// Like [`Strandline::with`], on the drive that has a partition. If the partition is missing, the
-    /// call can create it on the store that it gets. Fails with a [retryable](Error::is_retryable) error if the drive
-    /// is offline.
+    /// call can create it on the store that it gets. Fails with [`Unavailable`](crate::ErrorKind::Unavailable) if the
+    /// drive is offline.
     pub fn with_drive_of<T>(&self, topic: &str, partition: u32, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
         let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };

@@ -90,8 +90,7 @@ impl Log {
         Ok(self.offsets_of(self.inner.append_when_room(self.batch_of_one(record)?).await)?.start)
     }
 
-    /// Starts an append, for pipelining. If too many are in flight, the error
-    /// [`is_overloaded`](crate::Error::is_overloaded).
+    /// Starts an append, for pipelining. It fails if too many are in flight.
     ///
     /// ```
     /// # use strandline_embed::{Record, Strandline};

@@ -76,7 +76,7 @@ fn builder(new: fn() -> strandline_embed::Builder) {
     let _ = Builder::http;
     let _ = Builder::environment;
     let _ = Builder::drive(new(), "drive");
-    let _ = Builder::remote(new(), "file:///bucket");
+    let _ = Builder::remote(new(), strandline_embed::Remote::from("file:///bucket"));
     let _ = Builder::key_file(new(), "key");
     let _ = Builder::encryption(new(), strandline_embed::encryption::KeyFile::new("key"));
     let _ = Builder::configure(new(), |config| config.flush_interval = config.lock_wait);
@@ -118,7 +118,8 @@ fn log(log: &strandline_embed::Log) {
     let _ = Log::append(log, "value");
     let _ = Batch::push;
     let _ = Appending::wait;
-    let _ = Record::new("value");
+    let _ = Record::new("value").timestamp_ms;
+    let _ = [strandline_embed::Codec::Lz4, strandline_embed::Codec::Zstd];
     let _ = Subscription::<u32>::ready;
     let _ = [Level::Durable, Level::Written, Level::Accepted];
     let _ = Entry::offset;
