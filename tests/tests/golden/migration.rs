@@ -1,6 +1,5 @@
 //! Migrates every golden store, also with crashes and on a full disk, and inspects it in a dry run without migrating.
 
-use super::store::tar;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll, Waker};
@@ -35,7 +34,9 @@ const STORES: [Golden; 13] = [
 ];
 
 fn unpack((archive, directory, ..): Golden, into: &Path) -> PathBuf {
-    tar(&["-xzf"], Path::new(&format!("golden/{archive}.tar.gz")), into);
+    let status =
+        std::process::Command::new("tar").args(["-xzf", &format!("golden/{archive}.tar.gz"), "-C"]).arg(into).status();
+    assert!(status.expect("tar runs").success(), "{archive}");
     into.join(directory)
 }
 
