@@ -1,5 +1,6 @@
 //! Clusters of real processes. A seed chooses the faults, but not the timing.
 
+mod golden;
 mod harness;
 mod members;
 mod recovery;

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command, ExitStatus, Output};
 use std::time::{Duration, Instant};
 use strandline_cluster::{ClusterStatus, Health};
 use tempfile::TempDir;
@@ -158,6 +158,11 @@ impl Cluster {
         if let Some(mut process) = self.processes[index].take() {
             process.kill().and_then(|()| process.wait()).expect("it is ours");
         }
+    }
+
+    /// Waits until a member's process has ended.
+    pub fn wait(&mut self, index: usize) -> ExitStatus {
+        self.processes[index].take().expect("it runs").wait().expect("it is ours")
     }
 
     pub fn signal(&self, index: usize, signal: Signal) {
