@@ -1,5 +1,6 @@
 //! Configures and starts a member.
 
+use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::member::host::Host;
 use crate::member::identity::Identity;
@@ -7,9 +8,8 @@ use crate::member::peers::Peers;
 use crate::member::saved::Saved;
 use crate::member::unblock;
 use crate::metadata::{COPIES_MIN, MEMBERS_MAX};
-use crate::net::connection::Address;
-use crate::net::server::Server;
 use crate::net::tls::Tls;
+use crate::server::Server;
 use crate::service::{Handler, Service, handler};
 use anyhow::{Context, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,9 @@
 //!
 //! Flatten [`Operation`] into your subcommands, and pass it to [`Operation::run`].
 
-use crate::{Address, Client, ClusterStatus, Health, parse_name};
+use crate::address::{Address, parse_name};
+use crate::client::Client;
+use crate::rules::status::{ClusterStatus, Health};
 use anyhow::{Result, bail};
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -1,8 +1,9 @@
 //! A client that finds the right member by trying them in turn.
 
+use crate::address::Address;
 use crate::failure::Failure;
 use crate::metadata::{Command, Roster, TopicConfig};
-use crate::net::connection::{Address, CALL_TIMEOUT, Connection};
+use crate::net::connection::{CALL_TIMEOUT, Connection};
 use crate::net::protocol::{AdminRequest, Request};
 use crate::net::tls::Tls;
 use crate::rules::recovery::Loss;

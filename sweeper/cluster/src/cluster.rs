@@ -1,11 +1,11 @@
 //! The handle of a running member.
 
+use crate::address::Address;
 use crate::failure::Failure;
 use crate::member::Member;
 use crate::member::host::{Host, Order};
 use crate::member::receipts::{self, WriteId};
 use crate::metadata::{Assignments, Command, Limits, Topic, TopicChange, TopicConfig, parse_stored_name};
-use crate::net::connection::Address;
 use crate::rules::status::ClusterStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

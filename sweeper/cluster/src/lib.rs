@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+mod address;
 mod builder;
 pub mod cli;
 mod client;
@@ -30,8 +31,10 @@ mod member;
 mod metadata;
 mod net;
 mod rules;
+mod server;
 mod service;
 
+pub use address::{Address, parse_name};
 pub use builder::{Builder, check_members};
 pub use client::Client;
 pub use cluster::{Changes, Cluster};
@@ -39,8 +42,7 @@ pub use failure::Failure;
 pub use member::receipts::WriteId;
 pub use metadata::{Assignment, Assignments, Limits, TopicConfig, TopicSpec};
 pub use net::certificates::{add_certificates, generate_certificates};
-pub use net::connection::Address;
-pub use net::tls::{Tls, parse_name};
+pub use net::tls::Tls;
 pub use rules::recovery::{GroupLoss, Loss, PartitionLoss};
 pub use rules::status::{ClusterStatus, GroupStatus, Health, MemberStatus};
 pub use service::{Response, Service};

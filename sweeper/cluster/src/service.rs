@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
+use tokio_util::bytes::Bytes;
 
 /// Responds to [`Client::call`](crate::Client::call). An application with a listener of its own needs none.
 pub trait Service: Send + Sync + 'static {
@@ -38,7 +39,7 @@ impl Response {
 }
 
 /// Takes a whole request, and returns its response.
-pub type Handler = Arc<dyn Fn(Cluster, Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, Failure>> + Send + Sync>;
+pub type Handler = Arc<dyn Fn(Cluster, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Failure>> + Send + Sync>;
 
 pub fn handler<S: Service>(service: S) -> Handler {
     let service = Arc::new(service);

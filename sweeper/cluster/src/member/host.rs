@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::Strandline;
-use strandline_embed::sweeper::node::ClusterState;
+use strandline_sweeper::node::ClusterState;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -1,9 +1,8 @@
 //! openraft's state machine. It is kept in memory, and rebuilt from the last snapshot and the log.
 
-use super::raft::Types;
 use super::unblock;
 use crate::metadata::Metadata;
-use crate::net::protocol::encode;
+use crate::net::protocol::{Types, encode};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use openraft::{Membership, StorageError, StorageIOError, StoredMembership};

@@ -6,7 +6,7 @@ use crate::rules::status::{ClusterStatus, Health};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
-use strandline_embed::sweeper::node::ClusterState;
+use strandline_sweeper::node::ClusterState;
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -1,9 +1,10 @@
 //! What a member knows of the others, from pings. These need no quorum, so they also work before Raft starts.
 
 use super::identity::Identity;
+use crate::address::Address;
 use crate::failure::Failure;
 use crate::metadata::Roster;
-use crate::net::connection::{Address, CONNECT_TIMEOUT, Connection};
+use crate::net::connection::{CONNECT_TIMEOUT, Connection};
 use crate::net::protocol::{Ping, Pong, Request, Verdict};
 use crate::net::tls::Tls;
 use serde::de::DeserializeOwned;

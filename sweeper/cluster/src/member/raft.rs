@@ -4,9 +4,9 @@ use super::identity::{LOG, SNAPSHOTS};
 use super::machine::{Machine, SnapshotFile, set_membership};
 use super::peers::{Link, Peers};
 use super::unblock;
-use crate::metadata::{Command, Metadata};
+use crate::metadata::Metadata;
 use crate::net::connection::CALL_TIMEOUT;
-use crate::net::protocol::{PeerRequest, Request, encode};
+use crate::net::protocol::{PeerRequest, Request, Types, encode};
 use anyhow::Result;
 use openraft::error::{Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -16,15 +16,11 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, CommittedLeaderId, LogId, Membership, SnapshotMeta, SnapshotPolicy, StoredMembership, Vote};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::io::Cursor;
 use std::sync::Arc;
-use strandline_embed::engine::{Store, Topic};
+use strandline::{Store, Topic};
 use strandline_embed::{Config, Options};
 use strandline_openraft::Groups;
 use tokio::sync::watch;
-
-// A node's `addr` is its member's name, which the roster turns into an address.
-openraft::declare_raft_types!(pub Types: D = Command, R = Result<(), String>);
 
 pub struct Consensus {
     pub raft: openraft::Raft<Types>,

@@ -13,8 +13,8 @@ use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::{LogId, Offset};
 use strandline_embed::Strandline;
-use strandline_embed::engine::{LogId, Offset};
 use tokio::time::{sleep, timeout};
 
 /// Longer than a start and an election take.

@@ -7,7 +7,7 @@ use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use anyhow::Result;
 use std::collections::HashMap;
-use strandline_embed::engine::LogId;
+use strandline::LogId;
 use strandline_embed::{Log, Strandline};
 
 const VERIFY_BYTES: usize = 16 << 20;

@@ -5,7 +5,7 @@ use crate::metadata::{Metadata, Topic, parse_stored_name, stored_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline_embed::engine::policy::Policies;
+use strandline::policy::Policies;
 use strandline_embed::{Bound, Cleanup, Log, Policy, Result, RetentionRules, Table};
 use tokio::time::timeout;
 

@@ -2,8 +2,7 @@
 
 use super::topic::{check_name, check_policy, check_size};
 use super::{Change, Limits, TopicChange, TopicConfig, TopicSpec};
-use crate::net::connection::Address;
-use crate::net::tls::parse_name;
+use crate::address::{Address, parse_name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::Policy;

@@ -1,6 +1,6 @@
 //! Issues certificates, for a team without an authority of its own.
 
-use super::tls::{AUTHORITY, parse_name};
+use crate::address::{AUTHORITY, parse_name};
 use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::fs::File;

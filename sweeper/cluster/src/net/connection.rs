@@ -1,86 +1,38 @@
 //! Requests in MessagePack over TLS, one at a time on each connection.
 
 use super::protocol::Request;
-use super::tls::{Tls, parse_name};
+use super::tls::Tls;
+use crate::address::Address;
 use crate::failure::Failure;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use futures_util::{SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
+use tokio_util::bytes::Bytes;
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const FRAME_BYTES_MAX: usize = 64 << 20;
-const ENDPOINT_BYTES_MAX: usize = 260;
 
-/// A member's name and where it listens, as `NAME=HOST:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
-    pub(crate) name: String,
-    pub(crate) endpoint: String,
-}
+/// A stream of messages, each after its length in four big-endian bytes.
+pub type Frames<S> = Framed<S, LengthDelimitedCodec>;
 
-impl Address {
-    /// The member's name.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Where it listens, as `HOST:PORT`.
-    #[must_use]
-    pub fn endpoint(&self) -> &str {
-        &self.endpoint
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.name, self.endpoint)
-    }
-}
-
-impl FromStr for Address {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> Result<Address> {
-        let (name, endpoint) = text.split_once('=').context("expected NAME=HOST:PORT")?;
-        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"=,;/".contains(&byte);
-        ensure!(
-            endpoint.len() <= ENDPOINT_BYTES_MAX && endpoint.bytes().all(is_allowed),
-            "expected one NAME=HOST:PORT, with only commas between members"
-        );
-        let has_port = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
-        ensure!(endpoint.rsplit_once(':').is_some_and(has_port), "expected NAME=HOST:PORT");
-        Ok(Address { name: parse_name(name)?, endpoint: endpoint.to_owned() })
-    }
-}
-
-pub async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<()> {
-    stream.write_all(&[&u32::try_from(bytes.len())?.to_be_bytes(), bytes].concat()).await?;
-    Ok(stream.flush().await?)
-}
-
-pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let length = stream.read_u32().await? as usize;
-    ensure!(length <= FRAME_BYTES_MAX, "a message of {length} bytes is too large");
-    let mut bytes = vec![0; length];
-    stream.read_exact(&mut bytes).await?;
-    Ok(bytes)
+pub fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Frames<S> {
+    LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_framed(stream)
 }
 
 /// Connects when it is first used, and again after a failure or a cancellation.
 pub struct Connection {
     pub address: Address,
     tls: Tls,
-    stream: Option<TlsStream<TcpStream>>,
+    stream: Option<Frames<TlsStream<TcpStream>>>,
     /// A task of its own, since openraft cancels a call sooner than a handshake may take.
     connecting: Option<JoinHandle<Result<TlsStream<TcpStream>>>>,
 }
@@ -118,22 +70,22 @@ impl Connection {
         if bytes.len() > FRAME_BYTES_MAX {
             return Err(Failure::Refused(format!("a request has at most {FRAME_BYTES_MAX} bytes")));
         }
-        let exchanged = timeout(limit, self.exchange(&bytes)).await.context("no response in time");
+        let exchanged = timeout(limit, self.exchange(bytes)).await.context("no response in time");
         exchanged.flatten().unwrap_or_else(|error| Err(Failure::unavailable(error)))
     }
 
-    async fn exchange<T: DeserializeOwned>(&mut self, request: &[u8]) -> Result<T> {
+    async fn exchange<T: DeserializeOwned>(&mut self, request: Vec<u8>) -> Result<T> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
                 let start = || tokio::spawn(connect(self.address.clone(), self.tls.clone()));
                 let connected = self.connecting.get_or_insert_with(start).await;
                 self.connecting = None;
-                connected??
+                frames(connected??)
             }
         };
-        write_frame(&mut stream, request).await?;
-        let response = rmp_serde::from_slice(&read_frame(&mut stream).await?)?;
+        stream.send(Bytes::from(request)).await?;
+        let response = rmp_serde::from_slice(&stream.next().await.context("it has closed the connection")??)?;
         self.stream = Some(stream);
         Ok(response)
     }

@@ -3,5 +3,4 @@
 pub mod certificates;
 pub mod connection;
 pub mod protocol;
-pub mod server;
 pub mod tls;

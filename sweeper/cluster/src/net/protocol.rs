@@ -3,7 +3,6 @@
 //! Structs are encoded with their field names, so a release ignores the fields that a later one has added.
 
 use crate::failure::Failure;
-use crate::member::raft::Types;
 use crate::metadata::{Command, Roster};
 use crate::rules::Flaw;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
@@ -11,6 +10,10 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
+use std::io::Cursor;
+
+// A node's `addr` is its member's name, which the roster turns into an address.
+openraft::declare_raft_types!(pub Types: D = Command, R = Result<(), String>);
 
 #[derive(Serialize, Deserialize)]
 pub enum Request<T = ()> {

@@ -1,5 +1,6 @@
 //! Mutual TLS. One certificate authority signs for the cluster, and a member's certificate has the member's name.
 
+use crate::address::AUTHORITY;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -9,8 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-pub const AUTHORITY: &str = "ca";
 
 /// The credentials of one member or client. A member reads their files again every few seconds.
 #[derive(Clone)]
@@ -119,18 +118,4 @@ impl Credentials {
 pub fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let Ok(certificate) = ParsedCertificate::try_from(certificate) else { return false };
     ServerName::try_from(name).is_ok_and(|name| rustls::client::verify_server_name(&certificate, &name).is_ok())
-}
-
-/// Checks the name of a member or client, which serves as a file name and as the DNS name of its certificate.
-///
-/// # Errors
-///
-/// It is not such a name.
-pub fn parse_name(name: &str) -> Result<String> {
-    let is_label = name.len() <= 20 && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-    ensure!(
-        is_label && name != AUTHORITY && matches!(ServerName::try_from(name), Ok(ServerName::DnsName(_))),
-        "a name has up to 20 lowercase letters, digits and inner hyphens, and is neither a number nor {AUTHORITY:?}"
-    );
-    Ok(name.to_owned())
 }

@@ -5,7 +5,6 @@ use crate::{append, fail, fill, partition, spec, succeed, text, values, wipe};
 use replicated_broker::{Commit, TopicSpec};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use strandline_embed::ops;
 
 /// The arguments of [`strandline_command`], one on each line.
 const COMMAND_LINE: &str = "COMMAND_LINE";
@@ -26,8 +25,8 @@ pub fn strandline(root: &Path, arguments: &[&str]) {
 #[ignore = "the other tests run it as a child"]
 fn strandline_command() {
     let line = std::env::var(COMMAND_LINE).expect("the arguments");
-    let matches = ops::commands::syntax().try_get_matches_from(line.lines()).expect("valid");
-    assert_eq!(ops::commands::run_matches(&matches).expect("it runs"), ops::error::Exit::Well);
+    let matches = strandline_ops::commands::syntax().try_get_matches_from(line.lines()).expect("valid");
+    assert_eq!(strandline_ops::commands::run_matches(&matches).expect("it runs"), strandline_ops::error::Exit::Well);
 }
 
 fn back_up(cluster: &Cluster, index: usize) {

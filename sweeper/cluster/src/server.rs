@@ -1,14 +1,15 @@
 //! Accepts connections, and lets only members make the requests of members.
 
-use super::connection::{CALL_TIMEOUT, read_frame, write_frame};
-use super::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode, reply};
-use super::tls::is_for;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::member::host::Host;
 use crate::member::{Member, fetch, membership, recovery, repair};
+use crate::net::connection::{CALL_TIMEOUT, frames};
+use crate::net::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode, reply};
+use crate::net::tls::is_for;
 use crate::service::Handler;
 use anyhow::{Context, Result};
+use futures_util::{SinkExt, StreamExt};
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::bytes::Bytes;
 
 /// This also ends the connections that a network partition has left half open.
 const IDLE_TIME: Duration = Duration::from_secs(60);
@@ -72,18 +74,19 @@ impl Server {
 
     async fn serve(self, stream: TcpStream) -> Result<()> {
         stream.set_nodelay(true)?;
-        let mut stream = timeout(CALL_TIMEOUT, self.host.peers.tls.acceptor().accept(stream)).await??;
+        let stream = timeout(CALL_TIMEOUT, self.host.peers.tls.acceptor().accept(stream)).await??;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let mut sender = Sender { certificate: certificate.context("it has no certificate")?.clone(), name: None };
-        loop {
-            let frame = timeout(IDLE_TIME, read_frame(&mut stream)).await??;
-            let response = self.respond(&mut sender, frame).await;
+        let mut stream = frames(stream);
+        while let Some(frame) = timeout(IDLE_TIME, stream.next()).await? {
+            let response = self.respond(&mut sender, frame?.freeze()).await;
             let response = response.unwrap_or_else(|failure| encode(&Err::<(), _>(failure)));
-            timeout(IDLE_TIME, write_frame(&mut stream, &response)).await??;
+            timeout(IDLE_TIME, stream.send(Bytes::from(response))).await??;
         }
+        Ok(())
     }
 
-    async fn respond(&self, sender: &mut Sender, frame: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    async fn respond(&self, sender: &mut Sender, frame: Bytes) -> Result<Vec<u8>, Failure> {
         let host = &self.host;
         match rmp_serde::from_slice::<Envelope>(&frame).map_err(Failure::unknown_request)? {
             Request::Client(names, _) => {
