@@ -120,9 +120,7 @@ impl Builder {
         if metadata.cluster != 0 && peers.identity.cluster().is_none() {
             peers.identity.join(metadata.cluster);
         }
-        if let Some(layout) = &metadata.layout {
-            peers.adopt(&layout.roster);
-        }
+        peers.adopt(&metadata.roster);
         let host = Arc::new(Host::new(store, peers, saved, lag_max.as_millis().try_into().unwrap_or(u64::MAX)));
         tokio::spawn(supervise(Server { host: host.clone(), handler }, listener));
         Ok(Cluster::new(host))

@@ -123,7 +123,7 @@ impl Cluster {
         Ok(Assignments {
             node: member.node,
             members: metadata.nodes.iter().map(|(node, name)| (name.clone(), *node)).collect(),
-            topics: metadata.topics.iter().map(|(name, topic)| (name.clone(), topic.spec.clone())).collect(),
+            topics: metadata.topics.iter().map(|(name, topic)| (name.clone(), topic.spec())).collect(),
             placements: metadata.placements.clone(),
         })
     }
@@ -219,8 +219,8 @@ impl Cluster {
     #[must_use]
     pub fn leader(&self, topic: &str, partition: u32) -> Option<Address> {
         let metadata = self.host.member().ok()?.metadata();
-        let topic = metadata.topics.get(topic).filter(|topic| partition < topic.spec.partitions)?;
-        self.host.peers.address(metadata.nodes.get(&metadata.placements[&topic.spec.placement].leader)?)
+        let topic = metadata.topics.get(topic).filter(|topic| partition < topic.partitions)?;
+        self.host.peers.address(metadata.nodes.get(&metadata.placements[&topic.placement].leader)?)
     }
 
     /// A partition in this member's store. Every member has a handle, which stays valid across failovers. Only the
@@ -236,7 +236,7 @@ impl Cluster {
     #[must_use]
     pub fn has_copy(&self, topic: &str) -> bool {
         let metadata = self.host.metadata();
-        metadata.topics.get(topic).map(|topic| &topic.spec.placement).is_some_and(|placement| {
+        metadata.topics.get(topic).map(|topic| &topic.placement).is_some_and(|placement| {
             metadata.holders(placement).contains(self.name()) || metadata.in_sync(placement).contains(self.name())
         })
     }
@@ -247,7 +247,7 @@ impl Cluster {
     pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Failure> {
         let (own, log) = self.find(topic, 0).await?;
         // A mistyped group would hold the queue's records for ever.
-        if !own.spec.groups.is_empty() && !own.spec.groups.iter().any(|declared| declared == group) {
+        if !own.groups.is_empty() && !own.groups.iter().any(|declared| declared == group) {
             return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
         }
         Ok(self.store().consumer_async(group, &log.topic()).await?)
@@ -273,7 +273,7 @@ impl Cluster {
             let found =
                 parse_stored_name(&stored).and_then(|(name, id)| metadata.topics.get(name).filter(|own| own.id == id));
             let topic = found.ok_or_else(|| Failure::Unavailable(format!("it does not know topic {stored:?}")))?;
-            placements.insert(&topic.spec.placement);
+            placements.insert(&topic.placement);
             if batch.is_empty() {
                 return Err(Failure::refused("an append needs at least one record"));
             }
@@ -292,7 +292,7 @@ impl Cluster {
 
 /// Fails until the partition has a role, since earlier writes would never be replicated.
 async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log), Failure> {
-    let known = || member.metadata().topics.get(name).filter(|topic| partition < topic.spec.partitions).cloned();
+    let known = || member.metadata().topics.get(name).filter(|topic| partition < topic.partitions).cloned();
     if known().is_none() {
         // That may be due to outdated metadata.
         let current = member.current_metadata().await;

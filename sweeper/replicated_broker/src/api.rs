@@ -36,31 +36,28 @@ async fn write(
     cluster: &Cluster,
     appends: Vec<(Partition, Vec<ByteBuf>)>,
     commit: Option<Commit>,
-    id: Option<WriteId>,
+    id: WriteId,
 ) -> Result<Vec<u64>, Failure> {
     let mut batches = Vec::new();
     for (Partition(topic, partition), values) in &appends {
         let log = cluster.log(topic, *partition).await?;
         batches.push((log.clone(), batch_of(&log, values)?));
     }
-    if let (None, Some(id)) = (&commit, id) {
+    let Some(Commit { group, partition: Partition(topic, partition), expected, next }) = &commit else {
         return cluster.append_once(id, batches).await;
+    };
+    let source = cluster.log(topic, *partition).await?;
+    // A mistyped group would hold the queue's records for ever.
+    if cluster.topic(topic).is_some_and(|own| !own.groups.is_empty() && !own.groups.contains(group)) {
+        return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
     }
-    let mut topics = Vec::from_iter(appends.iter().map(|(Partition(topic, _), _)| topic));
-    let mut write = AtomicWrite::default();
-    if let Some(Commit { group, partition: Partition(topic, partition), expected, next }) = &commit {
-        let log = cluster.log(topic, *partition).await?;
-        // A mistyped group would hold the queue's records for ever.
-        if cluster.topic(topic).is_some_and(|own| !own.groups.is_empty() && !own.groups.contains(group)) {
-            return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
-        }
-        topics.push(topic);
-        // The expected offset keeps a repeated write from being stored twice.
-        write.expect_committed(group, &log, *expected).commit(group, &log, *next);
-    }
-    if BTreeSet::from_iter(topics.into_iter().filter_map(|topic| cluster.topic(topic)?.placement)).len() > 1 {
+    let topics = appends.iter().map(|(Partition(topic, _), _)| topic).chain([topic]);
+    if BTreeSet::from_iter(topics.filter_map(|topic| cluster.topic(topic)?.placement)).len() > 1 {
         return Err(Failure::Refused("the topics of one write must be in one placement group".to_owned()));
     }
+    let mut write = AtomicWrite::default();
+    // The expected offset keeps a repeated write from being stored twice.
+    write.expect_committed(group, &source, *expected).commit(group, &source, *next);
     for (log, batch) in batches {
         write.append(&log, batch);
     }

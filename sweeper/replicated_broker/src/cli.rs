@@ -2,14 +2,14 @@
 
 use crate::client::Client;
 use crate::protocol::{Commit, Partition};
-use crate::{Status, demo, serve};
+use crate::{demo, serve};
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_cluster::cli::{Operation, Wait};
-use strandline_cluster::{Address, ClusterStatus, Limits, Tls, TopicConfig, TopicSpec};
+use strandline_cluster::{Address, Assignments, ClusterStatus, Limits, Tls, TopicConfig, TopicSpec};
 use strandline_cluster::{add_certificates, generate_certificates, parse_name};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -17,7 +17,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An example broker on several nodes. Without a command, it demonstrates a cluster of three processes.
 #[derive(Parser)]
@@ -160,33 +159,20 @@ async fn send(client: &mut Client, request: Request) -> Result<()> {
 }
 
 /// Prints the metadata by node ID, with the cluster's state in the field `cluster`. A member that is starting has only
-/// the latter, and one of release 0.1.6 only the former.
+/// the latter.
 async fn print_status(members: &[Address], tls: &Tls, wait: Wait) -> Result<()> {
-    let mut client = Client::new(members, tls, Duration::ZERO);
-    let started = Instant::now();
-    let (state, metadata) = loop {
-        let state = wait.status(client.cluster()).await;
-        let metadata = client.status().await;
-        if state.is_ok() || metadata.is_ok() || wait.is_set() || started.elapsed() >= PATIENCE {
-            break (state, metadata);
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    };
-    let report = Report { metadata: metadata.ok(), cluster: state.as_ref().ok() };
-    if report.metadata.is_some() || report.cluster.is_some() {
-        writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&report)?)?;
-    }
-    if report.cluster.is_none() && report.metadata.is_some() && !wait.is_set() {
-        return Ok(());
-    }
-    wait.check(&state?)
+    let patience = if wait.is_set() { Duration::ZERO } else { PATIENCE };
+    let state = wait.status(Client::new(members, tls, patience).cluster()).await?;
+    let metadata = Client::new(members, tls, Duration::ZERO).status().await.ok();
+    writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&Report { metadata, cluster: &state })?)?;
+    wait.check(&state)
 }
 
 #[derive(serde::Serialize)]
 struct Report<'a> {
     #[serde(flatten)]
-    metadata: Option<Status>,
-    cluster: Option<&'a ClusterStatus>,
+    metadata: Option<Assignments>,
+    cluster: &'a ClusterStatus,
 }
 
 async fn print_records(client: &mut Client, partition: Partition, group: Option<String>) -> Result<()> {

@@ -1,10 +1,9 @@
 //! The broker's client.
 
 use crate::protocol::{Commit, Partition, Records, Request};
-use crate::{Address, Failure, Limits, Status, Tls, TopicSpec};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
-use strandline_cluster::WriteId;
+use strandline_cluster::{Address, Assignments, Failure, Limits, Tls, TopicSpec, WriteId};
 
 /// Repeats each request until a member accepts it. A write is stored at most once all the same.
 pub struct Client {
@@ -48,7 +47,7 @@ impl Client {
         self.next_write = id.next();
         let encoded = |(partition, values): (_, Vec<_>)| (partition, values.into_iter().map(ByteBuf::from).collect());
         let appends = appends.into_iter().map(encoded).collect();
-        self.cluster.call(&Request::Write { appends, commit, id: Some(id) }).await
+        self.cluster.call(&Request::Write { appends, commit, id }).await
     }
 
     /// Reads up to `count` records from the leader. Without `from`, it starts at the group's offset or the first record.
@@ -78,7 +77,7 @@ impl Client {
     }
 
     /// The metadata of whichever member responds.
-    pub async fn status(&mut self) -> Result<Status, Failure> {
+    pub async fn status(&mut self) -> Result<Assignments, Failure> {
         self.cluster.call_given(&Request::Status).await
     }
 }

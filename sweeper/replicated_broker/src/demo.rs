@@ -1,11 +1,12 @@
 //! Runs a queue on three processes, and kills each of them once. The last also loses its disk.
 
-use crate::{Address, Client, Commit, Failure, Limits, Partition, Tls, TopicSpec, generate_certificates};
+use crate::{Client, Commit, Partition};
 use anyhow::{Context, Result, ensure};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use strandline_cluster::{Address, Failure, Limits, Tls, TopicSpec, generate_certificates};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const PATIENCE: Duration = Duration::from_secs(120);

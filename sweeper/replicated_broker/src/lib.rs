@@ -15,5 +15,3 @@ mod serve;
 pub use cli::run;
 pub use client::Client;
 pub use protocol::{Commit, Partition, Records};
-pub use strandline_cluster::Assignments as Status;
-pub use strandline_cluster::{Address, Assignment, Failure, Limits, Tls, TopicSpec, generate_certificates};

@@ -9,20 +9,8 @@ pub enum Request {
     CreateTopic(String, TopicSpec),
     SetLimits(String, Limits),
     DeleteTopic(String),
-    Write {
-        appends: Vec<(Partition, Vec<ByteBuf>)>,
-        commit: Option<Commit>,
-        /// Release 0.1.6 sends none.
-        #[serde(default)]
-        id: Option<WriteId>,
-    },
-    Read {
-        partition: Partition,
-        group: Option<String>,
-        from: Option<u64>,
-        count: usize,
-        is_local: bool,
-    },
+    Write { appends: Vec<(Partition, Vec<ByteBuf>)>, commit: Option<Commit>, id: WriteId },
+    Read { partition: Partition, group: Option<String>, from: Option<u64>, count: usize, is_local: bool },
     Status,
 }
 

@@ -69,7 +69,7 @@ impl Controller<'_> {
 
     async fn step(&mut self, metadata: &Metadata) -> Result<()> {
         let member = self.member;
-        member.store.node()?.replication().set_copies_min(metadata.copies_min());
+        member.store.node()?.replication().set_copies_min(metadata.copies_min);
         let mut result = self.topics.apply(member, metadata).await.map_err(Into::into);
         // A group that lacks a topic here is left out, since its roles change together.
         let logs = member.logs.borrow().by_placement(metadata);

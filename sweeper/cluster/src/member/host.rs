@@ -7,9 +7,9 @@ use super::monitor::Findings;
 use super::peers::Peers;
 use super::raft::Storage;
 use super::saved::Saved;
-use super::{Member, has_hold, is_finalized, membership, monitor, unblock};
+use super::{Member, has_hold, membership, monitor, unblock};
 use crate::failure::Failure;
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, gate};
 use crate::net::protocol::{Ping, Pong, Report, Verdict};
 use crate::rules::status::{ClusterStatus, Observation, Presence};
 use anyhow::{Context, Result, bail};
@@ -196,10 +196,8 @@ impl Host {
         let mut rosters = self.peers.watch_roster();
         loop {
             let metadata = decisions.borrow_and_update().clone();
-            if let Some(layout) = &metadata.layout {
-                self.peers.adopt(&layout.roster);
-            }
-            if metadata.index > 0 && metadata.generation() < rosters.borrow_and_update().generation {
+            self.peers.adopt(&metadata.roster);
+            if metadata.index > 0 && metadata.roster.generation < rosters.borrow_and_update().generation {
                 return Order::Renew("the cluster has started anew after a loss");
             }
             tokio::select! {
@@ -217,8 +215,9 @@ impl Host {
         let Findings { has_quorum, problems } = self.findings.borrow().clone();
         Report {
             roster: self.peers.roster(),
-            generation: member.map_or(0, |member| member.metadata().generation()),
-            is_finalized: is_finalized(&self.store),
+            generation: member.map_or(0, |member| member.metadata().roster.generation),
+            level: gate::LEVEL,
+            is_finalized: true,
             is_ready,
             applied: progress.applied,
             flaws: progress.flaws,
@@ -234,7 +233,7 @@ impl Host {
             is_new: false,
             is_healthy: self.member().is_ok_and(|member| member.is_healthy()),
             verdict: Verdict::Rejected,
-            report: Some(self.report()),
+            report: self.report(),
         }
     }
 
@@ -255,7 +254,7 @@ impl Host {
         others.insert(self.peers.name.clone(), Arc::new(self.own_pong()));
         let mut running = BTreeMap::new();
         for (name, pong) in others {
-            let report = pong.report.clone().unwrap_or(Report { is_ready: true, ..Report::default() });
+            let report = pong.report.clone();
             let presence = Presence {
                 node: pong.node,
                 is_ready: report.is_ready,
@@ -285,9 +284,7 @@ impl Host {
         let others = self.peers.alive_now().await;
         if let Ok(member) = self.member() {
             _ = timeout(REFRESH_TIME, member.current_metadata()).await;
-            if let Some(layout) = &member.metadata().layout {
-                self.peers.adopt(&layout.roster);
-            }
+            self.peers.adopt(&member.metadata().roster);
         }
         self.observe(others, |observation| observation.status())
     }

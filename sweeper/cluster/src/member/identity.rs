@@ -36,9 +36,8 @@ struct Record {
     count: u64,
     /// The node, process and count that each other member has last sent.
     seen: Seen,
-    /// Set once the cluster's members can change, to whether it had only this one until then. Release 0.1.6 cannot
-    /// read a record with it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Set once the cluster's members can change, to whether it had only this one until then.
+    #[serde(default)]
     began_alone: Option<bool>,
 }
 

@@ -36,6 +36,11 @@ pub async fn join(member: &Member) -> Result<()> {
         sleep(PING_INTERVAL).await;
     };
     member.consensus.metadata.clone().wait_for(|metadata| metadata.index >= index).await?;
+    // A leader of the previous level may admit a node before it has recorded the roster.
+    while !member.metadata().has_roster() {
+        _ = member.propose(Command::FirstRoster(member.peers.listed.clone())).await;
+        sleep(PING_INTERVAL).await;
+    }
     member.peers.identity.join(member.metadata().cluster);
     Ok(())
 }
@@ -54,7 +59,7 @@ pub async fn announce(member: &Member) -> Infallible {
 fn is_whole(member: &Member, metadata: &Metadata) -> bool {
     let progress = member.progress.borrow();
     let Some(progress) = progress.as_ref().filter(|progress| progress.applied >= metadata.index) else { return false };
-    if !metadata.voters().contains(&member.node) && !voters::are_complete(metadata) {
+    if !metadata.voters.contains(&member.node) && !voters::are_complete(metadata) {
         return false;
     }
     metadata.placements.iter().all(|(placement, assignment)| {
@@ -75,8 +80,7 @@ async fn form(member: &Member) {
     let peers = &member.peers;
     let others = peers.alive();
     let is_first = peers.listed.keys().next() == Some(&peers.name);
-    let has_same_list =
-        |pong: &Pong| pong.report.as_ref().is_none_or(|report| report.roster.members.keys().eq(peers.listed.keys()));
+    let has_same_list = |pong: &Pong| pong.report.roster.members.keys().eq(peers.listed.keys());
     let are_new =
         others.len() + 1 == peers.listed.len() && others.values().all(|pong| pong.is_new && has_same_list(pong));
     if is_first && are_new && is_new(member).await {
@@ -96,10 +100,9 @@ async fn request_admission(member: &Member) -> Result<u64, Failure> {
     }
     let mut result = admit(member, &peers.name, member.node).await;
     for (other, pong) in peers.alive() {
-        let generation = pong.report.as_ref().map_or(0, |report| report.generation);
-        if result.is_err() && generation >= roster.generation {
-            result =
-                peers.link(&other).call(&Request::Peer(pong.node, PeerRequest::Join(member.node)), CALL_TIMEOUT).await;
+        if result.is_err() && pong.report.generation >= roster.generation {
+            let request = Request::Peer(pong.node, PeerRequest::Join(member.node));
+            result = peers.link(&other).call(&request, CALL_TIMEOUT).await;
         }
     }
     result
@@ -107,6 +110,9 @@ async fn request_admission(member: &Member) -> Result<u64, Failure> {
 
 /// On Raft's leader: makes `node` the only one of its name, and returns the index of the entry that records its start.
 pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Failure> {
+    if member.peers.alive().get(name).is_some_and(|pong| pong.report.level < member.metadata().level) {
+        return Err(Failure::Refused(format!("member {name} runs an earlier release than its cluster: upgrade it")));
+    }
     if member.raft_leader() != Some(member.node) {
         return Err(Failure::unavailable("Raft has no leader that responds"));
     }
@@ -115,6 +121,7 @@ pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Failur
     if !is_at_address || member.metadata().retired.contains(&node) {
         return Err(Failure::Unavailable(format!("node {node} does not respond at the address of member {name}")));
     }
+    member.record_members().await?;
     let replace = async {
         let _changing = member.changing_nodes.lock().await;
         replace(member, name, node).await
@@ -137,12 +144,8 @@ async fn replace(member: &Member, name: &str, node: u64) -> Result<()> {
     let former = BTreeSet::from_iter(current.nodes().filter(is_former).map(|(other, _)| *other));
     if current.get_node(&node).is_none() {
         member.read_index().await?;
-        if let Some(layout) = &member.metadata().layout {
-            anyhow::ensure!(
-                layout.roster.staying().any(|own| own == name),
-                "member {name} is removed, or was never added"
-            );
-        }
+        let is_expected = member.metadata().roster.staying().any(|own| own == name);
+        anyhow::ensure!(is_expected, "member {name} is removed, or was never added");
         raft.add_learner(node, BasicNode::new(name), false).await?;
     }
     let mut voters = current.get_joint_config().last().cloned().unwrap_or_default();

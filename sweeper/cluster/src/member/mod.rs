@@ -21,7 +21,7 @@ mod tests;
 mod topics;
 
 use crate::failure::Failure;
-use crate::metadata::{Command, Metadata};
+use crate::metadata::{Command, Metadata, gate};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use crate::rules::Flaw;
@@ -34,7 +34,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::Fields;
-use strandline::policy::{Levels, RETENTION_HOLD};
+use strandline::policy::RETENTION_HOLD;
 use strandline_embed::Strandline;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -78,11 +78,6 @@ pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stati
         // The runtime is shutting down, and drops this task too.
         Err(Err(_)) => std::future::pending().await,
     }
-}
-
-/// Whether release 0.1.6 can no longer open the store.
-pub fn is_finalized(store: &Strandline) -> bool {
-    store.node().and_then(|node| Ok(node.policies()?)).is_ok_and(|policies| policies.levels == Levels::CURRENT)
 }
 
 /// Whether nothing may expire in the store, as after a restore.
@@ -158,20 +153,38 @@ impl Member {
         self.consensus.raft.metrics().borrow().current_leader
     }
 
+    /// Refuses a command that is invalid, or that a member would not understand yet.
+    async fn check(&self, command: &Command) -> Result<(), Failure> {
+        command.check().map_err(Failure::Refused)?;
+        let node = self.store.node()?;
+        if let Some(policy) = command.policy() {
+            node.store().policies().check(&Fields::from(policy)).map_err(Failure::refused)?;
+        }
+        if let Some(novelty) = gate::novelty(command, &node.store().config().host_fields)
+            && !self.metadata().is_upgraded()
+        {
+            self.current_metadata().await?.require_upgrade(&novelty).map_err(Failure::Refused)?;
+        }
+        Ok(())
+    }
+
+    /// On Raft's leader: records the first roster, and opens the gate once every member runs this release.
+    async fn record_members(&self) -> Result<(), Failure> {
+        if !self.metadata().has_roster() {
+            self.write(Command::FirstRoster(self.peers.listed.clone())).await?;
+        }
+        let mut levels = BTreeMap::from([(self.peers.name.clone(), gate::LEVEL)]);
+        levels.extend(self.peers.alive().into_iter().map(|(name, pong)| (name, pong.report.level)));
+        if let Some(command) = self.metadata().next_level(&levels) {
+            self.write(command).await?;
+        }
+        Ok(())
+    }
+
     /// Only Raft's leader succeeds. Returns the index of the entry.
     pub async fn commit(&self, command: Command) -> Result<u64, Failure> {
-        command.check().map_err(Failure::Refused)?;
-        if let Some(policy) = command.policy() {
-            self.store.node()?.store().policies().check(&Fields::from(policy)).map_err(Failure::refused)?;
-        }
-        if let Some(upgrade) = planner::upgrade(self) {
-            self.write(upgrade).await?;
-        }
-        if command.needs_layout() && self.metadata().layout.is_none() {
-            // Such an entry would stop the members of release 0.1.6.
-            self.read_index().await?;
-            self.metadata().require_layout().map_err(Failure::Refused)?;
-        }
+        self.record_members().await?;
+        self.check(&command).await?;
         self.write(self.placed(command)).await
     }
 
@@ -180,8 +193,8 @@ impl Member {
         let alive = self.peers.alive();
         let mut down = self.peers.others();
         down.retain(|name| !alive.contains_key(name));
-        let chooses = matches!(command, Command::CreateTopic(..) | Command::DefineTopic(..) | Command::SetCopies(..));
-        if !chooses || down.is_empty() || self.metadata().layout.is_none() {
+        let chooses = matches!(command, Command::CreateTopic(..) | Command::SetCopies(..));
+        if !chooses || down.is_empty() {
             return command;
         }
         Command::Avoiding(down, Box::new(command))
@@ -212,10 +225,11 @@ impl Member {
 
     /// Commits through Raft's leader. The command may take effect even after an error.
     pub async fn propose(&self, command: Command) -> Result<u64, Failure> {
-        command.check().map_err(Failure::Refused)?;
         if self.raft_leader() == Some(self.node) {
             return self.commit(command).await;
         }
+        // The leader may be of the previous release.
+        self.check(&command).await?;
         self.call_raft_leader(PeerRequest::Propose(command)).await
     }
 

@@ -230,7 +230,7 @@ impl Peers {
     }
 
     fn check_roster(&self, pong: &Pong) -> Result<(), String> {
-        let Some(report) = &pong.report else { return Ok(()) };
+        let report = &pong.report;
         if report.is_ready && self.has_only_list() {
             for (name, entry) in &report.roster.members {
                 if entry.has_joined && !entry.is_leaving {
@@ -280,8 +280,7 @@ impl Peers {
 
     /// Whether the last response of any member, however long ago, says that it holds back retention.
     pub fn has_hold(&self) -> bool {
-        let holds = |pong: &Pong| pong.report.as_ref().is_some_and(|report| report.has_hold);
-        self.responses(|_, _| true).iter().any(|(name, pong)| holds(pong) && self.is_member(name))
+        self.responses(|_, _| true).iter().any(|(name, pong)| pong.report.has_hold && self.is_member(name))
     }
 
     /// Like `alive`, but only with responses to pings that are sent from now on.

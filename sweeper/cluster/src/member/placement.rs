@@ -144,13 +144,13 @@ impl<'a> View<'a> {
 
     fn facts<'b>(&'b self, proposed: &'b BTreeSet<u64>, is_leader_ailing: bool) -> Facts<'b> {
         let holders = self.local.metadata.holders(self.name);
-        let heir = self.local.metadata.group(self.name).and_then(|group| group.heir);
+        let heir = self.local.metadata.groups.get(self.name).and_then(|group| group.heir);
         Facts {
             node: self.local.node,
             assignment: self.assignment,
             holders: self.local.metadata.nodes_of(&holders),
             copies: holders.len(),
-            copies_min: self.local.metadata.copies_min(),
+            copies_min: self.local.metadata.copies_min,
             has_all_holders: holders.is_subset(&self.local.metadata.in_sync(self.name)),
             is_heir: heir == Some(self.local.process),
             is_healthy: self.local.is_healthy,
@@ -164,12 +164,11 @@ impl<'a> View<'a> {
     }
 
     fn peer(&self, node: u64, pong: &Pong) -> Peer {
-        let report = pong.report.as_ref();
-        let flaw = report.and_then(|report| report.flaws.get(self.name));
+        let flaw = pong.report.flaws.get(self.name);
         let statuses = || self.copies.iter().flat_map(LocalCopy::replicas).filter(|replica| replica.node == node);
         Peer {
             is_healthy: pong.is_healthy,
-            is_current: report.is_none_or(|report| report.applied >= self.assignment.version),
+            is_current: pong.report.applied >= self.assignment.version,
             is_damaged: matches!(flaw, Some(Flaw::Corrupt | Flaw::Incomplete)),
             is_near: !self.assignment.in_sync.contains(&node) && self.copies.iter().all(|copy| copy.is_near(node)),
             // A replica in conflict has what the leader lacks, and stays to take over.

@@ -1,6 +1,6 @@
 //! The loop on Raft's leader that chooses the voters, and moves copies and leaders.
 
-use super::{Member, is_finalized, membership};
+use super::{Member, membership};
 use crate::metadata::{Command, Metadata};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::Pong;
@@ -16,18 +16,6 @@ use tokio::time::{sleep, timeout};
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A member gets copies and leaders once it has been healthy for this long, so one that keeps failing gets none.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
-
-/// The command that enables what release 0.1.6 lacks, once no member can go back to that release.
-pub fn upgrade(member: &Member) -> Option<Command> {
-    if member.metadata().layout.is_some() {
-        return None;
-    }
-    let alive = member.peers.alive();
-    let is_final =
-        |name: &String| alive.get(name).and_then(|pong| pong.report.as_ref()).is_some_and(|own| own.is_finalized);
-    let are_final = is_finalized(&member.store) && member.peers.others().iter().all(is_final);
-    are_final.then(|| Command::Upgrade(member.peers.listed.clone()))
-}
 
 pub async fn run(member: &Member) -> Infallible {
     let mut planner = Planner { member, fit_since: BTreeMap::new() };
@@ -54,8 +42,7 @@ fn has_corruption(flaws: &BTreeMap<String, Flaw>) -> bool {
 impl Planner<'_> {
     fn observe(&mut self) {
         let member = self.member;
-        let is_fit =
-            |pong: &Pong| pong.is_healthy && pong.report.as_ref().is_some_and(|own| !has_corruption(&own.flaws));
+        let is_fit = |pong: &Pong| pong.is_healthy && !has_corruption(&pong.report.flaws);
         let mut fit =
             BTreeSet::from_iter(member.peers.alive().into_iter().filter(|(_, pong)| is_fit(pong)).map(|own| own.0));
         if member.is_healthy() && member.progress.borrow().as_ref().is_some_and(|own| !has_corruption(&own.flaws)) {
@@ -69,13 +56,8 @@ impl Planner<'_> {
 
     async fn step(&self) -> Result<()> {
         let member = self.member;
-        if let Some(upgrade) = upgrade(member) {
-            member.write(upgrade).await?;
-        }
+        member.record_members().await?;
         let metadata = member.metadata();
-        if metadata.layout.is_none() {
-            return Ok(());
-        }
         self.change_voters(&metadata).await?;
         let settled = self.fit_since.iter().filter(|(_, since)| since.elapsed() >= SETTLING_TIME);
         if let Some(command) = balance::next(&metadata, &settled.map(|(name, _)| name.clone()).collect()) {
@@ -95,7 +77,7 @@ impl Planner<'_> {
         }
         let mut running = BTreeSet::from([member.node]);
         for pong in member.peers.alive().into_values() {
-            if pong.report.as_ref().is_some_and(|report| report.is_ready) {
+            if pong.report.is_ready {
                 running.insert(pong.node);
             }
         }

@@ -72,10 +72,6 @@ pub async fn append_once(
     for (log, batch) in appends {
         write.append(&log, batch);
     }
-    if metadata.layout.is_none() {
-        // Release 0.1.6 would not replicate the receipt.
-        return Ok(member.store.write_async(write).await?.into_iter().map(|offsets| offsets.start).collect());
-    }
     let table = member.logs.borrow().receipts(&metadata, placement).cloned();
     let table = table.filter(is_led).ok_or_else(|| Failure::unavailable("it does not lead the partition"))?;
     let key = id.producer.map(u64::to_be_bytes).concat();
@@ -107,7 +103,7 @@ fn is_led(table: &Table) -> bool {
 async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), Failure> {
     let metadata = member.metadata();
     let copies = metadata.placements.get(placement).map_or(0, |assignment| assignment.in_sync.len());
-    if copies < metadata.copies_min() {
+    if copies < metadata.copies_min {
         return Err(Failure::unavailable("too few copies are in sync"));
     }
     let log = table.log();

@@ -1,7 +1,6 @@
 //! Collects what the running members have, and carries out what `rules::recovery` decides from it.
 
 use super::host::{Host, Order};
-use super::is_finalized;
 use super::peers::PING_INTERVAL;
 use super::receipts::now_ms;
 use crate::failure::Failure;
@@ -29,7 +28,7 @@ pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
     // Without a quorum, no controller has looked at the copies.
     for status in host.store.replication_status()?.into_iter().filter(|status| status.recopying) {
         if let Some(topic) = parse_stored_name(&status.topic).and_then(|(name, _)| metadata.topics.get(name)) {
-            flaws.entry(topic.spec.placement.clone()).or_insert(Flaw::Incomplete);
+            flaws.entry(topic.placement.clone()).or_insert(Flaw::Incomplete);
         }
     }
     let identity = &host.peers.identity;
@@ -38,7 +37,7 @@ pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
         process: identity.process,
         node: identity.node(),
         cluster: identity.cluster(),
-        is_finalized: is_finalized(&host.store),
+        is_finalized: true,
         metadata,
         flaws,
         topics: stored_topics(&host.store).await?,
@@ -111,7 +110,7 @@ async fn current_metadata(host: &Host) -> Option<Arc<Metadata>> {
 
 /// Whether the cluster works, and only this member is not admitted to it.
 fn has_other_quorum(host: &Host) -> bool {
-    host.peers.alive().values().any(|pong| pong.report.as_ref().is_some_and(|report| report.has_quorum))
+    host.peers.alive().values().any(|pong| pong.report.has_quorum)
 }
 
 /// Says what would be lost. If that `is_confirmed`, the cluster continues without it.
@@ -122,9 +121,6 @@ pub async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Failur
         return Err(Failure::unavailable("it is not part of the majority that is running"));
     }
     let inventories = inventories(host).await?;
-    if let Some(old) = inventories.iter().find(|inventory| !inventory.is_finalized) {
-        return Err(Failure::Refused(format!("run `strandline upgrade --finalize` on member {} first", old.name)));
-    }
     let loss = match current {
         Some(metadata) => pass_on_groups(host, &metadata, &inventories, is_confirmed).await?,
         None => start_anew(host, &inventories, is_confirmed)?,
@@ -158,7 +154,7 @@ fn start_anew(host: &Host, inventories: &[Inventory], is_confirmed: bool) -> Res
         return Err(Failure::refused("all running members are empty: start one that has data, or restore a backup"));
     }
     let mut metadata = recovery::latest(inventories, host.peers.listed.clone());
-    let roster = &mut metadata.layout.as_mut().expect("it is upgraded").roster;
+    let roster = &mut metadata.roster;
     // A backup can be older than a member.
     for address in inventories.iter().filter_map(|own| host.peers.address(&own.name)) {
         roster.former.remove(&address.name);

@@ -2,7 +2,8 @@
 //!
 //! Raft never reads it. It gives a member its roster before Raft starts, and is what continues after a loss.
 
-use crate::metadata::{Assignment, Group, Metadata, Topic, TopicExtra};
+use crate::metadata::encoding::{Encoded, TopicHead, TopicTail};
+use crate::metadata::{Assignment, Group, Metadata};
 use crate::net::protocol::encode;
 use anyhow::Result;
 use std::collections::BTreeMap;
@@ -26,17 +27,15 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 pub struct Saved(watch::Sender<Arc<Metadata>>);
 
 fn rows_of(metadata: &Metadata) -> Rows {
+    let mut rest = Encoded::from(metadata.clone());
     let mut rows = Rows::new();
-    for (name, assignment) in &metadata.placements {
-        rows.insert(format!("{GROUP}{name}").into(), encode(&(assignment, metadata.group(name))));
+    for (name, assignment) in std::mem::take(&mut rest.placements) {
+        let group = rest.layout.as_mut().and_then(|layout| layout.groups.remove(&name));
+        rows.insert(format!("{GROUP}{name}").into(), encode(&(assignment, group)));
     }
-    for (name, topic) in &metadata.topics {
-        rows.insert(format!("{TOPIC}{name}").into(), encode(&(topic, metadata.extra(topic))));
-    }
-    let mut rest = Metadata { topics: BTreeMap::new(), placements: BTreeMap::new(), ..metadata.clone() };
-    if let Some(layout) = &mut rest.layout {
-        layout.groups.clear();
-        layout.extras.clear();
+    for (name, head) in std::mem::take(&mut rest.topics) {
+        let tail = rest.layout.as_mut().and_then(|layout| layout.tails.remove(&head.id));
+        rows.insert(format!("{TOPIC}{name}").into(), encode(&(head, tail)));
     }
     rows.insert(REST.into(), encode(&rest));
     rows
@@ -45,24 +44,24 @@ fn rows_of(metadata: &Metadata) -> Rows {
 /// After an interrupted save, some rows are later than the index.
 fn metadata_of(rows: &Rows) -> Result<Metadata> {
     let Some(rest) = rows.get(REST.as_bytes()) else { return Ok(Metadata::default()) };
-    let mut metadata: Metadata = rmp_serde::from_slice(rest)?;
+    let mut whole: Encoded = rmp_serde::from_slice(rest)?;
     for (key, value) in rows {
         let key = str::from_utf8(key)?;
         if let Some(name) = key.strip_prefix(GROUP) {
             let (assignment, group): (Assignment, Option<Group>) = rmp_serde::from_slice(value)?;
-            metadata.placements.insert(name.to_owned(), assignment);
-            if let Some((layout, group)) = metadata.layout.as_mut().zip(group) {
+            whole.placements.insert(name.to_owned(), assignment);
+            if let Some((layout, group)) = whole.layout.as_mut().zip(group) {
                 layout.groups.insert(name.to_owned(), group);
             }
         } else if let Some(name) = key.strip_prefix(TOPIC) {
-            let (topic, extra): (Topic, Option<TopicExtra>) = rmp_serde::from_slice(value)?;
-            if let Some((layout, extra)) = metadata.layout.as_mut().zip(extra) {
-                layout.extras.insert(topic.id, extra);
+            let (head, tail): (TopicHead, Option<TopicTail>) = rmp_serde::from_slice(value)?;
+            if let Some((layout, tail)) = whole.layout.as_mut().zip(tail) {
+                layout.tails.insert(head.id, tail);
             }
-            metadata.topics.insert(name.to_owned(), topic);
+            whole.topics.insert(name.to_owned(), head);
         }
     }
-    Ok(metadata)
+    Ok(whole.into())
 }
 
 async fn load(store: &Strandline) -> Result<Metadata> {
@@ -142,14 +141,14 @@ impl Saved {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::tests::{apply, upgraded};
+    use crate::metadata::tests::{apply, cluster};
     use crate::metadata::{Command, TopicConfig};
 
     #[tokio::test]
     async fn metadata_larger_than_a_batch_is_saved_and_its_deletions_too() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = Strandline::builder(directory.path().join("data")).open_async().await.expect("opened");
-        let mut metadata = upgraded(3);
+        let mut metadata = cluster(3);
         let groups = Vec::from_iter((0..100).map(|group| format!("{group:0100}")));
         let config = TopicConfig::new(1).with_groups(groups.iter().map(String::as_str));
         for topic in 0..120 {
@@ -160,7 +159,7 @@ mod tests {
         for deleted in ["t1", "t2"] {
             apply(&mut metadata, Command::DeleteTopic(deleted.to_owned())).expect("deleted");
             save(&store, &metadata).await.expect("saved");
-            assert!(encode(&load(&store).await.expect("loaded")) == encode(&metadata));
+            assert!(load(&store).await.expect("loaded") == metadata);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Makes the store's topics, policies and groups those of the metadata.
 
-use super::{Member, is_finalized};
+use super::Member;
 use crate::metadata::{Metadata, Topic, parse_stored_name, stored_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub struct Logs {
 }
 
 fn receipts_name(metadata: &Metadata, placement: &str) -> Option<String> {
-    Some(stored_name(placement, metadata.group(placement)?.id) + RECEIPTS_SUFFIX)
+    Some(stored_name(placement, metadata.groups.get(placement)?.id) + RECEIPTS_SUFFIX)
 }
 
 impl Logs {
@@ -40,25 +40,21 @@ impl Logs {
     pub fn by_placement<'a>(&self, metadata: &'a Metadata) -> BTreeMap<&'a str, Vec<Log>> {
         let mut all = BTreeMap::<_, Vec<Log>>::new();
         for topic in metadata.topics.values() {
-            all.entry(topic.spec.placement.as_str())
+            all.entry(topic.placement.as_str())
                 .or_default()
                 .extend(self.topics.get(&topic.id).into_iter().flatten().cloned());
         }
         let weights = metadata.weights();
         all.retain(|placement, logs| logs.len() == weights[placement] as usize);
-        if metadata.layout.is_some() {
-            all.retain(|placement, logs| {
-                self.receipts(metadata, placement).map(|table| logs.push(table.log())).is_some()
-            });
-        }
+        all.retain(|placement, logs| self.receipts(metadata, placement).map(|table| logs.push(table.log())).is_some());
         all
     }
 }
 
 /// A policy that inherits nothing by which a member's own settings could delete or refuse records. While
 /// another member holds back retention, it has no age or size limit, since a leader's deletions reach every copy.
-fn stored_policy(metadata: &Metadata, topic: &Topic, is_finalized: bool, is_held: bool) -> Policy {
-    let mut policy = metadata.policy(topic).with_expires_consumed(!topic.spec.groups.is_empty());
+fn stored_policy(topic: &Topic, is_held: bool) -> Policy {
+    let mut policy = topic.policy.clone().with_expires_consumed(!topic.groups.is_empty());
     for bound in [&mut policy.max_age_ms, &mut policy.max_bytes] {
         if *bound == Bound::Inherit || is_held {
             *bound = Bound::Off;
@@ -68,7 +64,7 @@ fn stored_policy(metadata: &Metadata, topic: &Topic, is_finalized: bool, is_held
         policy = policy.without_backlog_max_bytes();
     }
     policy.cleanup.get_or_insert(Cleanup::Delete);
-    if is_finalized && policy.rules().is_none() {
+    if policy.rules().is_none() {
         policy = policy.with_rules(RetentionRules::default());
     }
     policy
@@ -96,10 +92,9 @@ impl Topics {
             self.remove_groups(member, metadata).await;
             return Ok(());
         }
-        let is_finalized = is_finalized(&member.store);
         let mut result = self.delete_others(member, metadata).await;
         for (name, topic) in &metadata.topics {
-            let wanted = (topic.clone(), stored_policy(metadata, topic, is_finalized, is_held));
+            let wanted = (topic.clone(), stored_policy(topic, is_held));
             if !is_compared || self.given.get(&topic.id) != Some(&wanted) {
                 result = result.and(self.open(member, &stored_name(name, topic.id), wanted).await);
             }
@@ -126,11 +121,11 @@ impl Topics {
             store.set_policy_async(name, &policy).await?;
         }
         if self.given.get(&topic.id).is_none_or(|(given, _)| *given != topic) {
-            let groups = Vec::from_iter(topic.spec.groups.iter().map(String::as_str));
+            let groups = Vec::from_iter(topic.groups.iter().map(String::as_str));
             let logs = if groups.is_empty() {
-                store.create_topic_async(name, topic.spec.partitions, &policy).await?
+                store.create_topic_async(name, topic.partitions, &policy).await?
             } else {
-                store.create_queue_async(name, topic.spec.partitions, &policy, &groups).await?
+                store.create_queue_async(name, topic.partitions, &policy, &groups).await?
             };
             member.logs.send_modify(|open| _ = open.topics.insert(topic.id, logs));
         }
@@ -146,7 +141,7 @@ impl Topics {
         self.groups_checked_at = Some(Instant::now());
         let mut removed = Vec::new();
         for (name, topic) in &metadata.topics {
-            for group in metadata.extra(topic).into_iter().flat_map(|extra| &extra.removed_groups) {
+            for group in &topic.removed_groups {
                 removed.push((group, stored_name(name, topic.id)));
             }
         }
@@ -172,7 +167,7 @@ impl Topics {
             let placement = stored.strip_suffix(RECEIPTS_SUFFIX);
             let Some((name, id)) = parse_stored_name(placement.unwrap_or(&stored)) else { continue };
             let current = match placement {
-                Some(_) => metadata.group(name).map(|group| group.id),
+                Some(_) => metadata.groups.get(name).map(|group| group.id),
                 None => metadata.topics.get(name).map(|topic| topic.id),
             };
             let is_open = match placement {

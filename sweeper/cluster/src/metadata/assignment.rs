@@ -7,6 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The leader of a group that waits for the heir of an accepted loss.
 pub const NO_LEADER: u64 = 0;
 
+/// Who should have the partitions of a placement group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// The index of the Raft entry that has created it.
+    pub id: u64,
+    /// The members that should have a copy. This is only a target: another copy stays until all of these are in sync.
+    pub holders: BTreeSet<String>,
+    /// After a loss was accepted: the process whose copy continues.
+    pub heir: Option<u64>,
+}
+
 /// Who has the partitions of a placement group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {

@@ -1,7 +1,7 @@
 //! The entries of the Raft log.
 
-use super::topic::{check_name, check_policy, check_size};
-use super::{Change, Limits, TopicChange, TopicConfig, TopicSpec};
+use super::topic::{check_name, check_size};
+use super::{Change, Limits, TopicChange, TopicConfig};
 use crate::address::{Address, parse_name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,8 @@ use strandline_embed::Policy;
 /// Those with a `version` take effect only if the group's assignment still has it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
-    CreateTopic(String, TopicSpec),
+    #[serde(rename = "DefineTopic", alias = "CreateTopic")]
+    CreateTopic(String, #[serde(deserialize_with = "super::migrate::topic_config")] TopicConfig),
     SetLimits(String, Limits),
     DeleteTopic(String),
     /// A restarted leader has forgotten which replicas it was adding, so it gets new epochs.
@@ -20,9 +21,14 @@ pub enum Command {
         version: u64,
         change: Change,
     },
-    /// Creates the layout, from the members' addresses. Release 0.1.6 cannot read this command or the following ones.
-    Upgrade(BTreeMap<String, String>),
-    DefineTopic(String, TopicConfig),
+    /// The addresses of the members that have formed the cluster, which Raft knows only by name.
+    #[serde(rename = "Upgrade")]
+    FirstRoster(BTreeMap<String, String>),
+    /// Opens the [gate](super::gate), if the roster has no other members than these, which have reported that level.
+    RaiseLevel {
+        level: u32,
+        members: BTreeSet<String>,
+    },
     ChangeTopic(String, TopicChange),
     SetCopies(String, usize),
     /// A command that chooses holders, with the members that were down when it was proposed.
@@ -53,42 +59,21 @@ pub enum Command {
 }
 
 impl Command {
-    /// The command that the most releases can read.
     pub fn create_topic(name: &str, config: &TopicConfig) -> Command {
-        let spec = config.spec(name);
-        if config.copies.is_none() && spec.limits.apply_to(Policy::default()) == config.policy {
-            return Command::CreateTopic(name.to_owned(), spec);
-        }
-        Command::DefineTopic(name.to_owned(), config.clone())
-    }
-
-    pub fn needs_layout(&self) -> bool {
-        !matches!(
-            self,
-            Command::CreateTopic(..)
-                | Command::SetLimits(..)
-                | Command::DeleteTopic(_)
-                | Command::Started(_)
-                | Command::Assign { .. }
-                | Command::Upgrade(_)
-        )
+        Command::CreateTopic(name.to_owned(), config.clone())
     }
 
     /// Whether a client may send it. The others are safe only as the rules propose them.
     pub fn is_for_clients(&self) -> bool {
         matches!(
             self,
-            Command::CreateTopic(..)
-                | Command::DefineTopic(..)
-                | Command::SetCopies(..)
-                | Command::AddMember { .. }
-                | Command::RemoveMember(_)
+            Command::CreateTopic(..) | Command::SetCopies(..) | Command::AddMember { .. } | Command::RemoveMember(_)
         )
     }
 
     pub fn policy(&self) -> Option<&Policy> {
         match self {
-            Command::DefineTopic(_, config) => Some(&config.policy),
+            Command::CreateTopic(_, config) => Some(&config.policy),
             Command::ChangeTopic(_, TopicChange::Policy(policy)) => Some(policy),
             _ => None,
         }
@@ -97,11 +82,7 @@ impl Command {
     /// Call it before proposing. It also bounds the size, since an entry that the Raft log rejects stops the node.
     pub fn check(&self) -> Result<(), String> {
         match self {
-            Command::CreateTopic(name, spec) => spec.check(name),
-            Command::DefineTopic(name, config) => {
-                config.spec(name).check(name)?;
-                check_policy(&config.policy, !config.groups.is_empty())
-            }
+            Command::CreateTopic(name, config) => config.check(name),
             Command::SetLimits(name, limits) => check_name("topic", name).and(limits.check()),
             Command::ChangeTopic(name, TopicChange::Groups(groups)) => {
                 check_name("topic", name).and(check_size(1, groups))

@@ -5,67 +5,56 @@
 mod apply;
 mod assignment;
 mod command;
-mod layout;
+pub mod encoding;
+pub mod gate;
+mod migrate;
+mod roster;
 #[cfg(test)]
 pub mod tests;
 mod topic;
 
-pub use assignment::{Assignment, Assignments, Change, NO_LEADER};
+pub use assignment::{Assignment, Assignments, Change, Group, NO_LEADER};
 pub use command::Command;
-pub use layout::{COPIES_MIN, Group, Layout, MEMBERS_MAX, Roster, RosterEntry};
-pub use topic::{Limits, Topic, TopicChange, TopicConfig, TopicExtra, TopicSpec, parse_stored_name, stored_name};
+pub use roster::{COPIES_MIN, MEMBERS_MAX, Roster, RosterEntry};
+pub use topic::{Limits, Topic, TopicChange, TopicConfig, TopicSpec, parse_stored_name, stored_name};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_embed::Policy;
 
-const NOT_UPGRADED: &str = "the cluster still allows release 0.1.6: upgrade every member, run `strandline upgrade --finalize` on each, and keep all of them running";
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "encoding::Encoded", into = "encoding::Encoded")]
 pub struct Metadata {
     /// The index of the last entry that was applied.
     pub index: u64,
     /// The ID of one of its first nodes.
     pub cluster: u64,
+    /// The [level](gate::LEVEL) that every member has reached.
+    pub level: u32,
+    pub roster: Roster,
     /// Each node with its member's name. During a replacement, a member has two.
-    #[serde(rename = "voters")]
     pub nodes: BTreeMap<u64, String>,
+    /// The other nodes are Raft's learners.
+    pub voters: BTreeSet<u64>,
     /// The nodes that were replaced. An old image of one must not come back.
     pub retired: BTreeSet<u64>,
+    /// The copies of a new placement group, unless its first topic sets a number.
+    pub default_copies: usize,
+    /// The copies that an acknowledged write has at least.
+    pub copies_min: usize,
     pub topics: BTreeMap<String, Topic>,
+    /// Who should have each placement group.
+    pub groups: BTreeMap<String, Group>,
+    /// Who has it.
     pub placements: BTreeMap<String, Assignment>,
-    /// Without it, every member is a voter and holds every group.
-    #[serde(default)]
-    pub layout: Option<Layout>,
 }
 
 impl Metadata {
-    pub fn require_layout(&self) -> Result<(), String> {
-        self.layout.as_ref().map(drop).ok_or_else(|| NOT_UPGRADED.to_owned())
-    }
-
-    pub fn generation(&self) -> u64 {
-        self.layout.as_ref().map_or(0, |layout| layout.roster.generation)
-    }
-
-    pub fn voters(&self) -> BTreeSet<u64> {
-        self.layout.as_ref().map_or_else(|| self.nodes.keys().copied().collect(), |layout| layout.voters.clone())
-    }
-
-    pub fn copies_min(&self) -> usize {
-        self.layout.as_ref().map_or_else(|| self.names().len().min(COPIES_MIN), |layout| layout.copies_min)
-    }
-
     fn names(&self) -> BTreeSet<String> {
         self.nodes.values().cloned().collect()
     }
 
-    pub fn group(&self, placement: &str) -> Option<&Group> {
-        self.layout.as_ref()?.groups.get(placement)
-    }
-
     pub fn holders(&self, placement: &str) -> BTreeSet<String> {
-        self.group(placement).map_or_else(|| self.names(), |group| group.holders.clone())
+        self.groups.get(placement).map(|group| group.holders.clone()).unwrap_or_default()
     }
 
     pub fn nodes_of(&self, names: &BTreeSet<String>) -> BTreeSet<u64> {
@@ -78,25 +67,21 @@ impl Metadata {
         nodes.filter_map(|node| self.nodes.get(node).cloned()).collect()
     }
 
-    pub fn extra(&self, topic: &Topic) -> Option<&TopicExtra> {
-        self.layout.as_ref()?.extras.get(&topic.id)
-    }
-
-    pub fn policy(&self, topic: &Topic) -> Policy {
-        let own = self.extra(topic).and_then(|extra| extra.policy.clone());
-        own.unwrap_or_else(|| topic.spec.limits.apply_to(Policy::default()))
-    }
-
     pub fn config(&self, topic: &Topic) -> TopicConfig {
-        let copies = self.holders(&topic.spec.placement).len();
-        TopicConfig::from(topic.spec.clone()).with_policy(self.policy(topic)).with_copies(copies)
+        TopicConfig {
+            partitions: topic.partitions,
+            placement: Some(topic.placement.clone()),
+            copies: Some(self.holders(&topic.placement).len()),
+            groups: topic.groups.clone(),
+            policy: topic.policy.clone(),
+        }
     }
 
     /// The number of partitions in each placement group, by which copies and leaders are balanced.
     pub fn weights(&self) -> BTreeMap<&str, u32> {
         let mut weights = BTreeMap::new();
         for topic in self.topics.values() {
-            *weights.entry(topic.spec.placement.as_str()).or_default() += topic.spec.partitions;
+            *weights.entry(topic.placement.as_str()).or_default() += topic.partitions;
         }
         weights
     }

@@ -1,9 +1,10 @@
 //! Tests of the commands, and the metadata that other tests start from.
 
 use super::*;
+use strandline_embed::Policy;
 
 /// The members `a`, `b` and so on have the nodes 1, 2 and so on.
-pub fn cluster(members: u8) -> Metadata {
+fn formed(members: u8) -> Metadata {
     let mut metadata = Metadata { index: 1, ..Metadata::default() };
     let nodes =
         BTreeMap::from_iter((0..members).map(|index| (u64::from(index) + 1, char::from(b'a' + index).to_string())));
@@ -11,9 +12,9 @@ pub fn cluster(members: u8) -> Metadata {
     metadata
 }
 
-pub fn upgraded(members: u8) -> Metadata {
-    let mut metadata = cluster(members);
-    metadata.upgrade(metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
+pub fn cluster(members: u8) -> Metadata {
+    let mut metadata = formed(members);
+    metadata.set_first_roster(metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
     metadata
 }
 
@@ -48,13 +49,12 @@ fn only_a_current_proposal_elects_and_only_a_node_in_sync() {
 }
 
 #[test]
-fn an_existing_cluster_keeps_a_copy_on_every_member() {
-    let mut metadata = cluster(5);
+fn a_group_from_before_the_roster_keeps_a_copy_on_every_member() {
+    let mut metadata = formed(5);
     apply(&mut metadata, Command::create_topic("old", &TopicConfig::new(1))).expect("created");
     let three = Command::create_topic("three", &TopicConfig::new(1).with_copies(3));
-    assert!(apply(&mut metadata, three.clone()).is_err_and(|error| error.contains("upgrade --finalize")));
     let endpoints = metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect();
-    apply(&mut metadata, Command::Upgrade(endpoints)).expect("upgraded");
+    apply(&mut metadata, Command::FirstRoster(endpoints)).expect("recorded");
     apply(&mut metadata, three).expect("created");
     apply(&mut metadata, Command::create_topic("new", &TopicConfig::new(1))).expect("created");
     assert_eq!(["old", "three", "new"].map(|name| metadata.holders(name).len()), [5, 3, 5]);
@@ -62,7 +62,7 @@ fn an_existing_cluster_keeps_a_copy_on_every_member() {
 
 #[test]
 fn invalid_changes_are_refused() {
-    let mut metadata = upgraded(3);
+    let mut metadata = cluster(3);
     let queue = TopicConfig::new(2).with_groups(["workers"]);
     apply(&mut metadata, Command::create_topic("jobs", &queue)).expect("created");
     let change = |change| Command::ChangeTopic("jobs".to_owned(), change);
@@ -88,14 +88,59 @@ fn invalid_changes_are_refused() {
 
 #[test]
 fn a_cluster_of_one_needs_two_copies_only_once_every_group_has_them() {
-    let mut metadata = upgraded(1);
+    let mut metadata = cluster(1);
     apply(&mut metadata, Command::create_topic("p", &TopicConfig::new(1))).expect("created");
     apply(&mut metadata, Command::AddMember { name: "b".to_owned(), endpoint: "b:1".to_owned() }).expect("added");
     metadata.set_membership([(1, "a".to_owned()), (2, "b".to_owned())].into(), [1].into());
     apply(&mut metadata, Command::Started(2)).expect("noted");
-    assert_eq!((metadata.holders("p").len(), metadata.copies_min()), (2, 1));
+    assert_eq!((metadata.holders("p").len(), metadata.copies_min), (2, 1));
     let version = metadata.placements["p"].version;
     let confirm = Command::Assign { placement: "p".to_owned(), version, change: Change::Confirm([2].into()) };
     apply(&mut metadata, confirm).expect("confirmed");
-    assert_eq!(metadata.copies_min(), 2);
+    assert_eq!(metadata.copies_min, 2);
+}
+
+#[test]
+fn the_gate_opens_once_every_member_has_reported_this_level() {
+    let mut metadata = cluster(3);
+    let mut policy = Policy::default().with_backlog_max_bytes(1 << 20).with_expires_consumed(false);
+    let set = |policy: &Policy| Command::ChangeTopic("t".to_owned(), TopicChange::Policy(policy.clone()));
+    assert_eq!(gate::novelty(&set(&policy), &[]), None);
+    policy.host.insert("later".to_owned(), None);
+    assert_eq!(gate::novelty(&set(&policy), &["later".to_owned()]), None);
+    let create = Command::create_topic("t", &TopicConfig::new(1).with_policy(policy));
+    let novelty = gate::novelty(&create, &[]).expect("it is new");
+    let refusal = metadata.require_upgrade(&novelty).expect_err("the gate is closed").to_string();
+    assert!(["later", "unsupported_policy_field", "finish the upgrade"].iter().all(|part| refusal.contains(part)));
+
+    let mut levels = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), gate::LEVEL)));
+    assert!(metadata.next_level(&levels).is_none(), "member c is down");
+    levels.insert("c".to_owned(), gate::LEVEL - 1);
+    assert!(metadata.next_level(&levels).is_none());
+    levels.insert("c".to_owned(), gate::LEVEL);
+    let raise = metadata.next_level(&levels).expect("all have reported it");
+    let mut grown = metadata.clone();
+    apply(&mut grown, Command::AddMember { name: "d".to_owned(), endpoint: "d:1".to_owned() }).expect("added");
+    apply(&mut grown, raise.clone()).expect("ignored");
+    assert!(!grown.is_upgraded(), "member d has not reported its level");
+    apply(&mut metadata, raise).expect("raised");
+    assert!(metadata.require_upgrade(&novelty).is_ok() && metadata.next_level(&levels).is_none());
+}
+
+#[test]
+fn the_encoding_keeps_everything() {
+    let mut early = formed(3);
+    let queue = TopicConfig::new(2).with_groups(["old"]).with_policy(Policy::default().with_max_bytes(1 << 20));
+    apply(&mut early, Command::create_topic("jobs", &queue)).expect("created");
+    let mut later = early.clone();
+    later.set_first_roster(later.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
+    later.level = gate::LEVEL;
+    let policy = Policy::default().with_max_age(std::time::Duration::from_millis(1_500));
+    for change in [TopicChange::Groups(vec!["new".to_owned()]), TopicChange::Policy(policy)] {
+        apply(&mut later, Command::ChangeTopic("jobs".to_owned(), change)).expect("changed");
+    }
+    for metadata in [early, later] {
+        let bytes = rmp_serde::to_vec_named(&metadata).expect("encoded");
+        assert_eq!(rmp_serde::from_slice::<Metadata>(&bytes).expect("decoded"), metadata);
+    }
 }

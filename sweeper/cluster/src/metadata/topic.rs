@@ -65,14 +65,15 @@ impl TopicConfig {
         TopicConfig { policy, ..self }
     }
 
-    /// Without the copies, and with only the [`Limits`] of the policy.
-    pub(super) fn spec(&self, name: &str) -> TopicSpec {
-        TopicSpec {
-            partitions: self.partitions,
-            placement: self.placement.clone().unwrap_or_else(|| name.to_owned()),
-            groups: self.groups.clone(),
-            limits: Limits::of(&self.policy),
-        }
+    fn placement_or<'a>(&'a self, name: &'a str) -> &'a str {
+        self.placement.as_deref().unwrap_or(name)
+    }
+
+    pub(super) fn check(&self, name: &str) -> Result<(), String> {
+        check_name("topic", name)?;
+        check_name("placement group", self.placement_or(name))?;
+        check_size(self.partitions, &self.groups)?;
+        check_policy(&self.policy, !self.groups.is_empty())
     }
 }
 
@@ -114,20 +115,40 @@ pub struct TopicSpec {
     pub limits: Limits,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A topic that exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     /// The index of the Raft entry that has created it.
     pub id: u64,
-    pub spec: TopicSpec,
-}
-
-/// What a topic has besides its [`TopicSpec`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicExtra {
-    /// The whole policy, of which the specification has the limits.
-    pub policy: Option<Policy>,
+    pub partitions: u32,
+    pub placement: String,
+    pub groups: Vec<String>,
     /// The groups that every member has to remove from its store.
     pub removed_groups: BTreeSet<String>,
+    pub policy: Policy,
+}
+
+impl Topic {
+    pub fn new(name: &str, id: u64, config: TopicConfig) -> Topic {
+        Topic {
+            id,
+            partitions: config.partitions,
+            placement: config.placement_or(name).to_owned(),
+            groups: config.groups,
+            removed_groups: BTreeSet::new(),
+            policy: config.policy,
+        }
+    }
+
+    /// Has only the [`Limits`] of the policy.
+    pub fn spec(&self) -> TopicSpec {
+        TopicSpec {
+            partitions: self.partitions,
+            placement: self.placement.clone(),
+            groups: self.groups.clone(),
+            limits: Limits::of(&self.policy),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -173,18 +194,9 @@ pub fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), String> {
     Limits::of(policy).check()
 }
 
-impl TopicSpec {
-    pub(super) fn check(&self, name: &str) -> Result<(), String> {
-        check_name("topic", name)?;
-        check_name("placement group", &self.placement)?;
-        check_size(self.partitions, &self.groups)?;
-        self.limits.check()
-    }
-}
-
 impl Limits {
     /// An age is rounded up to seconds.
-    pub(super) fn of(policy: &Policy) -> Limits {
+    fn of(policy: &Policy) -> Limits {
         let value = |bound| if let Bound::Is(value) = bound { value } else { 0 };
         let seconds = value(policy.max_age_ms).div_ceil(1_000).try_into().unwrap_or(u32::MAX);
         Limits {

@@ -67,7 +67,6 @@ pub struct Ping {
     pub first_count: u64,
     pub count: u64,
     /// The receiver may have been away so long that it knows no member to ask for it.
-    #[serde(default)]
     pub roster: Roster,
 }
 
@@ -79,9 +78,7 @@ pub struct Pong {
     /// It follows the metadata, and its disk takes appends.
     pub is_healthy: bool,
     pub verdict: Verdict,
-    /// Release 0.1.6 sends none.
-    #[serde(default)]
-    pub report: Option<Report>,
+    pub report: Report,
 }
 
 /// What a member says about itself.
@@ -90,6 +87,10 @@ pub struct Report {
     pub roster: Roster,
     /// The generation of its Raft state, which its roster can be ahead of.
     pub generation: u64,
+    /// Its release's [level](crate::metadata::gate::LEVEL).
+    #[serde(default)]
+    pub level: u32,
+    /// Always true. A member of the previous level requires the field.
     pub is_finalized: bool,
     pub is_ready: bool,
     pub has_quorum: bool,

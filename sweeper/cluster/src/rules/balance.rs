@@ -20,7 +20,7 @@ struct Move<'a> {
 
 /// The next move. `available` has the members that have been running and healthy for a while, without a damaged copy.
 pub fn next(metadata: &Metadata, available: &BTreeSet<String>) -> Option<Command> {
-    let roster = &metadata.layout.as_ref()?.roster;
+    let roster = &metadata.roster;
     let targets = Vec::from_iter(roster.staying().filter(|name| available.contains(*name)));
     let loads = metadata.loads();
     let mut busy = 0;
@@ -29,7 +29,7 @@ pub fn next(metadata: &Metadata, available: &BTreeSet<String>) -> Option<Command
     let mut leaders = Vec::new();
     for (placement, weight) in metadata.weights() {
         let assignment = &metadata.placements[placement];
-        let holders = &metadata.group(placement)?.holders;
+        let holders = &metadata.groups.get(placement)?.holders;
         let in_sync = metadata.in_sync(placement);
         let is_led = metadata.nodes.get(&assignment.leader).is_some_and(|name| available.contains(name));
         let is_filling = holders.difference(&in_sync).any(|name| available.contains(name));

@@ -1,7 +1,7 @@
 //! Chooses what continues after a loss, and says what does not.
 
 use super::Flaw;
-use crate::metadata::{Group, Metadata, NO_LEADER, TopicConfig, parse_stored_name, stored_name};
+use crate::metadata::{Group, Metadata, NO_LEADER, Topic, TopicConfig, parse_stored_name, stored_name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,6 +16,7 @@ pub struct Inventory {
     pub process: u64,
     pub node: u64,
     pub cluster: Option<u64>,
+    /// Always true. A member of the previous level requires the field.
     pub is_finalized: bool,
     /// The last that it has applied or saved.
     pub metadata: Metadata,
@@ -133,11 +134,11 @@ impl fmt::Display for Loss {
     }
 }
 
-/// The latest metadata of any member, with the topics that were created later. It has a layout.
+/// The latest metadata of any member, with the topics that were created later.
 pub fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, String>) -> Metadata {
     let best = inventories.iter().map(|inventory| &inventory.metadata).max_by_key(|metadata| metadata.index);
     let mut metadata = best.cloned().unwrap_or_default();
-    metadata.upgrade(endpoints);
+    metadata.set_first_roster(endpoints);
     let known = metadata.index;
     for (stored, topic) in inventories.iter().flat_map(|inventory| &inventory.topics) {
         let Some((name, id)) = parse_stored_name(stored) else { continue };
@@ -145,11 +146,9 @@ pub fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, String>) ->
         if id <= known || metadata.topics.get(name).is_some_and(|own| own.id >= id) {
             continue;
         }
-        let layout = metadata.layout.as_ref().expect("it is upgraded");
-        let holders = metadata.choose_holders(RECOVERED, layout.default_copies, &BTreeSet::new());
-        let layout = metadata.layout.as_mut().expect("it is upgraded");
-        layout.groups.entry(RECOVERED.to_owned()).or_insert(Group { id, holders, heir: None });
-        metadata.insert_topic(name.to_owned(), id, topic.config.clone().with_placement(RECOVERED));
+        let holders = metadata.choose_holders(RECOVERED, metadata.default_copies, &BTreeSet::new());
+        metadata.groups.entry(RECOVERED.to_owned()).or_insert(Group { id, holders, heir: None });
+        metadata.topics.insert(name.to_owned(), Topic::new(name, id, topic.config.clone().with_placement(RECOVERED)));
     }
     metadata
 }
@@ -162,7 +161,7 @@ fn is_stuck(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> 
     let candidates = inventories.iter().filter(can_lead).count();
     // Too few copies are in sync to confirm the leader, and the others refuse to follow it.
     let is_disputed = !assignment.is_confirmed
-        && candidates < metadata.copies_min()
+        && candidates < metadata.copies_min
         && inventories.iter().any(|own| flaw(own) == Some(Flaw::InConflict));
     assignment.leader == NO_LEADER || candidates == 0 || is_disputed
 }
@@ -180,8 +179,8 @@ fn extents(inventories: &[Inventory], stored: &str, partition: u32) -> Vec<(Exte
 /// All partitions of a group come from one member, so that they have the same atomic writes.
 fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> GroupLoss {
     let mut partitions = Vec::new();
-    for (name, topic) in metadata.topics.iter().filter(|(_, topic)| topic.spec.placement == placement) {
-        for partition in 0..topic.spec.partitions {
+    for (name, topic) in metadata.topics.iter().filter(|(_, topic)| topic.placement == placement) {
+        for partition in 0..topic.partitions {
             partitions.push((name, partition, extents(inventories, &stored_name(name, topic.id), partition)));
         }
     }
@@ -215,10 +214,10 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
     }
 }
 
-/// `inventories` has every running member, and the metadata has a layout.
+/// `inventories` has every running member.
 pub fn assess(metadata: &Metadata, inventories: &[Inventory], has_quorum: bool) -> Loss {
     let mut loss = Loss { rebuilds_metadata: !has_quorum, ..Loss::default() };
-    loss.absent.extend(metadata.layout.iter().flat_map(|layout| layout.roster.members.keys().cloned()));
+    loss.absent.extend(metadata.roster.members.keys().cloned());
     loss.absent.retain(|name| inventories.iter().all(|own| own.name != *name));
     for placement in metadata.weights().into_keys() {
         if !has_quorum || is_stuck(metadata, placement, inventories) {
@@ -247,16 +246,15 @@ pub fn seed(mut metadata: Metadata, loss: &Loss, inventories: &[Inventory], now_
     if metadata.cluster == 0 {
         metadata.cluster = inventories.iter().find_map(|own| own.cluster).unwrap_or(metadata.index);
     }
-    let layout = metadata.layout.as_mut().expect("it is upgraded");
-    layout.roster.generation = metadata.index;
-    layout.roster.version = metadata.index;
-    for (name, entry) in &mut layout.roster.members {
+    metadata.roster.generation = metadata.index;
+    metadata.roster.version = metadata.index;
+    for (name, entry) in &mut metadata.roster.members {
         // A member that was leaving may have the best copy.
         entry.is_leaving = false;
         // An absent one may have been removed after a backup, so nothing may depend on it until it joins again.
         entry.has_joined = inventories.iter().any(|own| own.name == *name);
     }
-    layout.groups.retain(|placement, _| loss.placements.contains_key(placement));
+    metadata.groups.retain(|placement, _| loss.placements.contains_key(placement));
     metadata.placements.clear();
     for (placement, group) in &loss.placements {
         metadata.bequeath(placement, heir(group, inventories));

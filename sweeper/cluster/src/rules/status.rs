@@ -32,7 +32,7 @@ pub struct ClusterStatus {
     pub has_quorum: bool,
     /// Whether no copy, leader or member has yet to move.
     pub is_balanced: bool,
-    /// Whether every member has finalized its store, which enables all that release 0.1.6 lacks.
+    /// Whether every member has reached the reporter's release. Until then, what only that release knows is refused.
     pub is_upgraded: bool,
     /// What is wrong, and what helps.
     pub problems: Vec<String>,
@@ -122,7 +122,7 @@ impl Observation<'_> {
     }
 
     fn has_quorum(&self) -> bool {
-        let voters = self.metadata.voters();
+        let voters = &self.metadata.voters;
         let running = voters.iter().filter(|node| self.member_of(**node).is_some()).count();
         self.running.get(self.reporter).is_some_and(|own| own.is_ready)
             && self.raft_leader.is_some_and(|node| self.member_of(node).is_some())
@@ -163,7 +163,7 @@ impl Observation<'_> {
                 status.leader = Some(name.clone());
             }
         }
-        if status.leader.is_some() && writable >= self.metadata.copies_min() {
+        if status.leader.is_some() && writable >= self.metadata.copies_min {
             let is_whole = status.missing.is_empty() && assignment.is_confirmed;
             status.health = if is_whole { Health::Whole } else { Health::Degraded };
         }
@@ -172,7 +172,7 @@ impl Observation<'_> {
 
     fn members(&self) -> BTreeMap<String, MemberStatus> {
         let loads = self.metadata.loads();
-        let voters = self.metadata.voters();
+        let voters = &self.metadata.voters;
         let mut members = BTreeMap::new();
         for (name, entry) in &self.roster.members {
             let presence = self.running.get(name).cloned().unwrap_or_default();
@@ -209,7 +209,7 @@ impl Observation<'_> {
             health: Health::Whole,
             has_quorum: self.has_quorum(),
             is_balanced: false,
-            is_upgraded: self.metadata.layout.is_some(),
+            is_upgraded: self.metadata.is_upgraded(),
             problems: Vec::new(),
             members: self.members(),
             placements: self.metadata.weights().into_keys().map(group).collect(),

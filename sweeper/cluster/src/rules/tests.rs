@@ -3,7 +3,7 @@
 use super::recovery::{self, Extent, Inventory, StoredTopic};
 use super::voters::Step;
 use super::{balance, voters};
-use crate::metadata::tests::{apply, upgraded};
+use crate::metadata::tests::{apply, cluster};
 use crate::metadata::{Command, Metadata, NO_LEADER, TopicConfig, stored_name};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_testkit::{Random, seeds};
@@ -26,7 +26,7 @@ fn moves_end_with_even_copies_and_leaders() {
     for seed in seeds(200) {
         let mut random = Random::new(seed);
         let members = 4 + random.below(6) as u8;
-        let mut metadata = upgraded(members);
+        let mut metadata = cluster(members);
         let weight_max = random.pick(&[1, 1, 5]);
         for group in 0..1 + random.below(30) {
             let config = TopicConfig::new(1 + random.below(weight_max) as u32).with_copies(3);
@@ -34,7 +34,7 @@ fn moves_end_with_even_copies_and_leaders() {
         }
         let mut nodes = metadata.nodes.clone();
         nodes.insert(99, "new".to_owned());
-        metadata.set_membership(nodes, metadata.voters());
+        metadata.set_membership(nodes, metadata.voters.clone());
         apply(&mut metadata, Command::AddMember { name: "new".to_owned(), endpoint: "new:1".to_owned() })
             .expect("added");
         apply(&mut metadata, Command::RemoveMember("a".to_owned())).expect("it is leaving");
@@ -59,11 +59,11 @@ fn moves_end_with_even_copies_and_leaders() {
 
 #[test]
 fn at_most_five_nodes_vote_and_no_change_loses_the_majority() {
-    let mut metadata = upgraded(7);
+    let mut metadata = cluster(7);
     let Some(Step::SetVoters(five)) = voters::next(&metadata, 7, &[1, 2, 6, 7].into()) else { panic!("seven vote") };
     assert!(five.len() == 5 && five.is_superset(&[1, 2, 6, 7].into()), "{five:?}");
 
-    metadata = upgraded(4);
+    metadata = cluster(4);
     apply(&mut metadata, Command::RemoveMember("a".to_owned())).expect("it is leaving");
     assert_eq!(voters::next(&metadata, 2, &[1, 2].into()), None);
     assert_eq!(voters::next(&metadata, 2, &[1, 2, 3].into()), Some(Step::SetVoters([2, 3, 4].into())));
@@ -85,7 +85,7 @@ fn inventory(metadata: &Metadata, node: u64, stored: &str, extent: Extent) -> In
 
 #[test]
 fn a_deposed_leader_counts_only_with_its_acknowledged_records() {
-    let mut metadata = upgraded(3);
+    let mut metadata = cluster(3);
     apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
     let stored = stored_name("t", metadata.topics["t"].id);
     let deposed = Extent { end: 90, watermark: 10, last_epoch: 2, epoch: 2, ..Extent::default() };
@@ -98,12 +98,12 @@ fn a_deposed_leader_counts_only_with_its_acknowledged_records() {
     // The clock is wrong, and the new epochs are still higher.
     let seed = recovery::seed(metadata, &loss, &inventories, 0);
     assert!(seed.index > 5 && seed.retired == [1, 2, 3].into() && seed.placements["t"].leader == NO_LEADER);
-    assert_eq!(seed.group("t").and_then(|group| group.heir), Some(102));
+    assert_eq!(seed.groups.get("t").and_then(|group| group.heir), Some(102));
 }
 
 #[test]
 fn a_topic_that_is_later_than_all_saved_metadata_is_kept() {
-    let metadata = upgraded(3);
+    let metadata = cluster(3);
     let extent = Extent { end: 5, ..Extent::default() };
     let inventories = [inventory(&metadata, 1, "later.9", extent), inventory(&metadata, 2, "deleted.1", extent)];
     let latest = recovery::latest(&inventories, BTreeMap::new());
@@ -114,7 +114,7 @@ fn a_topic_that_is_later_than_all_saved_metadata_is_kept() {
 
 #[test]
 fn of_copies_with_the_same_records_the_one_with_the_later_commits_is_kept() {
-    let mut metadata = upgraded(3);
+    let mut metadata = cluster(3);
     apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
     let stored = stored_name("t", metadata.topics["t"].id);
     let copy = |node, consumed| inventory(&metadata, node, &stored, Extent { end: 5, consumed, ..Extent::default() });

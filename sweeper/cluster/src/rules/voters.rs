@@ -15,15 +15,14 @@ pub enum Step {
 
 /// Whether no learner has yet to become a voter. Until then, the cluster survives fewer failures than its size suggests.
 pub fn are_complete(metadata: &Metadata) -> bool {
-    metadata.voters().len() >= metadata.nodes.len().min(VOTERS_MAX)
+    metadata.voters.len() >= metadata.nodes.len().min(VOTERS_MAX)
 }
 
 /// The next step of Raft's `leader`. `running` has the nodes that have joined and respond, including the leader.
 pub fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) -> Option<Step> {
-    let layout = metadata.layout.as_ref()?;
-    let mut drained = BTreeSet::from_iter(layout.roster.members.keys().cloned());
-    drained.retain(|name| layout.roster.is_leaving(name));
-    for (placement, group) in &layout.groups {
+    let mut drained = BTreeSet::from_iter(metadata.roster.members.keys().cloned());
+    drained.retain(|name| metadata.roster.is_leaving(name));
+    for (placement, group) in &metadata.groups {
         let in_sync = metadata.in_sync(placement);
         // While a holder lacks its copy, a member that is leaving may have the best one.
         let is_needed = |name: &String| {
@@ -33,10 +32,10 @@ pub fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) -> Option
     }
     let gone = metadata.nodes_of(&drained);
     let mut candidates = Vec::from_iter(metadata.nodes.keys().copied().filter(|node| !gone.contains(node)));
-    candidates.retain(|node| layout.voters.contains(node) || running.contains(node));
-    candidates.sort_by_key(|node| (*node != leader, !layout.voters.contains(node), !running.contains(node)));
+    candidates.retain(|node| metadata.voters.contains(node) || running.contains(node));
+    candidates.sort_by_key(|node| (*node != leader, !metadata.voters.contains(node), !running.contains(node)));
     let wanted = BTreeSet::from_iter(candidates.into_iter().take(VOTERS_MAX));
-    if wanted != layout.voters {
+    if wanted != metadata.voters {
         // Without a running majority of the new voters, the change would stop the cluster.
         return (2 * wanted.intersection(running).count() > wanted.len()).then_some(Step::SetVoters(wanted));
     }

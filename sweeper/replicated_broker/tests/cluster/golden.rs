@@ -5,14 +5,14 @@
 
 use crate::harness::cluster::{Cluster, WAIT_MAX};
 use crate::{append, partition, spec, succeed, values, wipe};
-use replicated_broker::{Client, Commit, Limits, Partition, TopicSpec};
+use replicated_broker::{Client, Commit, Partition};
 use rustix::process::Signal;
 use serde_json::json;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use strandline_cluster::{Assignments, TopicConfig};
+use strandline_cluster::{Assignments, Limits, TopicConfig, TopicSpec};
 use strandline_embed::{Cleanup, Policy};
 use tokio::net::TcpSocket;
 

@@ -12,10 +12,11 @@ use harness::cluster::{Cluster, NAMES, PROGRAM, WAIT_MAX};
 use harness::faults::{FAULTS, Fault, clear, copy, inject};
 use harness::hosts;
 use harness::workload::{PLACEMENTS, Pace, Workload};
-use replicated_broker::{Client, Failure, Limits, Partition, Tls, TopicSpec, generate_certificates};
+use replicated_broker::{Client, Partition};
 use std::num::NonZeroU64;
 use std::process::{Command, Output};
 use std::time::Duration;
+use strandline_cluster::{Failure, Limits, Tls, TopicSpec, generate_certificates};
 use strandline_testkit::{Random, skipped};
 
 const PACE: Pace = Pace { batch: 10, pause: Duration::from_millis(20) };

@@ -2,9 +2,10 @@
 
 use crate::harness::cluster::{Cluster, NAMES, WAIT_MAX};
 use crate::{append, fail, fill, partition, spec, succeed, text, values, wipe};
-use replicated_broker::{Commit, TopicSpec};
+use replicated_broker::Commit;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use strandline_cluster::TopicSpec;
 
 /// The arguments of [`strandline_command`], one on each line.
 const COMMAND_LINE: &str = "COMMAND_LINE";

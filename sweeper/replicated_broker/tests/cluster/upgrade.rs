@@ -1,66 +1,102 @@
-//! Upgrades a running cluster of release 0.1.6.
+//! Upgrades a running cluster of the previous release, one member at a time. `.ci/upgrade` runs these tests.
 
-use crate::harness::cluster::{Cluster, PROGRAM};
+use crate::harness::cluster::{Cluster, PROGRAM, WAIT_MAX};
 use crate::harness::workload::{PLACEMENTS, Workload};
 use crate::recovery::strandline;
-use crate::{PACE, fail, succeed};
-use std::path::Path;
+use crate::{PACE, append, golden, succeed, values, wipe};
+use rustix::process::Signal;
+use std::path::PathBuf;
+use std::process::Command;
 
-async fn restart_with(cluster: &mut Cluster, workload: &Workload, index: usize, program: &Path) {
-    cluster.kill(index);
-    cluster.commands[index].0 = program.to_owned();
+fn old_program() -> PathBuf {
+    std::env::var_os("OLD_REPLICATED_BROKER").expect("the program of the previous release").into()
+}
+
+fn start_old(mut cluster: Cluster) -> Cluster {
+    for (program, _) in &mut cluster.commands {
+        *program = old_program();
+    }
+    cluster.started()
+}
+
+async fn upgrade(cluster: &mut Cluster, workload: &Workload, index: usize, signal: Signal) {
+    cluster.signal(index, signal);
+    cluster.wait(index);
+    cluster.commands[index].0 = PROGRAM.into();
     cluster.start(index);
     workload.await_progress(cluster).await;
-    // Release 0.1.6 reports no health.
-    let is_in_sync = async |cluster: &Cluster| {
-        cluster.client(Some(index), std::time::Duration::ZERO).status().await.is_ok_and(|status| {
-            let is_whole = |own: &replicated_broker::Assignment| own.is_confirmed && own.in_sync.len() == 3;
-            status.placements.values().all(|own| is_whole(own) && own.in_sync.contains(&status.node))
-        })
-    };
-    cluster.until("it is in sync", is_in_sync).await;
+    cluster.settle().await;
     workload.await_progress(cluster).await;
 }
 
+async fn is_upgraded(cluster: &Cluster, index: usize) -> bool {
+    let status = cluster.client(Some(index), WAIT_MAX).cluster().status().await.expect("a status");
+    status.is_upgraded
+}
+
+fn old_client(cluster: &Cluster, line: &str) -> bool {
+    let mut command = Command::new(old_program());
+    command.args(["client", "--name", "client", "--certificates", "tls", "--members", &cluster.list()]);
+    command.args(line.split(' ')).current_dir(cluster.place.path()).output().expect("it starts").status.success()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of release 0.1.6 in OLD_REPLICATED_BROKER, as .ci/mixed builds it"]
-async fn a_cluster_is_upgraded_and_rolled_back_one_member_at_a_time() {
-    let old = std::path::PathBuf::from(std::env::var_os("OLD_REPLICATED_BROKER").expect("the old program"));
-    let mut cluster = Cluster::stopped(3);
-    for (program, _) in &mut cluster.commands {
-        program.clone_from(&old);
-    }
-    let mut cluster = cluster.started();
-    let workload = Workload::start(&mut cluster, &PLACEMENTS[..2], PACE).await;
-    let before = cluster.client(None, crate::WAIT_MAX).status().await.expect("it responds").members;
-    assert!(succeed(&cluster, "status").contains("east-jobs"));
-    for index in 0..3 {
-        restart_with(&mut cluster, &workload, index, PROGRAM.as_ref()).await;
-    }
-    assert!(fail(&cluster, "set-copies east 2").contains("upgrade --finalize"));
-    // So many changes make each member write a snapshot.
+#[ignore = "needs the program of the previous release in OLD_REPLICATED_BROKER"]
+async fn a_cluster_is_upgraded_one_member_at_a_time_under_load() {
+    let mut cluster = start_old(Cluster::stopped(3));
+    let workload = Workload::start(&mut cluster, &PLACEMENTS, PACE).await;
+    let members = cluster.settle().await.members;
+    upgrade(&mut cluster, &workload, 0, Signal::TERM).await;
+    upgrade(&mut cluster, &workload, 1, Signal::KILL).await;
+
+    // Both releases lead groups, and the old one has to read a snapshot and the later entries of the new one.
+    assert!(cluster.balance().await.members.values().all(|member| member.leads > 0));
+    assert_eq!(cluster.settle().await.members, members);
+    wipe(&mut cluster, 2);
+    let mut client = cluster.client(None, WAIT_MAX);
     for _ in 0..110 {
-        let mut client = cluster.client(None, crate::WAIT_MAX);
         client.delete_topic("missing").await.expect("accepted");
     }
-    for (index, program) in [(0, &*old), (1, &old), (2, &old), (0, PROGRAM.as_ref()), (1, PROGRAM.as_ref())] {
-        restart_with(&mut cluster, &workload, index, program).await;
-    }
-    let mut old_client = std::process::Command::new(&old);
-    old_client.args(["client", "--name", "client", "--certificates", "tls", "--members", &cluster.list()]);
-    restart_with(&mut cluster, &workload, 2, PROGRAM.as_ref()).await;
+    cluster.start(2);
+    succeed(&cluster, "create mixed --placement mixed --copies 2 --max-age 3600");
+    assert!(old_client(&cluster, "create old") && old_client(&cluster, "produce mixed first"));
+    let members = cluster.settle().await.members;
+    assert!(!is_upgraded(&cluster, 0).await && !is_upgraded(&cluster, 1).await);
 
+    upgrade(&mut cluster, &workload, 2, Signal::TERM).await;
     for index in 0..3 {
-        strandline(&cluster.directory(index).join("data"), &["upgrade", "--finalize"]);
+        cluster.until("the gate opens", async |cluster| is_upgraded(cluster, index).await).await;
     }
-    let is_upgraded = async |cluster: &Cluster| succeed(cluster, "status").contains(r#""is_upgraded": true"#);
-    cluster.until("it is upgraded", is_upgraded).await;
-    assert_eq!(cluster.settle().await.members, before);
-    succeed(&cluster, "create t");
-    assert!(
-        old_client.args(["produce", "t", "v"]).current_dir(cluster.place.path()).status().expect("it starts").success()
-    );
-    cluster.add().await;
-    assert!(cluster.balance().await.placements.values().all(|group| group.copies == 3));
-    assert!(workload.may_repeat_jobs().finish(&mut cluster).await > 0);
+    strandline(&cluster.directory(0).join("data"), &["upgrade", "--finalize"]);
+    assert_eq!(cluster.settle().await.members, members);
+    assert!(old_client(&cluster, "produce mixed second") && !old_client(&cluster, "produce missing value"));
+    assert_eq!(values(&mut client, "mixed").await, ["first", "second"]);
+
+    // The previous release can no longer join.
+    wipe(&mut cluster, 2);
+    cluster.commands[2].0 = old_program();
+    cluster.start(2);
+    cluster.until("it is refused", async |cluster| cluster.log(2).contains("runs an earlier release")).await;
+    upgrade(&mut cluster, &workload, 2, Signal::KILL).await;
+    assert!(workload.finish(&mut cluster).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the program of the previous release in OLD_REPLICATED_BROKER"]
+async fn a_cluster_that_was_never_finalized_is_upgraded_in_the_same_way() {
+    let (cluster, _sockets) = golden::unpack("0.1.7-unfinalized");
+    let mut cluster = start_old(cluster);
+    let members = cluster.settle().await.members;
+    let mut client = cluster.client(None, WAIT_MAX);
+    let mut written = values(&mut client, "late").await;
+    for index in 0..3 {
+        cluster.kill(index);
+        cluster.commands[index].0 = PROGRAM.into();
+        cluster.start(index);
+        assert_eq!(cluster.settle().await.members, members);
+        written.push(index.to_string());
+        append(&mut client, "late", &index.to_string()).await.expect("acknowledged");
+    }
+    cluster.until("the gate opens", async |cluster| is_upgraded(cluster, 0).await).await;
+    assert_eq!(values(&mut client, "late").await, written);
 }

@@ -2,8 +2,8 @@
 
 use crate::harness::cluster::{Cluster, WAIT_MAX};
 use crate::{append, fill, spec, values};
-use replicated_broker::TopicSpec;
 use std::time::Duration;
+use strandline_cluster::TopicSpec;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_is_stored_at_most_once_through_retries_and_a_failover() {

@@ -79,7 +79,7 @@ impl Node {
     }
 
     pub fn pong(&self) -> Option<Arc<Pong>> {
-        let report = Some(self.reachable()?.report.clone());
+        let report = self.reachable()?.report.clone();
         Some(Arc::new(Pong { node: self.id, is_new: false, is_healthy: true, verdict: Verdict::Accepted, report }))
     }
 

@@ -60,9 +60,11 @@ impl World {
         for name in &names {
             world.admit(name, None);
         }
-        assert!(world.commit(Command::Upgrade(names.iter().map(|name| (name.clone(), format!("{name}:1"))).collect())));
+        assert!(
+            world.commit(Command::FirstRoster(names.iter().map(|name| (name.clone(), format!("{name}:1"))).collect()))
+        );
         for group in GROUPS {
-            assert!(world.commit(Command::DefineTopic(group.to_owned(), TopicConfig::new(1).with_copies(3))));
+            assert!(world.commit(Command::CreateTopic(group.to_owned(), TopicConfig::new(1).with_copies(3))));
         }
         for name in &names {
             world.start(name).await;
@@ -110,7 +112,7 @@ impl World {
     /// A member that is not leaving: half of the time the leader of `group`.
     pub fn pick_member(&mut self, group: &str) -> String {
         let metadata = self.metadata();
-        let staying = Vec::from_iter(metadata.layout.iter().flat_map(|layout| layout.roster.staying()));
+        let staying = Vec::from_iter(metadata.roster.staying());
         let leader = metadata.nodes.get(&metadata.placements[group].leader).filter(|name| staying.contains(name));
         leader.filter(|_| self.random.one_in(2)).unwrap_or(self.random.pick(&staying)).clone()
     }
@@ -379,7 +381,7 @@ impl World {
             }
         }
         let (reporter, own) = running.first_key_value().expect("one member runs");
-        let roster = &metadata.layout.as_ref().expect("it is upgraded").roster;
+        let roster = &metadata.roster;
         Observation { reporter, metadata: &metadata, roster, raft_leader: Some(own.node), running: running.clone() }
             .status()
     }

@@ -1,14 +1,14 @@
 //! The processes of a cluster.
 
 use super::hosts;
-use replicated_broker::{Address, Client, Status, Tls, generate_certificates};
+use replicated_broker::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output};
 use std::time::{Duration, Instant};
-use strandline_cluster::{ClusterStatus, Health};
+use strandline_cluster::{Address, Assignments, ClusterStatus, Health, Tls, generate_certificates};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster is whole, and all members agree.
-    pub async fn settle(&mut self) -> Status {
+    pub async fn settle(&mut self) -> Assignments {
         let mut settled = None;
         self.until("all members are in sync", async |cluster| {
             let state = cluster.client(None, Duration::ZERO).cluster().status().await;
@@ -212,7 +212,7 @@ impl Cluster {
                 let status = cluster.client(Some(*index), Duration::ZERO).status().await;
                 statuses.extend(status.into_iter().filter(|own| own.members.get(NAMES[*index]) == Some(&own.node)));
             }
-            let agrees = |status: &Status| {
+            let agrees = |status: &Assignments| {
                 let first = &statuses[0];
                 (&status.members, &status.placements, &status.topics)
                     == (&first.members, &first.placements, &first.topics)

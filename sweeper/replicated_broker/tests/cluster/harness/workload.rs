@@ -1,12 +1,12 @@
 //! Queues whose workers turn jobs into results with atomic writes, and the check that each job has exactly one.
 
 use super::cluster::{Cluster, WAIT_MAX};
-use replicated_broker::{Client, Commit, Failure, Limits, Partition, Records, TopicSpec};
+use replicated_broker::{Client, Commit, Partition, Records};
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use strandline_cluster::TopicConfig;
+use strandline_cluster::{Failure, Limits, TopicConfig, TopicSpec};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -129,13 +129,11 @@ pub struct Workload {
     producers: Vec<JoinHandle<()>>,
     consumers: Vec<JoinHandle<()>>,
     pace: Pace,
-    may_repeat_jobs: bool,
 }
 
 impl Workload {
     pub async fn start(cluster: &mut Cluster, placements: &[&str], pace: Pace) -> Workload {
-        let mut workload =
-            Workload { queues: Vec::new(), producers: Vec::new(), consumers: Vec::new(), pace, may_repeat_jobs: false };
+        let mut workload = Workload { queues: Vec::new(), producers: Vec::new(), consumers: Vec::new(), pace };
         for &placement in placements {
             let [jobs, results] = ["jobs", "results"].map(|kind| Partition(format!("{placement}-{kind}"), 0));
             let limits = Limits { backlog_bytes: NonZeroU64::new(16 << 20), ..Limits::default() };
@@ -160,12 +158,6 @@ impl Workload {
         }
         workload.await_progress(cluster).await;
         workload
-    }
-
-    /// Release 0.1.6 stores an append again if the client repeats it.
-    pub fn may_repeat_jobs(mut self) -> Workload {
-        self.may_repeat_jobs = true;
-        self
     }
 
     fn counts(&self) -> Vec<u64> {
@@ -219,7 +211,7 @@ impl Workload {
             cluster.until("all copies are drained and equal", is_drained).await;
             let ledger = queue.ledger();
             let repeated = ledger.results.len() as u64 - ledger.batches.len() as u64 * self.pace.batch;
-            assert!(repeated == 0 || self.may_repeat_jobs, "{repeated} jobs are stored twice");
+            assert!(repeated == 0, "{repeated} jobs are stored twice");
             for &(offset, first) in &ledger.batches {
                 let results = ledger.results.iter().skip(offset as usize).take(self.pace.batch as usize);
                 assert!(results.copied().eq(first..first + self.pace.batch), "the jobs at offset {offset} are lost");

@@ -1,6 +1,6 @@
-//! The members, and which of them should hold each placement group.
+//! The members of a cluster, and how they change.
 
-use super::TopicExtra;
+use super::{Metadata, migrate};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,29 +31,6 @@ pub struct RosterEntry {
     pub is_leaving: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
-    /// The index of the Raft entry that has created it.
-    pub id: u64,
-    /// The members that should have a copy. This is only a target: another copy stays until all of these are in sync.
-    pub holders: BTreeSet<String>,
-    /// After a loss was accepted: the process whose copy continues.
-    pub heir: Option<u64>,
-}
-
-/// All that release 0.1.6 does not know.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Layout {
-    pub roster: Roster,
-    /// The other nodes are Raft's learners.
-    pub voters: BTreeSet<u64>,
-    pub default_copies: usize,
-    pub copies_min: usize,
-    pub groups: BTreeMap<String, Group>,
-    /// By topic ID.
-    pub extras: BTreeMap<u64, TopicExtra>,
-}
-
 impl Roster {
     pub fn of(endpoints: BTreeMap<String, String>) -> Roster {
         let entry = |(name, endpoint)| (name, RosterEntry { endpoint, has_joined: true, is_leaving: false });
@@ -70,20 +47,24 @@ impl Roster {
     }
 }
 
-impl Layout {
-    /// A layout in which every member holds each of these groups.
-    pub fn new(endpoints: BTreeMap<String, String>, groups: impl Iterator<Item = String>, index: u64) -> Layout {
-        let holders = BTreeSet::from_iter(endpoints.keys().cloned());
-        Layout {
-            default_copies: holders.len().clamp(COPIES_USUAL, COPIES_DEFAULT_MAX),
-            copies_min: holders.len().min(COPIES_MIN),
-            groups: groups.map(|name| (name, Group { id: index, holders: holders.clone(), heir: None })).collect(),
-            roster: Roster { version: index, ..Roster::of(endpoints) },
-            ..Layout::default()
-        }
+impl Metadata {
+    /// A member runs its controller only once this holds.
+    pub fn has_roster(&self) -> bool {
+        !self.roster.members.is_empty()
     }
 
-    pub fn check_copies(&self, copies: usize) -> Result<(), String> {
+    /// Records the members that have formed the cluster, unless it has a roster.
+    pub fn set_first_roster(&mut self, endpoints: BTreeMap<String, String>) {
+        if self.has_roster() {
+            return;
+        }
+        self.default_copies = endpoints.len().clamp(COPIES_USUAL, COPIES_DEFAULT_MAX);
+        self.copies_min = endpoints.len().min(COPIES_MIN);
+        self.roster = Roster { version: self.index, ..Roster::of(endpoints) };
+        migrate::hold_earlier_groups(self);
+    }
+
+    pub(super) fn check_copies(&self, copies: usize) -> Result<(), String> {
         let most = self.roster.staying().count();
         if !(self.copies_min..=most).contains(&copies) {
             return Err(format!("a placement group of this cluster has {} to {most} copies", self.copies_min));
@@ -92,7 +73,7 @@ impl Layout {
     }
 
     /// Also changes a member's address, or cancels its removal.
-    pub(super) fn add_member(&mut self, name: String, endpoint: String, index: u64) -> Result<(), String> {
+    pub(super) fn add_member(&mut self, name: String, endpoint: String) -> Result<(), String> {
         let members = &mut self.roster.members;
         if let Some((other, _)) = members.iter().find(|(other, entry)| **other != name && entry.endpoint == endpoint) {
             return Err(format!("member {other} has that address"));
@@ -107,11 +88,11 @@ impl Layout {
             group.holders.insert(name.clone());
         }
         self.roster.former.remove(&name);
-        self.roster.version = index;
+        self.roster.version = self.index;
         Ok(())
     }
 
-    pub(super) fn remove_member(&mut self, name: &str, index: u64) -> Result<(), String> {
+    pub(super) fn remove_member(&mut self, name: &str) -> Result<(), String> {
         if self.roster.former.contains(name) {
             return Ok(());
         }
@@ -127,7 +108,18 @@ impl Layout {
             ));
         }
         entry.is_leaving = true;
-        self.roster.version = index;
+        self.roster.version = self.index;
+        Ok(())
+    }
+
+    pub(super) fn forget_member(&mut self, name: String) -> Result<(), String> {
+        let holds = self.groups.values().any(|group| group.holders.contains(&name));
+        if holds || self.names().contains(&name) || !self.roster.is_leaving(&name) {
+            return Err(format!("member {name} is still in use"));
+        }
+        self.roster.members.remove(&name);
+        self.roster.former.insert(name);
+        self.roster.version = self.index;
         Ok(())
     }
 }

@@ -1,0 +1,95 @@
+//! The one gate of a rolling upgrade. Until every member runs this release, nothing is decided or sent that the
+//! previous release would not understand.
+//!
+//! Each member reports its [`LEVEL`] in its pings. Once all have, Raft's leader records it in the metadata, and a member
+//! of a lower level can no longer join.
+//!
+//! | To put this behind the gate | Do this |
+//! |---|---|
+//! | a policy field | Nothing: only the `PREVIOUS_FIELDS` pass. |
+//! | a command | Name it in [`novelty`]. |
+//! | a call, a message or a record format | Call [`Metadata::require_upgrade`], or keep the old way until [`Metadata::is_upgraded`]. |
+//!
+//! After a release, raise the level with the first such change, and add the released fields to the list.
+
+use super::{Command, Metadata};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline::Fields;
+
+/// What this release understands. A member that reports no level has 0.
+pub const LEVEL: u32 = 1;
+
+/// The built-in policy fields of the previous level.
+const PREVIOUS_FIELDS: &[&str] = &[
+    "retention.max_age_ms",
+    "retention.max_bytes",
+    "retention.segment_max_age_ms",
+    "retention.consumed",
+    "retention.rules",
+    "backlog.max_bytes",
+    "cleanup",
+    "min_cleanable_dirty_ratio",
+    "min_compaction_lag_ms",
+    "max_compaction_lag_ms",
+    "delete_retention_ms",
+    "remote.enabled",
+    "remote.local_max_age_ms",
+    "remote.local_max_bytes",
+];
+
+/// The part of a command that needs this level, if any. The application has declared the `own_fields` of policies.
+pub fn novelty(command: &Command, own_fields: &[String]) -> Option<String> {
+    match command {
+        Command::CreateTopic(..) | Command::ChangeTopic(..) => {
+            let fields = Fields::from(command.policy()?);
+            let is_new = |name: &&str| !PREVIOUS_FIELDS.contains(name) && own_fields.iter().all(|own| own != name);
+            fields.iter().map(|(name, _)| name).find(is_new).map(|name| format!("policy field {name}"))
+        }
+        Command::Avoiding(_, command) => novelty(command, own_fields),
+        // It is proposed only once every member can read it.
+        Command::RaiseLevel { .. } => None,
+        Command::SetLimits(..)
+        | Command::DeleteTopic(_)
+        | Command::Started(_)
+        | Command::Assign { .. }
+        | Command::FirstRoster(_)
+        | Command::SetCopies(..)
+        | Command::AddMember { .. }
+        | Command::RemoveMember(_)
+        | Command::ForgetMember(_)
+        | Command::SetHolders { .. }
+        | Command::AcceptLoss { .. }
+        | Command::Inherit { .. } => None,
+    }
+}
+
+impl Metadata {
+    /// Whether the gate is open.
+    pub fn is_upgraded(&self) -> bool {
+        self.level >= LEVEL
+    }
+
+    /// Refuses a `novelty` while the gate is closed.
+    pub fn require_upgrade(&self, novelty: &str) -> Result<(), String> {
+        if self.is_upgraded() {
+            return Ok(());
+        }
+        Err(format!(
+            "{novelty} needs this release on every member (unsupported_policy_field): finish the upgrade, by restarting or removing each member that is down or runs the previous release"
+        ))
+    }
+
+    /// The command that opens the gate, if it is closed and `levels` has this level for every member.
+    pub fn next_level(&self, levels: &BTreeMap<String, u32>) -> Option<Command> {
+        let members = BTreeSet::from_iter(self.roster.members.keys().cloned());
+        let have_reached = members.iter().all(|name| levels.get(name).is_some_and(|level| *level >= LEVEL));
+        (self.has_roster() && have_reached && !self.is_upgraded())
+            .then_some(Command::RaiseLevel { level: LEVEL, members })
+    }
+
+    pub(super) fn raise_level(&mut self, level: u32, members: &BTreeSet<String>) {
+        if self.roster.members.keys().all(|name| members.contains(name)) {
+            self.level = self.level.max(level);
+        }
+    }
+}
