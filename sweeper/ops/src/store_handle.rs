@@ -169,7 +169,13 @@ impl StoreHandle {
                 assert!(is_kept || request.effect() == Effect::Reads, "a dry run would drop {request:?}");
                 crate::desk::json(&service.execute(request, &actor("cli"))?)?
             }
-            StoreHandle::Socket(client) => client.call(&format!("POST {ASK_ROUTE}"), &request)?,
+            StoreHandle::Socket(client) => match client.call(&format!("POST {ASK_ROUTE}"), &request) {
+                Err(mut error) if error.code == "bad_body" => {
+                    error.message += ". If the server runs a different release, use the matching CLI";
+                    return Err(error);
+                }
+                response => response?,
+            },
         };
         serde_json::from_value(response).map_err(another_release)
     }
