@@ -167,6 +167,7 @@ mod cursors;
 mod drives;
 mod entry;
 mod error;
+mod exports;
 mod fetch;
 mod handle;
 mod log;
@@ -191,30 +192,25 @@ pub use consumer::{Consumer, ConsumerRecord};
 pub use consumers::Lag;
 pub use entry::{Entries, Entry};
 pub use error::{Error, ErrorKind, ErrorReport, Leader, Redirect, Result};
+#[cfg(feature = "ops")]
+pub use exports::ops;
+pub use exports::{encryption, engine, kafka, sweeper};
 pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Follow, Records};
 pub use roles::Role;
 pub use snapshots::{PartialCopy, SnapshotInfo, SnapshotReport};
-pub use strandline as engine;
-pub use strandline::encryption;
 pub use strandline::policy::RetentionRules;
 pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
 pub use strandline::{
     BudgetStatus, MemoryBounds, OpenReport, Rotated, WriteCache, WriteRoute, WriteStatus, set_io_threads_max,
 };
-pub use strandline_kafka as kafka;
 #[cfg(feature = "ops")]
-pub use strandline_ops as ops;
-#[cfg(feature = "ops")]
-pub use strandline_ops::settings::Reloaded;
+pub use strandline_ops::settings::{ChangedSetting, Reloaded};
 #[cfg(feature = "remote")]
 pub use strandline_remote::Remote;
-pub use strandline_sweeper as sweeper;
 pub use strandline_sweeper::decide::LogExplained;
-pub use strandline_sweeper::node::PolicyPreview;
-#[doc(hidden)]
-pub use strandline_sweeper::node::reencode_fetch_message;
 pub use strandline_sweeper::node::{DriveInfo, DriveStatus, PartitionRole, ReplicaStatus, ReplicationStatus};
+pub use strandline_sweeper::node::{PolicyPreview, Problem};
 pub use subscription::Subscription;
 pub use table::Table;
