@@ -1,4 +1,4 @@
-//! The metrics that a report can contain. External scripts read these names, so add new ones but never rename any.
+//! The metrics that a report can contain. External scripts read these names, so do not rename any.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,7 +38,6 @@ metrics! {
     BandwidthShare "bandwidth_share_percent" "Payload throughput as a share of the drive's sequential durable write bandwidth",
     CpuPerRecord "cpu_us_per_record" "CPU time of the whole process per record",
     UsPerWrite "us_per_write" "Wall time of one append to every log, divided by the number of logs",
-    PerFileUsPerWrite "per_file_us_per_write" "The same as us_per_write",
     SyscallsPerCommit "syscalls_per_commit" "io_uring_enter calls on the shard thread per commit",
     RecordsPerCommit "records_per_commit" "Records made durable by one commit",
     PeakRate "peak_records_per_second" "Records per second with 64 appends in flight and no background work",
@@ -67,10 +66,7 @@ metrics! {
     Logs "logs" "Logs that the workload appends to",
     Deleted "deleted_mib" "Payload of the deleted topic",
     RemovedMibPerSecond "removed_mib_per_second" "Removal throughput, from the deletion until the files are gone",
-    ScrubbedMibPerSecond "scrubbed_mib_per_second" "Scrub throughput",
-    CompactedMibPerSecond "compacted_mib_per_second" "Segment rewrite throughput",
-    ReadAmplification "read_amplification" "Bytes read by compaction per byte of log",
-    WriteAmplification "write_amplification" "Bytes written per payload byte (compaction: per byte of log)",
+    WriteAmplification "write_amplification" "Bytes written per payload byte",
     Payload "payload_mib" "Payload written per round",
     Backlog "backlog_ms" "Time to finish the background work that is due",
     Passes "passes" "Sweeper passes needed to expire them",
@@ -84,16 +80,9 @@ metrics! {
     DiskRead "disk_read_kib" "Data read from the disk during the measurement",
     CpuPercent "cpu_percent" "CPU use of the whole process, as a share of one core",
     Open "open_ms" "Time to open the store after SIGKILL",
-    OpenClean "open_clean_ms" "Time to open the store after a clean close",
     Create "create_ms" "Time to create the logs and append one durable record to each",
     DiskPerLog "disk_kib_per_log" "Additional disk space per log",
-    Close "close_ms" "Time to close the store",
-    FirstAppend "first_append_us" "Mean time of the first append to each log after opening",
     Rss "rss_mib" "Resident memory",
-    Arena "arena_mib" "Memory registered with io_uring",
-    BytesPerLog "bytes_per_log" "Additional resident memory per log, compared with a store of one log",
-    BytesPerSegment "bytes_per_segment" "Additional resident memory per sealed segment",
-    Job "job_ms" "Time for one run of the background job",
     CatchUp "catch_up_factor" "Read rate of the catch-up reader, divided by the append rate",
     Descriptors "descriptors" "Open file descriptors",
 }

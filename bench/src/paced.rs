@@ -3,7 +3,6 @@
 //! Latency counts from when an operation was due, so a stall is charged to every operation that it delayed (no
 //! coordinated omission). An operation that is rejected, or is due while the backlog is full, is dropped and counted.
 
-use crate::subject::Appending;
 use anyhow::Result;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,22 +11,10 @@ use strandline_measure::{Interrupt, Window};
 /// The limit on outstanding operations. It exceeds the store's default limit, so that the store rejects first.
 pub const BACKLOG_MAX: usize = 8_192;
 
-/// The typical overshoot of a sleep. The loop stays awake for an operation that is due sooner.
-const SLEEP_EXCESS: Duration = Duration::from_micros(150);
-
-/// An operation in flight. Operations complete in submission order.
+/// An operation in flight. Operations complete in submission order, and unpark the thread when they do.
 pub trait Completion {
-    /// Whether completion unparks the thread, which otherwise has to poll.
-    const UNPARKS: bool = false;
-
     /// Whether the operation has completed.
     fn is_complete(&mut self) -> Result<bool>;
-}
-
-impl Completion for Appending {
-    fn is_complete(&mut self) -> Result<bool> {
-        Ok(self.take()?.is_some())
-    }
 }
 
 /// A fixed-rate schedule of operations.
@@ -66,11 +53,7 @@ impl Schedule<'_> {
                 self.reap_completions(&mut in_flight, window)?;
             }
             self.reap_completions(&mut in_flight, window)?;
-            if A::UNPARKS {
                 std::thread::park_timeout(due(next).saturating_duration_since(Instant::now()));
-            } else {
-                wait_until((next < self.count).then(|| due(next)), in_flight.is_empty());
-            }
         }
         window.rejected += dropped;
         Ok(dropped)
@@ -89,16 +72,6 @@ impl Schedule<'_> {
             in_flight.pop_front();
         }
         Ok(())
-    }
-}
-
-/// Sleeps if nothing is in flight or due soon, and otherwise yields.
-fn wait_until(due: Option<Instant>, idle: bool) {
-    let left = due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()));
-    if idle && left > 2 * SLEEP_EXCESS {
-        std::thread::sleep(left - SLEEP_EXCESS);
-    } else {
-        std::thread::yield_now();
     }
 }
 

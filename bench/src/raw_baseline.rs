@@ -5,7 +5,6 @@
 use crate::paced::Schedule;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
-use std::sync::Barrier;
 use std::time::{Duration, Instant};
 use strandline::format::checksum::crc32c;
 use strandline_disk::bare::{BareRing, Shape};
@@ -17,9 +16,6 @@ pub const APPEND_FILE_BYTES: u64 = 64 << 20;
 
 /// No baseline write is larger than the largest commit.
 const APPEND_BLOCK_BYTES_MAX: usize = 4 << 20;
-
-/// Large blocks, two in flight.
-const COPY_SHAPE: Shape = Shape { block: 1 << 20, depth: 2 };
 
 /// The size of each file in the many-files baseline. It is small because there are many, and writes wrap around.
 const ROUND_FILE_BYTES: u64 = 256 << 10;
@@ -223,45 +219,6 @@ impl ReadBaseline {
             window.records += bytes / *record_bytes;
             Ok(())
         })
-    }
-}
-
-/// Reads one file while writing as many bytes to another.
-pub struct CopyBaseline {
-    from: PathBuf,
-    to: BareRing,
-    length: u64,
-}
-
-impl CopyBaseline {
-    /// Prewrites both files, with `length` bytes each.
-    pub fn create(directory: &Path, length: u64) -> Result<CopyBaseline, DiskError> {
-        let from = directory.join("ceiling-from");
-        drop(BareRing::create(&from, length, COPY_SHAPE)?);
-        let to = with_limits_recorded(BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?);
-        Ok(CopyBaseline { from, to, length })
-    }
-
-    /// Reads and writes the full length once, on separate threads.
-    pub fn window(&mut self) -> Result<Window, DiskError> {
-        let mut window = Window::new();
-        let CopyBaseline { from, to, length } = self;
-        let blocks = || (0..*length / COPY_SHAPE.block as u64).map(|block| block * COPY_SHAPE.block as u64);
-        let is_open = Barrier::new(2);
-        std::thread::scope(|scope| {
-            let reader = scope.spawn(|| {
-                let ring = BareRing::open(from, COPY_SHAPE);
-                is_open.wait();
-                ring?.read_loop(blocks(), |_| {}).map(drop)
-            });
-            is_open.wait();
-            window.timed(|window| {
-                window.bytes = *length;
-                let written = to.write_loop(blocks(), |_| {}).map(drop);
-                reader.join().expect("it does not panic").and(written)
-            })
-        })?;
-        Ok(window)
     }
 }
 

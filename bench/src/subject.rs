@@ -4,12 +4,7 @@ mod compaction;
 mod delivery;
 mod driven;
 mod expiry;
-mod groups;
-pub mod large;
 mod orphans;
-mod scrub;
-mod verify;
-mod victim;
 
 use anyhow::{Context as _, Result, bail, ensure};
 pub use delivery::{Deliveries, with_consumers};
@@ -18,16 +13,14 @@ pub use expiry::Expiry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-pub use strandline::config::{Preallocate, Removal};
+pub use strandline::config::Removal;
 use strandline::{
     AppendError, Asked, Batch, Counters, Log, LogOptions, Offset, Pending, RangeNumber, Receipt, Record, Sealed, Store,
     Topic,
 };
-pub use strandline::{Config, Level, Options};
+pub use strandline::{Config, Options};
 use strandline_measure::{Interrupt, Until, Window, noise};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
-pub use verify::verify;
-pub use victim::Victim;
 
 /// Retention checks the log end offset once per this many appends.
 const CHECK_EVERY: u64 = 1_024;
@@ -243,11 +236,6 @@ impl Subject {
         Duration::from_millis(self.store.reclaim_status().append_delay_ms)
     }
 
-    /// Registered memory of its shard, in bytes.
-    pub fn arena_bytes(&self) -> u64 {
-        self.store.capabilities().ring.arena_bytes
-    }
-
     /// The host capabilities that the store detected.
     pub fn capabilities(&self) -> serde_json::Value {
         serde_json::to_value(self.store.capabilities()).unwrap_or_default()
@@ -258,11 +246,6 @@ impl LogHandle {
     /// Starts a durable append of one record in its own batch.
     pub fn start(&self, value: &[u8]) -> Result<Appending> {
         self.0.append(self.batch(value)?).map(Appending).context("cannot append")
-    }
-
-    /// Starts an append of one record in its own batch, acknowledged at `level`. Returns `None` under back-pressure.
-    pub fn try_start(&self, value: &[u8], level: Level) -> Result<Option<Appending>> {
-        Ok(self.0.append_with(self.batch(value)?, level).ok().map(Appending))
     }
 
     /// Starts a durable append of several records. `None` under back-pressure.

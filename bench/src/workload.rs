@@ -48,8 +48,6 @@ impl Wake for Unpark {
 }
 
 impl Completion for (Appending, &Waker) {
-    const UNPARKS: bool = true;
-
     fn is_complete(&mut self) -> Result<bool> {
         self.0.poll(self.1)
     }

@@ -1,6 +1,5 @@
 //! The HTML report, which is one self-contained file without scripts or external resources.
 
-mod growth;
 mod latency;
 pub mod load;
 mod load_curve;
@@ -38,7 +37,6 @@ pub fn page(report: &Report) -> String {
                     (overview(report))
                     @if report.target_count() > 0 { (summary(report)) }
                     (cases(report))
-                    (growth::section(report))
                     (host(&report.host))
                 }
             }

@@ -10,7 +10,7 @@ use crate::metrics::Figures;
 use crate::raw_baseline::{AppendBaseline, Payload};
 use crate::reference;
 use crate::rounds::Outcome;
-use crate::subject::{Config, Retention, Subject, config};
+use crate::subject::{Retention, Subject};
 use anyhow::Result;
 use std::time::Duration;
 use strandline_measure::{Producers, Until, Window, noise};
@@ -41,14 +41,6 @@ pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     compare(context, name, &case, subject, raw)
-}
-
-/// The `shards` scenario: [`BUSY`] over 16 logs.
-pub fn run_on_shards(context: &Context<'_>, name: &str, shards: usize) -> Result<Outcome> {
-    let directory = context.new_directory()?;
-    let raw = context.append_baseline(&directory, BUSY.record_bytes)?;
-    let subject = Subject::open_many(context.config(Config { shards, ..config(&directory.join("store")) }), 16)?;
-    compare(context, name, &Case { raw_depth: shards, ..BUSY }, subject, raw)
 }
 
 /// Warms up, then alternates between the store, the reference log and raw writes as large as the store's commits.

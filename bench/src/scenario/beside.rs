@@ -15,7 +15,7 @@ const APPENDS_MIN: u64 = 1_000;
 const SMOKE_APPENDS_MIN: u64 = 20;
 
 /// Appends for `time`.
-pub fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) -> Result<Window> {
+fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) -> Result<Window> {
     let mut window = Window::new();
     let end = Instant::now() + time;
     subject.timed(&mut window, |window| append(context, subject, window, || Instant::now() < end))?;
@@ -23,7 +23,7 @@ pub fn append_alone(context: &Context<'_>, subject: &Subject, time: Duration) ->
 }
 
 /// Appends until `work` finishes on another thread. Returns the window and the result of `work`.
-pub fn append_beside<T: Send>(
+fn append_beside<T: Send>(
     context: &Context<'_>,
     subject: &Subject,
     work: impl FnOnce() -> Result<T> + Send,

@@ -248,7 +248,7 @@ impl Day<'_> {
     fn update_table(&self, rate: f64, is_over: &AtomicBool) -> Result<()> {
         while !is_over.load(Relaxed) {
             let started = Instant::now();
-            self.subject.fill_keyed(("table", None), rate as u64 * RECORD_BYTES as u64 / 20, 2, self.load.interrupt)?;
+            self.subject.fill_keyed("table", rate as u64 * RECORD_BYTES as u64 / 20, 2, self.load.interrupt)?;
             self.load.interrupt.sleep(Duration::from_secs(1).saturating_sub(started.elapsed()))?;
         }
         Ok(())

@@ -75,39 +75,23 @@ impl Scenario {
             AppendThroughput => each(&append_throughput::CASES, append_throughput::run),
             Bandwidth => each(&bandwidth::CASES, bandwidth::run),
             LoadCurve => joint(load_curve::CASES.map(|case| case.0), load_curve::run),
-            OpenLoop => each(&open_loop::SHARES, open_loop::run),
-            Levels => each(&open_loop::LEVELS, open_loop::run),
-            Shards => each(&[("1 shard", 1), ("2 shards", 2)], append_throughput::run_on_shards),
             ManyLogs => each(&many_logs::CASES[if core { 3 } else { 0 }..], many_logs::run),
             Partitions => each(&Vec::from_iter(partitions::cases(core)), partitions::run),
             ReadCold => joint(read_cold::CASES.map(|case| case.0), read_cold::run),
-            ReadTurns => one(read_turns::CASE, read_turns::run),
             ReadTail => one(read_tail::CASE, read_tail::run),
             Mixed => joint(mixed::CASES, mixed::run),
             Recovery => one(recovery::CASE, recovery::run),
             Replay => one(replay::CASE, replay::run),
             CreateLogs => each(&create_logs::CASES, create_logs::run),
             Idle => one(idle::CASE, idle::run),
-            SweepUnderLoad => joint(sweep_under_load::CASES.map(|case| case.name), sweep_under_load::run),
             ExpireMany => one(expire_many::CASE, expire_many::run),
             SteadyState => each(&steady_state::CASES, steady_state::run),
             Orphans => {
                 let cases = [one(orphans::CASE, orphans::run), one(orphans::CASE_UNDER_LOAD, orphans::run_under_load)];
                 cases.into_iter().flatten().collect()
             }
-            Fallback => each(&fallback::CASES, fallback::run),
-            ScrubUnderLoad => one(under_load::SCRUB, under_load::scrub),
-            Compaction => joint([compaction::COPY, compaction::HALF], compaction::run),
-            CompactionUnderLoad => each(&[("capped", true), ("uncapped", false)], under_load::compaction),
-            TenThousand => joint(ten_thousand::CASES.map(|case| case.name), ten_thousand::run),
-            RaftLog => each(&raft_log::CASES, raft_log::run),
             Removal => joint(removal::CASES, removal::run),
             BrokerDay => one(broker_day::CASE, broker_day::run),
-            Segments => {
-                let of_size = |size: (u32, _)| joint(size.1, move |context| segments::run(context, size));
-                segments::SIZES.into_iter().flat_map(of_size).collect()
-            }
-            Verify => one(verify::CASE, verify::run),
             Quick => joint(quick::CASES, quick::run),
         }
     }

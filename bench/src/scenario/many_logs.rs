@@ -64,8 +64,8 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
     Ok(window)
 }
 
-/// Wall time per write, under both of its metric names.
+/// Wall time per write.
 fn per_write(window: &Window) -> Figures {
     let us = metrics::figures(window).get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate);
-    Figures::from([(Metric::UsPerWrite, us), (Metric::PerFileUsPerWrite, us)])
+    Figures::from([(Metric::UsPerWrite, us)])
 }

@@ -5,38 +5,26 @@ mod append_throughput;
 pub mod bandwidth;
 mod beside;
 mod broker_day;
-mod compaction;
 mod context;
 mod create_logs;
 mod expire_many;
-mod fallback;
 mod idle;
 mod job;
 pub mod load_curve;
 mod many_logs;
 mod mixed;
 mod needs;
-mod open_loop;
 mod orphans;
 mod part;
 mod partitions;
 mod produce;
 pub mod quick;
-mod raft_log;
 mod read_cold;
 mod read_tail;
-mod read_turns;
 mod recovery;
 pub mod removal;
 mod replay;
-mod round_trip;
-mod segments;
-mod under_load;
-
 mod steady_state;
-mod sweep_under_load;
-pub mod ten_thousand;
-mod verify;
 
 use clap::ValueEnum;
 pub use context::Context;
@@ -80,20 +68,12 @@ scenarios! {
     LoadCurve "load-curve"
         "Latency of 16 KiB batches that arrive at random at 30, 50 and 70 % of the saturated rate, with 100 logs, a consumer and retention"
         "the same at 10 %",
-    OpenLoop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
-        "direct durable writes on the same schedule",
-    Levels "levels" "100,000 appends per second at each acknowledgement level"
-        "a round trip between two threads (accepted); direct durable writes on the same schedule (durable)",
     ManyLogs "many-logs" "One durable 4 KiB append to every log, repeated" "io_uring with a durable write per file",
     Partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
         "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
     CreateLogs "create-logs" "Creating 1,000 logs with one record each, or 10,000 empty ones"
         "a directory and a synced file for each log (empty ones share one sync)",
-    Shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
-        "one minimal log with checksums and group commit",
     ReadCold "read-cold" "Sequential 1 MiB reads of an uncached log" "io_uring reads with checksums",
-    ReadTurns "read-turns" "One reader that takes turns over 200 uncached logs, 256 KiB from each"
-        "the same reads, one log after another",
     ReadTail "read-tail" "Single-record reads at the tail of a growing log" "reading as much from the page cache",
     Mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
     Recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
@@ -101,25 +81,12 @@ scenarios! {
     Replay "replay" "Reopening a store with 1,000 logs and a full journal after SIGKILL"
         "writing as much to a synced file for each log",
     Idle "idle" "CPU and memory use of an idle store with 100 logs" "none",
-    SweepUnderLoad "sweep-under-load" "Append latency while segments are deleted" "the producer alone",
     ExpireMany "expire-many" "Expiry of 10,000 small segments at once, with one producer"
         "the producer alone",
     SteadyState "steady-state" "Files created and unlinked while retention keeps up with appends"
         "raw io_uring",
     Orphans "orphans" "Removal of 10,000 orphan directories of 1 to 3 files"
         "remove_dir_all and rm -rf; under load, the producer alone",
-    Fallback "fallback" "Append latency without recycled segment files" "a store with recycled files",
-    ScrubUnderLoad "scrub-under-load" "Append latency during a scrub" "the producer alone",
-    Compaction "compaction" "Unthrottled segment rewrites and log compaction" "a raw io_uring copy",
-    CompactionUnderLoad "compaction-under-load" "Append latency during compaction"
-        "the producer alone",
-    TenThousand "ten-thousand"
-        "Opening, using and closing stores of 1 to 10,000 logs with ten segments each" "the store with one log",
-    Segments "segments" "Opening stores of up to 500,000 segments, and append latency during background work"
-        "an empty store that only appends",
-    RaftLog "raft-log" "Raft groups that share one log, with one entry in flight each"
-        "plain appends at the same concurrency",
-    Verify "verify" "Verification of all segments of a closed, uncached store" "io_uring reads with checksums",
     Quick "quick" "The default run: rates and percentiles of 100 logs with consumers and retention, alone and beside other work"
         "none",
 }
@@ -206,7 +173,7 @@ impl Scenario {
         match self {
             Scenario::BrokerDay | Scenario::Quick => 1,
             Scenario::Bandwidth | Scenario::LoadCurve | Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
-            Scenario::ExpireMany | Scenario::TenThousand => plan.rounds.min(3),
+            Scenario::ExpireMany => plan.rounds.min(3),
             _ => plan.rounds,
         }
     }

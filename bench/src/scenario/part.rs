@@ -1,8 +1,7 @@
 //! The work of a child process. It is a whole job, or a step of one that reports its metrics and is then killed.
 
 use super::replay::{self, KilledStore};
-use super::ten_thousand::{self, StoreSpec};
-use super::{Context, Plan, Scenario, quick, recovery, segments};
+use super::{Context, Plan, Scenario, quick, recovery};
 use crate::events::{self, Event};
 use crate::metrics::Figures;
 use anyhow::Result;
@@ -25,20 +24,10 @@ pub enum Part {
     RecoveryWriter(PathBuf, u64),
     /// `recovery`: times opening that store.
     RecoveryOpener(PathBuf, u64),
-    /// `ten-thousand`: creates the logs and their segments.
-    ManyFiller(StoreSpec),
-    /// `ten-thousand`: times a clean open, appends and a close.
-    ManyUser(StoreSpec),
-    /// `ten-thousand`: appends to some logs, so that they need recovery after the kill.
-    ManySoiler(StoreSpec),
-    /// `ten-thousand`: times opening the killed store.
-    ManyOpener(StoreSpec),
     /// `replay`: fills the journal.
     ReplayWriter(KilledStore),
     /// `replay`: times opening that store.
     ReplayOpener(KilledStore),
-    /// `segments`: times opening a store with many sealed segments.
-    SegmentsOpener(PathBuf),
     /// `quick`: saturates the store in a job's directory.
     QuickWriter(Plan, PathBuf),
 }
@@ -71,13 +60,8 @@ impl Part {
             }
             Part::RecoveryWriter(root, bytes) => recovery::write(&root, bytes),
             Part::RecoveryOpener(root, bytes) => recovery::reopen(&root, bytes),
-            Part::ManyFiller(store) => ten_thousand::fill(&store),
-            Part::ManyUser(store) => ten_thousand::exercise(&store),
-            Part::ManySoiler(store) => ten_thousand::make_dirty(&store),
-            Part::ManyOpener(store) => ten_thousand::reopen(&store),
             Part::ReplayWriter(store) => replay::write(&store),
             Part::ReplayOpener(store) => replay::reopen(&store),
-            Part::SegmentsOpener(root) => segments::open(&root),
             Part::QuickWriter(plan, directory) => {
                 let interrupt = &Interrupt::default();
                 quick::write(&Context { scenario: Scenario::Quick, directory: &directory, plan, send: drop, interrupt })
