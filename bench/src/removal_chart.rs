@@ -15,12 +15,12 @@ pub fn removal(report: &Report) -> String {
             ("ceiling", "naive", naive?.value),
         ];
         let bars = bars.map(|(class, name, us)| (class, name.to_owned(), us, format!("{} ms", figure(us / 1e3))));
-        let (height, content) = strandline_chart::bars(&bars);
+        let (height, content) = strandline_measure::chart::bars(&bars);
         Some((caption, height, content))
     };
     let charts = [chart("Removing expired segments", &CASES[..2]), chart("Removing orphan directories", &CASES[2..])];
     let charts = Vec::from_iter(charts.into_iter().flatten());
-    strandline_chart::image("Append p99 beside removal (lower is better)", 620.0, &charts)
+    strandline_measure::chart::image("Append p99 beside removal (lower is better)", 620.0, &charts)
 }
 
 #[cfg(test)]

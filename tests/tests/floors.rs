@@ -36,7 +36,6 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
         &[
             &["limits", "runtime"],
             &[
-                "client",
                 "errors",
                 "inert_configs",
                 "internal",

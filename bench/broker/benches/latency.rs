@@ -12,7 +12,7 @@ use kafka_protocol::messages::FetchRequest;
 use loads::produce_one;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 
 /// The p50 and p99 of a producer that waits for each record, while `others` runs.
 fn produce_latency(client: &mut Client, others: impl FnOnce() + Send) -> [Duration; 2] {

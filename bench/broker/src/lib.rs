@@ -33,5 +33,4 @@ pub mod shape;
 mod topics;
 pub mod users;
 
-pub use strandline_client as client;
 pub use strandline_ops::kafka as record;

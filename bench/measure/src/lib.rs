@@ -1,6 +1,7 @@
 //! Measurement support shared by the benchmarks and the power-cut harness. It does not depend on the store.
 #![forbid(unsafe_code)]
 
+pub mod chart;
 pub mod child;
 pub mod closed_loop;
 pub mod host;

@@ -95,11 +95,11 @@ impl Report {
         let workloads = self.rows.chunk_by(|one, next| one.workload == next.workload);
         let captions = Vec::from_iter(workloads.clone().map(|rows| self.caption(rows[0].workload)));
         let charts = workloads.zip(&captions).map(|(rows, caption)| {
-            let (height, content) = strandline_chart::bars(&Vec::from_iter(rows.iter().map(bar)));
+            let (height, content) = strandline_measure::chart::bars(&Vec::from_iter(rows.iter().map(bar)));
             (caption.as_str(), height, content)
         });
         let title = format!("Records per second, {} cores, medians of {} rounds", self.host.machine.cores, self.rounds);
-        strandline_chart::image(&title, 760.0, &Vec::from_iter(charts))
+        strandline_measure::chart::image(&title, 760.0, &Vec::from_iter(charts))
     }
 
     /// The workload's name and, if it has only one peer, the ratio of the rates.

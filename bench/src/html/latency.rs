@@ -2,7 +2,7 @@
 
 use crate::trace::{Chart, Point};
 use maud::Markup;
-use strandline_chart::{Drawing, Line, Mark, Scale};
+use strandline_measure::chart::{Drawing, Line, Mark, Scale};
 
 /// The axis ends at 99.999 percent, where the maximum is drawn.
 const NINES_MAX: f64 = 5.0;

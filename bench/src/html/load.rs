@@ -2,7 +2,7 @@
 
 use crate::search::{LoadCurve, Point};
 use maud::Markup;
-use strandline_chart::{Drawing, Line, Scale};
+use strandline_measure::chart::{Drawing, Line, Scale};
 
 /// The style of each line.
 const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];

@@ -6,7 +6,7 @@ use crate::scenario::Scenario;
 use crate::scenario::load_curve::{BASELINE_PERCENT, CASES};
 use crate::targets::Target;
 use maud::Markup;
-use strandline_chart::{Drawing, Line, Mark, Scale};
+use strandline_measure::chart::{Drawing, Line, Mark, Scale};
 
 /// Points are a load in percent and a latency in milliseconds.
 #[derive(Default)]

@@ -34,7 +34,7 @@ fn bars(outcomes: &[Outcome], caption: &str, metric: Metric, scale: f64) -> Mark
         let value = scale * outcome.value(metric).unwrap_or(0.0);
         bars.push(("store", outcome.chart.case.clone(), value, figure(value)));
     }
-    let (height, content) = strandline_chart::bars(&bars);
+    let (height, content) = strandline_measure::chart::bars(&bars);
     html! {
         figure {
             figcaption { (caption) }

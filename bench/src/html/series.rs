@@ -2,7 +2,7 @@
 
 use crate::trace::{Chart, Gauge, Trace};
 use maud::Markup;
-use strandline_chart::{Drawing, Line, Mark, Scale};
+use strandline_measure::chart::{Drawing, Line, Mark, Scale};
 use strandline_measure::series::{SLICE, Slice};
 
 /// Draws the p99 of each slice. `None` where there are no latencies.

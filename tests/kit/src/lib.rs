@@ -5,6 +5,8 @@
 pub mod child;
 pub mod control_group;
 pub mod drive_fault;
+#[cfg(feature = "kafka")]
+pub mod kafka;
 pub mod memory;
 pub mod minio;
 pub mod mounted;

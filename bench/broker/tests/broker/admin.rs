@@ -18,7 +18,7 @@ use strandline::policy::FieldValue;
 use strandline::{
     Bound, CompactionFilter, Fields, Merge, Policy, RangeNumber, Rewritten, SharedFilter, StoredRecord, Topic,
 };
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::record::{BatchHeader, own};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 

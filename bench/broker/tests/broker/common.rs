@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline::{Config, Store};
 use strandline_broker::broker::{self, Broker, BrokerOptions};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::net::{self, Listener};
 use strandline_broker::runtime::LocalRuntime;

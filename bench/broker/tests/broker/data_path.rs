@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
 use strandline::{Config, Options, Topic};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::TierSweep;

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
 };
 use strandline::{Cleanup, Policy, PolicyChange, Store, Topic};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 
 /// Runs `test` against a broker that has the compacted topic `t` and the unconfigured `u`, and allows one more.

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use strandline::Store;
 use strandline_broker::record::own;
-use strandline_client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_sweeper::node::{Node, Rolling};
 use strandline_testkit::process::ChildGuard;
 

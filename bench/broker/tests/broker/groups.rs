@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
     OffsetFetchRequest, SyncGroupRequest,
 };
 use strandline::{RangeNumber, Store, Topic};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 
 pub fn group(name: &str) -> GroupId {
     text(name).into()

@@ -11,7 +11,7 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 
 fn records(response: &FetchResponse) -> Bytes {

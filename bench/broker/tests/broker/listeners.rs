@@ -5,7 +5,7 @@ use crate::drives::spawn;
 use kafka_protocol::messages::{DescribeClusterRequest, FindCoordinatorRequest, MetadataRequest};
 use std::path::Path;
 use std::process::Command;
-use strandline_client::Client;
+use strandline_testkit::kafka::Client;
 
 #[test]
 fn each_listener_advertises_its_own_address() {

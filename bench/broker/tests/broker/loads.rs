@@ -6,7 +6,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, CreateTopicsRequest, DeleteTo
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::Write;
 use std::time::Duration;
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::record::own;
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::record::{Entries, decompress, own};
 use strandline_ops::commands;
 use strandline_ops::error::{Exit, OpsError};

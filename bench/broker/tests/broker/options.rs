@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_testkit::seccomp;
 
 /// The broker command with these options and its own store. It is killed after a minute.
@@ -70,7 +70,7 @@ fn ur_02_the_broker_falls_back_when_io_uring_is_blocked() {
     });
     let mut child = filtered.join().expect("no panic").expect("run");
     let address = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.as_mut().expect("a pipe"))).next();
-    let client = address.and_then(|line| strandline_broker::client::Client::connect(line.ok()?.parse().ok()?).ok());
+    let client = address.and_then(|line| Client::connect(line.ok()?.parse().ok()?).ok());
     let created = client.map(|mut client| crate::common::create(&mut client, "t", 1, &[]));
     Command::new("kill").arg(child.id().to_string()).status().and_then(|_| child.wait()).expect("ended");
     assert_eq!(created, Some(0));

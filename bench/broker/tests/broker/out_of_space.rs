@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 
 const PRODUCERS: usize = 4;
 const BATCHES: i32 = 5;

@@ -6,7 +6,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use std::time::{Duration, Instant};
 use strandline::{Config, RangeNumber, Topic};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 
 /// Obtains a new producer ID.
 pub fn producer(client: &mut Client) -> i64 {

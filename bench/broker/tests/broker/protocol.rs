@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use std::io::{ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 use strandline::{Codec, Offset, RangeNumber, Topic};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::record::{BatchHeader, HEADER_BYTES, codec, own};
 

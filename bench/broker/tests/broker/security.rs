@@ -10,7 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::record::own;
 

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{
 use std::time::Duration;
 use strandline::policy::FieldValue;
 use strandline::{Codec, Config, Fields};
-use strandline_broker::client::Client;
+use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::record::{BatchHeader, batch::append_time_ms, own};
 

@@ -4,7 +4,7 @@ use super::{Curve, Point};
 use crate::host::Host;
 use crate::ratios::{Outcome, Ratios};
 use serde::Serialize;
-use strandline_chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
+use strandline_measure::chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
 use strandline_measure::median;
 use strandline_measure::runner::summary;
 use strandline_measure::table::{header, thousands};
@@ -71,7 +71,7 @@ impl Report {
         let saturated = thousands(self.curve.saturated_records_per_second[0]);
         let footer = format!("Load on either engine, as a share of Strandline's saturated {saturated} records/s");
         let parts = [(caption.as_str(), HEIGHT - 10.0, drawing.inside()), (footer.as_str(), 0.0, Default::default())];
-        strandline_chart::image(TITLE, WIDTH, &parts)
+        strandline_measure::chart::image(TITLE, WIDTH, &parts)
     }
 
     fn line(&self, engine: usize, class: &'static str, loads: Scale, up: Scale) -> Line {

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use strandline_client::Client;
+use strandline_testkit::kafka::Client;
 
 /// Partitions per topic. Partition `n` of the first topic is on drive `n % 3`.
 pub const PARTITIONS: usize = 6;

@@ -4,7 +4,7 @@ use super::results::RunResult;
 use super::sample::Sample;
 use super::slope::{Measure, bins};
 use maud::Markup;
-use strandline_chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
+use strandline_measure::chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
 
 /// A line is interrupted after this many seconds without a sample.
 const GAP_S: f64 = 15.0;
@@ -31,7 +31,7 @@ pub fn draw(result: &RunResult) -> String {
     let parts: Vec<String> =
         result.courses.iter().map(|part| format!("{:.0} min on {}", part.took_s / 60.0, part.on)).collect();
     let title = format!("Soak, seed {}, commit {}: {}", result.seed, result.commit, parts.join(", then "));
-    strandline_chart::image(
+    strandline_measure::chart::image(
         &title,
         WIDTH,
         &CHARTS.map(|(caption, curves)| (caption, HEIGHT, chart(result, caption, curves))),

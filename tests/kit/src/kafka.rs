@@ -1,5 +1,4 @@
 //! A minimal blocking Kafka client for tests and benchmarks.
-#![forbid(unsafe_code)]
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::{ApiKey, RequestHeader, ResponseHeader};

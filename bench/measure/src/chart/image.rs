@@ -1,6 +1,6 @@
 //! Standalone images for light and dark pages, and bar charts.
 
-use crate::drawing::rounded;
+use super::drawing::rounded;
 use maud::{Markup, PreEscaped, html};
 
 const ROW: f64 = 20.0;

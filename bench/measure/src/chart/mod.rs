@@ -1,5 +1,4 @@
 //! Line and bar charts as SVG, for a page that styles them or as standalone images.
-#![forbid(unsafe_code)]
 
 mod drawing;
 mod image;

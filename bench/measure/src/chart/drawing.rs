@@ -1,6 +1,6 @@
 //! Line charts with two axes, as inline SVG whose colours come from the page.
 
-use crate::{Mark, Scale};
+use super::{Mark, Scale};
 use maud::{Markup, html};
 use std::fmt::Write;
 
