@@ -128,8 +128,8 @@ const DECOMPRESSIONS_MAX: usize = 4;
 /// This broker's node ID.
 pub(crate) const NODE: i32 = 0;
 
-/// The cluster ID of the nodes that were created before format 5. Clients must not see it change.
-const LEGACY_CLUSTER_ID: &str = "strandline";
+/// The cluster ID of a node whose ID has no checksum. Clients must not see it change.
+const FIXED_CLUSTER_ID: &str = "strandline";
 
 /// The store's topics could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -211,7 +211,7 @@ impl Broker {
             network_threads: cores.saturating_sub(node.store().config().shards * node.all_drives().len()).max(1),
             cluster_id: Some(node.id())
                 .filter(|id| id.is_checksummed())
-                .map_or(LEGACY_CLUSTER_ID.to_owned(), |id| id.to_string()),
+                .map_or(FIXED_CLUSTER_ID.to_owned(), |id| id.to_string()),
             refused: RefusedBatches::default(),
             node: start(node)?,
             topics,

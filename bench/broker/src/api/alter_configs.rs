@@ -193,22 +193,16 @@ pub(super) fn apply_changes<'a>(
     for (name, change) in changes {
         // No field accepts this kind of value. It exists only to put the rejected change in the audit log.
         let attempted = || Fields::new().with(name, FieldValue::Other(change.to_string()));
-        let sets_remote = |to: &str| {
-            name == settings::REMOTE && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case(to))
-        };
-        if sets_remote("true") && broker.store().config().bucket().is_none() {
+        let enables_remote = name == settings::REMOTE
+            && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case("true"));
+        if enables_remote && broker.store().config().bucket().is_none() {
             return Err(refused(attempted(), format!("{name} needs a bucket: start the broker with remote.url")));
-        }
-        // A store that is still in an older format has no field for this, and uploads nothing anyway.
-        if sets_remote("false") && policies.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
-            continue;
         }
         // If the application defines many policy fields itself, none are left for `inert_configs`.
         let can_store = broker.store().config().host_fields.iter().any(|field| field == inert_configs::FIELDS[3]);
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;
         }
-        let can_store = can_store && policies.stored().levels.fields >= strandline::policy::FORMAT_3_LEVEL;
         let change = if !can_store && settings::is_unset(name, &change) { &Change::Delete } else { &change };
         fields = settings::changed(fields, name, change, current_cleanup).map_err(|error| {
             let fixed = inert_configs::fixed_value(name)

@@ -76,7 +76,7 @@ impl Groups {
         for name in node.groups().into_iter().filter(|_| now.held.is_none()) {
             let commits = node.committed_by(&name).into_iter().map(|(_, committed)| committed.committed_at_ms());
             let saved = loaded.get(&name).map(|saved| if saved.group.is_some() { now.ms } else { saved.at_ms });
-            // An earlier release or a restore leaves no row, although the group may have had members until now.
+            // The row can be missing, as after a restore, although the group may have had members until now.
             if saved.is_none() {
                 locked(&self.all).unsaved.insert(name.clone());
                 self.unsaved.notify_one();
