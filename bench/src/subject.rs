@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use strandline::config::Removal;
 use strandline::{
-    AppendError, Asked, Batch, Counters, Log, LogOptions, Offset, Pending, RangeNumber, Receipt, Record, Sealed, Store,
+    AppendError, PendingOperation, Batch, Counters, Log, LogOptions, Offset, Pending, RangeNumber, Receipt, Record, Sealed, Store,
     Topic,
 };
 pub use strandline::{Config, Options};
@@ -272,7 +272,7 @@ impl LogHandle {
     }
 
     /// Seals the active segment, so that the next append starts a new one.
-    pub fn seal(&self) -> Asked<Sealed> {
+    pub fn seal(&self) -> PendingOperation<Sealed> {
         self.0.seal()
     }
 

@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::hint::black_box;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, BatchBuilder, Codec, ForeignBatch, Record};
-use strandline_broker::record::layout::UNPACKED_BYTES_MAX;
-use strandline_broker::record::{BatchHeader, Entries, HEADER_BYTES, batch, codec, look, own};
+use strandline_kafka::layout::UNPACKED_BYTES_MAX;
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, batch, codec, look, own};
 use strandline_testkit::Random;
 
 const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32::MAX };

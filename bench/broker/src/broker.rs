@@ -5,7 +5,7 @@ use crate::limits::{GroupLimits, Limits};
 use crate::memory::Memory;
 use crate::old_data::OldData;
 use crate::producers::{ProducerIds, RefusedBatches};
-use crate::record::layout::KafkaLayout;
+use strandline_kafka::layout::KafkaLayout;
 use crate::settings;
 use crate::topics::Topics;
 use crate::users::Users;
@@ -18,7 +18,6 @@ use std::sync::{Mutex, PoisonError};
 use strandline::{Config, SharedFieldRule, SharedLayout, Store};
 use strandline_ops::desk::ConsumerLag;
 use strandline_sweeper::node::{Node, NodeError, Rolling, TopicLimits};
-use strandline_sweeper::schedule::Sweeper;
 use tokio::sync::Semaphore;
 
 /// The address advertised to clients.
@@ -78,9 +77,6 @@ pub struct BrokerOptions {
     pub users: Option<Arc<Users>>,
 }
 
-/// The earlier name of [`BrokerOptions`].
-pub use BrokerOptions as Manners;
-
 /// Thread-safe state shared by all request handlers.
 #[derive(Debug)]
 pub struct Broker {
@@ -122,7 +118,7 @@ pub struct Broker {
 }
 
 /// The limit on concurrent decompressions. Each may need
-/// [`UNPACKED_BYTES_MAX`](crate::record::layout::UNPACKED_BYTES_MAX).
+/// [`UNPACKED_BYTES_MAX`](strandline_kafka::layout::UNPACKED_BYTES_MAX).
 const DECOMPRESSIONS_MAX: usize = 4;
 
 /// This broker's node ID.
@@ -237,16 +233,6 @@ impl Broker {
             limits,
             options,
         })
-    }
-
-    /// Lets the broker start sweeper passes early for topics with short retention or compaction times.
-    #[must_use]
-    pub fn with_sweeper(self, sweeper: Arc<Sweeper>) -> Broker {
-        let node = Node::attach(self.store().clone(), Some(sweeper)).with_maintenance();
-        Broker {
-            node: node.inspect_err(|error| tracing::warn!(%error, "passes will not start early")).unwrap_or(self.node),
-            ..self
-        }
     }
 
     /// Sets how many threads serve connections. By default there is one for each core that has no shard.

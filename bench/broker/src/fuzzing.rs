@@ -4,7 +4,7 @@
 
 use crate::admin::{self, wire::Reader};
 use crate::frame::Frame;
-use crate::record::{BatchHeader, HEADER_BYTES, look};
+use strandline_kafka::{BatchHeader, HEADER_BYTES, look};
 use crate::shape;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{self, ProduceRequest};

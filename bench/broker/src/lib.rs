@@ -2,6 +2,8 @@
 //!
 //! It shows how to build a broker on the store and lets standard Kafka clients exercise it.
 //! `docs/reference/kafka.md` lists the supported requests.
+//!
+//! The library exists for the `strandline-broker` program and its tests. Its interface can change in any release.
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -10,7 +12,6 @@ pub mod broker;
 mod errors;
 mod fairness;
 pub mod frame;
-#[doc(hidden)]
 pub mod fuzzing;
 mod groups;
 mod inert_configs;
@@ -25,12 +26,9 @@ mod produce_rules;
 mod producer_state;
 mod producers;
 mod profile;
-#[doc(hidden)]
 pub mod runtime;
 pub mod secrets;
 pub mod settings;
 pub mod shape;
 mod topics;
 pub mod users;
-
-pub use strandline_ops::kafka as record;

@@ -175,7 +175,7 @@ impl Options {
 
         self.check_exposed()?;
         let tls = match (&self.certificate, &self.key) {
-            (Some(certificate), Some(key)) => Some(tls::load_with_expiry(certificate, key)?),
+            (Some(certificate), Some(key)) => Some(tls::load(certificate, key)?),
             _ => None,
         };
         let (tls, expiry_ms) = tls.unzip();
@@ -431,7 +431,7 @@ async fn serve(
         AdminServer::start(service.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
     let admin_task =
-        tokio::task::spawn_local(admin::serve_reloading(service.clone(), current, listeners.admin_listener));
+        tokio::task::spawn_local(admin::serve(service.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");
@@ -448,7 +448,7 @@ async fn serve(
     let stop = async {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = reload => {} }
     };
-    net::serve_listeners(broker.clone(), listeners.clients, stop).await;
+    net::serve(broker.clone(), listeners.clients, stop).await;
     admin_task.abort();
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A partition: its log and its idempotent producers.
 
 use crate::producers::{AppendResult, BatchId, Producers};
-use crate::record::BatchHeader;
+use strandline_kafka::BatchHeader;
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};

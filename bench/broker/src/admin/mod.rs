@@ -7,5 +7,5 @@ mod session;
 pub mod wire;
 
 pub use application::BrokerAdmin;
-pub use requests::{decode_request, decode_request as asked};
-pub use session::{serve, serve_reloading};
+pub use requests::decode_request;
+pub use session::serve;

@@ -32,12 +32,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
-pub async fn serve(service: AdminService, access: Access, endpoint: Listener) {
-    serve_reloading(service, watch::channel(Arc::new(access)).1, endpoint).await;
-}
-
-/// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
-pub async fn serve_reloading(service: AdminService, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
+/// Replacing the tokens in `access` ends the open sessions.
+pub async fn serve(service: AdminService, access: watch::Receiver<Arc<Access>>, endpoint: Listener) {
     let Some(listener) = crate::net::socket::listen(endpoint.listener) else { return };
     let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {

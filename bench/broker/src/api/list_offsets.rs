@@ -2,8 +2,8 @@
 
 use crate::broker::Broker;
 use crate::errors;
-use crate::record::layout::UNPACKED_BYTES_MAX;
-use crate::record::{BatchHeader, Entries, HEADER_BYTES, codec};
+use strandline_kafka::layout::UNPACKED_BYTES_MAX;
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 use futures_util::{StreamExt, stream};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -158,7 +158,7 @@ fn first_of(batch: &StoredBatch, from: Offset, time_ms: i64) -> Option<(Offset, 
     let records = codec::unpack(header.codec, batch.payload().get(HEADER_BYTES..)?, UNPACKED_BYTES_MAX)?;
     let entries = Entries::new(&records, header.records, header.base_time_ms).flatten();
     let offset = |delta: u32| batch.first().plus(delta.into());
-    let stamp = crate::record::batch::append_time_ms(batch.payload());
+    let stamp = strandline_kafka::batch::append_time_ms(batch.payload());
     entries
         .map(|(entry, _)| (offset(entry.delta), stamp.unwrap_or(entry.time_ms)))
         .find(|found| found.0 >= from && found.1 >= time_ms)

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
     use crate::broker::{BrokerOptions, configured};
     use crate::limits::Limits;
-    use crate::record::own;
+    use strandline_kafka::own;
     use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
     use kafka_protocol::messages::{DescribeGroupsRequest, ProduceRequest};
     use kafka_protocol::protocol::{Request, StrBytes};

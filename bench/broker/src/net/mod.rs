@@ -8,6 +8,4 @@ pub(crate) mod socket;
 pub mod tls;
 pub(crate) mod transport;
 
-/// The earlier name of [`Listener`].
-pub use server::Listener as Door;
-pub use server::{Listener, serve, serve_listeners};
+pub use server::{Listener, serve};

@@ -48,13 +48,8 @@ type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 
 /// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a
 /// current-thread tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
-pub async fn serve(broker: Arc<Broker>, listener: Listener, stop: impl Future<Output = ()>) {
-    let advertised = broker.options.advertised.clone();
-    serve_listeners(broker, vec![(listener, advertised)], stop).await;
-}
-
-/// Like [`serve`], on several listeners. Each advertises its own address to its clients.
-pub async fn serve_listeners(
+/// Each listener advertises its own address to its clients.
+pub async fn serve(
     broker: Arc<Broker>,
     listeners: Vec<(Listener, Advertised)>,
     stop: impl Future<Output = ()>,

@@ -56,14 +56,6 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Loads a certificate chain and its key. Restart the broker to pick up new files.
-///
-/// # Errors
-/// [`TlsError`].
-pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
-    load_with_expiry(certificate, key).map(|(config, _)| config)
-}
-
 /// When a certificate expires, in Unix milliseconds. Verifying it far in the future gives an error with that time.
 fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
     let parsed = ParsedCertificate::try_from(certificate).ok()?;
@@ -82,12 +74,12 @@ fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
     }
 }
 
-/// Like [`load`], and also returns when the leaf or its issuer expires, in Unix milliseconds. Clients may not need the
-/// rest of the chain.
+/// Loads a certificate chain and its key. Also returns when the leaf or its issuer expires, in Unix milliseconds:
+/// clients may not need the rest of the chain.
 ///
 /// # Errors
 /// [`TlsError`].
-pub fn load_with_expiry(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, Option<u64>), TlsError> {
+pub fn load(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, Option<u64>), TlsError> {
     let certificate_error = |source| TlsError::Certificate { file: certificate.to_owned(), source };
     let as_text = |bytes: Vec<u8>| decode_text(&bytes).map_or(bytes, String::into_bytes);
     let pem = as_text(read_small(certificate).map_err(|error| certificate_error(pem::Error::Io(error)))?);

@@ -19,7 +19,7 @@ use strandline::{
     Bound, CompactionFilter, Fields, Merge, Policy, RangeNumber, Rewritten, SharedFilter, StoredRecord, Topic,
 };
 use strandline_testkit::kafka::Client;
-use strandline_broker::record::{BatchHeader, own};
+use strandline_kafka::{BatchHeader, own};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
 const TOPIC: i8 = 2;

@@ -29,7 +29,7 @@ pub fn make(dir: &Path) -> Certificate {
 
 impl Certificate {
     pub fn server(&self) -> Arc<ServerConfig> {
-        tls::load(&self.certificate, &self.key).expect("a pair")
+        tls::load(&self.certificate, &self.key).expect("a pair").0
     }
 
     /// Opens a TLS connection to a server that has this certificate.

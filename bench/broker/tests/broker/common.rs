@@ -84,9 +84,8 @@ pub fn start_configured(
     let broker = Arc::new(Broker::new(store.clone(), limits, options).expect("a broker").with_network_threads(2));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let thread = std::thread::spawn(move || {
-        LocalRuntime::new()
-            .expect("a runtime")
-            .block_on(net::serve(broker, Listener { listener, tls }, async { drop(stopped.await) }));
+        let listeners = vec![(Listener { listener, tls }, address.into())];
+        LocalRuntime::new().expect("a runtime").block_on(net::serve(broker, listeners, async { drop(stopped.await) }));
     });
     Running { address, store, stop: Some(stop), thread: Some(thread) }
 }

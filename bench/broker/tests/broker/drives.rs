@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use strandline::Store;
-use strandline_broker::record::own;
+use strandline_kafka::own;
 use strandline_testkit::kafka::Client;
 use strandline_sweeper::node::{Node, Rolling};
 use strandline_testkit::process::ChildGuard;

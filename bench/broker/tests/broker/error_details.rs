@@ -6,7 +6,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use strandline::Codec;
-use strandline_broker::record::{BatchHeader, HEADER_BYTES, normalize, own};
+use strandline_kafka::{BatchHeader, HEADER_BYTES, normalize, own};
 
 /// Four records, of which the second and fourth have no key.
 fn partly_keyed() -> Vec<u8> {

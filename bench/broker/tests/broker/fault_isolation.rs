@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use strandline_broker::record::own;
+use strandline_kafka::own;
 use strandline_testkit::kafka::Client;
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
 use strandline_testkit::process::ChildGuard;

@@ -40,6 +40,7 @@ fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> AdminPor
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let service = AdminService::new(store.clone(), None, Schedule::default());
+    let (_, access) = tokio::sync::watch::channel(Arc::new(access));
     // The thread is detached, and ends with the process.
     std::thread::spawn(move || {
         LocalRuntime::new().expect("a runtime").block_on(admin::serve(service, access, Listener { listener, tls }))

@@ -16,7 +16,7 @@ use strandline::policy::FieldValue;
 use strandline::{Codec, Fields};
 use strandline_broker::admin::wire::Writer;
 use strandline_broker::fuzzing::check;
-use strandline_broker::record::{HEADER_BYTES, codec, own};
+use strandline_kafka::{HEADER_BYTES, codec, own};
 use strandline_testkit::Random;
 use strandline_testkit::memory::largest_request;
 use strandline_testkit::mutation::mutated;

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::time::Duration;
 use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
-use strandline_broker::record::own;
+use strandline_kafka::own;
 
 fn batch(bytes: usize) -> Vec<u8> {
     own::batch(0, [(Some(1), None, Some(&vec![7; bytes][..]), &[][..])])

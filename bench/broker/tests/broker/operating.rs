@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline_testkit::kafka::Client;
-use strandline_broker::record::{Entries, decompress, own};
+use strandline_kafka::{Entries, decompress, own};
 use strandline_ops::commands;
 use strandline_ops::error::{Exit, OpsError};
 

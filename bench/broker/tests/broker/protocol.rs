@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use strandline::{Codec, Offset, RangeNumber, Topic};
 use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
-use strandline_broker::record::{BatchHeader, HEADER_BYTES, codec, own};
+use strandline_kafka::{BatchHeader, HEADER_BYTES, codec, own};
 
 pub fn batch(values: &[&str]) -> Vec<u8> {
     own::batch(

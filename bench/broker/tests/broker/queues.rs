@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest};
 use strandline::policy::FieldValue;
 use strandline::{Fields, Topic};
-use strandline_broker::record::own;
+use strandline_kafka::own;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::node::Node;
 use strandline_sweeper::pass::Sweep;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use strandline::encryption::KeyFile;
 use strandline::{Bound, Config, Options};
 use strandline_broker::limits::Limits;
-use strandline_broker::record::{decompress, own};
+use strandline_kafka::{decompress, own};
 
 #[test]
 fn described_configs_can_be_set_and_read_back() {

@@ -12,7 +12,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
-use strandline_broker::record::own;
+use strandline_kafka::own;
 
 const USERS: &str = "ann high tide at noon\nbo low tide at six\n";
 
@@ -226,7 +226,7 @@ fn a_certificate_is_a_problem_from_two_weeks_before_it_expires() {
         std::fs::write(&files.certificate, params.self_signed(&key).expect("signed").pem()).expect("written");
         std::fs::write(&files.key, key.serialize_pem()).expect("written");
         let (_, expiry_ms) =
-            strandline_broker::net::tls::load_with_expiry(&files.certificate, &files.key).expect("loaded");
+            strandline_broker::net::tls::load(&files.certificate, &files.key).expect("loaded");
         node.set_certificate_expiry(expiry_ms.expect("known"));
         let problem = node.failures().into_iter().find(|problem| problem.code.starts_with("certificate"));
         assert_eq!(problem.map(|problem| (problem.code, problem.is_critical())), expected);

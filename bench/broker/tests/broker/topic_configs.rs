@@ -13,7 +13,7 @@ use strandline::policy::FieldValue;
 use strandline::{Codec, Config, Fields};
 use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
-use strandline_broker::record::{BatchHeader, batch::append_time_ms, own};
+use strandline_kafka::{BatchHeader, batch::append_time_ms, own};
 
 fn timed(times: &[i64]) -> Vec<u8> {
     own::batch(0, times.iter().map(|ms| (Some(*ms), None, Some(&[7; 100][..]), &[][..])))

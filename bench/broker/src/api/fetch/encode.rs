@@ -4,7 +4,7 @@ use super::read::Part;
 use super::session::{Entry, Session, TopicKey};
 use crate::frame::Frame;
 use crate::output::{Output, Run};
-use crate::record::{batch, own};
+use strandline_kafka::{batch, own};
 use bytes::{BufMut, BytesMut};
 use strandline::{Log, Offset, ReadError, StoredBatch};
 

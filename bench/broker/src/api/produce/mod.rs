@@ -13,7 +13,7 @@ use crate::internal;
 use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
 use crate::producers::BatchId;
-use crate::record::BatchHeader;
+use strandline_kafka::BatchHeader;
 use crate::shape::Malformed;
 use crate::topics::ServedTopic;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use crate::errors::{self, Refused};
 use crate::partition::Partition;
-use crate::record::batch;
+use strandline_kafka::batch;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::protocol::StrBytes;

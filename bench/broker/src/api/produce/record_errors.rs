@@ -1,8 +1,8 @@
 //! Names the records for which a batch was rejected, in the `record_errors` of a Produce response.
 
 use crate::broker::Broker;
-use crate::record::layout::UNPACKED_BYTES_MAX;
-use crate::record::{BatchHeader, Entries, HEADER_BYTES, codec};
+use strandline_kafka::layout::UNPACKED_BYTES_MAX;
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse};

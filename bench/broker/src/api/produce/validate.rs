@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::errors::Refused;
 use crate::produce_rules::ProduceRules;
-use crate::record::{self, BatchHeader, Entries, HEADER_BYTES, RecordError};
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, RecordError};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub(super) async fn validate(
     let buffer = log.buffer_for(sent.len());
     let mut start = buffer.len();
     let (buffer, seen) = match (codec == header.codec)
-        .then(|| record::normalize_small(sent, &header, rules.append_time_ms, buffer, inspect))
+        .then(|| strandline_kafka::normalize_small(sent, &header, rules.append_time_ms, buffer, inspect))
         .flatten()
     {
         Some(normalized) => normalized,
@@ -56,10 +56,10 @@ pub(super) async fn validate(
             start = 0;
             let sent = sent.clone();
             let convert = broker.run_decompression(move |_| {
-                if let Some((_, records)) = rules.timestamps.and_then(|_| record::decompress(&sent)) {
+                if let Some((_, records)) = rules.timestamps.and_then(|_| strandline_kafka::decompress(&sent)) {
                     check_timestamps(&records, &header, rules)?;
                 }
-                record::normalize(&sent, &header, codec, rules.append_time_ms).map_err(refusal)
+                strandline_kafka::normalize(&sent, &header, codec, rules.append_time_ms).map_err(refusal)
             });
             Box::pin(convert).await.unwrap_or(Err(refusal(RecordError::Records)))?
         }
