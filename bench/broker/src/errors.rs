@@ -1,6 +1,6 @@
 //! Maps store errors to Kafka error codes. The code decides whether a client retries, refreshes metadata or fails.
 
-use crate::limits;
+use crate::limits::{self, Limits};
 use kafka_protocol::ResponseError;
 use strandline::{AppendError, LogError, OperationError, PolicyError, ReadError};
 use strandline_sweeper::node::{NodeError, Reason};
@@ -53,12 +53,7 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
     let code = match &error {
         NodeError::Refused(Reason::NoSuchTopic, _) => ResponseError::UnknownTopicOrPartition,
         NodeError::Refused(Reason::BadTopic, _) => ResponseError::InvalidTopicException,
-        NodeError::Refused(Reason::BadPartitions, text) => {
-            if text.contains("logs_max") {
-                limits::report("logs_max", text);
-            }
-            ResponseError::InvalidPartitions
-        }
+        NodeError::Refused(Reason::BadPartitions, _) => ResponseError::InvalidPartitions,
         NodeError::Refused(Reason::TopicExists, _) => ResponseError::TopicAlreadyExists,
         NodeError::Refused(Reason::DriveOffline, _) => ResponseError::KafkaStorageError,
         NodeError::Refused(..) => ResponseError::PolicyViolation,
@@ -68,6 +63,16 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
         _ => ResponseError::KafkaStorageError,
     };
     (code, error.to_string())
+}
+
+/// Like [`of_node`], for a request that takes a topic from `existing` to `wanted` partitions.
+pub(crate) fn of_creation(error: NodeError, limits: &Limits, existing: usize, wanted: u32) -> Refused {
+    // A count that is valid for the topic is refused only if the store has no logs left for it.
+    let is_valid = wanted as usize > existing && i64::from(wanted) <= i64::from(limits.partitions_max);
+    if is_valid && matches!(error, NodeError::Refused(Reason::BadPartitions, _)) {
+        limits::report("logs_max", &error);
+    }
+    of_node(error)
 }
 
 pub(crate) fn of_commit(error: NodeError) -> ResponseError {

@@ -45,7 +45,9 @@ fn create(broker: &Broker, requested: &CreatePartitionsTopic, validate_only: boo
     internal::refuse(name)?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
-    let existing = broker.node.check_growth(&topic, count).map_err(errors::of_node)?.len();
+    let listed = broker.topics.get(name).map_or(0, |served| served.partitions.len());
+    let refused = |error| errors::of_creation(error, &broker.limits, listed, count);
+    let existing = broker.node.check_growth(&topic, count).map_err(refused)?.len();
     // Some clients send an empty list in place of null.
     if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| !assignments.is_empty())
         && (existing + assignments.len() != count as usize || assignments.iter().any(|new| new.broker_ids != [NODE]))
@@ -54,7 +56,7 @@ fn create(broker: &Broker, requested: &CreatePartitionsTopic, validate_only: boo
         return Err((ResponseError::InvalidReplicaAssignment, text));
     }
     if !validate_only {
-        broker.node.add_partitions(&topic, count, actor).map_err(errors::of_node)?;
+        broker.node.add_partitions(&topic, count, actor).map_err(refused)?;
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ fn create(
         true => broker.node.check_new_topic(&topic, partitions, &fields.into()),
         false => broker.node.create_topic(&topic, partitions, &fields.into(), actor).map(drop),
     };
-    result.map(|()| created).map_err(errors::of_node)
+    result.map(|()| created).map_err(|error| errors::of_creation(error, &broker.limits, 0, partitions))
 }
 
 /// The configs that a topic with these fields will have.

@@ -124,15 +124,15 @@ async fn find(broker: &Arc<Broker>, name: TopicName, may_create: bool, actor: &s
         Ok(_) if !may_create || internal::is_internal(&name) => ResponseError::UnknownTopicOrPartition,
         Ok(topic) => {
             let actor = actor.to_owned();
+            let partitions = broker.options.partitions.max(0).unsigned_abs();
             let create = move |broker: &Broker| {
-                let partitions = broker.options.partitions.max(0).unsigned_abs();
                 // Clients retry without end, so refusals are not audited.
                 broker.node.check_new_topic(&topic, partitions, &NewPolicy::Inherited)?;
                 broker.node.create_topic(&topic, partitions, &NewPolicy::Inherited, &actor)
             };
             let error = broker.run_serialized(create).await.and_then(Result::err);
             broker.refresh().await;
-            error.map_or(ResponseError::UnknownTopicOrPartition, |error| errors::of_node(error).0)
+            error.map_or(ResponseError::UnknownTopicOrPartition, |error| errors::of_creation(error, &broker.limits, 0, partitions).0)
         }
     };
     match broker.topics.get(&name) {

@@ -3,7 +3,7 @@
 use super::cuts::{Snapshot, recording_drives, sample};
 use super::host::Drive;
 use super::transfers::{Acknowledged, Transfers, WRITERS, disturb};
-use super::{Options, Outcome};
+use super::{Options, Outcome, Violation};
 use crate::cut::{Cutter, Mode};
 use crate::server::lock;
 use std::sync::Mutex;
@@ -79,7 +79,7 @@ pub fn run(options: &Options) -> Outcome {
             completed += usize::from(stored[..WRITERS - 1] != acknowledged[..WRITERS - 1]);
             Ok(store.close()?)
         };
-        check().map_err(|error| format!("cut {cut}, with {acknowledged:?} acknowledged: {error}"))?;
+        check().map_err(|error| Violation(format!("cut {cut}, with {acknowledged:?} acknowledged: {error}")))?;
     }
     let cuts = options.cuts;
     println!(

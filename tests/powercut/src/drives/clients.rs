@@ -1,7 +1,7 @@
 //! Idempotent producers that commit offsets, and a check of what was acknowledged to them. Record `n` of a partition
 //! has sequence number and offset `n`, so any loss or duplicate is detected.
 
-use super::Outcome;
+use super::{Outcome, Violation};
 use crate::server::lock;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -185,7 +185,7 @@ pub fn check_topics(client: &mut Client, ledger: &Ledger) -> Outcome {
     if is_kept && listed.values().all(|count| *count == PARTITIONS) {
         return Ok(());
     }
-    Err(format!("the topics are {listed:?}, and {:?} was acknowledged", ledger.topics).into())
+    Err(Violation(format!("the topics are {listed:?}, and {:?} was acknowledged", ledger.topics)).into())
 }
 
 /// Checks a broker whose drives are all online.
@@ -197,7 +197,7 @@ pub fn check(address: SocketAddr, ledger: &Ledger) -> Outcome {
         let Some((end, _)) =
             found.filter(|(end, offset)| *end >= own.acknowledged && (own.committed..=*end).contains(offset))
         else {
-            return Err(format!("partition {partition} has the end and offset {found:?}, against {own:?}").into());
+            return Err(Violation(format!("partition {partition} has the end and offset {found:?}, against {own:?}")).into());
         };
         // A retry must be deduplicated, and the next record accepted.
         for number in (end - 1).max(0)..=end {

@@ -3,7 +3,7 @@
 use super::clients::{self, Ledger, TOPIC};
 use super::host::{Broker, Drive, cli};
 use super::outages::change_topic;
-use super::{Options, Outcome, wait_for};
+use super::{Options, Outcome, wait_for, with_context};
 use crate::clock::Clock;
 use crate::cut::{Cutter, Mode};
 use crate::server::lock;
@@ -49,7 +49,7 @@ pub fn run(options: &Options) -> Outcome {
             drive.load(cutter.cut(kept, mode, &mut random).image)?;
         }
         check(options, &drives, &snapshot.ledger, phase)
-            .map_err(|error| format!("cut {cut}, while {phase}: {error}"))?;
+            .map_err(|error| with_context(error, &format!("cut {cut}, while {phase}")))?;
     }
     println!(
         "{} power cuts of {:?} moments",

@@ -13,8 +13,20 @@ use crate::mounted::FileSystem;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// An error is either a violation or a failure of the test itself.
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+/// Either a violation or a failure of the test itself.
+type Error = Box<dyn std::error::Error + Send + Sync>;
+type Outcome<T = ()> = Result<T, Error>;
+
+/// The stored data contradicts what was acknowledged. The negative control has to end with this error.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Violation(String);
+
+/// Puts `context` before an error's message. A [`Violation`] remains one.
+fn with_context(error: Error, context: &str) -> Error {
+    let message = format!("{context}: {error}");
+    if error.is::<Violation>() { Violation(message).into() } else { message.into() }
+}
 
 /// Arguments of `drives`.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,9 +64,11 @@ pub fn run(options: &Options) -> Result<bool, RunError> {
         Options { only_cuts: false, lying_drive: false, .. } => outages::run(options).and_then(|()| cuts::run(options)),
         _ => cuts::run(options),
     };
-    let result = result.map_err(|error| error.to_string());
-    println!("{}", result.as_ref().err().map_or("no violation", String::as_str));
-    Ok(if options.lying_drive { result.is_err_and(|error| error.contains("acknowledged")) } else { result.is_ok() })
+    match &result {
+        Ok(()) => println!("no violation"),
+        Err(error) => println!("{error}"),
+    }
+    Ok(if options.lying_drive { result.is_err_and(|error| error.is::<Violation>()) } else { result.is_ok() })
 }
 
 /// Waits until `holds` returns true, and returns the elapsed time.

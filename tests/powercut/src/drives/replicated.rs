@@ -4,7 +4,7 @@ use super::atomic::{load_cut, open, write_all};
 use super::cuts::recording_drives;
 use super::host::Drive;
 use super::transfers::{Acknowledged, Transfers};
-use super::{Options, Outcome, wait_for};
+use super::{Options, Outcome, Violation, wait_for, with_context};
 use crate::cut::Cutter;
 use crate::server::lock;
 use std::time::Duration;
@@ -66,8 +66,9 @@ fn check(led: &Transfers, copied: &Transfers, acknowledged: &Acknowledged) -> Ou
         log.append_replicated(log.batch(), TIMEOUT)?;
         wait_for("the replica's watermark", TIMEOUT, || copy.offsets() == log.offsets())?;
     }
-    let stored = led.check(acknowledged)?;
-    if copied.check(acknowledged)? != stored {
+    let check = |node: &Transfers| node.check(acknowledged).map_err(|error| Violation(error.to_string()));
+    let stored = check(led)?;
+    if check(copied)? != stored {
         return Err("the replica has other writes than its leader".into());
     }
     Ok(stored)
@@ -88,7 +89,7 @@ pub fn run(options: &Options) -> Outcome {
         let (leader, epoch) = random.pick(&[(1, 2), (1, 2), (1, 2), (0, 2), (0, 1)]);
         let stored = with_pair(&drives, leader, epoch, |led, copied| check(led, copied, &acknowledged));
         let stored = stored
-            .map_err(|error| format!("cut {cut}, node {leader} in epoch {epoch}, after {acknowledged:?}: {error}"))?;
+            .map_err(|error| with_context(error, &format!("cut {cut}, node {leader} in epoch {epoch}, after {acknowledged:?}")))?;
         completed += usize::from(stored != acknowledged);
     }
     println!("{} power cuts of {} moments: {completed} kept a write in flight", options.cuts, snapshots.len());

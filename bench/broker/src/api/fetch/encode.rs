@@ -164,9 +164,9 @@ pub(crate) async fn read_again(run: &Run) -> Result<BytesMut, ReadError> {
     Ok(out)
 }
 
-/// A batch that moves a client past removed offsets at the end of a log, which `erase_within` or an earlier release can
-/// leave. Several clients fail on a batch without records, so this is a control batch. With old Fetch versions, clients
-/// may deliver its record, so it is placed below the fetch offset, where they skip it.
+/// A batch that moves a client past removed offsets at the end of a log, which `erase_within` can leave. Several clients
+/// fail on a batch without records, so this is a control batch. With old Fetch versions, clients may deliver its
+/// record, so it is placed below the fetch offset, where they skip it.
 fn filler_batch(from: Offset, next: Offset, version: i16) -> Vec<u8> {
     let base = if version > 10 { next } else { from };
     own::filler(base.0 as i64 - 1, next.since(base).min(i32::MAX as u64) as u32)
