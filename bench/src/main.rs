@@ -1,5 +1,5 @@
 //! Benchmarks the store against baselines measured in the same run, and checks the results against
-//! `bench/targets.toml`. The JSON report, and the fields that feed it, call a baseline a `ceiling`.
+//! `bench/targets.toml`. The JSON report calls a baseline a `ceiling`.
 #![forbid(unsafe_code)]
 
 mod arrivals;

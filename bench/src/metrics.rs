@@ -165,8 +165,8 @@ pub struct Measurement {
     pub metric: Metric,
     /// The store's value.
     pub value: f64,
-    /// The baseline's value in the same run, if it has this metric. Reports call the baseline `ceiling`.
-    pub ceiling: Option<f64>,
+    /// The baseline's value in the same run, if it has this metric.
+    pub baseline: Option<f64>,
     /// The value for raw I/O, in cases where the baseline does more than raw I/O.
     pub raw: Option<f64>,
 }

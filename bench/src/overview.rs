@@ -46,9 +46,9 @@ fn peak(report: &Report) -> Option<String> {
 
 fn without_background_work(report: &Report) -> Option<String> {
     let rate = thousands(broker_day_row(report, Metric::Offered)?.value);
-    let p99 = ms(broker_day_row(report, Metric::P99All)?.ceiling?);
-    let dropped = dropped(broker_day_row(report, Metric::Unserved)?.ceiling?);
-    let paused = paused(broker_day_row(report, Metric::Paused)?.ceiling?);
+    let p99 = ms(broker_day_row(report, Metric::P99All)?.baseline?);
+    let dropped = dropped(broker_day_row(report, Metric::Unserved)?.baseline?);
+    let paused = paused(broker_day_row(report, Metric::Paused)?.baseline?);
     Some(format!("{rate} records/s at p99 {p99}{dropped} (no consumers or retention{paused})"))
 }
 
@@ -109,7 +109,7 @@ fn bandwidth_share(report: &Report, case: &str) -> Option<String> {
     let row = |metric| report.row("bandwidth", case, metric);
     let percent = row(Metric::BandwidthShare)?.value;
     let rates = row(Metric::MibPerSecond)?;
-    let [payload, drive] = [rates.value, rates.ceiling?].map(figure);
+    let [payload, drive] = [rates.value, rates.baseline?].map(figure);
     // The kernel counts no writes on tmpfs, or without I/O accounting.
     let written = row(Metric::WriteAmplification).filter(|row| row.value > 0.0);
     let written = written.map(|row| format!(", {:.2} bytes written per byte appended", row.value)).unwrap_or_default();
@@ -130,7 +130,7 @@ fn latency_under_load(report: &Report) -> Option<String> {
         Some(text)
     };
     let (first, _) = load_curve::CASES[0];
-    let mut points = vec![point(first, load_curve::BASELINE_PERCENT, |row| row.ceiling)?];
+    let mut points = vec![point(first, load_curve::BASELINE_PERCENT, |row| row.baseline)?];
     for (case, percent) in load_curve::CASES {
         points.push(point(case, percent, |row| Some(row.value))?);
     }
@@ -145,7 +145,7 @@ fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<
         let p99 = row(case, Metric::P99All)?;
         let rate = thousands(row(case, rate)?.value);
         let shares = row(case, Metric::Paused)?;
-        let paused = paused(shares.value.max(shares.ceiling?));
+        let paused = paused(shares.value.max(shares.baseline?));
         Some(format!("{} ({:.1} x alone; {rate} {unit}{paused})", ms(p99.value), p99.ratio?))
     };
     Some(format!("append p99 governed {}, naive {}", side(cases[0])?, side(cases[1])?))

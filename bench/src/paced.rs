@@ -53,7 +53,7 @@ impl Schedule<'_> {
                 self.reap_completions(&mut in_flight, window)?;
             }
             self.reap_completions(&mut in_flight, window)?;
-                std::thread::park_timeout(due(next).saturating_duration_since(Instant::now()));
+            std::thread::park_timeout(due(next).saturating_duration_since(Instant::now()));
         }
         window.rejected += dropped;
         Ok(dropped)

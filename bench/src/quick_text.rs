@@ -84,7 +84,7 @@ fn conclusion(outcome: &Outcome, cores: usize) -> Option<String> {
         Some(rate) => format!("{target} holds up to {} records/s.", thousands(rate)),
         None => format!("{target} failed even at {} records/s.", thousands(curve.points.first()?.rate)),
     };
-    let drive = outcome.measurements.iter().find(|found| found.metric == Metric::Traffic)?.ceiling?;
+    let drive = outcome.measurements.iter().find(|found| found.metric == Metric::Traffic)?.baseline?;
     let advice = match Utilization::of(|metric| outcome.value(metric), cores, drive)?.bottleneck() {
         Bottleneck::Steal if cores > 1 => "Limit: CPU steal. Try: one core.",
         Bottleneck::Steal => "Limit: CPU steal. Try: another VM.",

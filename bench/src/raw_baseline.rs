@@ -142,7 +142,7 @@ pub struct ManyFilesBaseline {
 impl ManyFilesBaseline {
     /// Creates and prewrites the files in `directory`.
     pub fn create(directory: &Path, files: usize) -> Result<ManyFilesBaseline, DiskError> {
-        let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
+        let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("baseline-{file}"))).collect();
         let ring = with_limits_recorded(BareRing::create_many(
             &paths,
             ROUND_FILE_BYTES,

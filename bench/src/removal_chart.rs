@@ -10,9 +10,9 @@ pub fn removal(report: &Report) -> String {
     let chart = |caption, cases: &[&str]| {
         let [governed, naive] = [cases[0], cases[1]].map(|case| report.row("removal", case, Metric::P99All));
         let bars = [
-            ("grid", "without removal", governed?.ceiling?),
+            ("grid", "without removal", governed?.baseline?),
             ("store", "governed (the default)", governed?.value),
-            ("ceiling", "naive", naive?.value),
+            ("baseline", "naive", naive?.value),
         ];
         let bars = bars.map(|(class, name, us)| (class, name.to_owned(), us, format!("{} ms", figure(us / 1e3))));
         let (height, content) = strandline_measure::chart::bars(&bars);

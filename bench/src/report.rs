@@ -25,7 +25,8 @@ pub struct Row {
     /// The store's value.
     pub value: f64,
     /// The baseline's value in the same run.
-    pub ceiling: Option<f64>,
+    #[serde(rename = "ceiling")]
+    pub baseline: Option<f64>,
     /// The store's value divided by the baseline's.
     pub ratio: Option<f64>,
     /// The value for raw I/O, in cases where the baseline does more than raw I/O.
@@ -47,16 +48,16 @@ impl Row {
     }
 
     fn judge(chart: &Chart, measurement: &Measurement, paused: Option<&Measurement>, targets: &Targets) -> Row {
-        let Measurement { metric, value, ceiling, raw } = *measurement;
+        let Measurement { metric, value, baseline, raw } = *measurement;
         let mut names = Scenario::ALL.map(Scenario::name).into_iter();
         let scenario = names.find(|name| *name == chart.scenario).expect("a job ran it");
         let case = chart.case.clone();
-        let ratio = ceiling.filter(|&ceiling| ceiling != 0.0).map(|ceiling| value / ceiling);
+        let ratio = baseline.filter(|&baseline| baseline != 0.0).map(|baseline| value / baseline);
         let target = targets.of(scenario, &case, metric);
-        let is_disturbed = |paused: &Measurement| is_inconclusive(paused.value.max(paused.ceiling.unwrap_or(0.0)));
+        let is_disturbed = |paused: &Measurement| is_inconclusive(paused.value.max(paused.baseline.unwrap_or(0.0)));
         let inconclusive = target.is_some() && metric.omits_paused() && paused.is_some_and(is_disturbed);
         let met = target.filter(|_| !inconclusive).map(|target| target.met(value, ratio));
-        Row { scenario, case, metric, value, ceiling, ratio, raw, target, met, inconclusive }
+        Row { scenario, case, metric, value, baseline, ratio, raw, target, met, inconclusive }
     }
 }
 
@@ -244,7 +245,7 @@ pub(crate) mod tests {
 
     /// A report with a chart and three rows: one met, one missed, and one without baseline or target.
     pub(crate) fn example() -> Report {
-        let measured = |metric, value, ceiling, raw| Measurement { metric, value, ceiling, raw };
+        let measured = |metric, value, baseline, raw| Measurement { metric, value, baseline, raw };
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let measurements = vec![
             measured(Metric::P50, 120.04, Some(104.0), Some(80.0)),
@@ -259,7 +260,7 @@ pub(crate) mod tests {
             scenario: "append-latency".into(),
             case: "1 KiB".into(),
             store: side(120.0),
-            ceiling: side(104.0),
+            baseline: side(104.0),
             load: None,
             gauges: Vec::new(),
         };

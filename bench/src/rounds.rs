@@ -22,7 +22,7 @@ impl Outcome {
 
     /// Adds a value that covers all rounds.
     pub fn add(&mut self, metric: Metric, value: f64) {
-        self.measurements.push(Measurement { metric, value, ceiling: None, raw: None });
+        self.measurements.push(Measurement { metric, value, baseline: None, raw: None });
         self.measurements.sort_by_key(|measurement| measurement.metric);
     }
 }
@@ -68,18 +68,18 @@ impl Rounds {
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
     pub fn outcome(&self, scenario: &str, case: &str) -> Outcome {
         let measurement = |metric| {
-            let (value, ceiling) = (self.store.figure(metric)?, self.baseline.figure(metric));
-            Some(Measurement { metric, value, ceiling, raw: self.raw.figure(metric) })
+            let (value, baseline) = (self.store.figure(metric)?, self.baseline.figure(metric));
+            Some(Measurement { metric, value, baseline, raw: self.raw.figure(metric) })
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
-        let (store, ceiling) = (self.store.traced(), self.baseline.traced());
+        let (store, baseline) = (self.store.traced(), self.baseline.traced());
         Outcome {
             measurements,
             chart: Chart {
                 scenario: scenario.to_owned(),
                 case: case.to_owned(),
                 store,
-                ceiling,
+                baseline,
                 gauges: Vec::new(),
                 load: None,
             },
@@ -115,12 +115,12 @@ mod tests {
     fn rounds_combine_by_median_except_for_maxima() {
         let figures = |p99, max| Figures::from([(Metric::P99, p99), (Metric::Max, max)]);
         let mut rounds = Rounds::default();
-        for (store, ceiling) in [((3.0, 90.0), (1.0, 10.0)), ((30.0, 40.0), (2.0, 20.0)), ((4.0, 50.0), (9.0, 30.0))] {
+        for (store, baseline) in [((3.0, 90.0), (1.0, 10.0)), ((30.0, 40.0), (2.0, 20.0)), ((4.0, 50.0), (9.0, 30.0))] {
             rounds.store(&Window::new(), figures(store.0, store.1));
-            rounds.baseline(&Window::new(), figures(ceiling.0, ceiling.1));
+            rounds.baseline(&Window::new(), figures(baseline.0, baseline.1));
         }
         let measured = rounds.outcome("read-cold", "1 reader").measurements;
-        let values: Vec<_> = measured.iter().map(|m| (m.metric, m.value, m.ceiling)).collect();
+        let values: Vec<_> = measured.iter().map(|m| (m.metric, m.value, m.baseline)).collect();
         assert_eq!(values, [(Metric::P99, 4.0, Some(2.0)), (Metric::Max, 90.0, Some(30.0))]);
     }
 
@@ -140,6 +140,6 @@ mod tests {
         assert_eq!(chart.store.rounds.iter().map(Vec::len).collect::<Vec<_>>(), [1, 1]);
         let us: Vec<f64> = chart.store.curve.iter().map(|point| point.us.round()).collect();
         assert_eq!((us.first(), us.last()), (Some(&10.0), Some(&20.0)));
-        assert_eq!(chart.ceiling, Trace::default());
+        assert_eq!(chart.baseline, Trace::default());
     }
 }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use strandline::config::Removal;
 use strandline::{
-    AppendError, PendingOperation, Batch, Counters, Log, LogOptions, Offset, Pending, RangeNumber, Receipt, Record, Sealed, Store,
-    Topic,
+    AppendError, Batch, Counters, Log, LogOptions, Offset, Pending, PendingOperation, RangeNumber, Receipt, Record,
+    Sealed, Store, Topic,
 };
 pub use strandline::{Config, Options};
 use strandline_measure::{Interrupt, Until, Window, noise};

@@ -74,7 +74,7 @@ pub fn summary(report: &Report) -> String {
 }
 
 fn cells(row: &Row) -> [String; 7] {
-    let ceiling = row.ceiling.map_or_else(|| "-".into(), figure);
+    let baseline = row.baseline.map_or_else(|| "-".into(), figure);
     let ratio = row.ratio.map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
     let target = row.target.map_or_else(String::new, |target| target.to_string());
     let verdict = match row.met {
@@ -93,7 +93,7 @@ fn cells(row: &Row) -> [String; 7] {
         }
         _ => (value, ratio),
     };
-    [row.metric.to_string(), value, ceiling, ratio, row.raw.map_or_else(|| "-".into(), figure), target, verdict.into()]
+    [row.metric.to_string(), value, baseline, ratio, row.raw.map_or_else(|| "-".into(), figure), target, verdict.into()]
 }
 
 fn widths(lines: &[[String; 7]]) -> [usize; 7] {

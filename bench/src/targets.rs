@@ -114,7 +114,7 @@ mod tests {
     }
 
     fn measured(metric: Metric) -> Measurement {
-        Measurement { metric, value: 1.0, ceiling: None, raw: None }
+        Measurement { metric, value: 1.0, baseline: None, raw: None }
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub struct Chart {
     /// The store.
     pub store: Trace,
     /// The baseline in the same run.
-    pub ceiling: Trace,
+    pub baseline: Trace,
     pub gauges: Vec<Gauge>,
     pub load: Option<crate::search::LoadCurve>,
 }

@@ -123,16 +123,16 @@ mod tests {
     fn a_renamed_file_is_neither_created_nor_removed() {
         let root = tempfile::tempdir().expect("a directory");
         let path = |name: &str| root.path().join(name);
-        let make = |name: &str| {
+        let create = |name: &str| {
             std::fs::create_dir_all(path(name)).expect("created");
             std::fs::write(path(name).join("data.0"), "x").expect("written");
         };
-        ["t-r0-s0", "spare/0f", "manifest"].into_iter().for_each(make);
+        ["t-r0-s0", "spare/0f", "manifest"].into_iter().for_each(create);
         let mut turnover = Turnover::begin(root.path()).expect("a scan");
         std::fs::rename(path("t-r0-s0"), path("spare/0e")).expect("renamed");
         std::fs::rename(path("spare/0f"), path("t-r0-s1")).expect("renamed");
         turnover.scan().expect("a scan");
-        make("t-r0-s2");
+        create("t-r0-s2");
         turnover.scan().expect("a scan");
         std::fs::remove_dir_all(path("t-r0-s2")).expect("removed");
         let changes = turnover.end().expect("a scan");

@@ -9,7 +9,7 @@ use std::hint::black_box;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, BatchBuilder, Codec, ForeignBatch, Record};
 use strandline_kafka::layout::UNPACKED_BYTES_MAX;
-use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, batch, codec, look, own};
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, batch, codec, inspect, own};
 use strandline_testkit::Random;
 
 const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32::MAX };
@@ -41,7 +41,7 @@ fn sent(records: usize, bytes: usize, codec: Codec) -> Vec<u8> {
 /// Validates each record and stores the bytes unchanged, as the broker does.
 fn store_as_sent(sent: &[u8]) -> Batch {
     let header = BatchHeader::check(sent).expect("a good batch");
-    let seen = look(sent, &header).expect("good records");
+    let seen = inspect(sent, &header).expect("good records");
     let mut payload = sent.to_vec();
     batch::place(&mut payload, 0);
     let foreign = ForeignBatch {

@@ -5,7 +5,6 @@ use crate::limits::{GroupLimits, Limits};
 use crate::memory::Memory;
 use crate::old_data::OldData;
 use crate::producers::{ProducerIds, RefusedBatches};
-use strandline_kafka::layout::KafkaLayout;
 use crate::settings;
 use crate::topics::Topics;
 use crate::users::Users;
@@ -16,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use strandline::{Config, SharedFieldRule, SharedLayout, Store};
+use strandline_kafka::layout::KafkaLayout;
 use strandline_ops::desk::ConsumerLag;
 use strandline_sweeper::node::{Node, NodeError, Rolling, TopicLimits};
 use tokio::sync::Semaphore;
@@ -64,7 +64,7 @@ pub struct BrokerOptions {
     /// The address advertised to clients.
     pub advertised: Advertised,
     /// Whether a Metadata request may create a missing topic.
-    pub makes_topics: bool,
+    pub creates_topics: bool,
     /// Default number of partitions per topic.
     pub partitions: i32,
     /// Default segment size in bytes.

@@ -4,11 +4,11 @@
 
 use crate::admin::{self, wire::Reader};
 use crate::frame::Frame;
-use strandline_kafka::{BatchHeader, HEADER_BYTES, look};
 use crate::shape;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{self, ProduceRequest};
 use kafka_protocol::protocol::Request;
+use strandline_kafka::{BatchHeader, HEADER_BYTES, inspect};
 
 /// Longer inputs are truncated.
 const INPUT_BYTES_MAX: usize = 128 << 10;
@@ -102,7 +102,7 @@ fn batch(sent: &[u8]) {
     for batch in [sent, &corrected] {
         if let Ok(header) = BatchHeader::check(batch) {
             assert!(header.records > 0 && header.last == header.records - 1, "{header:?}");
-            let _ = look(batch, &header);
+            let _ = inspect(batch, &header);
         }
     }
 }

@@ -277,7 +277,7 @@ impl Options {
     fn broker_options(&self, advertised: Advertised, settings: &Settings) -> Outcome<BrokerOptions> {
         Ok(BrokerOptions {
             advertised,
-            makes_topics: !self.no_auto_create,
+            creates_topics: !self.no_auto_create,
             partitions: self.partitions,
             segment_bytes: settings.config.segment_bytes,
             backstop_max_age_ms: settings.schedule().retention.limits.backstop_max_age_ms,
@@ -430,8 +430,7 @@ async fn serve(
     let server =
         AdminServer::start(service.clone().with_application(application), listeners.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
-    let admin_task =
-        tokio::task::spawn_local(admin::serve(service.clone(), current, listeners.admin_listener));
+    let admin_task = tokio::task::spawn_local(admin::serve(service.clone(), current, listeners.admin_listener));
     // Not fatal, since stdout may be on the full disk where the broker has to free space.
     if let Err(error) = print_text(&addresses) {
         tracing::warn!("{error}");

@@ -1,11 +1,11 @@
 //! A partition: its log and its idempotent producers.
 
 use crate::producers::{AppendResult, BatchId, Producers};
-use strandline_kafka::BatchHeader;
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline::{AppendError, Appending, Log, Offset, ReadError, Receipt};
+use strandline_kafka::BatchHeader;
 
 const READ_BYTES: usize = 1 << 20;
 

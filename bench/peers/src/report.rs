@@ -87,7 +87,7 @@ impl Report {
     pub fn chart(&self) -> String {
         let excluded = Report::excluded(self.syncs.as_deref());
         let bar = |Row { engine, producers, median, is_ours, .. }: &Row| {
-            let class = if *is_ours { "store" } else { "ceiling" };
+            let class = if *is_ours { "store" } else { "baseline" };
             let label = format!("{}, p99 {:.2} ms", thousands(median.records_per_second), median.p99_us / 1e3);
             let name = format!("{engine}, {producers}");
             (if excluded.contains(engine) { "excluded" } else { class }, name, median.records_per_second, label)
@@ -233,6 +233,6 @@ pub mod tests {
         assert!(text.contains("- 64 producers, 1 KiB: okaywal, p99 (strandline / okaywal = 1.25)"), "{text}");
         assert!(!text.contains("walrus, p99"), "{text}");
         let bars = |class| example().chart().matches(&format!("<rect class=\"{class}\"")).count();
-        assert_eq!(["store", "ceiling", "excluded"].map(bars), [1; 3]);
+        assert_eq!(["store", "baseline", "excluded"].map(bars), [1; 3]);
     }
 }

@@ -11,7 +11,7 @@ const NINES_PLOTTED: f64 = 4.5;
 
 /// Draws the latencies of the store and the baseline, or returns `None` if there are none.
 pub fn percentiles(chart: &Chart) -> Option<Markup> {
-    let (store, baseline) = (plotted(&chart.store.curve), plotted(&chart.ceiling.curve));
+    let (store, baseline) = (plotted(&chart.store.curve), plotted(&chart.baseline.curve));
     if store.is_empty() {
         return None;
     }
@@ -24,7 +24,7 @@ pub fn percentiles(chart: &Chart) -> Option<Markup> {
     };
     let mut lines = vec![line("store", "strandline", &store)];
     if !baseline.is_empty() {
-        lines.push(line("ceiling", "baseline", &baseline));
+        lines.push(line("baseline", "baseline", &baseline));
     }
     let marks = [(50.0, "50 %"), (90.0, "90 %"), (99.0, "99 %"), (99.9, "99.9 %"), (99.99, "99.99 %")];
     let mut across: Vec<Mark> = marks.map(|(percent, text)| mark(-(1.0f64 - percent / 100.0).log10(), text)).into();

@@ -30,6 +30,6 @@ pub fn chart(caption: &str, target_ms: f64, series: &[Series<'_>]) -> Markup {
         Line { class, name, points, marked: true }
     });
     let target = [0.0, 1.0].map(|edge| Some((edge, up.place(target_ms)))).to_vec();
-    let lines = lines.chain([Line { class: "ceiling", name: "target", points: target, marked: false }]).collect();
+    let lines = lines.chain([Line { class: "baseline", name: "target", points: target, marked: false }]).collect();
     Drawing { class: "load", caption, across: across.marks(), up, turns: Vec::new(), lines }.draw()
 }

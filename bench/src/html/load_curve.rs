@@ -24,13 +24,13 @@ fn curves(report: &Report) -> Option<Curves> {
         let all = report.row(Scenario::LoadCurve.name(), case, Metric::P99All)?;
         let judged = report.row(Scenario::LoadCurve.name(), case, Metric::P99)?;
         if curves.all.is_empty() {
-            curves.all.push((BASELINE_PERCENT, all.ceiling? / 1e3));
-            curves.judged.push((BASELINE_PERCENT, judged.ceiling? / 1e3));
+            curves.all.push((BASELINE_PERCENT, all.baseline? / 1e3));
+            curves.judged.push((BASELINE_PERCENT, judged.baseline? / 1e3));
         }
         curves.all.push((percent, all.value / 1e3));
         curves.judged.push((percent, judged.value / 1e3));
         if let Some(Target::RatioMax(ratio)) = judged.target {
-            curves.targets.push((percent, ratio * judged.ceiling? / 1e3));
+            curves.targets.push((percent, ratio * judged.baseline? / 1e3));
         }
         if judged.inconclusive {
             curves.inconclusive.push(case);
@@ -48,7 +48,7 @@ pub fn chart(report: &Report) -> Option<Markup> {
         let points = points.iter().map(|(percent, ms)| Some((loads.place(*percent), up.place(*ms)))).collect();
         Line { class, name, points, marked: false }
     };
-    let mut lines = vec![line("store", "all appends", &all), line("ceiling", "target", &targets)];
+    let mut lines = vec![line("store", "all appends", &all), line("baseline", "target", &targets)];
     if judged != all {
         lines.push(line("store b", "without pauses and rejections", &judged));
     }

@@ -123,7 +123,7 @@ fn table(rows: &[Row]) -> Markup {
             tbody { @for row in rows { tr {
                 td title=(row.metric.about()) { (row.metric.name()) }
                 td.number { (figure(row.value)) }
-                td.number { @if let Some(baseline) = row.ceiling { (figure(baseline)) } }
+                td.number { @if let Some(baseline) = row.baseline { (figure(baseline)) } }
                 td.number { @if let Some(ratio) = row.ratio { (format!("{ratio:.2}")) } }
                 td.number { @if let Some(raw) = row.raw { (figure(raw)) } }
                 td { @if let Some(target) = row.target { (target.to_string()) } }

@@ -8,7 +8,7 @@ use strandline_measure::series::{SLICE, Slice};
 /// Draws the p99 of each slice. `None` where there are no latencies.
 pub fn p99(chart: &Chart) -> Option<Markup> {
     let figures = |trace: &Trace| all(trace).filter_map(|slice| slice.p99_us).collect::<Vec<_>>();
-    let (store, baseline) = (figures(&chart.store), figures(&chart.ceiling));
+    let (store, baseline) = (figures(&chart.store), figures(&chart.baseline));
     if store.is_empty() {
         return None;
     }
@@ -20,7 +20,7 @@ pub fn p99(chart: &Chart) -> Option<Markup> {
 /// Draws the records per second of each slice. `None` where there were none.
 pub fn throughput(chart: &Chart) -> Option<Markup> {
     all(&chart.store).find(|slice| slice.per_second > 0.0)?;
-    let up = Scale::from_zero(all(&chart.store).chain(all(&chart.ceiling)).map(|slice| slice.per_second));
+    let up = Scale::from_zero(all(&chart.store).chain(all(&chart.baseline)).map(|slice| slice.per_second));
     let caption = format!("records per second over time, {} ms intervals", SLICE.as_millis());
     Some(time_series(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
 }
@@ -61,8 +61,8 @@ fn time_series(
         marked: false,
     };
     let mut lines = vec![line("store", "strandline", &chart.store)];
-    if all(&chart.ceiling).next().is_some() {
-        lines.push(line("ceiling", "baseline", &chart.ceiling));
+    if all(&chart.baseline).next().is_some() {
+        lines.push(line("baseline", "baseline", &chart.baseline));
     }
     let ends = widths.iter().scan(0, |end, width| {
         *end += width;
@@ -76,8 +76,8 @@ fn time_series(
 /// The width of each round in slices, which is that of its longer side.
 fn widths(chart: &Chart) -> Vec<usize> {
     let length = |trace: &Trace, round: usize| trace.rounds.get(round).map_or(0, Vec::len);
-    let rounds = chart.store.rounds.len().max(chart.ceiling.rounds.len());
-    (0..rounds).map(|round| length(&chart.store, round).max(length(&chart.ceiling, round))).collect()
+    let rounds = chart.store.rounds.len().max(chart.baseline.rounds.len());
+    (0..rounds).map(|round| length(&chart.store, round).max(length(&chart.baseline, round))).collect()
 }
 
 /// A point in the middle of each slice, and a gap between rounds.
@@ -105,7 +105,7 @@ mod tests {
         let mut chart = example().charts[0].clone();
         let slice = |per_second: f64| Slice { per_second, p99_us: (per_second > 0.0).then_some(200.0) };
         chart.store.rounds = vec![vec![slice(9.0), slice(0.0), slice(9.0)], vec![slice(9.0)]];
-        chart.ceiling.rounds = vec![vec![slice(9.0)], vec![slice(9.0), slice(9.0)]];
+        chart.baseline.rounds = vec![vec![slice(9.0)], vec![slice(9.0), slice(9.0)]];
         assert_eq!(widths(&chart), [3, 2]);
         let latency = points(&chart.store, &[3, 2], |at, slice| slice.p99_us.map(|us| (at, us)));
         assert_eq!(latency, [Some((0.5, 200.0)), None, Some((2.5, 200.0)), None, Some((3.5, 200.0)), None]);

@@ -186,7 +186,7 @@ impl Day<'_> {
     /// Measures a rate, and adds it to the curve.
     fn trial(&mut self, rate: f64, time: Duration) -> Result<Measured> {
         self.context.status(&format!("{CASE}: trying {rate:.0} records/s"));
-        super::orphans::make_orphans(self.root, ORPHANS)?;
+        super::orphans::create_orphans(self.root, ORPHANS)?;
         self.subject.wait_for_removal(self.context.interrupt)?;
         self.context.wait_for_quiet_disk()?;
         let measured = Pauses::watch(|pauses| {

@@ -66,7 +66,7 @@ impl Context<'_> {
 
     pub fn append_baseline(&self, directory: &Path, record_bytes: usize) -> Result<AppendBaseline> {
         let length = if self.plan.scale == Scale::Smoke { SMOKE_FILE_BYTES } else { APPEND_FILE_BYTES };
-        AppendBaseline::create(&directory.join("ceiling"), length, record_bytes)
+        AppendBaseline::create(&directory.join("baseline"), length, record_bytes)
             .context("cannot set up the raw baseline")
     }
 

@@ -69,7 +69,7 @@ pub fn run_under_load(context: &Context<'_>) -> Result<Outcome> {
         subject.remove_orphans(count)?;
         Ok(Figures::from([(Metric::DirectoriesPerSecond, count as f64 / started.elapsed().as_secs_f64())]))
     };
-    beside::compare(context, CASE_UNDER_LOAD, subject, |_| make_orphans(&root, count), job)
+    beside::compare(context, CASE_UNDER_LOAD, subject, |_| create_orphans(&root, count), job)
 }
 
 fn directories(plan: Plan) -> u64 {
@@ -78,7 +78,7 @@ fn directories(plan: Plan) -> u64 {
 
 /// Creates the directories, removes them with `empty`, and returns the directories removed per second.
 fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce() -> Result<()>) -> Result<f64> {
-    make_orphans(root, count)?;
+    create_orphans(root, count)?;
     context.wait_for_quiet_disk()?;
     let started = Instant::now();
     empty()?;
@@ -86,7 +86,7 @@ fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce
 }
 
 /// Creates segment directories that the manifest does not list. Their header blocks are blank.
-pub fn make_orphans(root: &Path, count: u64) -> Result<()> {
+pub fn create_orphans(root: &Path, count: u64) -> Result<()> {
     let block = [0; BLOCK];
     for number in 0..count {
         let directory = root.join(format!("orphan-r0-s{number}"));

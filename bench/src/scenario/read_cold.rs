@@ -36,7 +36,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
 
 fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &Path, bytes: u64) -> Result<Outcome> {
     let shape = Shape { block: READ_BYTES as usize, depth: readers as usize };
-    let bare_file = directory.join(format!("ceiling-{}", readers));
+    let bare_file = directory.join(format!("baseline-{}", readers));
     let mut baseline = ReadBaseline::create(&bare_file, bytes, shape, RECORD_BYTES)?;
     context.rounds(name, |rounds| {
         // Reopened, since its block cache would serve a later round.

@@ -40,7 +40,7 @@ fn measure(context: &Context<'_>, removal: Removal, segments: &mut Rounds, orpha
     let expired = subject.logs_of(TOPIC, 1, subject.segment_bytes())?.remove(0);
     expired.fill(&noise(VALUE_BYTES as usize), bytes / VALUE_BYTES, context.interrupt)?;
     expired.seal().wait()?;
-    super::orphans::make_orphans(&root, directories)?;
+    super::orphans::create_orphans(&root, directories)?;
 
     let load = Workload { logs: subject.logs(), value: noise(1 << 10), batch_records: 1, interrupt: context.interrupt };
     let shortest = Duration::from_secs(u64::from(context.plan.scale != Scale::Smoke));

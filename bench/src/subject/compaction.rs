@@ -16,13 +16,7 @@ fn log_of(topic: &str) -> Result<LogId> {
 
 impl Subject {
     /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log.
-    pub fn fill_keyed(
-        &self,
-        topic: &str,
-        bytes: u64,
-        versions: u64,
-        interrupt: &Interrupt,
-    ) -> Result<()> {
+    pub fn fill_keyed(&self, topic: &str, bytes: u64, versions: u64, interrupt: &Interrupt) -> Result<()> {
         let log = log_of(topic)?;
         let log = self.store.log(&log.topic, log.range).context("cannot open a log")?;
         let (batches, value) = (bytes / (RECORDS * VALUE_BYTES as u64), noise(VALUE_BYTES));

@@ -14,4 +14,4 @@ mod varint;
 pub use batch::{BatchHeader, HEADER_BYTES, RecordError};
 pub use entry::{Entries, Entry};
 pub use normalize::{decompress, normalize, normalize_small};
-pub use seen::{Seen, look};
+pub use seen::{Seen, inspect};

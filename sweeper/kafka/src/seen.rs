@@ -20,7 +20,7 @@ pub struct Seen {
 ///
 /// # Errors
 /// [`RecordError::Records`].
-pub fn look(batch: &[u8], header: &BatchHeader) -> Result<Seen, RecordError> {
+pub fn inspect(batch: &[u8], header: &BatchHeader) -> Result<Seen, RecordError> {
     scan(&records(batch, header)?, header).map(|(seen, _)| seen)
 }
 

@@ -31,7 +31,7 @@ pub fn child_with(
     }
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     let root = temp_dir.path().join("store");
-    std::fs::create_dir(&root).expect("made");
+    std::fs::create_dir(&root).expect("created");
     if let Some(status) = child_at(test, &root, unprivileged, prepare) {
         assert!(status.success(), "the child failed: {status}");
     }

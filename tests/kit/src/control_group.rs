@@ -27,7 +27,7 @@ impl ControlGroup {
         if std::env::var_os(GROUP).is_some() {
             return Some(ControlGroup(None));
         }
-        make(limit).map_err(|why| skipped(format_args!("no control group is to be had: {why}"))).ok()
+        create(limit).map_err(|why| skipped(format_args!("no control group is to be had: {why}"))).ok()
     }
 
     /// Passes the cgroup to a child, and undoes CI's malloc settings, under which freed memory is never returned.
@@ -57,7 +57,7 @@ pub fn enter() {
     std::fs::write(Path::new(&group).join("cgroup.procs"), "0").expect("entered");
 }
 
-fn make(limit: Limit<'_>) -> Result<ControlGroup, String> {
+fn create(limit: Limit<'_>) -> Result<ControlGroup, String> {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let (above, version) = parent_cgroup(limit.controllers())?;
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);

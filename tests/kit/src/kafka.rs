@@ -36,7 +36,7 @@ impl<S: Read + Write> Client<S> {
     ///
     /// # Errors
     /// An I/O, encoding or decoding error.
-    pub fn ask<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<R::Response> {
+    pub fn request<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<R::Response> {
         self.send(version, request)?;
         self.receive::<R>(version)
     }
@@ -44,7 +44,7 @@ impl<S: Read + Write> Client<S> {
     /// Sends a request.
     ///
     /// # Errors
-    /// As [`Client::ask`].
+    /// As [`Client::request`].
     pub fn send<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<()> {
         self.sent += 1;
         let header = RequestHeader::default()
@@ -63,7 +63,7 @@ impl<S: Read + Write> Client<S> {
     /// Waits for the response to the oldest outstanding request.
     ///
     /// # Errors
-    /// As [`Client::ask`].
+    /// As [`Client::request`].
     pub fn receive<R: Request>(&mut self, version: i16) -> std::io::Result<R::Response> {
         let mut frame = self.receive_frame()?;
         let header = ApiKey::try_from(R::KEY).map_err(|()| Error::other("unknown API key"))?;

@@ -41,21 +41,21 @@ impl Mounted {
 
     /// Like [`Mounted::new`], with a logical sector size of `sector` bytes.
     pub fn on_sectors(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Option<Mounted> {
-        let made = Mounted::make(sector, megabytes, mkfs, tune, options);
+        let created = Mounted::create(sector, megabytes, mkfs, tune, options);
         let report_skip = |Missing(why)| skipped(format_args!("{mkfs:?} {tune:?} on {sector} -o {options}: {why}"));
-        made.map_err(report_skip).ok()
+        created.map_err(report_skip).ok()
     }
 
     /// Mounts a tmpfs of this size.
     pub fn in_memory(megabytes: u64) -> Option<Mounted> {
-        let make = || {
+        let create = || {
             let mut mounted = Mounted::unmounted()?;
-            let point = mounted.make_point();
+            let point = mounted.create_point();
             run("mount", &["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "none", &point.to_string_lossy()])?;
             mounted.mounted = true;
             Ok(mounted)
         };
-        make().map_err(|Missing(why)| skipped(format_args!("tmpfs: {why}"))).ok()
+        create().map_err(|Missing(why)| skipped(format_args!("tmpfs: {why}"))).ok()
     }
 
     /// Mounts an overlay whose upper directory is on this file system, which must outlive it.
@@ -65,18 +65,18 @@ impl Mounted {
 
     /// Like [`Mounted::overlay`], with more mount options, each preceded by a comma.
     pub fn overlay_with(&self, more: &str) -> Option<Mounted> {
-        let make = || {
+        let create = || {
             let mut mounted = Mounted::unmounted()?;
-            let point = mounted.make_point();
+            let point = mounted.create_point();
             let [lower, upper, work] = [mounted.temp_dir.path().join("lower"), self.at("upper"), self.at("work")];
-            [&lower, &upper, &work].into_iter().for_each(|path| std::fs::create_dir(path).expect("made"));
+            [&lower, &upper, &work].into_iter().for_each(|path| std::fs::create_dir(path).expect("created"));
             let (lower, upper, work) = (lower.display(), upper.display(), work.display());
             let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{more}");
             run("mount", &["-t", "overlay", "-o", &options, "none", &point.to_string_lossy()])?;
             mounted.mounted = true;
             Ok(mounted)
         };
-        make().map_err(|Missing(why)| skipped(format_args!("overlay: {why}"))).ok()
+        create().map_err(|Missing(why)| skipped(format_args!("overlay: {why}"))).ok()
     }
 
     fn unmounted() -> Result<Mounted, Missing> {
@@ -89,13 +89,13 @@ impl Mounted {
         Ok(Mounted { temp_dir, devices: Vec::new(), mounted: false })
     }
 
-    fn make_point(&self) -> PathBuf {
+    fn create_point(&self) -> PathBuf {
         let point = self.temp_dir.path().join("mounted");
-        std::fs::create_dir(&point).expect("made");
+        std::fs::create_dir(&point).expect("created");
         point
     }
 
-    fn make(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Result<Mounted, Missing> {
+    fn create(sector: u32, megabytes: u64, mkfs: &[&str], tune: &[&str], options: &str) -> Result<Mounted, Missing> {
         let mut mounted = Mounted::unmounted()?;
         let device = mounted.attach("image", megabytes, sector)?;
         let mut arguments: Vec<String> = mkfs.iter().map(|&argument| argument.to_owned()).collect();
@@ -110,7 +110,7 @@ impl Mounted {
         if let Some((program, rest)) = tune.split_first() {
             run(program, &rest.iter().copied().chain([device.as_str()]).collect::<Vec<_>>())?;
         }
-        let point = mounted.make_point();
+        let point = mounted.create_point();
         run("mount", &["-o", options, &device, &point.to_string_lossy()])?;
         mounted.mounted = true;
         Ok(mounted)
@@ -148,7 +148,7 @@ impl Mounted {
     /// Mounts a copy of the device as a power cut would leave it: without anything that is only in the page cache.
     /// Nothing may be writing to the file system. Writes that reached the device are kept, flushed or not.
     pub fn after_power_cut(&self, options: &str) -> Option<Mounted> {
-        let make = || {
+        let create = || {
             let mut mounted = Mounted::unmounted()?;
             let [from, to] = [self, &mounted].map(|of| of.temp_dir.path().join("image"));
             run("cp", &["--sparse=always", &from.to_string_lossy(), &to.to_string_lossy()])?;
@@ -156,16 +156,16 @@ impl Mounted {
                 e2fsck(&to).expect("the file system can be repaired");
             }
             let device = mounted.attach_image(&to, 512)?;
-            run("mount", &["-o", options, &device, &mounted.make_point().to_string_lossy()])?;
+            run("mount", &["-o", options, &device, &mounted.create_point().to_string_lossy()])?;
             mounted.mounted = true;
             Ok(mounted)
         };
-        make().map_err(|Missing(why)| skipped(why)).ok()
+        create().map_err(|Missing(why)| skipped(why)).ok()
     }
 
     fn attach(&mut self, name: &str, megabytes: u64, sector: u32) -> Result<String, Missing> {
         let image = self.temp_dir.path().join(name);
-        let file = std::fs::File::create(&image).expect("made");
+        let file = std::fs::File::create(&image).expect("created");
         file.set_len(megabytes << 20).expect("a sparse file");
         self.attach_image(&image, sector)
     }

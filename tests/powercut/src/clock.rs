@@ -21,7 +21,7 @@ pub struct Time {
 
 impl Clock {
     /// Creates a clock at zero.
-    pub fn make(path: &Path) -> io::Result<Clock> {
+    pub fn create(path: &Path) -> io::Result<Clock> {
         let clock = Clock(File::options().create(true).truncate(true).read(true).write(true).open(path)?);
         clock.set(Time::default())?;
         Ok(clock)
@@ -56,7 +56,7 @@ mod tests {
     fn a_second_handle_reads_the_time_that_the_first_set() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let path = temp_dir.path().join("clock");
-        let (here, there) = (Clock::make(&path).expect("made"), Clock::open(&path).expect("opened"));
+        let (here, there) = (Clock::create(&path).expect("created"), Clock::open(&path).expect("opened"));
         let time = Time { events: 1 << 33, bytes: 77 };
         here.set(time).expect("set");
         assert_eq!(there.read().expect("read"), time);

@@ -98,7 +98,7 @@ mod tests {
         let path = temp_dir.path().join("clock");
         let mut disk = Disk::new(Image::new(8192));
         disk.write(0, b"before").expect("written");
-        disk.begin(Clock::make(&path).expect("made"));
+        disk.begin(Clock::create(&path).expect("created"));
         let (written, number) = disk.write(8190, b"after").expect("written");
         disk.done(number.expect("a record is kept")).expect("noted");
         disk.flush().expect("flushed");

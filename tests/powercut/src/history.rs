@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn acknowledged_requests_must_survive_and_submitted_ones_may() {
         assert!(allowed(1, None) && allowed(1, Some(&found(0, 0..0))));
-        assert!(!allowed(2, None), "the log was made");
+        assert!(!allowed(2, None), "the log was created");
         assert!(!allowed(4, Some(&found(0, 0..0))), "the first batch is lost");
         assert!(allowed(4, Some(&found(0, 0..1))) && allowed(4, Some(&found(0, 0..2))));
         assert!(!allowed(4, Some(&found(0, 0..3))), "the third was not submitted yet");

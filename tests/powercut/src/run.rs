@@ -144,7 +144,7 @@ impl<'a> Run<'a> {
         device.format(self.options.fs)?;
         let mounted = device.mount(self.options.fs, &self.path("mounted"))?;
         crate::mounted::run("sync", &["--file-system", &self.path("mounted").to_string_lossy()])?;
-        lock(&disk).begin(Clock::make(&self.path("clock")).map_err(system("the clock"))?);
+        lock(&disk).begin(Clock::create(&self.path("clock")).map_err(system("the clock"))?);
         self.server.delay_one_in(if shape.seed.is_multiple_of(3) { 0 } else { 6 });
         let task = Task::Work { bytes_max: self.options.write_mb << 20, time_ms: WORKLOAD_MS_MAX };
         let outcome = self.send::<Result<WorkResult, String>>(&self.job(shape, task));
@@ -234,7 +234,7 @@ impl<'a> Run<'a> {
         again: Option<SecondCut>,
     ) -> Result<(CheckResult, Recovery), RunError> {
         let mut disk = Disk::new(left.image.clone());
-        disk.begin(Clock::make(&self.path("clock")).map_err(system("the clock"))?);
+        disk.begin(Clock::create(&self.path("clock")).map_err(system("the clock"))?);
         let (number, file, disk) = self.server.start_serving(disk);
         let checked = self.check_disk(work, (planned, left.torn > 0), &file, again);
         self.server.stop_serving(number);

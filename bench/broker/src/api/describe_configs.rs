@@ -115,7 +115,7 @@ fn config(setting: ConfigEntry, with_synonyms: bool) -> DescribeConfigsResourceR
 fn static_configs(broker: &Broker) -> impl Iterator<Item = DescribeConfigsResourceResult> {
     let Limits { connections_max, fetch_bytes_max, .. } = broker.limits;
     let settings = [
-        ("auto.create.topics.enable", broker.options.makes_topics.to_string(), Kind::Boolean),
+        ("auto.create.topics.enable", broker.options.creates_topics.to_string(), Kind::Boolean),
         ("broker.id", NODE.to_string(), Kind::Int),
         ("default.replication.factor", "1".to_owned(), Kind::Int),
         ("fetch.max.bytes", fetch_bytes_max.to_string(), Kind::Int),

@@ -2,8 +2,6 @@
 
 use crate::broker::Broker;
 use crate::errors;
-use strandline_kafka::layout::UNPACKED_BYTES_MAX;
-use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 use futures_util::{StreamExt, stream};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -12,6 +10,8 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::{Log, Offset, StoredBatch, Time};
+use strandline_kafka::layout::UNPACKED_BYTES_MAX;
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 use tokio::time::{Instant, timeout_at};
 
 /// The protocol's special timestamps.

@@ -35,7 +35,7 @@ pub(super) async fn handle(
         None => topics
             .extend(broker.topics.listing().topics.iter().map(|(name, partitions)| describe_topic(name, partitions))),
         Some(requested) => {
-            let may_create = broker.options.makes_topics && (version < 4 || request.allow_auto_topic_creation);
+            let may_create = broker.options.creates_topics && (version < 4 || request.allow_auto_topic_creation);
             for topic in deduplicate(requested, |topic| (topic.name.clone(), topic.topic_id)) {
                 topics.push(match (topic.topic_id.is_nil(), broker.topics.name_of(topic.topic_id)) {
                     (true, _) => find(broker, topic.name.unwrap_or_default(), may_create, actor).await,
@@ -132,7 +132,9 @@ async fn find(broker: &Arc<Broker>, name: TopicName, may_create: bool, actor: &s
             };
             let error = broker.run_serialized(create).await.and_then(Result::err);
             broker.refresh().await;
-            error.map_or(ResponseError::UnknownTopicOrPartition, |error| errors::of_creation(error, &broker.limits, 0, partitions).0)
+            error.map_or(ResponseError::UnknownTopicOrPartition, |error| {
+                errors::of_creation(error, &broker.limits, 0, partitions).0
+            })
         }
     };
     match broker.topics.get(&name) {

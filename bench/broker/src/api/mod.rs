@@ -280,17 +280,17 @@ mod tests {
     use super::*;
     use crate::broker::{BrokerOptions, configured};
     use crate::limits::Limits;
-    use strandline_kafka::own;
     use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
     use kafka_protocol::messages::{DescribeGroupsRequest, ProduceRequest};
     use kafka_protocol::protocol::{Request, StrBytes};
     use strandline::{Config, Store, Topic};
+    use strandline_kafka::own;
 
     fn broker(root: &std::path::Path) -> Arc<Broker> {
         let config = Config { segment_bytes: 4 << 20, ..configured(Config::new(root)) };
         let options = BrokerOptions {
             advertised: std::net::SocketAddr::from(([127, 0, 0, 1], 9092)).into(),
-            makes_topics: true,
+            creates_topics: true,
             partitions: 1,
             segment_bytes: config.segment_bytes,
             backstop_max_age_ms: None,

@@ -49,11 +49,7 @@ type Accepted = (TcpStream, SocketAddr, Endpoint, OwnedSemaphorePermit);
 /// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a
 /// current-thread tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
 /// Each listener advertises its own address to its clients.
-pub async fn serve(
-    broker: Arc<Broker>,
-    listeners: Vec<(Listener, Advertised)>,
-    stop: impl Future<Output = ()>,
-) {
+pub async fn serve(broker: Arc<Broker>, listeners: Vec<(Listener, Advertised)>, stop: impl Future<Output = ()>) {
     let listen = |(Listener { listener, tls }, advertised)| {
         Some((socket::listen(listener)?, Endpoint { tls, advertised: Arc::new(advertised) }))
     };

@@ -18,9 +18,9 @@ use strandline::policy::FieldValue;
 use strandline::{
     Bound, CompactionFilter, Fields, Merge, Policy, RangeNumber, Rewritten, SharedFilter, StoredRecord, Topic,
 };
-use strandline_testkit::kafka::Client;
 use strandline_kafka::{BatchHeader, own};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
+use strandline_testkit::kafka::Client;
 
 const TOPIC: i8 = 2;
 
@@ -36,7 +36,7 @@ pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
 }
 
 pub fn describe(client: &mut Client, topic: &str) -> Settings {
-    let response = client.ask(4, &describe_request(topic)).expect("a response");
+    let response = client.request(4, &describe_request(topic)).expect("a response");
     let configs = response.results[0].configs.iter().map(|config| {
         let value = config.value.as_ref().expect("a value").to_string();
         let synonyms = config.synonyms.iter().map(|synonym| synonym.name.to_string()).collect();
@@ -60,7 +60,7 @@ pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) ->
 
 /// Changes one config, and returns the error code and message.
 pub fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
-    let response = client.ask(1, &change_request(topic, operation, setting, value));
+    let response = client.request(1, &change_request(topic, operation, setting, value));
     let response = &response.expect("a response").responses[0];
     (response.error_code, response.error_message.as_ref().map(ToString::to_string).unwrap_or_default())
 }
@@ -77,7 +77,7 @@ pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsReque
 }
 
 pub fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
-    client.ask(2, &alter_request(topic, configs)).expect("a response").responses[0].error_code
+    client.request(2, &alter_request(topic, configs)).expect("a response").responses[0].error_code
 }
 
 pub fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
@@ -147,7 +147,7 @@ fn invalid_configs_are_rejected_and_change_nothing() {
     let refused = audit.lines().filter(|line| line.contains("\"refused\"") && line.contains("kafka@")).count();
     assert_eq!(refused, 12, "{audit}");
     let only_checked = create_request("u", 1, &[("min.insync.replicas", "2")]).with_validate_only(true);
-    let checked = client.ask(5, &only_checked).expect("a response");
+    let checked = client.request(5, &only_checked).expect("a response");
     assert_eq!(checked.topics[0].error_code, invalid, "validate_only reports the error");
     let again = std::fs::read_to_string(dir.path().join("audit/0.jsonl")).expect("an audit log");
     assert_eq!(again, audit, "validation is not audited");
@@ -201,7 +201,7 @@ fn a_topic_is_extended_trimmed_and_deleted_with_its_configs() {
     create(client, "t", 1, &[("retention.ms", "1")]);
     let mut grow = |count: i32| {
         let wanted = CreatePartitionsTopic::default().with_name(name("t")).with_count(count).with_assignments(None);
-        client.ask(2, &CreatePartitionsRequest::default().with_topics(vec![wanted])).expect("a response").results[0]
+        client.request(2, &CreatePartitionsRequest::default().with_topics(vec![wanted])).expect("a response").results[0]
             .error_code
     };
     assert_eq!(
@@ -214,7 +214,8 @@ fn a_topic_is_extended_trimmed_and_deleted_with_its_configs() {
     let mut trim = |before: i64| {
         let partition = DeleteRecordsPartition::default().with_offset(before);
         let topic = DeleteRecordsTopic::default().with_name(name("t")).with_partitions(vec![partition]);
-        let response = client.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
+        let response =
+            client.request(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
         (response.topics[0].partitions[0].error_code, response.topics[0].partitions[0].low_watermark)
     };
     assert_eq!(
@@ -229,13 +230,13 @@ fn a_topic_is_extended_trimmed_and_deleted_with_its_configs() {
         "{audit}"
     );
 
-    let dirs = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
+    let dirs = client.request(4, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
     // The broker's own topics appear there sooner or later.
     let listed = dirs.results[0].topics.iter().find(|topic| topic.name == name("t")).expect("the topic");
     assert_eq!((&*dirs.results[0].log_dir, listed.partitions.len()), ("here", 3));
 
     let request = DeleteTopicsRequest::default().with_topic_names(vec![name("t"), name("none")]);
-    let response = client.ask(5, &request).expect("a response");
+    let response = client.request(5, &request).expect("a response");
     let codes: Vec<i16> = response.responses.iter().map(|response| response.error_code).collect();
     assert_eq!(codes, [0, ResponseError::UnknownTopicOrPartition.code()]);
     assert!(broker.store.policies().list().expect("a list").definitions.is_empty());
@@ -258,7 +259,7 @@ fn a_topic_that_is_changed_while_it_is_deleted_stays_deleted() {
                 change(&mut broker.client(), "t", 0, "segment.bytes", "2097152")
             });
             let request = DeleteTopicsRequest::default().with_topic_names(vec![name("t")]);
-            assert_eq!(client.ask(5, &request).expect("a response").responses[0].error_code, 0);
+            assert_eq!(client.request(5, &request).expect("a response").responses[0].error_code, 0);
         });
         assert_eq!(broker.store.topics().expect("a list").len(), 0, "round {round}");
     }
@@ -328,7 +329,7 @@ fn a_client_reaches_the_end_of_a_log_whose_last_records_were_removed() {
     let header = BatchHeader::read(&read.records.expect("records")).expect("a batch");
     assert_eq!((header.base, header.last, header.records, header.control), (2, 0, 1, true), "the next offset is 3");
     let old = client
-        .ask(4, &crate::common::fetch_request("t", 1, 0, 0))
+        .request(4, &crate::common::fetch_request("t", 1, 0, 0))
         .expect("a response")
         .responses
         .remove(0)
@@ -363,12 +364,12 @@ fn every_supported_version_gets_a_response() {
     let unknown = ResponseError::UnknownTopicOrPartition.code();
     for version in versions(ApiKey::CreatePartitions) {
         let wanted = CreatePartitionsTopic::default().with_name(name("none")).with_count(2).with_assignments(None);
-        let response = client.ask(version, &CreatePartitionsRequest::default().with_topics(vec![wanted]));
+        let response = client.request(version, &CreatePartitionsRequest::default().with_topics(vec![wanted]));
         assert_eq!(response.expect("a response").results[0].error_code, unknown);
     }
     for version in versions(ApiKey::DeleteRecords) {
         let topic = DeleteRecordsTopic::default().with_name(name("none")).with_partitions(vec![Default::default()]);
-        let response = client.ask(version, &DeleteRecordsRequest::default().with_topics(vec![topic]));
+        let response = client.request(version, &DeleteRecordsRequest::default().with_topics(vec![topic]));
         assert_eq!(response.expect("a response").topics[0].partitions[0].error_code, unknown);
     }
     for version in versions(ApiKey::DeleteTopics) {
@@ -377,34 +378,35 @@ fn every_supported_version_gets_a_response() {
                 .with_topics(vec![DeleteTopicState::default().with_name(Some(name("none")))]),
             _ => DeleteTopicsRequest::default().with_topic_names(vec![name("none")]),
         };
-        assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, unknown);
+        assert_eq!(client.request(version, &request).expect("a response").responses[0].error_code, unknown);
     }
     for (topic, error) in [("t", 0), ("none", unknown)] {
         for version in versions(ApiKey::DescribeConfigs) {
             let resource = DescribeConfigsResource::default().with_resource_type(TOPIC).with_resource_name(text(topic));
             let request = DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
-            assert_eq!(client.ask(version, &request).expect("a response").results[0].error_code, error);
+            assert_eq!(client.request(version, &request).expect("a response").results[0].error_code, error);
         }
         for version in versions(ApiKey::AlterConfigs) {
             let resource = alter_configs_request::AlterConfigsResource::default()
                 .with_resource_type(TOPIC)
                 .with_resource_name(text(topic));
             let request = AlterConfigsRequest::default().with_resources(vec![resource]);
-            assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, error);
+            assert_eq!(client.request(version, &request).expect("a response").responses[0].error_code, error);
         }
         for version in versions(ApiKey::IncrementalAlterConfigs) {
             let resource = incremental_alter_configs_request::AlterConfigsResource::default()
                 .with_resource_type(TOPIC)
                 .with_resource_name(text(topic));
             let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-            assert_eq!(client.ask(version, &request).expect("a response").responses[0].error_code, error);
+            assert_eq!(client.request(version, &request).expect("a response").responses[0].error_code, error);
         }
     }
     for version in versions(ApiKey::DescribeLogDirs) {
-        let response = client.ask(version, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
+        let response =
+            client.request(version, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response");
         assert_eq!(response.results[0].topics.len(), 1);
     }
     for version in versions(ApiKey::DescribeCluster) {
-        assert_eq!(client.ask(version, &DescribeClusterRequest::default()).expect("a response").brokers.len(), 1);
+        assert_eq!(client.request(version, &DescribeClusterRequest::default()).expect("a response").brokers.len(), 1);
     }
 }

@@ -17,12 +17,12 @@ pub struct Certificate {
 }
 
 /// Generates a certificate and its key in this directory.
-pub fn make(dir: &Path) -> Certificate {
+pub fn create(dir: &Path) -> Certificate {
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let made = rcgen::generate_simple_self_signed(names).expect("a certificate");
+    let generated = rcgen::generate_simple_self_signed(names).expect("a certificate");
     let files = Certificate { certificate: dir.join("certificate.pem"), key: dir.join("key.pem") };
-    std::fs::write(&files.certificate, made.cert.pem()).expect("written");
-    std::fs::write(&files.key, made.signing_key.serialize_pem()).expect("written");
+    std::fs::write(&files.certificate, generated.cert.pem()).expect("written");
+    std::fs::write(&files.key, generated.signing_key.serialize_pem()).expect("written");
     std::fs::set_permissions(&files.key, Permissions::from_mode(0o600)).expect("set");
     files
 }

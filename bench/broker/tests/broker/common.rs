@@ -18,11 +18,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline::{Config, Store};
 use strandline_broker::broker::{self, Broker, BrokerOptions};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::net::{self, Listener};
 use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
+use strandline_testkit::kafka::Client;
 
 /// A broker that runs until it is dropped.
 pub struct Running {
@@ -74,7 +74,7 @@ pub fn start_configured(
     let address = listener.local_addr().expect("an address");
     let options = BrokerOptions {
         advertised: address.into(),
-        makes_topics: true,
+        creates_topics: true,
         partitions: 1,
         segment_bytes: SEGMENT_BYTES,
         backstop_max_age_ms: None,
@@ -116,7 +116,7 @@ pub fn name(name: &str) -> TopicName {
 
 /// Creates a topic, and returns the error code.
 pub fn create<S: Read + Write>(client: &mut Client<S>, topic: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
-    client.ask(5, &create_request(topic, partitions, configs)).expect("a response").topics[0].error_code
+    client.request(5, &create_request(topic, partitions, configs)).expect("a response").topics[0].error_code
 }
 
 pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) -> CreateTopicsRequest {
@@ -133,7 +133,7 @@ pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) ->
 
 /// The versions that the broker advertises for each API.
 pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
-    let supported = client.ask(3, &ApiVersionsRequest::default()).expect("a response").api_keys;
+    let supported = client.request(3, &ApiVersionsRequest::default()).expect("a response").api_keys;
     move |key| {
         supported
             .iter()
@@ -150,7 +150,7 @@ pub fn produce_request(topic: &str, acks: i16, batch: Vec<u8>) -> ProduceRequest
 }
 
 pub fn produce<S: Read + Write>(client: &mut Client<S>, topic: &str, batch: Vec<u8>) -> PartitionProduceResponse {
-    let response = client.ask(9, &produce_request(topic, -1, batch)).expect("a response");
+    let response = client.request(9, &produce_request(topic, -1, batch)).expect("a response");
     response.responses[0].partition_responses[0].clone()
 }
 
@@ -167,7 +167,7 @@ pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> Fe
 }
 
 pub fn fetch<S: Read + Write>(client: &mut Client<S>, topic: &str, from: i64) -> PartitionData {
-    let response = client.ask(11, &fetch_request(topic, from, 0, 0)).expect("a response");
+    let response = client.request(11, &fetch_request(topic, from, 0, 0)).expect("a response");
     response.responses[0].partitions[0].clone()
 }
 

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
 use strandline::{Config, Options, Topic};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::TierSweep;
+use strandline_testkit::kafka::Client;
 
 fn fetch_all(partitions: i32, wait_ms: i32) -> FetchRequest {
     let mut request = fetch_request("t", 0, wait_ms, 1).with_max_bytes(50 << 20);
@@ -28,7 +28,7 @@ fn fetch_all(partitions: i32, wait_ms: i32) -> FetchRequest {
 fn produce_to(client: &mut Client, partition: i32) {
     let mut request = produce_request("t", -1, keyed("k", Some(&[7; 5_000])));
     request.topic_data[0].partition_data[0].index = partition;
-    assert_eq!(client.ask(9, &request).expect("a response").responses[0].partition_responses[0].error_code, 0);
+    assert_eq!(client.request(9, &request).expect("a response").responses[0].partition_responses[0].error_code, 0);
 }
 
 /// Each listed partition, and whether it has records.
@@ -45,35 +45,38 @@ fn a_session_lists_only_what_has_changed_and_serves_partitions_in_turn() {
     let broker = start(dir.path());
     let [consumer, writer] = &mut [broker.client(), broker.client()];
     create(writer, "t", 3, &[]);
-    let full = consumer.ask(12, &fetch_all(3, 0).with_session_epoch(0)).expect("a response");
+    let full = consumer.request(12, &fetch_all(3, 0).with_session_epoch(0)).expect("a response");
     assert_eq!(listed(&full), [(0, false), (1, false), (2, false)]);
     let next = |epoch, wait_ms| {
         fetch_all(0, wait_ms).with_session_id(full.session_id).with_session_epoch(epoch).with_max_bytes(1)
     };
-    assert_eq!(listed(&consumer.ask(12, &next(1, 0)).expect("a response")), []);
+    assert_eq!(listed(&consumer.request(12, &next(1, 0)).expect("a response")), []);
     consumer.send(12, &next(2, 60_000)).expect("sent");
     produce_to(writer, 1);
     assert_eq!(listed(&consumer.receive::<FetchRequest>(12).expect("a response")), [(1, true)]);
     produce_to(writer, 2);
     assert_eq!(
-        [3, 4].map(|epoch| listed(&consumer.ask(12, &next(epoch, 0)).expect("a response"))),
+        [3, 4].map(|epoch| listed(&consumer.request(12, &next(epoch, 0)).expect("a response"))),
         [[(2, true)], [(1, true)]]
     );
     let forgotten = vec![ForgottenTopic::default().with_topic(name("t")).with_partitions(vec![1, 2])];
-    assert_eq!(listed(&consumer.ask(12, &next(5, 0).with_forgotten_topics_data(forgotten)).expect("a response")), []);
     assert_eq!(
-        consumer.ask(12, &next(5, 0)).expect("a response").error_code,
+        listed(&consumer.request(12, &next(5, 0).with_forgotten_topics_data(forgotten)).expect("a response")),
+        []
+    );
+    assert_eq!(
+        consumer.request(12, &next(5, 0)).expect("a response").error_code,
         ResponseError::InvalidFetchSessionEpoch.code()
     );
 
-    writer.ask(4, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
+    writer.request(4, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
     assert_eq!(
-        consumer.ask(12, &next(6, 60_000)).expect("a response").responses[0].partitions[0].error_code,
+        consumer.request(12, &next(6, 60_000)).expect("a response").responses[0].partitions[0].error_code,
         ResponseError::UnknownTopicOrPartition.code()
     );
     create(writer, "t", 1, &[]);
     produce_to(writer, 0);
-    assert_eq!(listed(&consumer.ask(12, &next(7, 0)).expect("a response")), [(0, true)]);
+    assert_eq!(listed(&consumer.request(12, &next(7, 0)).expect("a response")), [(0, true)]);
 }
 
 #[test]
@@ -165,12 +168,14 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_o
 
     let hung = bucket.gate.blocking_write();
     bucket.reads.store(0, Relaxed);
-    let response = client.ask(12, &fetch_all(41, 200)).expect("a response");
+    let response = client.request(12, &fetch_all(41, 200)).expect("a response");
     assert_eq!(listed(&response), Vec::from_iter((0..41).map(|partition| (partition, partition == 40))));
     crate::operating::until(|| bucket.reads.load(Relaxed) >= 16);
     drop(hung);
     crate::operating::until(|| {
-        listed(&client.ask(12, &fetch_all(41, 10_000)).expect("a response")).iter().all(|(_, has_records)| *has_records)
+        listed(&client.request(12, &fetch_all(41, 10_000)).expect("a response"))
+            .iter()
+            .all(|(_, has_records)| *has_records)
     });
 
     for (timestamp, offset) in [(-2, 0), (-4, 1), (-5, 0)] {
@@ -178,14 +183,14 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_o
             .with_name(name("t"))
             .with_partitions(vec![ListOffsetsPartition::default().with_timestamp(timestamp)]);
         assert_eq!(
-            client.ask(9, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response").topics[0]
+            client.request(9, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response").topics[0]
                 .partitions[0]
                 .offset,
             offset
         );
     }
     let directory =
-        client.ask(2, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response").results.remove(0);
+        client.request(2, &DescribeLogDirsRequest::default().with_topics(None)).expect("a response").results.remove(0);
     let partitions = &directory.topics.iter().find(|topic| topic.name == name("t")).expect("the topic").partitions;
     assert!(partitions.iter().all(|partition| (partition.partition_size > 0) == (partition.partition_index == 40)));
 }
@@ -201,9 +206,9 @@ fn a_large_batch_on_disk_is_not_starved_by_a_busy_partition() {
     let client = &mut broker.client();
     let mut request = fetch_all(2, 0);
     request.topics[0].partitions[0].partition_max_bytes = 100;
-    client.ask(12, &request).expect("a response");
+    client.request(12, &request).expect("a response");
     produce_to(client, 1);
-    assert_eq!(listed(&client.ask(12, &request).expect("a response")), [(0, true), (1, true)]);
+    assert_eq!(listed(&client.request(12, &request).expect("a response")), [(0, true), (1, true)]);
 }
 
 #[test]

@@ -10,8 +10,8 @@ use kafka_protocol::messages::{
     CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
 };
 use strandline::{Cleanup, Policy, PolicyChange, Store, Topic};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
+use strandline_testkit::kafka::Client;
 
 /// Runs `test` against a broker that has the compacted topic `t` and the unconfigured `u`, and allows one more.
 fn with_broker(test: fn(&mut Client, &Store)) {
@@ -19,7 +19,7 @@ fn with_broker(test: fn(&mut Client, &Store)) {
     let broker = start_with(directory.path(), Limits { topics_max: 3, ..Limits::default() });
     let client = &mut broker.client();
     assert_eq!([create(client, "t", 1, &[("cleanup.policy", "compact")]), create(client, "u", 1, &[])], [0, 0]);
-    client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    client.request(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
     test(client, &broker.store);
 }
 
@@ -36,7 +36,7 @@ fn add_partition(client: &mut Client, topic: &str, nodes: Option<&[i32]>, valida
     let assignments = nodes.map(|nodes| nodes.iter().map(assign).collect());
     let topic = CreatePartitionsTopic::default().with_name(name(topic)).with_count(2).with_assignments(assignments);
     let request = CreatePartitionsRequest::default().with_topics(vec![topic]).with_validate_only(validate_only);
-    client.ask(2, &request).expect("a response").results[0].error_code
+    client.request(2, &request).expect("a response").results[0].error_code
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn delete_records_needs_a_cleanup_policy_that_deletes() {
             produce(client, topic, keyed("k", Some(b"v")));
             let all = vec![DeleteRecordsPartition::default().with_offset(-1)];
             let topics = vec![DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(all)];
-            let response = client.ask(2, &DeleteRecordsRequest::default().with_topics(topics)).expect("a response");
+            let response = client.request(2, &DeleteRecordsRequest::default().with_topics(topics)).expect("a response");
             let start = fetch(client, topic, 1).log_start_offset;
             assert_eq!((response.topics[0].partitions[0].error_code, start), expected, "{topic}");
         }
@@ -68,7 +68,7 @@ fn delete_topics_does_not_ignore_a_topic_id() {
         let id = "00000000-0000-0000-0000-000000000007".parse().expect("a UUID");
         let topic = DeleteTopicState::default().with_name(Some(name("t"))).with_topic_id(id);
         changes_nothing(store, || {
-            let response = client.ask(6, &DeleteTopicsRequest::default().with_topics(vec![topic]));
+            let response = client.request(6, &DeleteTopicsRequest::default().with_topics(vec![topic]));
             assert_eq!(response.expect("a response").responses[0].error_code, InvalidRequest.code());
         });
     });
@@ -80,10 +80,10 @@ fn ambiguous_config_changes_are_rejected() {
         let mut twice = alter_request("t", &[("cleanup.policy", "compact")]);
         twice.resources.extend(alter_request("t", &[("retention.ms", "1")]).resources);
         changes_nothing(store, || {
-            let unknown_operation = client.ask(1, &change_request("t", 4, "retention.ms", "1"));
+            let unknown_operation = client.request(1, &change_request("t", 4, "retention.ms", "1"));
             let codes = [
                 unknown_operation.expect("a response").responses[0].error_code,
-                client.ask(2, &twice).expect("a response").responses[0].error_code,
+                client.request(2, &twice).expect("a response").responses[0].error_code,
                 alter(client, "t", &[("retention.ms", "-1"), ("retention.ms", "1")]),
                 create(client, "v", 1, &[("retention.ms", "-1"), ("retention.ms", "1")]),
             ];
@@ -98,7 +98,7 @@ fn configuring_one_topic_never_changes_the_retention_of_another() {
         let short = [("retention.ms", "1")];
         store.policies().bind(&Topic::new("u").expect("a valid name"), "topic:t", "test").expect("bound");
         changes_nothing(store, || assert_eq!(alter(client, "t", &short), PolicyViolation.code()));
-        client.ask(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
+        client.request(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("t")])).expect("a response");
         changes_nothing(store, || assert_eq!(create(client, "t", 1, &short), PolicyViolation.code()));
         assert_eq!(create(client, "t", 1, &[]), 0);
     });
@@ -123,14 +123,14 @@ fn validate_only_predicts_the_result_and_changes_nothing() {
         let short = [("retention.ms", "1")];
         let new = create_request("new", 1, &short).with_validate_only(true);
         changes_nothing(store, || {
-            assert_eq!(client.ask(5, &new).expect("a response").topics[0].error_code, 0);
+            assert_eq!(client.request(5, &new).expect("a response").topics[0].error_code, 0);
             let all = alter_request("t", &short).with_validate_only(true);
-            assert_eq!(client.ask(2, &all).expect("a response").responses[0].error_code, 0);
+            assert_eq!(client.request(2, &all).expect("a response").responses[0].error_code, 0);
             let one = change_request("t", 0, "retention.ms", "1").with_validate_only(true);
-            assert_eq!(client.ask(1, &one).expect("a response").responses[0].error_code, 0);
+            assert_eq!(client.request(1, &one).expect("a response").responses[0].error_code, 0);
             assert_eq!(add_partition(client, "t", None, true), 0);
         });
         assert_eq!(create(client, "last", 1, &[]), 0);
-        assert_eq!(client.ask(5, &new).expect("a response").topics[0].error_code, PolicyViolation.code());
+        assert_eq!(client.request(5, &new).expect("a response").topics[0].error_code, PolicyViolation.code());
     });
 }

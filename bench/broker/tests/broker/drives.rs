@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use strandline::Store;
 use strandline_kafka::own;
-use strandline_testkit::kafka::Client;
 use strandline_sweeper::node::{Node, Rolling};
+use strandline_testkit::kafka::Client;
 use strandline_testkit::process::ChildGuard;
 
 pub fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
@@ -49,7 +49,7 @@ fn a_group_reads_the_other_drives_and_resumes_on_a_missing_one_when_it_returns()
     let (_broker, address) = start(dir.path());
     let request = DescribeLogDirsRequest::default().with_topics(None);
     let directories =
-        Client::connect(address).and_then(|mut client| client.ask(2, &request)).expect("a response").results;
+        Client::connect(address).and_then(|mut client| client.request(2, &request)).expect("a response").results;
     assert_eq!(Vec::from_iter(directories.iter().map(|directory| directory.error_code)), [0, 0, 56]);
     let (mut consumer, mut lines) =
         spawn(Command::new("timeout").args(["120", "kcat", "-b", &address.to_string()]).args(group));
@@ -69,16 +69,16 @@ fn append_and_read_epoch(dir: &Path, records: usize) -> (i32, i64) {
     create(client, "t", 3, &[]);
     let batch = own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]);
     let last = (0..records).map(|_| produce(client, "t", batch.clone()).base_offset).last().expect("a record");
-    let topics = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
+    let topics = client.request(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
     let epoch = topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed").partitions[0].leader_epoch;
     assert_eq!(fetch(client, "t", last).records.expect("records")[12..16], epoch.to_be_bytes());
     let mut outdated = fetch_request("t", 0, 0, 0);
     outdated.topics[0].partitions[0].current_leader_epoch = 0;
-    let error = client.ask(11, &outdated).expect("a response").responses[0].partitions[0].error_code;
+    let error = client.request(11, &outdated).expect("a response").responses[0].partitions[0].error_code;
     assert_eq!(error, if epoch > 0 { ResponseError::FencedLeaderEpoch.code() } else { 0 });
     let partition = OffsetForLeaderPartition::default().with_current_leader_epoch(epoch).with_leader_epoch(0);
     let topic = OffsetForLeaderTopic::default().with_topic(name("t")).with_partitions(vec![partition]);
-    let ends = client.ask(3, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).expect("a response");
+    let ends = client.request(3, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic])).expect("a response");
     (epoch, ends.topics[0].partitions[0].end_offset)
 }
 
@@ -135,7 +135,7 @@ fn a_producer_may_skip_sequence_numbers_once_and_only_on_a_restored_drive() {
             let batch = crate::producers::idempotent_batch(1, 0, *sequence, &["v"]);
             let mut request = crate::common::produce_request("t", -1, batch);
             request.topic_data[0].partition_data[0].index = *partition;
-            client.ask(9, &request).expect("a response").responses[0].partition_responses[0].error_code
+            client.request(9, &request).expect("a response").responses[0].partition_responses[0].error_code
         }))
     };
     let gap = ResponseError::OutOfOrderSequenceNumber.code();

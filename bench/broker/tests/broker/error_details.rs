@@ -40,7 +40,7 @@ fn a_rejected_batch_names_its_invalid_records() {
                 .all(|error| error.batch_index_error_message.as_ref().is_some_and(|text| text.contains(why)))
         );
     }
-    let old = client.ask(7, &produce_request("keyed", -1, plain.clone())).expect("a version without the field");
+    let old = client.request(7, &produce_request("keyed", -1, plain.clone())).expect("a version without the field");
     assert_eq!(old.responses[0].partition_responses[0].error_code, ResponseError::InvalidRecord.code());
     assert_eq!(produce(client, "plain", plain).error_code, 0);
 }
@@ -58,18 +58,24 @@ fn errors_have_a_message_where_the_response_has_a_field_for_one() {
     {
         let request =
             DeleteTopicsRequest::default().with_topics(vec![DeleteTopicState::default().with_name(topic.map(name))]);
-        assert_mentions(client.ask(6, &request).expect("a response").responses.remove(0).error_message, what);
+        assert_mentions(client.request(6, &request).expect("a response").responses.remove(0).error_message, what);
     }
     let controllers = DescribeClusterRequest::default().with_endpoint_type(2);
-    assert_mentions(client.ask(1, &controllers).expect("a response").error_message, "endpoint type 2");
-    assert_mentions(client.ask(2, &DescribeAclsRequest::default()).expect("a response").error_message, "DescribeAcls");
+    assert_mentions(client.request(1, &controllers).expect("a response").error_message, "endpoint type 2");
     assert_mentions(
-        client.ask(0, &ListPartitionReassignmentsRequest::default()).expect("a response").error_message,
+        client.request(2, &DescribeAclsRequest::default()).expect("a response").error_message,
+        "DescribeAcls",
+    );
+    assert_mentions(
+        client.request(0, &ListPartitionReassignmentsRequest::default()).expect("a response").error_message,
         "not support",
     );
     assert_mentions(
-        client.ask(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message,
+        client.request(0, &ConsumerGroupHeartbeatRequest::default()).expect("a response").error_message,
         "not support",
     );
-    assert_mentions(client.ask(2, &SaslAuthenticateRequest::default()).expect("a response").error_message, "no users");
+    assert_mentions(
+        client.request(2, &SaslAuthenticateRequest::default()).expect("a response").error_message,
+        "no users",
+    );
 }

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use strandline_kafka::own;
-use strandline_testkit::kafka::Client;
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
+use strandline_testkit::kafka::Client;
 use strandline_testkit::process::ChildGuard;
 
 /// Sends each request over a new connection.
@@ -42,22 +42,22 @@ fn list_offsets(partition: i32, timestamp: i64) -> ListOffsetsRequest {
 }
 
 impl Address {
-    fn ask<R: Request>(self, version: i16, request: R) -> R::Response {
+    fn request<R: Request>(self, version: i16, request: R) -> R::Response {
         let mut client = Client::connect(self.0).expect("connected");
         client.stream.set_read_timeout(Some(TIMEOUT)).expect("set");
-        client.ask(version, &request).unwrap_or_else(|error| panic!("{}: {error}", std::any::type_name::<R>()))
+        client.request(version, &request).unwrap_or_else(|error| panic!("{}: {error}", std::any::type_name::<R>()))
     }
 
     fn produce(self, partition: i32) -> i16 {
         let mut request = produce_request("t", -1, batch());
         request.topic_data[0].partition_data[0].index = partition;
-        self.ask(9, request).responses[0].partition_responses[0].error_code
+        self.request(9, request).responses[0].partition_responses[0].error_code
     }
 
     fn fetch(self, partition: i32, wait_ms: i32) -> i16 {
         let mut request = fetch_request("t", 0, wait_ms, 1);
         request.topics[0].partitions[0].partition = partition;
-        self.ask(11, request).responses[0].partitions[0].error_code
+        self.request(11, request).responses[0].partitions[0].error_code
     }
 
     fn commit(self, partition: i32, offset: i64) -> i16 {
@@ -65,7 +65,7 @@ impl Address {
         let topic = offset_commit_request::OffsetCommitRequestTopic::default().with_name(name("t"));
         let topics = vec![topic.with_partitions(vec![wanted.with_committed_offset(offset)])];
         let request = OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(topics);
-        self.ask(7, request).topics[0].partitions[0].error_code
+        self.request(7, request).topics[0].partitions[0].error_code
     }
 }
 
@@ -74,68 +74,68 @@ const PARTITION_REQUESTS: &[fn(Address, i32) -> i16] = &[
     Address::produce,
     |broker, partition| broker.fetch(partition, 100),
     |broker, partition| broker.commit(partition, 0),
-    |broker, partition| broker.ask(5, list_offsets(partition, -1)).topics[0].partitions[0].error_code,
-    |broker, partition| broker.ask(5, list_offsets(partition, 1)).topics[0].partitions[0].error_code,
+    |broker, partition| broker.request(5, list_offsets(partition, -1)).topics[0].partitions[0].error_code,
+    |broker, partition| broker.request(5, list_offsets(partition, 1)).topics[0].partitions[0].error_code,
     |broker, partition| {
         let wanted = offset_for_leader_epoch_request::OffsetForLeaderPartition::default().with_partition(partition);
         let topic = offset_for_leader_epoch_request::OffsetForLeaderTopic::default().with_topic(name("t"));
         let request = OffsetForLeaderEpochRequest::default().with_topics(vec![topic.with_partitions(vec![wanted])]);
-        broker.ask(3, request).topics[0].partitions[0].error_code
+        broker.request(3, request).topics[0].partitions[0].error_code
     },
     |broker, partition| {
         let wanted = delete_records_request::DeleteRecordsPartition::default().with_partition_index(partition);
         let topic = delete_records_request::DeleteRecordsTopic::default().with_name(name("t"));
         let request = DeleteRecordsRequest::default().with_topics(vec![topic.with_partitions(vec![wanted])]);
-        broker.ask(1, request).topics[0].partitions[0].error_code
+        broker.request(1, request).topics[0].partitions[0].error_code
     },
 ];
 
 const NODE_REQUESTS: &[fn(Address)] = &[
-    |broker| drop(broker.ask(3, ApiVersionsRequest::default())),
-    |broker| drop(broker.ask(9, MetadataRequest::default().with_topics(None))),
-    |broker| drop(broker.ask(0, DescribeClusterRequest::default())),
-    |broker| drop(broker.ask(2, DescribeLogDirsRequest::default().with_topics(None))),
-    |broker| drop(broker.ask(1, InitProducerIdRequest::default().with_transactional_id(None))),
-    |broker| drop(broker.ask(5, create_request("new", 4, &[]))),
-    |broker| drop(broker.ask(3, DeleteTopicsRequest::default().with_topic_names(vec![name("to-delete")]))),
+    |broker| drop(broker.request(3, ApiVersionsRequest::default())),
+    |broker| drop(broker.request(9, MetadataRequest::default().with_topics(None))),
+    |broker| drop(broker.request(0, DescribeClusterRequest::default())),
+    |broker| drop(broker.request(2, DescribeLogDirsRequest::default().with_topics(None))),
+    |broker| drop(broker.request(1, InitProducerIdRequest::default().with_transactional_id(None))),
+    |broker| drop(broker.request(5, create_request("new", 4, &[]))),
+    |broker| drop(broker.request(3, DeleteTopicsRequest::default().with_topic_names(vec![name("to-delete")]))),
     |broker| {
         let topic = create_partitions_request::CreatePartitionsTopic::default().with_name(name("t")).with_count(4);
-        broker.ask(1, CreatePartitionsRequest::default().with_topics(vec![topic.with_assignments(None)]));
+        broker.request(1, CreatePartitionsRequest::default().with_topics(vec![topic.with_assignments(None)]));
     },
     |broker| {
         let topic = describe_configs_request::DescribeConfigsResource::default().with_resource_type(2);
-        broker.ask(2, DescribeConfigsRequest::default().with_resources(vec![topic.with_resource_name(text("t"))]));
+        broker.request(2, DescribeConfigsRequest::default().with_resources(vec![topic.with_resource_name(text("t"))]));
     },
     |broker| {
         let topic = alter_configs_request::AlterConfigsResource::default().with_resource_type(2);
-        broker.ask(1, AlterConfigsRequest::default().with_resources(vec![topic.with_resource_name(text("t"))]));
+        broker.request(1, AlterConfigsRequest::default().with_resources(vec![topic.with_resource_name(text("t"))]));
     },
     |broker| {
         let topic = incremental_alter_configs_request::AlterConfigsResource::default().with_resource_type(2);
         let resources = vec![topic.with_resource_name(text("t"))];
-        broker.ask(0, IncrementalAlterConfigsRequest::default().with_resources(resources));
+        broker.request(0, IncrementalAlterConfigsRequest::default().with_resources(resources));
     },
-    |broker| drop(broker.ask(3, FindCoordinatorRequest::default().with_key(text("g")))),
-    |broker| drop(broker.ask(5, OffsetFetchRequest::default().with_group_id(text("g").into()).with_topics(None))),
-    |broker| drop(broker.ask(0, OffsetDeleteRequest::default().with_group_id(text("g").into()))),
-    |broker| drop(broker.ask(2, ListGroupsRequest::default())),
-    |broker| drop(broker.ask(2, DescribeGroupsRequest::default().with_groups(vec![text("g").into()]))),
-    |broker| drop(broker.ask(1, DeleteGroupsRequest::default().with_groups_names(vec![text("other").into()]))),
+    |broker| drop(broker.request(3, FindCoordinatorRequest::default().with_key(text("g")))),
+    |broker| drop(broker.request(5, OffsetFetchRequest::default().with_group_id(text("g").into()).with_topics(None))),
+    |broker| drop(broker.request(0, OffsetDeleteRequest::default().with_group_id(text("g").into()))),
+    |broker| drop(broker.request(2, ListGroupsRequest::default())),
+    |broker| drop(broker.request(2, DescribeGroupsRequest::default().with_groups(vec![text("g").into()]))),
+    |broker| drop(broker.request(1, DeleteGroupsRequest::default().with_groups_names(vec![text("other").into()]))),
     |broker| {
         let group = || GroupId(text("members"));
         let protocols = vec![join_group_request::JoinGroupRequestProtocol::default().with_name(text("range"))];
         let join = JoinGroupRequest::default().with_group_id(group()).with_protocol_type(text("consumer"));
-        let joined = broker.ask(0, join.with_session_timeout_ms(30_000).with_protocols(protocols));
+        let joined = broker.request(0, join.with_session_timeout_ms(30_000).with_protocols(protocols));
         let (id, generation) = (|| joined.member_id.clone(), joined.generation_id);
-        broker.ask(
+        broker.request(
             0,
             SyncGroupRequest::default().with_group_id(group()).with_member_id(id()).with_generation_id(generation),
         );
-        broker.ask(
+        broker.request(
             0,
             HeartbeatRequest::default().with_group_id(group()).with_member_id(id()).with_generation_id(generation),
         );
-        broker.ask(0, LeaveGroupRequest::default().with_group_id(group()).with_member_id(id()));
+        broker.request(0, LeaveGroupRequest::default().with_group_id(group()).with_member_id(id()));
     },
 ];
 
@@ -165,9 +165,9 @@ fn healthy_partitions_keep_working(fault: DriveFault) {
     let second = drives.second_partition("t") as i32;
     let first = 1 - second;
     let producer = std::cell::RefCell::new(Client::connect(broker.0).expect("connected"));
-    producer.borrow_mut().ask(9, &produce_request("t", -1, batch())).expect("a response");
+    producer.borrow_mut().request(9, &produce_request("t", -1, batch())).expect("a response");
     let leaders = |client: &mut Client| {
-        let topics = client.ask(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
+        let topics = client.request(9, &MetadataRequest::default().with_topics(None)).expect("a response").topics;
         let topic = topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed");
         assert!(
             topic
@@ -187,7 +187,7 @@ fn healthy_partitions_keep_working(fault: DriveFault) {
             .with_name(name("t"))
             .with_partitions(partitions.collect());
         let response =
-            broker.ask(7, OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(vec![topic]));
+            broker.request(7, OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(vec![topic]));
         [0, 1].map(|index| response.topics[0].partitions[index].error_code == 0)
     };
     let _faulty = drives.inject(fault);
@@ -211,7 +211,7 @@ fn healthy_partitions_keep_working(fault: DriveFault) {
     };
     let request =
         OffsetFetchRequest::default().with_group_id(text("g").into()).with_topics(Some(vec![topic("z"), topic("t")]));
-    let topics = broker.ask(5, request).topics;
+    let topics = broker.request(5, request).topics;
     assert_eq!(topics[1].partitions[1 - first as usize].committed_offset, 2, "in the request's order");
 }
 
@@ -257,7 +257,7 @@ fn an_offline_partition_has_no_leader_and_its_clients_neither_spin_nor_stall() {
     let (_process, broker) = start_on(&roots);
     std::fs::rename(&roots[1], dir.path().join("away")).expect("moved");
     let leaders = || {
-        let topics = broker.ask(9, MetadataRequest::default().with_topics(None)).topics;
+        let topics = broker.request(9, MetadataRequest::default().with_topics(None)).topics;
         let topic = topics.into_iter().find(|topic| topic.name == Some(name("t"))).expect("listed");
         Vec::from_iter(topic.partitions.iter().map(|partition| (partition.leader_id.0, partition.error_code)))
     };

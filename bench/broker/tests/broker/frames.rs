@@ -143,7 +143,7 @@ fn requests_need_an_administrator_token_and_are_rate_limited() {
 #[test]
 fn a_session_goes_over_tls_where_there_is_a_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(dir.path());
+    let certificate = certificate::create(dir.path());
     let port = open_with(Budget::default(), Some(certificate.server()));
     let mut stream = certificate.connect(port.address);
     assert_eq!(call(&mut stream, 0, &texts(&[Some(port.administrator.reveal())])), [0]);

@@ -11,8 +11,8 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
+use strandline_testkit::kafka::Client;
 
 fn records(response: &FetchResponse) -> Bytes {
     response.responses[0].partitions[0].records.clone().unwrap_or_default()
@@ -46,7 +46,7 @@ fn stalled_consumers_block_no_others_and_get_their_records_when_they_resume() {
 }
 
 fn committed(client: &mut Client) -> i64 {
-    client.ask(8, &crate::groups::fetch_request()).expect("a response").groups[0].topics[0].partitions[0]
+    client.request(8, &crate::groups::fetch_request()).expect("a response").groups[0].topics[0].partitions[0]
         .committed_offset
 }
 
@@ -81,10 +81,10 @@ fn a_large_group_survives_a_restart_until_its_members_leave() {
         create(client, "t", 1, &[]);
         let mut request = join_request("").with_session_timeout_ms(600_000);
         request.protocols[0].metadata = vec![1; 300_000].into();
-        let joined = client.ask(3, &request).expect("a response");
+        let joined = client.request(3, &request).expect("a response");
         let mut sync = sync_request(&joined.member_id, joined.generation_id);
         sync.assignments[0].assignment = assignment.clone();
-        assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
+        assert_eq!(client.request(5, &sync).expect("a response").error_code, 0);
         (joined.member_id, joined.generation_id)
     };
     let beat =
@@ -92,19 +92,19 @@ fn a_large_group_survives_a_restart_until_its_members_leave() {
     {
         let broker = start(dir.path());
         let client = &mut coordinated(&broker);
-        assert_eq!(client.ask(3, &beat).expect("a response").error_code, 0);
+        assert_eq!(client.request(3, &beat).expect("a response").error_code, 0);
         assert_eq!(
-            client.ask(7, &commit_request((&id, generation), 0)).expect("a response").topics[0].partitions[0]
+            client.request(7, &commit_request((&id, generation), 0)).expect("a response").topics[0].partitions[0]
                 .error_code,
             0
         );
-        assert_eq!(client.ask(5, &sync_request(&id, generation)).expect("a response").assignment, assignment);
+        assert_eq!(client.request(5, &sync_request(&id, generation)).expect("a response").assignment, assignment);
         let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(id.clone());
-        assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);
+        assert_eq!(client.request(2, &leave).expect("a response").error_code, 0);
     }
     let broker = start(dir.path());
     let client = &mut coordinated(&broker);
-    assert_eq!(client.ask(3, &beat).expect("a response").error_code, ResponseError::UnknownMemberId.code());
+    assert_eq!(client.request(3, &beat).expect("a response").error_code, ResponseError::UnknownMemberId.code());
     assert_eq!(join(client, 5).members.len(), 1);
 }
 
@@ -125,16 +125,16 @@ fn an_empty_fetch_does_not_wait_and_a_session_reports_a_new_start() {
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["a", "b"]));
-    let id = client.ask(12, &fetch_request("t", 2, 0, 1).with_session_epoch(0)).expect("a response").session_id;
+    let id = client.request(12, &fetch_request("t", 2, 0, 1).with_session_epoch(0)).expect("a response").session_id;
     let next = |epoch, wait_ms| {
         fetch_request("t", 0, wait_ms, 1).with_topics(Vec::new()).with_session_id(id).with_session_epoch(epoch)
     };
     let partitions = vec![DeleteRecordsPartition::default().with_offset(1)];
     let topics = vec![DeleteRecordsTopic::default().with_name(name("t")).with_partitions(partitions)];
-    client.ask(1, &DeleteRecordsRequest::default().with_topics(topics)).expect("a response");
-    assert_eq!(client.ask(12, &next(1, 0)).expect("a response").responses[0].partitions[0].log_start_offset, 1);
-    assert!(client.ask(12, &next(2, 0)).expect("a response").responses.is_empty());
-    assert_eq!(client.ask(12, &next(-1, 60_000)).expect("a response before the timeout").error_code, 0);
+    client.request(1, &DeleteRecordsRequest::default().with_topics(topics)).expect("a response");
+    assert_eq!(client.request(12, &next(1, 0)).expect("a response").responses[0].partitions[0].log_start_offset, 1);
+    assert!(client.request(12, &next(2, 0)).expect("a response").responses.is_empty());
+    assert_eq!(client.request(12, &next(-1, 60_000)).expect("a response before the timeout").error_code, 0);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_topic_is_used_by_its_id_and_a_recreated_one_has_another() {
     let broker = start(dir.path());
     let client = &mut broker.client();
     let create =
-        |client: &mut Client| client.ask(7, &create_request("t", 1, &[])).expect("a response").topics[0].topic_id;
+        |client: &mut Client| client.request(7, &create_request("t", 1, &[])).expect("a response").topics[0].topic_id;
     let id = create(client);
     let metadata = MetadataRequest::default()
         .with_topics(Some(vec![MetadataRequestTopic::default().with_name(None).with_topic_id(id)]));
@@ -154,14 +154,14 @@ fn a_topic_is_used_by_its_id_and_a_recreated_one_has_another() {
     let delete =
         DeleteTopicsRequest::default().with_topics(vec![DeleteTopicState::default().with_name(None).with_topic_id(id)]);
     for error in [0, ResponseError::UnknownTopicId.code()] {
-        let topic = client.ask(12, &metadata).expect("a response").topics.remove(0);
+        let topic = client.request(12, &metadata).expect("a response").topics.remove(0);
         assert_eq!((topic.error_code, topic.topic_id, topic.name), (error, id, (error == 0).then(|| name("t"))));
-        let produced = client.ask(13, &produce).expect("a response").responses.remove(0);
+        let produced = client.request(13, &produce).expect("a response").responses.remove(0);
         assert_eq!((produced.partition_responses[0].error_code, produced.topic_id), (error, id));
-        let fetched = client.ask(13, &fetch).expect("a response");
+        let fetched = client.request(13, &fetch).expect("a response");
         assert_eq!((fetched.responses[0].partitions[0].error_code, fetched.responses[0].topic_id), (error, id));
         assert_eq!(records(&fetched).is_empty(), error != 0);
-        assert_eq!(client.ask(6, &delete).expect("a response").responses[0].error_code, error);
+        assert_eq!(client.request(6, &delete).expect("a response").responses[0].error_code, error);
         assert_ne!(create(client), id);
     }
 }
@@ -178,7 +178,7 @@ fn configs_read_back_as_in_kafka() {
     {
         let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(resource));
         let response =
-            client.ask(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).expect("a response");
+            client.request(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).expect("a response");
         for (name, value) in wanted {
             let config = response.results[0].configs.iter().find(|config| *config.name == *name);
             assert_eq!(config.and_then(|config| config.value.as_deref()), Some(value), "{name}");
@@ -197,7 +197,7 @@ fn a_restore_makes_every_group_join_again() {
     let broker = start(&root);
     let client = &mut coordinated(&broker);
     let joined = join(client, 5);
-    client.ask(5, &sync_request(&joined.member_id, joined.generation_id)).expect("a response");
+    client.request(5, &sync_request(&joined.member_id, joined.generation_id)).expect("a response");
     assert!(
         broker.store.topics().expect("topics").keys().any(|topic| topic.as_bytes() == b"__producer_state"),
         "saved first"
@@ -214,7 +214,7 @@ fn a_restore_makes_every_group_join_again() {
         .with_member_id(joined.member_id);
     let restored = start(&restored);
     assert_eq!(
-        coordinated(&restored).ask(3, &beat).expect("a response").error_code,
+        coordinated(&restored).request(3, &beat).expect("a response").error_code,
         ResponseError::UnknownMemberId.code()
     );
 }
@@ -253,7 +253,7 @@ fn unread_describe_configs_responses_block_no_other_client() {
     for _ in 0..16 {
         // Those that the broker has disconnected cannot send.
         stalled.iter_mut().for_each(|client| drop(client.send(4, &request)));
-        assert_eq!(client.ask(4, &request).expect("a response").results.len(), topics.len());
+        assert_eq!(client.request(4, &request).expect("a response").results.len(), topics.len());
     }
 }
 
@@ -283,7 +283,7 @@ fn offsets_can_be_committed_when_topics_have_reached_logs_max() {
     let broker = start_configured(config, Limits::default(), None, None);
     let client = &mut broker.client();
     assert!((1..=8).rev().any(|partitions| create(client, "t", partitions, &[]) == 0));
-    client.ask(7, &commit_request(("", -1), 0)).expect("a response");
+    client.request(7, &commit_request(("", -1), 0)).expect("a response");
     assert_eq!(committed(client), 0);
 }
 
@@ -294,17 +294,20 @@ fn a_restart_does_not_bring_back_a_member_that_has_left() {
     let [mut stays, mut leaves] = [coordinated(&broker), broker.client()];
     let beat = |client: &mut Client, member: &JoinGroupResponse| {
         let request = HeartbeatRequest::default().with_group_id(group("g")).with_generation_id(member.generation_id);
-        client.ask(3, &request.with_member_id(member.member_id.clone())).expect("a response").error_code
+        client.request(3, &request.with_member_id(member.member_id.clone())).expect("a response").error_code
     };
     let request = |id: &str| join_request(id).with_session_timeout_ms(600_000);
-    let alone = stays.ask(3, &request("")).expect("a response");
+    let alone = stays.request(3, &request("")).expect("a response");
     leaves.send(3, &request("")).expect("sent");
     while beat(&mut stays, &alone) == 0 {}
-    let first = stays.ask(3, &request(&alone.member_id)).expect("a response");
+    let first = stays.request(3, &request(&alone.member_id)).expect("a response");
     let second = leaves.receive::<JoinGroupRequest>(3).expect("a response");
-    assert_eq!(stays.ask(5, &sync_request(&first.member_id, first.generation_id)).expect("a response").error_code, 0);
+    assert_eq!(
+        stays.request(5, &sync_request(&first.member_id, first.generation_id)).expect("a response").error_code,
+        0
+    );
     let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(second.member_id.clone());
-    assert_eq!(leaves.ask(2, &leave).expect("a response").error_code, 0);
+    assert_eq!(leaves.request(2, &leave).expect("a response").error_code, 0);
     drop(broker);
     let broker = start(dir.path());
     let client = &mut coordinated(&broker);
@@ -319,10 +322,10 @@ fn a_group_has_a_lag_before_its_first_commit() {
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     produce(client, "t", batch(&["a", "b", "c"]));
-    let joined = client.ask(3, &join_request("").with_session_timeout_ms(600_000)).expect("a response");
+    let joined = client.request(3, &join_request("").with_session_timeout_ms(600_000)).expect("a response");
     let mut sync = sync_request(&joined.member_id, joined.generation_id);
     sync.assignments[0].assignment = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0");
-    assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
+    assert_eq!(client.request(5, &sync).expect("a response").error_code, 0);
     let lags = broker.get("/consumers");
     assert!(lags.contains(r#""lag":3"#), "{lags}");
     assert!(broker.get("/overview/topic?name=t").contains(r#""partitions":0,"lag":3"#));
@@ -332,7 +335,7 @@ fn a_group_has_a_lag_before_its_first_commit() {
     assert!(broker.get("/consumers").ends_with("[]"));
     let before = DeleteRecordsPartition::default().with_offset(3);
     let topic = DeleteRecordsTopic::default().with_name(name("t")).with_partitions(vec![before]);
-    client.ask(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
+    client.request(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
     assert!(broker.get("/metrics").contains("strandline_consumer_expired_offsets_total 0\n"));
     produce(client, "t", batch(&["d"]));
     assert!(broker.get("/consumers").contains(r#""committed":3,"lag":1"#));

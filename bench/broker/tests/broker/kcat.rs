@@ -72,7 +72,7 @@ fn kcat_reads_null_keys_and_values_back_as_null() {
 #[test]
 fn kcat_authenticates_over_tls() {
     let dir = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(dir.path());
+    let certificate = certificate::create(dir.path());
     let users = Some("ann high tide at noon");
     let broker = start_secured(&dir.path().join("store"), Limits::default(), users, Some(certificate.server()));
     let authority = format!("ssl.ca.location={}", certificate.certificate.display());
@@ -84,9 +84,9 @@ fn kcat_authenticates_over_tls() {
         ["-X", &authority],
     ]
     .concat();
-    let ask = |arguments: &[&str], input: &str| kcat(broker.address, &[&security, arguments].concat(), input);
-    let produced = ask(&["-P", "-t", "t"], "1\n2\n");
-    let read = produced.and_then(|_| ask(&["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL], ""));
+    let run = |arguments: &[&str], input: &str| kcat(broker.address, &[&security, arguments].concat(), input);
+    let produced = run(&["-P", "-t", "t"], "1\n2\n");
+    let read = produced.and_then(|_| run(&["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL], ""));
     assert!(read.is_none_or(|read| read == "1\n2\n"));
 }
 

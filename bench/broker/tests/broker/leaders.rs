@@ -16,8 +16,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 use strandline_kafka::own;
-use strandline_testkit::kafka::Client;
 use strandline_testkit::drive_fault::{DriveFault, TwoDrives};
+use strandline_testkit::kafka::Client;
 use strandline_testkit::process::ChildGuard;
 
 /// A partition's leader and error code.
@@ -39,16 +39,16 @@ impl Connection {
         let mut connection = Connection { client: Client::connect(address).expect("connected"), id };
         connection.client.stream.set_read_timeout(Some(TIMEOUT)).expect("set");
         match software {
-            Some(name) => connection.ask(3, &ApiVersionsRequest::default().with_client_software_name(text(name))),
-            None => connection.ask(2, &ApiVersionsRequest::default()),
+            Some(name) => connection.request(3, &ApiVersionsRequest::default().with_client_software_name(text(name))),
+            None => connection.request(2, &ApiVersionsRequest::default()),
         };
-        connection.ask(1, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+        connection.request(1, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
         let login = SaslAuthenticateRequest::default().with_auth_bytes(b"\0ann\0high tide at noon"[..].into());
-        assert_eq!(connection.ask(2, &login).error_code, 0);
+        assert_eq!(connection.request(2, &login).error_code, 0);
         connection
     }
 
-    fn ask<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+    fn request<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
         let mut frame = BytesMut::new();
         encode_request_header_into_buffer(&mut frame, &header.with_client_id(Some(text(self.id)))).expect("encoded");
@@ -64,13 +64,13 @@ impl Connection {
     fn produce(&mut self, partition: usize) -> i16 {
         let mut request = produce_request("t", -1, own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]));
         request.topic_data[0].partition_data[0].index = partition as i32;
-        self.ask(7, &request).responses[0].partition_responses[0].error_code
+        self.request(7, &request).responses[0].partition_responses[0].error_code
     }
 
     /// Describes one of the two partitions, and checks that the other has its leader.
     fn leader(&mut self, version: i16, partition: usize) -> Leader {
         let topic = MetadataRequestTopic::default().with_name(Some(name("t")));
-        let response = self.ask(version, &MetadataRequest::default().with_topics(Some(vec![topic])));
+        let response = self.request(version, &MetadataRequest::default().with_topics(Some(vec![topic])));
         let partitions = &response.topics[0].partitions;
         let leader = |index: usize| (partitions[index].leader_id.0, partitions[index].error_code);
         assert_eq!(leader(1 - partition), LED);
@@ -120,8 +120,8 @@ fn an_offline_partition_is_described_as_each_client_needs() {
         ("apache-kafka-java", "2.6.0", 0),
     ] {
         let request = ApiVersionsRequest::default().with_client_software_name(text(software));
-        unnamed.ask(3, &request.with_client_software_version(text(version)));
-        let topics = unnamed.ask(12, &MetadataRequest::default().with_topics(None)).topics;
+        unnamed.request(3, &request.with_client_software_version(text(version)));
+        let topics = unnamed.request(12, &MetadataRequest::default().with_topics(None)).topics;
         let partitions = &topics.iter().find(|topic| topic.name == Some(name("t"))).expect("listed").partitions;
         assert_eq!([partitions[0].leader_epoch, partitions[1].leader_epoch], [0, epoch], "{software} {version}");
     }
@@ -138,7 +138,7 @@ fn a_full_partition_has_no_leader_for_a_client_that_only_produces() {
     until(|| producer.produce(full) == ResponseError::KafkaStorageError.code() && producer.leader(9, full) != LED);
     assert_eq!([5, 6, 11].map(|version| producer.leader(version, full)), [LEADERLESS_WITHOUT_ERROR; 3]);
     assert_eq!(Connection::open(address, None, "application").leader(9, full), LED);
-    producer.ask(11, &fetch_request("t", 0, 0, 0));
+    producer.request(11, &fetch_request("t", 0, 0, 0));
     assert_eq!(producer.leader(9, full), LED);
 
     let mut producer = Connection::open(address, None, "application");
@@ -173,7 +173,7 @@ fn the_open_connections_of_a_franz_go_client_count_together() {
     assert_eq!(Connection::open(address, Some("librdkafka"), "application").leader(12, full), LED);
 
     let mut consumer = open();
-    consumer.ask(11, &fetch_request("t", 0, 0, 0));
+    consumer.request(11, &fetch_request("t", 0, 0, 0));
     assert_eq!(metadata.leader(12, full), LED);
     drop(consumer);
     until(|| metadata.leader(12, full) == LEADERLESS);

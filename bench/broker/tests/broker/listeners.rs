@@ -22,9 +22,10 @@ fn each_listener_advertises_its_own_address() {
     let (_broker, mut lines) = spawn(&mut command(&["--advertise=inside:1", "--advertise=outside:2"]));
     let advertised = Vec::from_iter(lines.next().expect("a line").split(' ').map(|address| {
         let mut client = Client::connect(address.parse().expect("an address")).expect("connected");
-        let node = client.ask(9, &MetadataRequest::default()).expect("a response").brokers.remove(0);
-        let described = client.ask(0, &DescribeClusterRequest::default()).expect("a response").brokers.remove(0);
-        let coordinator = client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+        let node = client.request(9, &MetadataRequest::default()).expect("a response").brokers.remove(0);
+        let described = client.request(0, &DescribeClusterRequest::default()).expect("a response").brokers.remove(0);
+        let coordinator =
+            client.request(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
         assert_eq!([&described.host, &coordinator.host], [&node.host; 2]);
         format!("{}:{}", node.host, node.port)
     }));
@@ -35,7 +36,7 @@ fn each_listener_advertises_its_own_address() {
 fn a_new_store_has_a_cluster_id_of_its_own_and_an_old_one_keeps_its_id() {
     let dir = tempfile::tempdir().expect("a directory");
     let id = |root: &Path| {
-        let response = start(root).client().ask(9, &MetadataRequest::default()).expect("a response");
+        let response = start(root).client().request(9, &MetadataRequest::default()).expect("a response");
         response.cluster_id.expect("an ID").to_string()
     };
     let [first, second, again] = ["a", "b", "a"].map(|name| id(&dir.path().join(name)));

@@ -6,9 +6,9 @@ use kafka_protocol::messages::{ApiVersionsRequest, CreateTopicsRequest, DeleteTo
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::Write;
 use std::time::Duration;
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_kafka::own;
+use strandline_testkit::kafka::Client;
 
 fn batch(bytes: usize) -> Vec<u8> {
     own::batch(0, [(Some(1), None, Some(&vec![7; bytes][..]), &[][..])])
@@ -37,7 +37,7 @@ pub fn idle_clients(broker: &Running) -> Vec<Client> {
     let connect = |number: usize| {
         let mut client = broker.client();
         if number.is_multiple_of(2) {
-            client.ask(0, &ApiVersionsRequest::default()).expect("a response");
+            client.request(0, &ApiVersionsRequest::default()).expect("a response");
         }
         client
     };
@@ -87,14 +87,15 @@ pub fn churn_topics(client: &mut Client, round: usize) {
     for from in (0..500).step_by(100) {
         let wanted = topics(from)
             .map(|name| CreatableTopic::default().with_name(name).with_num_partitions(1).with_replication_factor(1));
-        let made = client.ask(5, &CreateTopicsRequest::default().with_topics(wanted.collect())).expect("a response");
-        assert!(made.topics.iter().all(|topic| topic.error_code == 0), "{:?}", made.topics[0]);
+        let created =
+            client.request(5, &CreateTopicsRequest::default().with_topics(wanted.collect())).expect("a response");
+        assert!(created.topics.iter().all(|topic| topic.error_code == 0), "{:?}", created.topics[0]);
         let topic = &*format!("many-{round}-{from}");
-        assert_eq!(client.ask(9, &produce_request(topic, -1, batch(10))).map(|_| ()).ok(), Some(()));
+        assert_eq!(client.request(9, &produce_request(topic, -1, batch(10))).map(|_| ()).ok(), Some(()));
     }
     for from in (0..500).step_by(100) {
         let request = DeleteTopicsRequest::default().with_topic_names(topics(from).collect());
-        let deleted = client.ask(5, &request).expect("a response");
+        let deleted = client.request(5, &request).expect("a response");
         assert!(deleted.responses.iter().all(|topic| topic.error_code == 0), "{:?}", deleted.responses[0]);
     }
 }

@@ -10,10 +10,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use strandline_testkit::kafka::Client;
 use strandline_kafka::{Entries, decompress, own};
 use strandline_ops::commands;
 use strandline_ops::error::{Exit, OpsError};
+use strandline_testkit::kafka::Client;
 
 pub struct Process {
     pub child: Child,
@@ -163,7 +163,7 @@ fn internal_topics_keep_their_policy_and_records() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut broker = Some(Process::start(dir.path(), "127.0.0.1:0"));
     let client = &mut broker.as_ref().expect("running").client();
-    client.ask(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    client.request(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
     cli(dir.path(), &["policy", "define", "short", "--set", "retention.max_age_ms=1s"]).expect("defined");
     let own = "topic:__consumer_offsets";
     for _running_then_stopped in 0..2 {
@@ -188,11 +188,11 @@ fn internal_topics_keep_their_policy_and_records() {
 }
 
 fn commit(client: &mut Client, group: &str, topic: &str, offset: i64) {
-    client.ask(2, &FindCoordinatorRequest::default().with_key(text(group))).expect("a response");
+    client.request(2, &FindCoordinatorRequest::default().with_key(text(group))).expect("a response");
     let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
     let topic = OffsetCommitRequestTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(vec![topic]);
-    assert_eq!(client.ask(7, &request).expect("a response").topics[0].partitions[0].error_code, 0);
+    assert_eq!(client.request(7, &request).expect("a response").topics[0].partitions[0].error_code, 0);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
         .with_session_timeout_ms(600_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
-    assert_eq!(client.ask(0, &join).expect("a response").error_code, 0);
+    assert_eq!(client.request(0, &join).expect("a response").error_code, 0);
     assert_eq!(run("group reset g --topic t --to earliest --yes"), refused("group_active"));
 
     assert_eq!(run("topic delete __consumer_offsets --yes"), refused("internal_topic"));

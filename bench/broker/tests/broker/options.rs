@@ -38,7 +38,7 @@ fn a_wildcard_listener_needs_an_advertised_address() {
     BufReader::new(running.stdout.take().expect("a pipe")).read_line(&mut address).expect("an address");
     let port = address.trim().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     let mut client = Client::connect(([127, 0, 0, 1], port).into()).expect("connected");
-    let response = client.ask(9, &MetadataRequest::default()).expect("a response");
+    let response = client.request(9, &MetadataRequest::default()).expect("a response");
     assert_eq!((&*response.brokers[0].host, response.brokers[0].port), ("tide.example", 1234));
     let ended = Command::new("kill").arg(running.id().to_string()).status().expect("kill");
     assert!(ended.success() && running.wait().is_ok());

@@ -10,7 +10,7 @@ use strandline_testkit::kafka::Client;
 
 /// Obtains a new producer ID.
 pub fn producer(client: &mut Client) -> i64 {
-    let response = client.ask(1, &InitProducerIdRequest::default().with_transactional_id(None));
+    let response = client.request(1, &InitProducerIdRequest::default().with_transactional_id(None));
     response.expect("a response").producer_id.0
 }
 
@@ -57,7 +57,7 @@ fn a_retry_with_acks_all_waits_until_the_original_is_durable() {
     for number in 0..100 {
         let batch = numbered(producer, number, "v");
         let offsets = [1, -1].map(|acks| {
-            let response = client.ask(9, &produce_request("t", acks, batch.clone())).expect("a response");
+            let response = client.request(9, &produce_request("t", acks, batch.clone())).expect("a response");
             early += i32::from(log.latest().0 <= number as u64);
             response.responses[0].partition_responses[0].base_offset
         });

@@ -16,9 +16,9 @@ use kafka_protocol::messages::{
 use std::io::{ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 use strandline::{Codec, Offset, RangeNumber, Topic};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_kafka::{BatchHeader, HEADER_BYTES, codec, own};
+use strandline_testkit::kafka::Client;
 
 pub fn batch(values: &[&str]) -> Vec<u8> {
     own::batch(
@@ -29,7 +29,7 @@ pub fn batch(values: &[&str]) -> Vec<u8> {
 
 /// Whether the broker still responds on this connection.
 fn responds(client: &mut Client) -> bool {
-    client.ask(0, &ApiVersionsRequest::default()).is_ok_and(|response| response.error_code == 0)
+    client.request(0, &ApiVersionsRequest::default()).is_ok_and(|response| response.error_code == 0)
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_fetch_waits_for_min_bytes_up_to_max_wait() {
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let begin = Instant::now();
-    let response = client.ask(11, &fetch_request("t", 0, 300, 1)).expect("a response");
+    let response = client.request(11, &fetch_request("t", 0, 300, 1)).expect("a response");
     assert_eq!(response.responses[0].partitions[0].records.as_deref(), Some(&b""[..]));
     assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
 
@@ -165,7 +165,7 @@ fn internal_topics_do_not_count_against_the_topic_limit() {
     let broker = start_with(dir.path(), Limits { topics_max: 2, ..Limits::default() });
     let client = &mut broker.client();
     assert_eq!(create(client, "a", 1, &[]), 0);
-    client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    client.request(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
     assert_eq!([create(client, "b", 1, &[]), create(client, "c", 1, &[])], [0, ResponseError::PolicyViolation.code()]);
 }
 
@@ -181,7 +181,7 @@ fn a_fetch_does_not_wait_for_more_than_fits_in_its_response() {
     }
     let mut request = fetch_request("t", 0, NEVER.as_millis() as i32, 1 << 20);
     request.topics[0].partitions[0].partition_max_bytes = 25_000;
-    let response = client.ask(11, &request).expect("a response");
+    let response = client.request(11, &request).expect("a response");
     let bytes = response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
     assert_eq!(bytes / 10_000, 2);
 }
@@ -199,7 +199,7 @@ fn only_the_first_batch_may_exceed_the_fetch_size() {
     let mut bytes_at_most = |limit: i32| {
         let mut request = fetch_request("t", 0, 0, 0);
         request.topics[0].partitions[0].partition_max_bytes = limit;
-        let response = client.ask(11, &request).expect("a response");
+        let response = client.request(11, &request).expect("a response");
         response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len()) / 10_000
     };
     assert_eq!([bytes_at_most(1), bytes_at_most(25_000), bytes_at_most(1 << 20)], [1, 2, 5]);
@@ -208,7 +208,7 @@ fn only_the_first_batch_may_exceed_the_fetch_size() {
     produce(client, "u", batch(&[&large]));
     let mut request = fetch_request("t", 0, 0, 0).with_max_bytes(15_000);
     request.topics.extend(fetch_request("u", 0, 0, 0).topics);
-    let response = client.ask(11, &request).expect("a response");
+    let response = client.request(11, &request).expect("a response");
     let bytes =
         |topic: usize| response.responses[topic].partitions[0].records.as_ref().map_or(0, |records| records.len());
     assert_eq!((bytes(0) / 10_000, bytes(1)), (1, 0));
@@ -237,7 +237,7 @@ fn offsets_are_found_by_time_within_a_batch() {
     let mut at = |time_ms| {
         let partition = ListOffsetsPartition::default().with_timestamp(time_ms);
         let topic = ListOffsetsTopic::default().with_name(name("t")).with_partitions(vec![partition]);
-        let response = client.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
+        let response = client.request(5, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("a response");
         let found = &response.topics[0].partitions[0];
         (found.offset, found.timestamp)
     };
@@ -268,7 +268,7 @@ fn other_clients_are_served_while_a_large_batch_is_decompressed() {
         .with_partitions(vec![ListOffsetsPartition::default().with_timestamp(0)]);
     let requester = std::thread::spawn({
         let mut requester = broker.client();
-        move || requester.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic; 20])).expect("a response")
+        move || requester.request(5, &ListOffsetsRequest::default().with_topics(vec![topic; 20])).expect("a response")
     });
     let mut response_count = 0;
     while !requester.is_finished() {
@@ -294,7 +294,7 @@ fn with_acks_0_batches_are_stored_without_a_response() {
     while fetch(client, "t", 0).high_watermark < 10 {
         assert!(Instant::now() < deadline, "not all of it became durable");
     }
-    let written = client.ask(9, &produce_request("t", 1, batch(&["v"]))).expect("a response");
+    let written = client.request(9, &produce_request("t", 1, batch(&["v"]))).expect("a response");
     assert_eq!(written.responses[0].partition_responses[0].base_offset, 10);
 }
 
@@ -318,21 +318,21 @@ fn metadata_creates_a_topic_only_if_the_request_allows_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let client = &mut broker.client();
-    let mut ask = |topic: &str, may_create: bool| {
+    let mut lookup = |topic: &str, may_create: bool| {
         let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
         let request =
             MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(may_create);
-        let response = client.ask(9, &request).expect("a response");
+        let response = client.request(9, &request).expect("a response");
         (response.topics[0].error_code, response.topics[0].partitions.len())
     };
-    assert_eq!(ask("t", false), (ResponseError::UnknownTopicOrPartition.code(), 0));
-    assert_eq!(ask("t", true), (0, 1));
-    assert_eq!(ask("t", false), (0, 1));
-    assert_eq!(ask("a/b", true), (ResponseError::InvalidTopicException.code(), 0));
+    assert_eq!(lookup("t", false), (ResponseError::UnknownTopicOrPartition.code(), 0));
+    assert_eq!(lookup("t", true), (0, 1));
+    assert_eq!(lookup("t", false), (0, 1));
+    assert_eq!(lookup("a/b", true), (ResponseError::InvalidTopicException.code(), 0));
     // Duplicates are removed, or a small request could cause a huge response.
     let wanted = MetadataRequestTopic::default().with_name(Some(name("t")));
     let often = MetadataRequest::default().with_topics(Some(vec![wanted; 10_000]));
-    assert_eq!(client.ask(9, &often).expect("a response").topics.len(), 1);
+    assert_eq!(client.request(9, &often).expect("a response").topics.len(), 1);
 }
 
 /// With a stale topic list, the broker would recreate them with other configs and fewer partitions, or delete them if
@@ -345,7 +345,7 @@ fn topics_created_through_the_store_are_visible_at_once() {
     let partitions = |client: &mut Client, topic: &str| {
         let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
         let request = MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(true);
-        client.ask(9, &request).expect("a response").topics[0].partitions.len()
+        client.request(9, &request).expect("a response").topics[0].partitions.len()
     };
     // This refreshes the broker's topic list just before the topics are created.
     assert_eq!(partitions(client, "first"), 1);
@@ -370,13 +370,13 @@ fn every_supported_version_gets_a_response() {
         let error = if topic == "t" { 0 } else { ResponseError::UnknownTopicOrPartition.code() };
         // `isolation.rs` has the versions that need a topic ID.
         for version in versions(ApiKey::Produce).filter(|version| *version < 13) {
-            let response = client.ask(version, &produce_request(topic, -1, batch(&["v"]))).expect("a response");
+            let response = client.request(version, &produce_request(topic, -1, batch(&["v"]))).expect("a response");
             assert_eq!(response.responses[0].partition_responses[0].error_code, error, "Produce {version}");
             response_count += 1;
         }
         for version in versions(ApiKey::Fetch).filter(|version| *version < 13) {
             let request = fetch_request(topic, 0, 0, 0).with_session_epoch(if version < 7 { 0 } else { -1 });
-            let response = client.ask(version, &request).expect("a response");
+            let response = client.request(version, &request).expect("a response");
             assert_eq!(response.responses[0].partitions[0].error_code, error, "Fetch {version}");
             response_count += 1;
         }
@@ -385,7 +385,7 @@ fn every_supported_version_gets_a_response() {
                 .with_name(name(topic))
                 .with_partitions(vec![ListOffsetsPartition::default()]);
             let response =
-                client.ask(version, &ListOffsetsRequest::default().with_topics(vec![wanted])).expect("a response");
+                client.request(version, &ListOffsetsRequest::default().with_topics(vec![wanted])).expect("a response");
             assert_eq!(response.topics[0].partitions[0].error_code, error, "ListOffsets {version}");
             response_count += 1;
         }
@@ -393,7 +393,7 @@ fn every_supported_version_gets_a_response() {
             let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
             let request =
                 MetadataRequest::default().with_topics(Some(vec![wanted])).with_allow_auto_topic_creation(version < 4);
-            let response = client.ask(version, &request).expect("a response");
+            let response = client.request(version, &request).expect("a response");
             assert_eq!(response.topics[0].error_code, 0, "Metadata {version}");
             response_count += 1;
         }
@@ -401,16 +401,16 @@ fn every_supported_version_gets_a_response() {
     for version in versions(ApiKey::CreateTopics) {
         let wanted = CreatableTopic::default().with_name(name("t")).with_num_partitions(1).with_replication_factor(1);
         let response =
-            client.ask(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("a response");
+            client.request(version, &CreateTopicsRequest::default().with_topics(vec![wanted])).expect("a response");
         assert_eq!(response.topics[0].error_code, ResponseError::TopicAlreadyExists.code(), "CreateTopics {version}");
     }
     for version in versions(ApiKey::InitProducerId) {
         let response =
-            client.ask(version, &InitProducerIdRequest::default().with_transactional_id(None)).expect("a response");
+            client.request(version, &InitProducerIdRequest::default().with_transactional_id(None)).expect("a response");
         assert_eq!(response.error_code, 0, "InitProducerId {version}");
     }
     for version in versions(ApiKey::ApiVersions) {
-        assert_eq!(client.ask(version, &ApiVersionsRequest::default()).expect("a response").error_code, 0);
+        assert_eq!(client.request(version, &ApiVersionsRequest::default()).expect("a response").error_code, 0);
     }
     assert!(response_count > 60);
 }
@@ -422,7 +422,7 @@ fn unsupported_requests_get_an_error_response() {
     let client = &mut broker.client();
     let unsupported = ResponseError::UnsupportedVersion.code();
     let response =
-        client.ask(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("a response");
+        client.request(3, &EndTxnRequest::default().with_transactional_id(text("pay").into())).expect("a response");
     assert_eq!(response.error_code, unsupported);
     // For an unknown API or version, the response holds only the error code.
     for (key, version) in [(999_i16, 0_i16), (3, 99)] {

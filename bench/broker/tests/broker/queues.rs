@@ -32,19 +32,19 @@ fn a_group_holds_a_queue_from_its_first_assignment() {
         let joined = join(&mut client, 5);
         let mut sync = sync_request(&joined.member_id, joined.generation_id);
         sync.assignments[0].assignment = Bytes::from_static(ASSIGNMENT);
-        assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
+        assert_eq!(client.request(5, &sync).expect("a response").error_code, 0);
         assert_eq!(change(&mut client, "t", 0, "retention.consumed", "true").0, 0);
-        client.ask(7, &commit_request(("", -1), 1).with_group_id(group("fast"))).expect("a response");
+        client.request(7, &commit_request(("", -1), 1).with_group_id(group("fast"))).expect("a response");
         assert_eq!(start_after_a_pass(&broker), 0);
         assert!(Node::attach(broker.store.clone(), None).holds_queue("g"));
 
         let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(joined.member_id);
-        assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);
+        assert_eq!(client.request(2, &leave).expect("a response").error_code, 0);
         drop(broker);
         let broker = start(dir.path());
         assert_eq!(start_after_a_pass(&broker), 0, "its worker may come back");
         let delete = DeleteGroupsRequest::default().with_groups_names(vec![group("g")]);
-        coordinated(&broker).ask(2, &delete).expect("a response");
+        coordinated(&broker).request(2, &delete).expect("a response");
         assert_eq!(start_after_a_pass(&broker), 1);
     }
 }

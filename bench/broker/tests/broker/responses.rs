@@ -95,7 +95,7 @@ fn the_first_leader_epoch_ends_at_the_log_end_offset() {
         .with_partitions(vec![OffsetForLeaderPartition::default()]);
     for version in 2..=4 {
         let response = client
-            .ask(version, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic.clone()]))
+            .request(version, &OffsetForLeaderEpochRequest::default().with_topics(vec![topic.clone()]))
             .expect("a response");
         assert_eq!(response.topics[0].partitions[0].end_offset, 4);
     }
@@ -107,12 +107,14 @@ fn a_group_is_empty_after_its_last_member_until_it_is_deleted() {
     let broker = start(dir.path());
     let client = &mut coordinated(&broker);
     let member = join(client, 3).member_id;
-    client.ask(1, &LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(member)).expect("a response");
+    client
+        .request(1, &LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(member))
+        .expect("a response");
     for (state, code) in [("Empty", 0), ("Dead", ResponseError::GroupIdNotFound.code())] {
         let described =
-            client.ask(4, &DescribeGroupsRequest::default().with_groups(vec![group("g")])).expect("a response");
+            client.request(4, &DescribeGroupsRequest::default().with_groups(vec![group("g")])).expect("a response");
         let deleted =
-            client.ask(1, &DeleteGroupsRequest::default().with_groups_names(vec![group("g")])).expect("a response");
+            client.request(1, &DeleteGroupsRequest::default().with_groups_names(vec![group("g")])).expect("a response");
         assert_eq!((&*described.groups[0].group_state, deleted.results[0].error_code), (state, code));
     }
 }
@@ -122,9 +124,9 @@ fn unsupported_requests_without_a_top_level_error_code_get_an_error_per_item() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path());
     let client = &mut broker.client();
-    let acls = client.ask(1, &CreateAclsRequest::default()).expect("a response");
+    let acls = client.request(1, &CreateAclsRequest::default()).expect("a response");
     assert_eq!(acls.results[0].error_message.as_deref(), Some("this broker does not support CreateAcls"));
-    let election = client.ask(0, &ElectLeadersRequest::default()).expect("a response");
+    let election = client.request(0, &ElectLeadersRequest::default()).expect("a response");
     assert_eq!(
         election.replica_election_results[0].partition_result[0].error_code,
         ResponseError::UnsupportedVersion.code()
@@ -138,11 +140,11 @@ fn broker_configs_are_the_global_policy() {
     let client = &mut broker.client();
     let mut alter = change_request("", 0, "log.retention.ms", "5000");
     alter.resources[0].resource_type = 4;
-    assert_eq!(client.ask(1, &alter).expect("a response").responses[0].error_code, 0);
+    assert_eq!(client.request(1, &alter).expect("a response").responses[0].error_code, 0);
     assert_eq!(broker.store.policies().stored().global.max_age_ms, Bound::Is(5_000));
     let mut describe = describe_request("0");
     describe.resources[0].resource_type = 4;
-    let configs = client.ask(4, &describe).expect("a response").results.remove(0).configs;
+    let configs = client.request(4, &describe).expect("a response").results.remove(0).configs;
     assert!(configs.iter().any(|config| &*config.name == "log.retention.ms"
         && config.value.as_deref() == Some("5000")
         && config.config_source == 3));
@@ -159,7 +161,7 @@ fn routine_trims_do_not_displace_administrative_events() {
         DeleteRecordsTopic::default()
             .with_name(name("t"))
             .with_partitions(vec![DeleteRecordsPartition::default(); 600]);
-    client.ask(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
+    client.request(1, &DeleteRecordsRequest::default().with_topics(vec![topic])).expect("a response");
     let read = |file| std::fs::read_to_string(dir.path().join("audit").join(file)).expect("a file");
     assert!(read("0.jsonl").contains("topic_created") && read("routine-3.jsonl").contains("log_trimmed"));
 }

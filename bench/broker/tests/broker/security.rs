@@ -10,18 +10,18 @@ use kafka_protocol::protocol::StrBytes;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use strandline_testkit::kafka::Client;
 use strandline_broker::limits::Limits;
 use strandline_kafka::own;
+use strandline_testkit::kafka::Client;
 
 const USERS: &str = "ann high tide at noon\nbo low tide at six\n";
 
 /// Authenticates, and returns the error code.
 fn authenticate<S: Read + Write>(client: &mut Client<S>, plain: &'static [u8]) -> std::io::Result<i16> {
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
-    let agreed = client.ask(1, &request)?;
+    let agreed = client.request(1, &request)?;
     assert_eq!((agreed.error_code, agreed.mechanisms.len()), (0, 1));
-    Ok(client.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(plain.into()))?.error_code)
+    Ok(client.request(2, &SaslAuthenticateRequest::default().with_auth_bytes(plain.into()))?.error_code)
 }
 
 /// Whether the broker closes a connection whose client sends nothing more.
@@ -40,20 +40,20 @@ fn only_api_versions_is_served_before_authentication() {
     let broker = start_secured(dir.path(), Limits::default(), Some(USERS), None);
     let client = &mut broker.client();
     for version in [0, 4] {
-        let response = client.ask(version, &ApiVersionsRequest::default()).expect("a response");
+        let response = client.request(version, &ApiVersionsRequest::default()).expect("a response");
         let keys: Vec<i16> = response.api_keys.iter().map(|api| api.api_key).collect();
         assert!(keys.contains(&(ApiKey::SaslHandshake as i16)) && keys.contains(&(ApiKey::SaslAuthenticate as i16)));
     }
-    assert!(client.ask(9, &MetadataRequest::default()).is_err(), "the connection has ended");
+    assert!(client.request(9, &MetadataRequest::default()).is_err(), "the connection has ended");
     // A password before the handshake and an unsupported mechanism are rejected too.
     let request = SaslAuthenticateRequest::default().with_auth_bytes(b"\0ann\0high tide at noon"[..].into());
-    assert!(broker.client().ask(2, &request).is_err());
+    assert!(broker.client().request(2, &request).is_err());
     let client = &mut broker.client();
     let other = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("GSSAPI"));
-    let response = client.ask(1, &other).expect("a response");
+    let response = client.request(1, &other).expect("a response");
     assert_eq!(response.error_code, ResponseError::UnsupportedSaslMechanism.code());
     assert_eq!(response.mechanisms.iter().map(|name| name.to_string()).collect::<Vec<_>>(), ["PLAIN"]);
-    assert!(client.ask(2, &request).is_err());
+    assert!(client.request(2, &request).is_err());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_user_is_served_and_a_wrong_password_waits_and_ends_the_connection() {
         let (client, begin) = (&mut broker.client(), Instant::now());
         assert_eq!(authenticate(client, wrong).expect("a response"), ResponseError::SaslAuthenticationFailed.code());
         assert!(begin.elapsed() >= Duration::from_secs(1), "{:?}", begin.elapsed());
-        assert!(client.ask(0, &ApiVersionsRequest::default()).is_err(), "the connection has ended");
+        assert!(client.request(0, &ApiVersionsRequest::default()).is_err(), "the connection has ended");
     };
     std::thread::scope(|scope| {
         for wrong in [&b"\0ann\0low tide at six"[..], b"\0cy\0high tide at noon", b"ann", b""] {
@@ -96,7 +96,7 @@ fn time_and_request_size_are_limited_before_authentication() {
 #[test]
 fn large_batches_round_trip_over_tls() {
     let dir = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(dir.path());
+    let certificate = certificate::create(dir.path());
     let broker = start_secured(&dir.path().join("store"), Limits::default(), Some(USERS), Some(certificate.server()));
     let client = &mut Client::over(certificate.connect(broker.address));
     assert_eq!(authenticate(client, b"\0bo\0low tide at six").expect("a response"), 0);
@@ -116,7 +116,7 @@ fn large_batches_round_trip_over_tls() {
 #[test]
 fn a_client_without_tls_is_disconnected_and_others_are_served() {
     let dir = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(dir.path());
+    let certificate = certificate::create(dir.path());
     let limits = Limits { greeting_max: NEVER, stall_max: NEVER, ..Limits::default() };
     let broker = start_secured(&dir.path().join("store"), limits, None, Some(certificate.server()));
     let send_raw = |bytes: &[u8]| {
@@ -140,7 +140,7 @@ fn a_client_without_tls_is_disconnected_and_others_are_served() {
     assert!(is_closed(&mut half) && begin.elapsed() >= limits.greeting_max, "it is closed when its time is up");
     // A corrupt record after a valid handshake.
     let mut broken = Client::over(certificate.connect(broker.address));
-    broken.ask(0, &ApiVersionsRequest::default()).expect("a response");
+    broken.request(0, &ApiVersionsRequest::default()).expect("a response");
     broken.stream.sock.write_all(&[23, 3, 3, 0, 32].into_iter().chain([7; 32]).collect::<Vec<u8>>()).expect("sent");
     assert!(is_closed(&mut broken.stream.sock));
 }
@@ -148,7 +148,7 @@ fn a_client_without_tls_is_disconnected_and_others_are_served() {
 #[test]
 fn tls_file_errors_name_the_problem() {
     let (one, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-    let (one, other) = (certificate::make(one.path()), certificate::make(other.path()));
+    let (one, other) = (certificate::create(one.path()), certificate::create(other.path()));
     let load = strandline_broker::net::tls::load;
     let message = |error: strandline_broker::net::tls::TlsError| error.to_string();
     let unfit = load(&one.certificate, &other.key).map(|_| ()).map_err(message).expect_err("a mismatched key");
@@ -163,27 +163,27 @@ fn tls_file_errors_name_the_problem() {
 #[test]
 fn pem_files_may_have_a_byte_order_mark_but_not_be_huge() {
     let dir = tempfile::tempdir().expect("a directory");
-    let made = certificate::make(dir.path());
-    for file in [&made.certificate, &made.key] {
+    let files = certificate::create(dir.path());
+    for file in [&files.certificate, &files.key] {
         let text = std::fs::read_to_string(file).expect("read");
         std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("written");
     }
-    strandline_broker::net::tls::load(&made.certificate, &made.key).expect("loaded");
-    std::fs::File::create(&made.certificate).and_then(|sparse| sparse.set_len(3 << 30)).expect("resized");
-    let error = strandline_broker::net::tls::load(&made.certificate, &made.key).expect_err("too large").to_string();
+    strandline_broker::net::tls::load(&files.certificate, &files.key).expect("loaded");
+    std::fs::File::create(&files.certificate).and_then(|sparse| sparse.set_len(3 << 30)).expect("resized");
+    let error = strandline_broker::net::tls::load(&files.certificate, &files.key).expect_err("too large").to_string();
     assert!(error.contains("exceeds the limit"), "{error}");
 }
 
 #[test]
 fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() {
     let dir = tempfile::tempdir().expect("a directory");
-    let certificate = certificate::make(dir.path());
+    let certificate = certificate::create(dir.path());
     let limits = Limits { connections_max: 1, ..Limits::default() };
     let broker = start_secured(&dir.path().join("store"), limits, None, Some(certificate.server()));
     let mut client = Client::over(certificate.connect(broker.address));
     for round in 0..500 {
         client.stream.sock.set_nodelay(true).expect("set");
-        assert!(client.ask(0, &ApiVersionsRequest::default()).is_ok(), "refused in round {round}");
+        assert!(client.request(0, &ApiVersionsRequest::default()).is_ok(), "refused in round {round}");
         // Prepared first, so that the reconnect follows the close at once.
         let session = certificate.session();
         client.stream.sock.shutdown(std::net::Shutdown::Write).expect("shut down");
@@ -200,7 +200,7 @@ fn after_handshake_version_0_the_token_has_no_kafka_header() {
     let authenticate = |token: &[u8]| {
         let mut client = broker.client();
         let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("PLAIN"));
-        assert_eq!(client.ask(0, &request).expect("a response").error_code, 0);
+        assert_eq!(client.request(0, &request).expect("a response").error_code, 0);
         client.stream.write_all(&[&(token.len() as u32).to_be_bytes()[..], token].concat()).expect("sent");
         let mut length = [1; 4];
         client.stream.read_exact(&mut length).map(|()| (length, client))
@@ -213,7 +213,7 @@ fn after_handshake_version_0_the_token_has_no_kafka_header() {
 #[test]
 fn a_certificate_is_a_problem_from_two_weeks_before_it_expires() {
     let dir = tempfile::tempdir().expect("a directory");
-    let files = certificate::make(dir.path());
+    let files = certificate::create(dir.path());
     let node =
         strandline_sweeper::node::Node::open(crate::common::config(&dir.path().join("store")).into()).expect("opened");
     for (days, expected) in
@@ -225,8 +225,7 @@ fn a_certificate_is_a_problem_from_two_weeks_before_it_expires() {
         let key = rcgen::KeyPair::generate().expect("a key");
         std::fs::write(&files.certificate, params.self_signed(&key).expect("signed").pem()).expect("written");
         std::fs::write(&files.key, key.serialize_pem()).expect("written");
-        let (_, expiry_ms) =
-            strandline_broker::net::tls::load(&files.certificate, &files.key).expect("loaded");
+        let (_, expiry_ms) = strandline_broker::net::tls::load(&files.certificate, &files.key).expect("loaded");
         node.set_certificate_expiry(expiry_ms.expect("known"));
         let problem = node.failures().into_iter().find(|problem| problem.code.starts_with("certificate"));
         assert_eq!(problem.map(|problem| (problem.code, problem.is_critical())), expected);

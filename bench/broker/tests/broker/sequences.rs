@@ -113,7 +113,7 @@ fn batches_in_flight_are_stored_once() {
     for records in [batch(0, 0, 2), batch(0, 0, 5), batch(0, 2, 1)] {
         request.topic_data.extend(produce_request("t", -1, records).topic_data);
     }
-    let response = t.broker.client().ask(9, &request).expect("a response");
+    let response = t.broker.client().request(9, &request).expect("a response");
     let codes: Vec<_> = response.responses.iter().map(|topic| topic.partition_responses[0].error_code).collect();
     assert!([0, RequestTimedOut.code()].contains(&codes[1]) && codes[2] != 0, "{codes:?}");
     assert_eq!((codes[0], codes[3], t.end(), t.send(0, 0, 5)), (0, 0, 3, OUT_OF_ORDER));
@@ -187,13 +187,13 @@ fn a_batch_that_was_refused_under_an_old_topic_id_is_not_overtaken() {
     let t = Partition::new();
     let id = || {
         let request = kafka_protocol::messages::MetadataRequest::default().with_topics(None);
-        let topics = t.broker.client().ask(12, &request).expect("a response").topics;
+        let topics = t.broker.client().request(12, &request).expect("a response").topics;
         topics.iter().find(|topic| !topic.is_internal).expect("listed").topic_id
     };
     let send = |id, sequence| {
         let mut request = produce_request("", -1, batch(0, sequence, 1));
         request.topic_data[0].topic_id = id;
-        let response = t.broker.client().ask(13, &request).expect("a response");
+        let response = t.broker.client().request(13, &request).expect("a response");
         ResponseError::try_from_code(response.responses[0].partition_responses[0].error_code)
     };
     let first = id();

@@ -17,7 +17,7 @@ const BOTTOM: f64 = 24.0;
 /// One line of a chart.
 #[derive(Debug)]
 pub struct Line {
-    /// The CSS class that sets its colour: `store`, or `ceiling` for a baseline.
+    /// The CSS class that sets its colour: `store`, or `baseline`.
     pub class: &'static str,
     /// Its name in the legend.
     pub name: &'static str,

@@ -8,11 +8,11 @@ const ROW: f64 = 20.0;
 /// Colours are literal, since not every viewer supports CSS variables.
 const STYLE: &str = "
 svg { color: #68737d } .paper { fill: #fdfdfb } .caption { color: #1d2329; font-size: 12.5px }
-.store { color: #0b63b5 } .ceiling { color: #b8600b } .grid, .excluded { color: #d9dee2 } .turn { stroke-dasharray: 2 3 }
+.store { color: #0b63b5 } .baseline { color: #b8600b } .grid, .excluded { color: #d9dee2 } .turn { stroke-dasharray: 2 3 }
 text, rect { fill: currentColor; font: 11px system-ui, sans-serif } line, path { fill: none; stroke: currentColor }
 @media (prefers-color-scheme: dark) {
   svg { color: #98a3ad } .paper { fill: #14181c } .caption { color: #e3e7ea }
-  .store { color: #6cb2f5 } .ceiling { color: #f0a04b } .grid, .excluded { color: #333b42 }
+  .store { color: #6cb2f5 } .baseline { color: #f0a04b } .grid, .excluded { color: #333b42 }
 }";
 
 /// An SVG file with charts below each other. Each has a caption, a height and its content.

@@ -59,7 +59,7 @@ impl Report {
         let highest = points.iter().map(|point| point.load_percent).max().unwrap_or(0);
         let loads = Scale::linear(0.0, 1.12 * f64::from(highest));
         let up = Scale::logarithmic(points.iter().flat_map(|point| p99_ms(point, 0).chain(p99_ms(point, 1))));
-        let lines = vec![self.line(0, "store", loads, up), self.line(1, "ceiling", loads, up)];
+        let lines = vec![self.line(0, "store", loads, up), self.line(1, "baseline", loads, up)];
         let mut across = Vec::new();
         for point in points {
             let remark = if point.p99_ratios.outcome == Outcome::Inconclusive { ", inconclusive" } else { " load" };

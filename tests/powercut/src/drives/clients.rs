@@ -81,7 +81,7 @@ fn produce(client: &mut Client, partition: usize, number: i64) -> Outcome<i16> {
     )?;
     let data = PartitionProduceData::default().with_index(partition as i32).with_records(Some(batch.into()));
     let topic = TopicProduceData::default().with_name(name(TOPIC)).with_partition_data(vec![data]);
-    let response = client.ask(9, &ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]))?;
+    let response = client.request(9, &ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]))?;
     let outcome = &response.responses[0].partition_responses[0];
     match (outcome.error_code, outcome.base_offset) {
         (0, offset) if offset == number => Ok(0),
@@ -98,7 +98,7 @@ fn commit(client: &mut Client, partition: usize, offset: i64) -> Outcome<bool> {
         OffsetCommitRequestPartition::default().with_partition_index(partition as i32).with_committed_offset(offset);
     let topic = OffsetCommitRequestTopic::default().with_name(name(TOPIC)).with_partitions(vec![own]);
     let request = OffsetCommitRequest::default().with_group_id(name(GROUP)).with_topics(vec![topic]);
-    Ok(client.ask(7, &request)?.topics[0].partitions[0].error_code == 0)
+    Ok(client.request(7, &request)?.topics[0].partitions[0].error_code == 0)
 }
 
 /// The group's committed offset, or `None` if the broker returns an error.
@@ -106,7 +106,7 @@ pub fn committed(client: &mut Client, partition: usize) -> Outcome<Option<i64>> 
     let topic =
         OffsetFetchRequestTopic::default().with_name(name(TOPIC)).with_partition_indexes(vec![partition as i32]);
     let response =
-        client.ask(7, &OffsetFetchRequest::default().with_group_id(name(GROUP)).with_topics(Some(vec![topic])))?;
+        client.request(7, &OffsetFetchRequest::default().with_group_id(name(GROUP)).with_topics(Some(vec![topic])))?;
     let own = &response.topics[0].partitions[0];
     Ok((own.error_code == 0).then_some(own.committed_offset.max(0)))
 }
@@ -119,7 +119,7 @@ fn consume(client: &mut Client, partition: usize, mut next: i64) -> Outcome<Opti
             .with_fetch_offset(next)
             .with_partition_max_bytes(1 << 20);
         let topic = FetchTopic::default().with_topic(name(TOPIC)).with_partitions(vec![own]);
-        let mut response = client.ask(11, &FetchRequest::default().with_topics(vec![topic]))?;
+        let mut response = client.request(11, &FetchRequest::default().with_topics(vec![topic]))?;
         let data = response.responses.swap_remove(0).partitions.swap_remove(0);
         match data.error_code {
             0 => {}
@@ -176,7 +176,7 @@ pub fn during(address: SocketAddr, ledger: &Mutex<Ledger>, meanwhile: impl FnOnc
 }
 
 pub fn check_topics(client: &mut Client, ledger: &Ledger) -> Outcome {
-    let topics = client.ask(9, &MetadataRequest::default().with_topics(None))?.topics;
+    let topics = client.request(9, &MetadataRequest::default().with_topics(None))?.topics;
     let listed = topics.iter().filter(|topic| !topic.is_internal);
     let listed = BTreeMap::from_iter(
         listed.filter_map(|topic| Some((topic.name.as_ref()?.to_string(), topic.partitions.len()))),
@@ -197,7 +197,9 @@ pub fn check(address: SocketAddr, ledger: &Ledger) -> Outcome {
         let Some((end, _)) =
             found.filter(|(end, offset)| *end >= own.acknowledged && (own.committed..=*end).contains(offset))
         else {
-            return Err(Violation(format!("partition {partition} has the end and offset {found:?}, against {own:?}")).into());
+            return Err(
+                Violation(format!("partition {partition} has the end and offset {found:?}, against {own:?}")).into()
+            );
         };
         // A retry must be deduplicated, and the next record accepted.
         for number in (end - 1).max(0)..=end {

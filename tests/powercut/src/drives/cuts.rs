@@ -22,7 +22,7 @@ pub fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
     let drives = (0..3).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
     for drive in &drives {
         rustix::fs::syncfs(std::fs::File::open(drive.point())?)?;
-        lock(&drive.disk).begin(Clock::make(&drive.temp_dir.path().join("clock"))?);
+        lock(&drive.disk).begin(Clock::create(&drive.temp_dir.path().join("clock"))?);
     }
     Ok(drives)
 }

@@ -88,8 +88,9 @@ pub fn run(options: &Options) -> Outcome {
         let acknowledged = load_cut(options, &mut drives, &mut cutters, &snapshots, cut, &mut random)?;
         let (leader, epoch) = random.pick(&[(1, 2), (1, 2), (1, 2), (0, 2), (0, 1)]);
         let stored = with_pair(&drives, leader, epoch, |led, copied| check(led, copied, &acknowledged));
-        let stored = stored
-            .map_err(|error| with_context(error, &format!("cut {cut}, node {leader} in epoch {epoch}, after {acknowledged:?}")))?;
+        let stored = stored.map_err(|error| {
+            with_context(error, &format!("cut {cut}, node {leader} in epoch {epoch}, after {acknowledged:?}"))
+        })?;
         completed += usize::from(stored != acknowledged);
     }
     println!("{} power cuts of {} moments: {completed} kept a write in flight", options.cuts, snapshots.len());

@@ -20,7 +20,7 @@ pub enum Kind {
     Create,
     /// Opening an existing file.
     Open,
-    MakeDirectory,
+    CreateDirectory,
     /// Listing a directory.
     List,
     Rename,
@@ -40,7 +40,7 @@ pub const KINDS: [Kind; 15] = [
     Kind::Truncate,
     Kind::Create,
     Kind::Open,
-    Kind::MakeDirectory,
+    Kind::CreateDirectory,
     Kind::List,
     Kind::Rename,
     Kind::Unlink,

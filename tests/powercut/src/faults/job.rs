@@ -17,7 +17,7 @@ pub type Job = crate::job::Job<Task>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Task {
     /// Creates a store with data in every log.
-    Make,
+    Create,
     /// Runs the script with a fault armed.
     Load {
         /// The current contents of the logs.
@@ -64,7 +64,7 @@ pub fn run_job(file: &Path) -> Result<(), RunError> {
     std::panic::set_hook(Box::new(|panic| lock(&PANICS).push(panic.to_string())));
     let job: Job = load(file).map_err(system("reading a job"))?;
     let mut result = match &job.task {
-        Task::Make => load::make(&job),
+        Task::Create => load::create(&job),
         Task::Load { models, once, drops, end } => load::load(&job, models, (*once, *drops), *end),
         Task::Check { models, closes } => inspect::check_all(&job, models, *closes),
     };

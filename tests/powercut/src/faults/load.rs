@@ -15,7 +15,7 @@ const IDLE: usize = LOGS - 1;
 const IDLE_TIME: Duration = Duration::from_millis(40);
 
 /// Creates a store with data in every log.
-pub fn make(job: &Job) -> JobResult {
+pub fn create(job: &Job) -> JobResult {
     let models: Vec<Model> = (0..LOGS).map(|log| Model::new(LONG + log)).collect();
     let mut session = Session::new(job, &models);
     session.strict = true;

@@ -79,7 +79,7 @@ impl<'a> Run<'a> {
         let mut bases = Vec::new();
         let mut counts = Vec::new();
         for config in 0..CONFIGS.len() {
-            let base = self.make(config)?;
+            let base = self.create(config)?;
             counts.push(self.count_operations(&base)?);
             bases.push(base);
         }
@@ -112,7 +112,7 @@ impl<'a> Run<'a> {
     fn send(&self, shape: Shape, tree: Tree, fault: Option<Fault>, task: Task) -> Result<JobOutput, RunError> {
         self.interrupt.check().or(Err(RunError::Interrupted))?;
         let (root, clock, result_path) = (self.path("mounted/store"), self.path("clock"), self.path("answer"));
-        self.server.start_serving(tree, fault, Some(Clock::make(&clock).map_err(system("the clock"))?));
+        self.server.start_serving(tree, fault, Some(Clock::create(&clock).map_err(system("the clock"))?));
         let (job, temp_dir) = (Job { root, clock, result_path, shape, task }, self.temp_dir.path());
         let release = || self.server.disarm();
         let (arguments, limit) = (&["faults"], HANG_TIMEOUT);
@@ -128,10 +128,10 @@ impl<'a> Run<'a> {
         Ok(JobOutput { result, tree, counts, fired })
     }
 
-    fn make(&self, config: usize) -> Result<Base, RunError> {
+    fn create(&self, config: usize) -> Result<Base, RunError> {
         let ((io, sync), seed) = (CONFIGS[config], self.seed() * CONFIGS.len() as u64 + config as u64);
         let shape = Shape { io, sync, defect: None, mixes_features: false, seed };
-        let JobOutput { result, tree, .. } = self.send(shape, Tree::default(), None, Task::Make)?;
+        let JobOutput { result, tree, .. } = self.send(shape, Tree::default(), None, Task::Create)?;
         require_no_violation(&result, shape)?;
         Ok(Base { shape: Shape { defect: self.options.sabotage, ..shape }, tree, models: result.models })
     }

@@ -353,8 +353,9 @@ impl Filesystem for FaultFs {
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
-        let made = self.change(Kind::MakeDirectory, (parent, Some(name)), &mut |tree| tree.make_directory(at, name));
-        entry(reply, made.and_then(|number| self.entry(number)));
+        let created =
+            self.change(Kind::CreateDirectory, (parent, Some(name)), &mut |tree| tree.create_directory(at, name));
+        entry(reply, created.and_then(|number| self.entry(number)));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -390,8 +391,8 @@ impl Filesystem for FaultFs {
 
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, flags: i32, reply: ReplyCreate) {
         let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
-        let made = self.change(Kind::Create, (parent, Some(name)), &mut |tree| tree.create(at, name));
-        match made.and_then(|number| self.entry(number)) {
+        let created = self.change(Kind::Create, (parent, Some(name)), &mut |tree| tree.create(at, name));
+        match created.and_then(|number| self.entry(number)) {
             Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), opened(flags)),
             Err(errno) => reply.error(errno),
         }

@@ -141,7 +141,7 @@ impl Tree {
         self.add(directory, name, Node::File(Content::default()))
     }
 
-    pub fn make_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
+    pub fn create_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.add(directory, name, Node::Directory { now: Names::new(), durable: Names::new(), parent: directory })
     }
 
@@ -329,7 +329,7 @@ mod tests {
     }
 
     fn file(tree: &mut Tree) -> u64 {
-        let file = tree.create(ROOT, name("file")).expect("made");
+        let file = tree.create(ROOT, name("file")).expect("created");
         tree.sync_names();
         file
     }
@@ -348,7 +348,7 @@ mod tests {
         tree.sync(file).expect("synced");
         tree.write(file, 0, b"later", false).expect("written");
         tree.write(file, 5, b"durable", true).expect("written");
-        tree.create(ROOT, name("other")).expect("made");
+        tree.create(ROOT, name("other")).expect("created");
         assert_eq!(tree.read(file, 0, 99).expect("read"), b"laterdurable");
         let mut after = after(&tree, Loss::All, 1);
         assert_eq!(after.read(file, 0, 99).expect("read"), b"firstdurable");
@@ -388,8 +388,8 @@ mod tests {
     #[test]
     fn an_unsynced_removal_is_undone_by_a_power_cut() {
         let mut tree = Tree::default();
-        let inner = tree.make_directory(ROOT, name("inner")).expect("made");
-        let file = tree.create(inner, name("file")).expect("made");
+        let inner = tree.create_directory(ROOT, name("inner")).expect("created");
+        let file = tree.create(inner, name("file")).expect("created");
         tree.write(file, 0, b"kept", true).expect("written");
         tree.sync_names();
         tree.unlink(inner, name("file")).expect("removed");
@@ -402,8 +402,8 @@ mod tests {
     #[test]
     fn directory_operations_follow_posix() {
         let mut tree = Tree::default();
-        let inner = tree.make_directory(ROOT, name("inner")).expect("made");
-        let file = tree.create(inner, name("file")).expect("made");
+        let inner = tree.create_directory(ROOT, name("inner")).expect("created");
+        let file = tree.create(inner, name("file")).expect("created");
         assert_eq!(tree.path(file), "/inner/file");
         assert_eq!(tree.create(inner, name("file")), Err(Errno::EXIST));
         assert_eq!(tree.remove_directory(ROOT, name("inner")), Err(Errno::NOTEMPTY));
@@ -412,7 +412,7 @@ mod tests {
         tree.rename((inner, name("file")), (ROOT, name("moved")), false).expect("renamed");
         assert_eq!(tree.find(ROOT, name("moved")), Ok(file));
         assert_eq!(after(&tree, Loss::All, 1).find(inner, name("file")), Ok(file));
-        tree.create(ROOT, name("other")).expect("made");
+        tree.create(ROOT, name("other")).expect("created");
         let taken = tree.rename((ROOT, name("other")), (ROOT, name("moved")), true);
         assert_eq!(taken, Err(Errno::EXIST));
         tree.remove_directory(ROOT, name("inner")).expect("removed");
@@ -426,9 +426,9 @@ mod tests {
     #[test]
     fn unlinked_nodes_are_freed_unless_a_power_cut_would_restore_them() {
         let mut tree = Tree::default();
-        let inner = tree.make_directory(ROOT, name("inner")).expect("made");
+        let inner = tree.create_directory(ROOT, name("inner")).expect("created");
         let (kept, gone) = (tree.create(inner, name("kept")), tree.create(inner, name("gone")));
-        let (kept, gone) = (kept.expect("made"), gone.expect("made"));
+        let (kept, gone) = (kept.expect("created"), gone.expect("created"));
         tree.write(kept, 0, b"seven b", false).expect("written");
         assert_eq!(tree.extent(), (3, 7));
         tree.unlink(inner, name("gone")).expect("removed");

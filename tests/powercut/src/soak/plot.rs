@@ -17,11 +17,11 @@ type Curve = (&'static str, &'static str, Measure, f64);
 const CHARTS: [(&str, &[Curve]); 3] = [
     (
         "memory of the store's process, MiB",
-        &[("store", "resident", Measure::Resident, MIB), ("ceiling", "anonymous", Measure::Anonymous, MIB)],
+        &[("store", "resident", Measure::Resident, MIB), ("baseline", "anonymous", Measure::Anonymous, MIB)],
     ),
     (
         "descriptors and threads of the store's process",
-        &[("store", "descriptors", Measure::Descriptors, 1.0), ("ceiling", "threads", Measure::Threads, 1.0)],
+        &[("store", "descriptors", Measure::Descriptors, 1.0), ("baseline", "threads", Measure::Threads, 1.0)],
     ),
     ("the store's directory, MiB", &[("store", "disk", Measure::Bytes, MIB)]),
 ];

@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_directory_is_counted_with_all_that_is_below_it() {
         let temp_dir = tempfile::tempdir().expect("a directory");
-        std::fs::create_dir(temp_dir.path().join("inner")).expect("made");
+        std::fs::create_dir(temp_dir.path().join("inner")).expect("created");
         std::fs::write(temp_dir.path().join("inner/file"), vec![1; 8_192]).expect("written");
         let (count, bytes) = extent(temp_dir.path());
         assert_eq!(count, 2);

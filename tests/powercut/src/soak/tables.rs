@@ -59,7 +59,7 @@ fn work(shared: &LoadContext) -> Result<(), String> {
             drop(pair);
             shared.store.delete_topic(&ledger).map_err(context("deleting a ledger"))?;
             shared.store.delete_topic(&table).map_err(context("deleting a table"))?;
-            pair = make(shared, number)?;
+            pair = create(shared, number)?;
         }
         pair.append(shared, number)?;
         shared.sleep(REST);
@@ -86,21 +86,21 @@ fn find(shared: &LoadContext) -> Result<Pair, String> {
     for alone in tables.difference(&ledgers) {
         shared.store.delete_topic(&topics(*alone)[1]).map_err(context("deleting the rest of a pair"))?;
     }
-    let Some(number) = ledgers.last() else { return make(shared, shared.opening << 24) };
+    let Some(number) = ledgers.last() else { return create(shared, shared.opening << 24) };
     if ledgers.len() > 1 || !tables.contains(number) {
         let seen = format!("there are the ledgers {ledgers:?} and the tables {tables:?}");
         shared.reporter.add_violation(Promise::Kept, seen);
     }
-    make(shared, *number)
+    create(shared, *number)
 }
 
 /// Creates or opens a pair.
-fn make(shared: &LoadContext, number: u64) -> Result<Pair, String> {
+fn create(shared: &LoadContext, number: u64) -> Result<Pair, String> {
     let log = |topic: &Topic| shared.store.log(topic, RangeNumber::default()).map_err(context("making a table"));
     let [ledger, table] = topics(number);
-    let made = log(&table)?;
+    let created = log(&table)?;
     shared.store.policies().bind(&table, POLICY, "soak").map_err(context("binding a table to a policy"))?;
-    Ok(Pair { table: made, ledger: log(&ledger)? })
+    Ok(Pair { table: created, ledger: log(&ledger)? })
 }
 
 impl Pair {

@@ -4,9 +4,9 @@ use super::read::Part;
 use super::session::{Entry, Session, TopicKey};
 use crate::frame::Frame;
 use crate::output::{Output, Run};
-use strandline_kafka::{batch, own};
 use bytes::{BufMut, BytesMut};
 use strandline::{Log, Offset, ReadError, StoredBatch};
+use strandline_kafka::{batch, own};
 
 /// A smaller payload is cheaper to copy than to send from its own buffer.
 const SHARED_BYTES_MIN: usize = 2 << 10;

@@ -2,12 +2,12 @@
 
 use crate::errors::{self, Refused};
 use crate::partition::Partition;
-use strandline_kafka::batch;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline::{AppendError, Appending, Level, Log, Offset, ReadOptions, Receipt};
+use strandline_kafka::batch;
 
 pub(super) enum Outcome {
     Queued,

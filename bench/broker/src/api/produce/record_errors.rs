@@ -1,14 +1,14 @@
 //! Names the records for which a batch was rejected, in the `record_errors` of a Produce response.
 
 use crate::broker::Broker;
-use strandline_kafka::layout::UNPACKED_BYTES_MAX;
-use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline::Topic;
+use strandline_kafka::layout::UNPACKED_BYTES_MAX;
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, codec};
 
 /// Keeps the response small when every record of a large batch is invalid.
 const RECORD_ERRORS_MAX: usize = 100;

@@ -3,12 +3,12 @@
 use crate::broker::Broker;
 use crate::errors::Refused;
 use crate::produce_rules::ProduceRules;
-use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, RecordError};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, Codec, ForeignBatch, Log};
+use strandline_kafka::{BatchHeader, Entries, HEADER_BYTES, RecordError};
 
 /// The store applies its own limits.
 const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32::MAX };
