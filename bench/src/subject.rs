@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 pub use delivery::{Deliveries, with_consumers};
 pub use driven::DrivenShard;
 pub use expiry::Expiry;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use strandline::config::Removal;
@@ -21,9 +21,6 @@ use strandline::{
 pub use strandline::{Config, Options};
 use strandline_measure::{Interrupt, Until, Window, noise};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
-
-/// Retention checks the log end offset once per this many appends.
-const CHECK_EVERY: u64 = 1_024;
 
 /// Segments that retention keeps.
 const SEGMENTS_KEPT: u64 = 3;
@@ -42,7 +39,6 @@ const SMALL_BATCH_BYTES_MAX: u32 = 64 << 10;
 /// A store with its logs.
 pub struct Subject {
     store: Arc<Store>,
-    root: PathBuf,
     segment_bytes: u64,
     logs: Vec<LogHandle>,
 }
@@ -56,22 +52,13 @@ pub struct Retention {
     log: LogHandle,
     keep_records: u64,
     start: u64,
-    submitted: u64,
 }
 
 impl Retention {
     /// Keeps a few segments' worth of records of this size.
     pub fn new(subject: &Subject, record_bytes: usize) -> Retention {
         let per_segment = (subject.segment_bytes / record_bytes as u64).max(1);
-        Retention { log: subject.log().clone(), keep_records: SEGMENTS_KEPT * per_segment, start: 0, submitted: 0 }
-    }
-
-    /// Counts a submitted append, and periodically checks the log end offset.
-    pub fn submitted(&mut self) {
-        self.submitted += 1;
-        if self.submitted.is_multiple_of(CHECK_EVERY) {
-            self.grown_to(self.log.0.bounds().end.0);
-        }
+        Retention { log: subject.log().clone(), keep_records: SEGMENTS_KEPT * per_segment, start: 0 }
     }
 
     /// Given the log end offset, starts a trim if a segment's worth is over the limit. Does not wait for the trim.
@@ -126,10 +113,11 @@ impl Subject {
     /// Opens the store and `logs` logs.
     pub fn open_many(options: impl Into<Options>, logs: usize) -> Result<Subject> {
         let config = options.into().check().context("cannot open the store")?;
-        let (root, segment_bytes, arena_bytes) = (config.root.clone(), config.segment_bytes, config.arena_bytes);
+        let segment_bytes = config.segment_bytes;
+        let arena_bytes = config.arena_bytes;
         let opened = Store::open_with(config.into()).context("cannot open the store")?;
         crate::limits::note_store(opened.capabilities(), arena_bytes);
-        let mut subject = Subject { store: Arc::new(opened), root, segment_bytes, logs: Vec::new() };
+        let mut subject = Subject { store: Arc::new(opened), segment_bytes, logs: Vec::new() };
         subject.logs = subject.logs_of("bench", logs, segment_bytes)?;
         Ok(subject)
     }
@@ -314,10 +302,5 @@ impl Appending {
     /// Waits for the acknowledgement, and returns the append's end offset.
     pub fn wait(self) -> Result<u64> {
         self.0.wait().map(|receipt| receipt.end.0).context("cannot append")
-    }
-
-    /// Returns the append's end offset, if it is already acknowledged.
-    pub fn take(&mut self) -> Result<Option<u64>> {
-        self.0.try_take().transpose().map(|taken| taken.map(|receipt| receipt.end.0)).context("cannot append")
     }
 }

@@ -17,7 +17,7 @@ const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0";
 
 fn start_after_a_pass(broker: &Running) -> u64 {
     let store = &broker.store;
-    Sweep::new(SharedClock::of(store)).pass(store, read_of(store), &Default::default()).expect("a pass");
+    Sweep::new(SharedClock::of(store)).pass_in_detail(store, read_of(store), &Default::default()).expect("a pass");
     store.log(&Topic::new("t").expect("a name"), Default::default()).expect("opened").earliest().0
 }
 
