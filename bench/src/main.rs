@@ -221,7 +221,7 @@ mod tests {
     fn the_list_names_the_scenarios_and_their_cases() {
         assert!(Options::parse_from(["bench", "--list"]).list);
         let text = list();
-        for name in ["append-latency", "recovery", "sweep-under-load", "governed", "fallback", "empty pool"] {
+        for name in ["append-latency", "recovery", "removal", "governed", "orphans", "10000 directories"] {
             assert!(text.contains(name), "{name} is missing: {text}");
         }
     }
