@@ -10,6 +10,7 @@ mod error_details;
 mod fault_isolation;
 mod frames;
 mod fuzzing;
+mod golden;
 mod groups;
 mod isolation;
 mod kcat;
