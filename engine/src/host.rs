@@ -166,7 +166,7 @@ impl Unanswered for HostForgotten {
 ///
 /// let metadata = Arc::new(Metadata::default());
 /// # let directory = tempfile::tempdir()?;
-/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
 /// let store = Store::open(Config { host: Some(SharedHost(metadata.clone())), ..config })?;
 /// store.log(&Topic::new("events")?, RangeNumber::default())?;
 /// assert!(metadata.0.lock().unwrap().iter().any(|segment| segment.to_string() == "events-r0-s0"));
@@ -243,6 +243,16 @@ shared!(
     /// A shared [`BatchLayout`], compared by pointer.
     SharedLayout,
     dyn BatchLayout
+);
+shared!(
+    /// A shared [`Bucket`](crate::remote::Bucket), compared by pointer.
+    SharedBucket,
+    dyn crate::remote::Bucket
+);
+shared!(
+    /// A shared [`KeyProvider`](crate::encryption::KeyProvider), compared by pointer.
+    SharedKeys,
+    dyn crate::encryption::KeyProvider
 );
 shared!(
     /// A shared [`Host`], compared by pointer.

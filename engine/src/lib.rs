@@ -106,9 +106,3 @@ pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits,
 pub use view::needs_migration;
 #[doc(hidden)]
 pub use {claimant::Claimant, log::access::Reservation, role::StoredRole, shard::protocol::Room};
-
-// The names under which these types were first released.
-pub use error::VerbError;
-pub use segment::filter::{CompactionFilter as Sieve, SharedFilter as SharedSieve};
-pub use shard::protocol::{ObservedDirectory as Sighted, PurgeReport as LetGo, QuarantineOutcome as GivenUp};
-pub use store::{AuditEvent as Deed, PendingOperation as Asked, PolicyAdmin as PolicyDesk};

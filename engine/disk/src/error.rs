@@ -54,8 +54,6 @@ pub enum OperationKind {
     Lock,
 }
 
-pub use self::OperationKind as Verb;
-
 impl OperationKind {
     /// `DurableWrite` if `durable`, otherwise `Write`.
     #[must_use]

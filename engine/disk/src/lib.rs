@@ -39,7 +39,7 @@ pub use capabilities::{Capabilities, Limits};
 pub use clock::Now;
 pub use disk::{Access, Disk, Entry, EntryKind, OpenFile, Operation, Outcome, Space, Stat, Success, Wait};
 pub use doorbell::Doorbell;
-pub use error::{DiskError, OperationKind, Verb};
+pub use error::{DiskError, OperationKind};
 pub use handle::{Directory, File, Handles};
 pub use host_clock::HostClock;
 pub use name::Name;

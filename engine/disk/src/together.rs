@@ -14,8 +14,6 @@ use std::rc::Rc;
 #[derive(Clone, Debug, Default)]
 pub struct DirectorySyncer(Rc<SyncState>);
 
-pub use self::DirectorySyncer as Together;
-
 #[derive(Debug, Default)]
 struct SyncState {
     /// Held by the caller that runs the sync for all waiting callers.

@@ -23,5 +23,5 @@ mod state;
 pub use fuzzing::replay_records;
 pub use group::{Group, Groups};
 #[doc(hidden)]
-pub use group_index::{TrimThresholds, TrimThresholds as Tidiness};
+pub use group_index::TrimThresholds;
 pub use snapshots::{SnapshotError, Snapshots};

@@ -1,6 +1,5 @@
 //! Validates each setting and the constraints between settings, and derives values from them.
 
-use super::options::Extras;
 use super::{Config, LogOptions, WriteCache, WriteRoute};
 use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
@@ -25,6 +24,7 @@ const WRITE_BACK_BYTES_PER_LOG: usize = 18 << 10;
 const UNSPILLED_BYTES_PER_LOG: usize = 104 << 10;
 
 pub(crate) const UPLOAD_PARTS_MIN: usize = 5;
+pub(crate) const JOURNAL_BYTES_MIN: u64 = 64 << 10;
 
 /// The smallest segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
@@ -41,13 +41,23 @@ fn arena_bytes_for(commit_bytes: u64) -> u64 {
 
 /// A configuration validated by [`Config::check`].
 #[derive(Clone, Debug)]
-pub struct CheckedConfig(pub(super) Config, pub(super) Extras);
+pub struct CheckedConfig {
+    config: Config,
+    /// How far the default write-back buffer may grow under a memory limit.
+    write_back_bytes_max: Option<usize>,
+}
+
+impl From<CheckedConfig> for Config {
+    fn from(checked: CheckedConfig) -> Config {
+        checked.config
+    }
+}
 
 impl std::ops::Deref for CheckedConfig {
     type Target = Config;
 
     fn deref(&self) -> &Config {
-        &self.0
+        &self.config
     }
 }
 
@@ -87,7 +97,6 @@ impl Config {
         in_range("spin (us)", micros(self.spin), 0, 10_000)?;
         in_range("tail_cache_bytes", self.tail_cache_bytes as u64, 0, 1 << 36)?;
         in_range("spare_bytes_max", self.spare_bytes_max, 0, 1 << 50)?;
-        in_range("spare_files_min", self.spare_files_min as u64, 0, 1_000)?;
         for (field, bytes) in [("free_soft_bytes", self.free_soft_bytes), ("free_hard_bytes", self.free_hard_bytes)] {
             in_range(field, bytes.unwrap_or(0), 0, 1 << 50)?;
         }
@@ -104,6 +113,7 @@ impl Config {
             in_range("segment_max_age (ms)", age_ms, 60_000, u64::MAX / 1_000_000)?;
         }
         self.check_descriptors()?;
+        self.check_optional()?;
         let batch = ("batch_bytes_max", u64::from(self.batch_bytes_max));
         let batch_on_disk = (batch.1 + HEADER_BYTES as u64).next_multiple_of(8);
         // The header block of a new segment and the kept part of the tail block go into the same write.
@@ -115,7 +125,7 @@ impl Config {
             large_enough(("free_soft_bytes", soft), hard, ("free_hard_bytes", hard))?;
         }
         large_enough(("arena_bytes", self.arena_bytes as u64), arena_bytes_for(commit.1), commit)?;
-        Ok(CheckedConfig(self, Extras::default()))
+        Ok(CheckedConfig { config: self, write_back_bytes_max: None })
     }
 
     /// Raises `batch_bytes_max` to at least `bytes`, and the sizes that depend on it.
@@ -129,6 +139,20 @@ impl Config {
         self.segment_bytes = self.segment_bytes.max(segment_bytes_for(on_disk).next_power_of_two());
         self.outstanding_bytes_max = self.outstanding_bytes_max.max(2 * on_disk as usize);
         self.arena_bytes = self.arena_bytes.max(arena_bytes_for(self.commit_bytes_max.into()) as usize);
+    }
+
+    fn check_optional(&self) -> Result<(), ConfigError> {
+        if let Some(bytes) = self.journal_bytes {
+            in_range("journal_bytes", bytes, JOURNAL_BYTES_MIN, 64 << 30)?;
+            multiple_of("journal_bytes", bytes, BLOCK as u64)?;
+        }
+        if let Some(bytes) = self.write_back_bytes {
+            in_range("write_back_bytes", bytes as u64, 16 << 10, 64 << 30)?;
+        }
+        in_range("io_threads_max", self.io_threads_max.unwrap_or(1) as u64, 1, 1 << 16)?;
+        in_range("block_cache_bytes", self.block_cache_bytes.unwrap_or(0) as u64, 0, 1 << 40)?;
+        in_range("spare_max_age (s)", self.spare_max_age.as_secs(), 1, 366 * 86_400)?;
+        in_range("erase_within (s)", self.erase_within.map_or(1, |time| time.as_secs()), 1, 366 * 86_400)
     }
 
     fn check_descriptors(&self) -> Result<(), ConfigError> {
@@ -158,7 +182,7 @@ impl CheckedConfig {
         if segment_bytes == self.segment_bytes && segment_max_age == self.segment_max_age {
             return Ok(());
         }
-        Config { segment_bytes, segment_max_age, ..self.0.clone() }.check().map(drop)
+        Config { segment_bytes, segment_max_age, ..self.config.clone() }.check().map(drop)
     }
 
     /// The largest payload that fits a commit and the queue. It is at least `batch_bytes_max`.
@@ -196,10 +220,9 @@ impl CheckedConfig {
         outstanding_bytes_max: usize,
         write_back_bytes: usize,
     ) -> CheckedConfig {
-        CheckedConfig(
-            Config { arena_bytes, tail_cache_bytes, outstanding_bytes_max, ..self.0 },
-            Extras { write_back_bytes: Some(write_back_bytes), ..self.1 },
-        )
+        let write_back_bytes = Some(write_back_bytes);
+        let config = Config { arena_bytes, tail_cache_bytes, outstanding_bytes_max, write_back_bytes, ..self.config };
+        CheckedConfig { config, ..self }
     }
 
     /// The file descriptor budget of one shard.
@@ -210,41 +233,41 @@ impl CheckedConfig {
 
     /// A copy with the descriptor budget that was computed at open.
     pub(crate) fn with_descriptors(&self, most: usize) -> CheckedConfig {
-        CheckedConfig(Config { descriptors_max: Some(most), ..self.0.clone() }, self.1.clone())
+        CheckedConfig { config: Config { descriptors_max: Some(most), ..self.config.clone() }, ..*self }
     }
 
     /// The configured journal size, or `None` if the store sizes the journal itself.
     #[must_use]
     pub fn journal_bytes(&self) -> Option<u64> {
-        self.1.journal_bytes
+        self.journal_bytes
     }
 
     /// The size of a shard's write-back buffer.
     #[must_use]
     pub fn write_back_bytes(&self) -> usize {
-        self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
+        self.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
     }
 
     /// The write-back buffer's size while `backlogs` logs use it. The default grows, so that writes stay large enough.
     pub(crate) fn write_back_bytes_for(&self, backlogs: usize) -> usize {
         let least = self.write_back_bytes();
-        let most = self.1.write_back_bytes_max.or(self.1.write_back_bytes).unwrap_or(3 * least);
+        let most = self.write_back_bytes_max.or(self.write_back_bytes).unwrap_or(3 * least);
         let unspilled = backlogs.saturating_mul(UNSPILLED_BYTES_PER_LOG).min(least / 8 * 13);
         backlogs.saturating_mul(WRITE_BACK_BYTES_PER_LOG).max(unspilled).min(most).max(least)
     }
 
     pub(crate) fn with_write_back_bytes_max(mut self, bytes: usize) -> CheckedConfig {
-        self.1.write_back_bytes_max = Some(bytes);
+        self.write_back_bytes_max = Some(bytes);
         self
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
-        self.1.is_restoring
+        self.is_restoring
     }
 
     /// How many stores, one per drive, share the process's resources.
     pub(crate) fn drives(&self) -> usize {
-        self.1.drives.max(1)
+        self.drives.max(1)
     }
 
     /// The most parts of segments that are uploaded at once.
@@ -260,58 +283,55 @@ impl CheckedConfig {
     /// The size of all shards' block caches together. Opening a store decides the default.
     #[must_use]
     pub fn block_cache_bytes(&self) -> usize {
-        let share = self.1.block_cache_bytes.unwrap_or(self.shards * self.arena_bytes) / self.shards;
+        let share = self.block_cache_bytes.unwrap_or(self.shards * self.arena_bytes) / self.shards;
         share.checked_ilog2().map_or(0, |bits| self.shards << bits)
     }
 
     /// The block cache size if the user configured one, and otherwise 0.
     pub(crate) fn chosen_block_cache_bytes(&self) -> usize {
-        self.1.block_cache_bytes.map_or(0, |_| self.block_cache_bytes())
+        self.block_cache_bytes.map_or(0, |_| self.block_cache_bytes())
     }
 
     /// Sizes the block cache for a process that may use `memory_bytes`. If that is a hard limit (`is_limit`), a
     /// configured size is capped too.
-    pub(crate) fn with_block_cache_for(self, memory_bytes: u64, is_limit: bool) -> CheckedConfig {
+    pub(crate) fn with_block_cache_for(mut self, memory_bytes: u64, is_limit: bool) -> CheckedConfig {
         let (default, most) = ((memory_bytes / 32).min(4 << 30), if is_limit { memory_bytes / 4 } else { u64::MAX });
-        let bytes = self.1.block_cache_bytes.map_or(default, |bytes| most.min(bytes as u64));
-        CheckedConfig(self.0, Extras { block_cache_bytes: Some(bytes as usize), ..self.1 })
+        let bytes = self.block_cache_bytes.map_or(default, |bytes| most.min(bytes as u64));
+        self.config.block_cache_bytes = Some(bytes as usize);
+        self
     }
 
     /// The deadline for erasing deleted records, if set.
     #[must_use]
     pub fn erase_within(&self) -> Option<Duration> {
-        self.1.erase_within
+        self.erase_within
     }
 
     /// The bucket for tiered storage, if set.
     #[must_use]
     pub fn bucket(&self) -> Option<&std::sync::Arc<dyn crate::remote::Bucket>> {
-        self.1.bucket.as_ref().map(|bucket| &bucket.0)
+        self.remote.as_ref().map(|bucket| &bucket.0)
     }
 
     /// The source of the master keys, if set.
     #[must_use]
     pub fn key_provider(&self) -> Option<&std::sync::Arc<dyn crate::encryption::KeyProvider>> {
-        self.1.keys.as_ref().map(|keys| &keys.0)
+        self.encryption.as_ref().map(|keys| &keys.0)
     }
 
     /// How long a spare file is kept.
     #[must_use]
     pub fn spare_max_age(&self) -> Duration {
-        if self.erase_step().is_some() {
-            Duration::ZERO
-        } else {
-            self.1.spare_max_age.unwrap_or(Duration::from_secs(300))
-        }
+        if self.erase_step().is_some() { Duration::ZERO } else { self.spare_max_age }
     }
 
     pub(crate) fn default_retention(&self) -> crate::policy::DefaultRetention {
-        self.1.retention
+        self.default_retention
     }
 
     /// A quarter of `erase_within`. Erasure waits for at most two such steps, which leaves half the time for its I/O.
     pub(crate) fn erase_step(&self) -> Option<Duration> {
-        self.1.erase_within.map(|delay| delay / 4)
+        self.erase_within.map(|delay| delay / 4)
     }
 
     /// The incarnation that names a saved copy of a torn tail, or `None` if no copies are kept.
@@ -322,7 +342,7 @@ impl CheckedConfig {
     /// Whether the settings call for a journal. Without preallocation, nothing would reserve the space for write-back
     /// before the acknowledgement.
     pub(crate) fn wants_journal(&self) -> bool {
-        matches!(self.sync, SyncMode::Auto | SyncMode::Barrier) && self.preallocate != Preallocate::Off
+        self.sync == SyncMode::Auto && self.preallocate != Preallocate::Off
     }
 
     /// Whether a journal starts small, and is replaced by a larger one when the store gets busy.
@@ -333,36 +353,36 @@ impl CheckedConfig {
     /// How appends reach their segments.
     #[must_use]
     pub fn write_route(&self) -> WriteRoute {
-        self.1.write_route
+        self.write_route
     }
 
     /// Whether the detection of the drive's write cache is overridden.
     #[must_use]
     pub fn write_cache(&self) -> WriteCache {
-        self.1.write_cache
+        self.write_cache
     }
 
     /// The process's budget of I/O workers, if this store sets it.
     #[must_use]
     pub fn io_threads_max(&self) -> Option<usize> {
-        self.1.io_threads_max
+        self.io_threads_max
     }
 
     #[cfg(feature = "simulation")]
     pub(crate) fn route_changes(&self) -> Option<u64> {
-        self.1.route_changes
+        self.route_changes
     }
 
     /// Whether changes stay in memory, and are dropped when the store closes.
     #[must_use]
     pub fn is_dry_run(&self) -> bool {
-        self.1.is_dry_run
+        self.is_dry_run
     }
 
     /// The feature levels of a store that is created.
     pub(crate) fn new_levels(&self) -> Levels {
         #[cfg(feature = "simulation")]
-        if let Some(fields) = self.1.new_level {
+        if let Some(fields) = self.new_level {
             return Levels { fields, ..Levels::CURRENT };
         }
         Levels::CURRENT
@@ -373,7 +393,7 @@ impl CheckedConfig {
     pub(crate) fn spill_from(&self) -> usize {
         let backlogs = (self.write_back_bytes() / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
         #[cfg(feature = "simulation")]
-        let backlogs = self.1.spill_from.unwrap_or(backlogs);
+        let backlogs = self.spill_from.unwrap_or(backlogs);
         if self.erase_step().is_some() { usize::MAX } else { backlogs }
     }
 
@@ -387,9 +407,8 @@ impl CheckedConfig {
 
     /// Whether this defect is injected.
     #[cfg(feature = "simulation")]
-    pub(crate) fn sabotaged(&self, defect: impl Into<super::Defect>) -> bool {
-        let defect = Some(defect.into());
-        self.1.defect == defect || self.sabotage.map(Into::into) == defect
+    pub(crate) fn sabotaged(&self, sabotage: super::Sabotage) -> bool {
+        self.sabotage == Some(sabotage)
     }
 }
 
@@ -407,7 +426,7 @@ fn segment_bytes_for(batch_on_disk: u64) -> u64 {
     }
 }
 
-pub(super) fn in_range(field: &'static str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
+fn in_range(field: &'static str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
     if (low..=high).contains(&value) { Ok(()) } else { Err(ConfigError::OutOfRange { field, value, low, high }) }
 }
 
@@ -416,7 +435,7 @@ fn micros(time: Duration) -> u64 {
     time.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
-pub(super) fn multiple_of(field: &'static str, value: u64, unit: u64) -> Result<(), ConfigError> {
+fn multiple_of(field: &'static str, value: u64, unit: u64) -> Result<(), ConfigError> {
     if value.is_multiple_of(unit) { Ok(()) } else { Err(ConfigError::NotAMultiple { field, value, unit }) }
 }
 

@@ -2,19 +2,18 @@
 
 mod checked;
 mod log_options;
-mod options;
 mod sabotage;
+mod setters;
 
 pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN, grade};
-pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES, UPLOAD_PARTS_MIN};
+pub(crate) use checked::{JOURNAL_BYTES_MIN, OFFSET_MAX, SPILL_BELOW_BYTES, UPLOAD_PARTS_MIN};
 pub use log_options::LogOptions;
-pub(crate) use options::JOURNAL_BYTES_MIN;
-pub use options::{Options, WriteCache, WriteRoute};
-pub(crate) use sabotage::sabotaged;
 #[cfg(feature = "simulation")]
-pub use sabotage::{Defect, Sabotage};
+pub use sabotage::Sabotage;
+pub(crate) use sabotage::sabotaged;
 
-use crate::host::{SharedFieldRule, SharedHost, SharedLayout};
+use crate::host::{SharedBucket, SharedFieldRule, SharedHost, SharedKeys, SharedLayout};
+use crate::policy::DefaultRetention;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -51,12 +50,10 @@ pub enum DirectIo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
-    /// Commit all logs of a shard with one write to its journal. Like `Dsync` in a store that is still at format 1.
+    /// Commit all logs of a shard with one write to its journal.
     Auto,
     /// A durable write (RWF_DSYNC) for each log, without the journal.
     Dsync,
-    /// The same as `Auto`.
-    Barrier,
     /// A write followed by a file sync for each log, without the journal.
     PerFile,
 }
@@ -81,7 +78,54 @@ pub enum Removal {
     Unpaced,
 }
 
-/// Store settings. [`Config::new`] supplies the defaults and [`Config::check`] validates them.
+/// How appends reach their segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WriteRoute {
+    /// Whatever is cheapest on this drive now. With bandwidth to spare, that is the journal.
+    #[default]
+    Auto,
+    /// Through the journal, and later to the segment: the fewest requests, but every byte is written twice.
+    Journal,
+    /// Straight to the segment, once a log has 6 KiB queued. Less than that still goes through the journal.
+    Direct,
+    /// Through the journal. With thousands of logs, those with little to write back first move it from memory to a
+    /// shared spill file.
+    Spill,
+}
+
+impl WriteRoute {
+    /// Its name in settings and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            WriteRoute::Auto => "auto",
+            WriteRoute::Journal => "journal",
+            WriteRoute::Direct => "direct",
+            WriteRoute::Spill => "spill",
+        }
+    }
+}
+
+/// Whether the store treats its drive as having a volatile write cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WriteCache {
+    /// As the kernel reports it.
+    #[default]
+    Auto,
+    /// The drive has none, or one that survives a power loss, although the kernel reports one. md RAID and thin LVM
+    /// always do. The store still syncs everything, but no longer waits to share flushes.
+    Off,
+}
+
+/// Another name for [`Config`], which the manual uses where it chains the setters.
+pub type Options = Config;
+
+/// Store settings. [`Config::new`] supplies the defaults and [`Config::check`] validates them. Set the fields directly,
+/// or chain setters such as [`Config::encryption()`].
 ///
 /// ```
 /// use strandline::Config;
@@ -121,7 +165,7 @@ pub struct Config {
     pub read_bytes_max: u32,
     /// Registered I/O buffer bytes per shard, halved until they fit the system's limits. Default 32 MiB.
     pub arena_bytes: usize,
-    /// Initial size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB. At format 2 it
+    /// Initial size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB. It
     /// doubles when it is nearly full, up to 1 GiB.
     pub manifest_bytes: u64,
     /// Maximum number of logs. Default 16,384.
@@ -159,8 +203,6 @@ pub struct Config {
     /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation.
     /// Default 1 GiB; 0 disables it.
     pub spare_bytes_max: u64,
-    /// No effect: spare files come only from recycling.
-    pub spare_files_min: usize,
     /// Free space below which the spare pool is released and removal speeds up; 0 disables it. The default, `None`, is
     /// 5% of the disk, at least three segments, and at most 4 GiB or a quarter of the disk.
     pub free_soft_bytes: Option<u64>,
@@ -216,6 +258,64 @@ pub struct Config {
     /// Open even if the root has segment directories and the manifest lists none of them; they are left in place.
     /// Default false, because this suggests a lost manifest or the wrong directory.
     pub adopt_unknown: bool,
+    /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. By default it grows with the
+    /// number of busy logs, up to four times `write_back_bytes`, but all journals together take at most 1/32 of the
+    /// disk and an eighth of its free space.
+    pub journal_bytes: Option<u64>,
+    /// Memory per shard for batches that are in the journal and not yet synced to their segments, 16 KiB to 64 GiB.
+    /// Appends wait when it is full. The default is twice `arena_bytes`, at most 64 MiB, and grows to three times that
+    /// with thousands of busy logs.
+    pub write_back_bytes: Option<usize>,
+    /// Memory for data that was read from disk and for read-ahead, up to 1 TiB; 0 disables both. Each shard's part is
+    /// rounded down to a power of two. The default is 1/32 of the machine's memory or of the cgroup limit, at most 4
+    /// GiB.
+    pub block_cache_bytes: Option<usize>,
+    /// How long a deleted segment's file, with its old contents, may wait in the spare pool: 1 s to a year. Default
+    /// 5 minutes.
+    pub spare_max_age: Duration,
+    /// Removes deleted records from every file of the open store, except snapshots, within this time: 1 s to a year.
+    /// Off by default.
+    ///
+    /// This turns recycling off, zeroes old journal frames, rewrites partly trimmed segments, and keeps no copies of
+    /// truncated or repaired data, not even earlier ones.
+    /// A pin, an I/O error or a disk that cannot keep up delays it. It covers
+    /// what is deleted while it is set; a batch that a trim splits stays until all of it is trimmed.
+    pub erase_within: Option<Duration>,
+    /// How appends reach their segments. By default the store measures its drive, and chooses.
+    pub write_route: WriteRoute,
+    /// Overrides the detection of the drive's write cache. Default `Auto`.
+    pub write_cache: WriteCache,
+    /// Passed to [`set_io_threads_max`](crate::set_io_threads_max) when the store opens, so it applies to the whole
+    /// process. By default the store does not call it.
+    pub io_threads_max: Option<usize>,
+    /// The retention of topics for which no stored policy or global value sets one.
+    #[serde(skip)]
+    pub default_retention: DefaultRetention,
+    /// The bucket for tiered storage. The store reads evicted segments from it, and a sweeper uploads and evicts them.
+    #[serde(skip)]
+    pub remote: Option<SharedBucket>,
+    /// The source of the master keys, with which the store encrypts new appends and decrypts reads. See
+    /// [`encryption`](crate::encryption).
+    #[serde(skip)]
+    pub encryption: Option<SharedKeys>,
+    /// How many stores, one for each drive, share the process's memory, descriptors and cores. A node sets it.
+    /// Default 1.
+    pub drives: usize,
+    /// Lets the restore that is creating the store open it. Default false.
+    pub is_restoring: bool,
+    /// Keeps every change in memory, and drops it when the store closes. Only snapshots are written. Recovery and the
+    /// migration run as usual, so tools can inspect and back up a store of any format without changing it. Default
+    /// false.
+    pub is_dry_run: bool,
+    /// Lets a shard use its spill file once this many logs await write-back.
+    #[cfg(feature = "simulation")]
+    pub spill_from: Option<usize>,
+    /// Makes a shard switch to the next route after this many appends.
+    #[cfg(feature = "simulation")]
+    pub route_changes: Option<u64>,
+    /// The feature level at which a store is created.
+    #[cfg(feature = "simulation")]
+    pub new_level: Option<u32>,
     /// An injected defect, used to check that tests detect it.
     #[cfg(feature = "simulation")]
     pub sabotage: Option<Sabotage>,
@@ -226,8 +326,15 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults, for a store at `root`.
-    pub fn new(root: impl Into<PathBuf>) -> Config {
+    /// The defaults, for a store at the path `root`. Given a `Config` instead of a path, it starts from that.
+    pub fn new(root: impl Into<Config>) -> Config {
+        root.into()
+    }
+}
+
+/// The defaults, for a store at this path.
+impl<P: Into<PathBuf>> From<P> for Config {
+    fn from(root: P) -> Config {
         Config {
             root: root.into(),
             segment_bytes: SEGMENT_BYTES_DEFAULT,
@@ -256,7 +363,6 @@ impl Config {
             segment_max_age: Some(Duration::from_secs(7 * 24 * 3600)),
             idle_mark_after: Duration::from_millis(100),
             spare_bytes_max: 1 << 30,
-            spare_files_min: 2,
             free_soft_bytes: None,
             free_hard_bytes: None,
             reserve_bytes: 1 << 20,
@@ -278,6 +384,26 @@ impl Config {
             host: None,
             layout: None,
             adopt_unknown: false,
+            journal_bytes: None,
+            write_back_bytes: None,
+            block_cache_bytes: None,
+            spare_max_age: Duration::from_secs(300),
+            erase_within: None,
+            write_route: WriteRoute::Auto,
+            write_cache: WriteCache::Auto,
+            io_threads_max: None,
+            default_retention: DefaultRetention::default(),
+            remote: None,
+            encryption: None,
+            drives: 1,
+            is_restoring: false,
+            is_dry_run: false,
+            #[cfg(feature = "simulation")]
+            spill_from: None,
+            #[cfg(feature = "simulation")]
+            route_changes: None,
+            #[cfg(feature = "simulation")]
+            new_level: None,
             #[cfg(feature = "simulation")]
             sabotage: None,
             #[cfg(feature = "simulation")]

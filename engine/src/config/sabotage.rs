@@ -19,8 +19,6 @@ pub enum Sabotage {
     SkipDirectorySync,
     /// Acknowledge appends when their commit starts.
     AnswerBeforeCompletion,
-    /// No effect.
-    BarrierForAll,
     /// Roll without waiting for the previous segment's flush.
     RollBeforeFlush,
     /// Apply and acknowledge a truncation before its manifest edit is durable.
@@ -43,14 +41,6 @@ pub enum Sabotage {
     PanicOnRead,
     /// Panic in the shard thread while opening the store.
     PanicOnOpen,
-}
-
-/// All injected defects. [`Sabotage`] is released and cannot grow.
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
-    Sabotage(Sabotage),
     /// Advance the journal's tail without syncing the segments.
     TailBeforeSync,
     /// Replay entries of epochs before the last truncation.
@@ -65,22 +55,11 @@ pub enum Defect {
     SealBeforeWriteBack,
 }
 
-#[cfg(feature = "simulation")]
-impl From<Sabotage> for Defect {
-    fn from(sabotage: Sabotage) -> Defect {
-        Defect::Sabotage(sabotage)
-    }
-}
-
 /// True when the named deliberate defect is switched on; always false, at no cost, outside tests.
 macro_rules! sabotaged {
     ($config:expr, $which:ident) => {{
         #[cfg(feature = "simulation")]
-        let on = {
-            #[allow(unused_imports, reason = "the name is in one of the two")]
-            use $crate::config::{Defect::*, Sabotage::*};
-            $config.sabotaged($which)
-        };
+        let on = $config.sabotaged($crate::config::Sabotage::$which);
         #[cfg(not(feature = "simulation"))]
         let on = {
             let _ = &$config;

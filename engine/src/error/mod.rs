@@ -10,7 +10,7 @@ mod replication;
 
 pub(crate) use manifest::FULL_REMEDY;
 pub use manifest::ManifestError;
-pub use operation::{OperationError, OperationError as VerbError};
+pub use operation::OperationError;
 pub use orphan::OrphanError;
 pub use policy::PolicyError;
 pub use replication::ReplicationError;
@@ -125,12 +125,6 @@ pub enum OpenError {
         limit: Option<u64>,
         /// The underlying I/O error.
         source: DiskError,
-    },
-    /// Never returned; kept for compatibility.
-    #[error("sync = barrier cannot be used here ({reason}): set sync = auto, which uses barriers only where safe")]
-    NoBarrier {
-        /// The condition that does not hold.
-        reason: String,
     },
     /// The cgroup memory limit is too low to run the store without risking an OOM kill.
     #[error(

@@ -80,8 +80,6 @@ pub struct Contents {
 }
 
 // The name under which this type was first released.
-pub use self::Contents as Said;
-
 /// Loads the manifest of `store`. A missing or truncated copy is recreated after the other has been read.
 ///
 /// # Errors

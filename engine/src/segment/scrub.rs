@@ -63,8 +63,6 @@ impl From<&Closed> for Target {
 }
 
 /// The former name of [`ScrubResult`].
-pub use ScrubResult as Found;
-
 /// The result of verifying a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubResult {

@@ -173,7 +173,7 @@ mod tests {
     use crate::{Config, Options};
 
     fn config(root: impl AsRef<Path>) -> Config {
-        Config { shards: 1, segment_bytes: 16 << 20, spare_files_min: 0, ..Config::new(root.as_ref()) }
+        Config { shards: 1, segment_bytes: 16 << 20, ..Config::new(root.as_ref()) }
     }
 
     fn reserve(account: &'static Account, options: impl Into<Options>, limit: u64) -> DescriptorBudget {

@@ -24,7 +24,7 @@ const STREAM_READ_BYTES: usize = 1 << 20;
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Topic};
 /// # let directory = tempfile::tempdir()?;
-/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
 /// # let store = Store::open(config)?;
 /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
 /// # let mut batch = log.batch();

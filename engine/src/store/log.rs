@@ -121,7 +121,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// let mut batch = log.batch();
@@ -163,7 +163,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, Level, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// let refusals = log.refusals();
@@ -192,7 +192,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// use strandline::{AppendError, Offset};
@@ -364,7 +364,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// # for value in ["one", "two", "three"] {

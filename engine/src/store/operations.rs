@@ -47,7 +47,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// # for value in ["one", "two", "three"] {
@@ -123,7 +123,7 @@ impl Log {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// # for value in ["one", "two", "three"] {

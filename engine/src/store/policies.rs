@@ -32,7 +32,7 @@ impl PolicyAdmin<'_> {
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// use strandline::policy::{Bound, Policy};

@@ -98,8 +98,6 @@ pub struct Counters {
     pub descriptors_refused: u64,
     /// Files of deleted segments recycled into the spare pool.
     pub spared: u64,
-    /// Always 0: spare files come only from recycling.
-    pub made: u64,
     /// Spare files reused as segments.
     pub reused: u64,
     /// Files currently in the spare pool.
@@ -129,7 +127,7 @@ impl Store {
     ///
     /// # let directory = tempfile::tempdir()?;
     /// # let path = directory.path().join("store");
-    /// let store = Store::open(Config { segment_bytes: 16 << 20, spare_files_min: 0, ..Config::new(path) })?;
+    /// let store = Store::open(Config { segment_bytes: 16 << 20, ..Config::new(path) })?;
     /// for damage in &store.report().damaged {
     ///     eprintln!("{damage}"); // The rest of the log stays available.
     /// }
@@ -140,24 +138,24 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. Corrupt segments do not fail the open; [`Store::report`] lists them.
     pub fn open(config: Config) -> Result<Store, OpenError> {
-        Store::open_with(config.into())
+        Store::open_on(config, None)
     }
 
-    /// Like [`Store::open`], with the further settings of [`Options`](crate::Options).
+    /// Another name for [`Store::open`], which the manual uses.
     ///
     /// # Errors
     /// As [`Store::open`].
-    pub fn open_with(options: crate::Options) -> Result<Store, OpenError> {
-        Store::open_on(options, None)
+    pub fn open_with(config: Config) -> Result<Store, OpenError> {
+        Store::open(config)
     }
 
-    /// Like [`Store::open_with`], but the application runs the shards. `assign` must pass each to a thread of its own,
+    /// Like [`Store::open`], but the application runs the shards. `assign` must pass each to a thread of its own,
     /// other than this one, which calls [`ShardStarter::start`](crate::ShardStarter::start) and drives the result.
     ///
     /// ```
     /// # use strandline::{Config, Store};
     /// # let directory = tempfile::tempdir()?;
-    /// let store = Store::open_driven(Config::new(directory.path().join("store")).into(), |shard| {
+    /// let store = Store::open_driven(Config::new(directory.path().join("store")), |shard| {
     ///     std::thread::spawn(|| shard.start().map(|driver| driver.run())); // or `block_on` the thread's own work
     /// })?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -165,11 +163,8 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::open`].
-    pub fn open_driven(
-        options: crate::Options,
-        mut assign: impl FnMut(crate::ShardStarter),
-    ) -> Result<Store, OpenError> {
-        Store::open_on(options, Some(&mut assign))
+    pub fn open_driven(config: Config, mut assign: impl FnMut(crate::ShardStarter)) -> Result<Store, OpenError> {
+        Store::open_on(config, Some(&mut assign))
     }
 
     /// The number of the shard that runs a log.
@@ -178,8 +173,8 @@ impl Store {
         shard_of(log, self.queues.len())
     }
 
-    fn open_on(options: crate::Options, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
-        let mut store = Store::new(options)?;
+    fn open_on(config: Config, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
+        let mut store = Store::new(config)?;
         store.is_driven = assign.is_some();
         store.start(assign)?;
         store.resume();
@@ -187,8 +182,8 @@ impl Store {
     }
 
     /// A store without shards.
-    pub(super) fn new(options: crate::Options) -> Result<Store, OpenError> {
-        let config = options.check()?;
+    pub(super) fn new(config: Config) -> Result<Store, OpenError> {
+        let config = config.check()?;
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         let memory_limit = memory_limit().map(|limit| limit / config.drives() as u64);
@@ -313,8 +308,8 @@ impl Store {
     }
 
     /// The non-blocking form of [`Store::open_with`].
-    pub fn open_async(options: crate::Options) -> impl Future<Output = Result<Store, OpenError>> {
-        let opening = try_unblock(|| Store::open_with(options)).ok();
+    pub fn open_async(config: Config) -> impl Future<Output = Result<Store, OpenError>> {
+        let opening = try_unblock(|| Store::open_with(config)).ok();
         async {
             match opening {
                 Some(opening) => opening.await,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Subscription, Topic};
 /// # let directory = tempfile::tempdir()?;
-/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
 /// # let store = Store::open(config)?;
 /// # let orders = store.log(&Topic::new("orders")?, RangeNumber::default())?;
 /// # let refunds = store.log(&Topic::new("refunds")?, RangeNumber::default())?;

@@ -15,6 +15,3 @@ pub use batches::SegmentItem;
 pub use keys::{ListedKey, ListedKeys};
 pub use listed::{ListedLog, ListedSegment};
 pub use view::{StoreListing, View, ViewError, needs_migration};
-
-// The names under which these types were first released.
-pub use {batches::SegmentItem as Stretch, view::StoreListing as Picture};

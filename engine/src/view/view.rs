@@ -59,7 +59,7 @@ pub enum ViewError {
 /// # use strandline::{Config, Store, view::View};
 /// # let directory = tempfile::tempdir()?;
 /// # let root = directory.path().join("store");
-/// # let store = Store::open(Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(&root) })?;
+/// # let store = Store::open(Config { segment_bytes: 4 << 20, ..Config::new(&root) })?;
 /// let view = View::open(&root)?; // Works even while another process has the store open.
 /// for segment in view.read()?.logs.iter().flat_map(|log| &log.segments) {
 ///     let found = view.verify(segment, |_read| {})?;

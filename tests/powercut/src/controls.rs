@@ -62,10 +62,7 @@ fn arguments(control: &Control, seed: u64) -> Option<Vec<String>> {
 }
 
 fn in_table(defect: Defect) -> controls::Defect {
-    match defect.engine() {
-        strandline::config::Defect::Sabotage(sabotage) => controls::Defect::Engine(sabotage),
-        other => controls::Defect::Journal(other),
-    }
+    controls::Defect::Engine(defect.engine())
 }
 
 fn run_control(arguments: &[String], control: &Control) -> Result<Result<String, String>, RunError> {

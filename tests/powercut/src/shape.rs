@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
-use strandline::config::{self, Sabotage};
+use strandline::config::Sabotage;
 use strandline::{Config, DirectIo, Options, Removal, SmallCommits, SyncMode};
 use strandline_testkit::Random;
 
@@ -47,8 +47,6 @@ pub enum Defect {
     RecordBeforeEdit,
     /// Keep the bytes past the end of a log after a crash.
     KeepDeadTail,
-    /// No effect.
-    BarrierForAll,
     /// Roll a segment without waiting for its flush.
     RollBeforeFlush,
     /// Acknowledge a truncation before the manifest records it.
@@ -67,22 +65,21 @@ pub enum Defect {
 
 impl Defect {
     /// The engine's equivalent.
-    pub fn engine(self) -> config::Defect {
-        config::Defect::Sabotage(match self {
+    pub fn engine(self) -> Sabotage {
+        match self {
             Defect::SkipFlush => Sabotage::SkipFlush,
             Defect::SkipDirectorySync => Sabotage::SkipDirectorySync,
             Defect::AckBeforeCompletion => Sabotage::AnswerBeforeCompletion,
             Defect::RecordBeforeEdit => Sabotage::RecordBeforeEdit,
             Defect::KeepDeadTail => Sabotage::KeepDeadTail,
-            Defect::BarrierForAll => Sabotage::BarrierForAll,
             Defect::RollBeforeFlush => Sabotage::RollBeforeFlush,
             Defect::CutBeforeEdit => Sabotage::CutBeforeEdit,
             Defect::WriteBeforeDirty => Sabotage::WriteBeforeDirty,
             Defect::ReleaseBeforeEdit => Sabotage::ReleaseBeforeEdit,
             Defect::ReleaseBeforeSwap => Sabotage::ReleaseBeforeSwap,
-            Defect::TailBeforeSync => return config::Defect::TailBeforeSync,
-            Defect::ReplayIgnoresTruncation => return config::Defect::ReplayIgnoresTruncation,
-        })
+            Defect::TailBeforeSync => Sabotage::TailBeforeSync,
+            Defect::ReplayIgnoresTruncation => Sabotage::ReplayIgnoresTruncation,
+        }
     }
 
     /// Whether it takes effect when a store is opened after a crash.
@@ -119,7 +116,7 @@ impl Shape {
             .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))
             .spill_from(random.pick(&[None, Some(1)]))
             .change_route_every(random.pick(&[Some(3), Some(10), Some(40), Some(200)]))
-            .defect(self.defect.map(Defect::engine))
+            .sabotage(self.defect.map(Defect::engine))
     }
 
     /// The configuration of a store at `root`.

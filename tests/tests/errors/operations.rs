@@ -5,8 +5,8 @@ use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::Answer;
 use strandline::{
-    AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, OperationError, RangeNumber,
-    ReadError, Refusal, SharedHost, SnapshotError, Store, SyncMode,
+    AppendError, Config, Host, Log, LogError, LogId, LogOptions, Offset, OperationError, RangeNumber, ReadError,
+    Refusal, SharedHost, SnapshotError, Store,
 };
 use strandline_tests::real::{append, bytes_of, log_of, one, open, small, temp_dir, topic};
 
@@ -205,15 +205,6 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
     let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
     assert_eq!(store.set_segment_max_age(&nowhere, None).wait(), Err(OperationError::NoSuchLog { log: nowhere }));
     assert_eq!(store.topics().expect("an open store").len(), 1, "no log was made by it");
-}
-
-#[test]
-fn the_barrier_setting_is_accepted_even_without_direct_io() {
-    let dir = temp_dir();
-    let store = open(Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(dir.path()) });
-    let log = log_of(&store, "a");
-    append(&log, b"v");
-    assert_eq!(log.latest(), Offset(1));
 }
 
 struct RejectingHost;

@@ -324,7 +324,6 @@ const REACHED: &[(&str, &str, &str)] = &[
 const NOT_REACHED: &[(&str, &str)] = &[
     ("OpenError::NeedsUpgrade", "the journals must hold over 1 GiB; the disk's tests reach a lower limit"),
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
-    ("OpenError::NoBarrier", "released, and never returned because the store needs no barriers"),
 ];
 
 fn root() -> PathBuf {

@@ -16,7 +16,7 @@ fn packed() -> PathBuf {
 
 fn config(root: &Path) -> Config {
     // Spare files would contain only holes.
-    Config { spare_files_min: 0, reserve_bytes: 0, ..small(root) }
+    Config { reserve_bytes: 0, ..small(root) }
 }
 
 fn value(number: u64) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! A failed flush may drop what was written to another file, whose own flush then succeeds.
 
 use crate::fixture::*;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline::{Config, SmallCommits, SyncMode};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, Times};
@@ -14,9 +14,9 @@ struct TwoShards {
 }
 
 impl TwoShards {
-    fn new(sync: SyncMode, defect: Option<Defect>) -> TwoShards {
+    fn new(sync: SyncMode, defect: Option<Sabotage>) -> TwoShards {
         let options = small_journal(Config { shards: 2, sync, ..config() }).journal_bytes(120 << 10);
-        let mut sim = Sim::new(options.defect(defect), 4);
+        let mut sim = Sim::new(options.sabotage(defect), 4);
         let opened = &sim.machine.running().opened;
         let ours = opened[&0].0;
         let other_log = (1..4).find(|log| opened[log].0 != ours).expect("a log on the other shard");
@@ -48,7 +48,7 @@ impl TwoShards {
 
 #[test]
 fn a_direct_write_that_another_ring_dropped_is_not_acknowledged() {
-    for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
+    for defect in [None, Some(Sabotage::IgnoreOtherFlushes)] {
         let mut shards = TwoShards::new(SyncMode::PerFile, defect);
         let append = shards.sim.send(0, 900);
         shards.turn_until_traced(shards.ours, &["land", "Write", SEGMENT]);
@@ -63,7 +63,7 @@ fn a_direct_write_that_another_ring_dropped_is_not_acknowledged() {
 /// The simulator cannot drop a durable write, so this looks at the writes instead of a loss.
 #[test]
 fn a_frame_that_overlaps_a_failed_flush_is_written_again_before_its_acknowledgement() {
-    for (defect, early_end, writes) in [(None, 3, 2), (Some(Defect::IgnoreOtherFlushes), 4, 1)] {
+    for (defect, early_end, writes) in [(None, 3, 2), (Some(Sabotage::IgnoreOtherFlushes), 4, 1)] {
         let mut shards = TwoShards::new(SyncMode::Auto, defect);
         let append = shards.sim.send(0, 900);
         shards.fail_other_flush();
@@ -94,8 +94,8 @@ fn a_write_back_that_another_ring_dropped_is_repeated() {
 #[test]
 fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() {
     for sync in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile] {
-        for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
-            let mut sim = Sim::new(small_journal(Config { shards: 1, sync, ..config() }).defect(defect), 3);
+        for defect in [None, Some(Sabotage::IgnoreOtherFlushes)] {
+            let mut sim = Sim::new(small_journal(Config { shards: 1, sync, ..config() }).sabotage(defect), 3);
             sim.commit(&[0, 1, 2], 3);
             sim.write_back(1);
             sim.write_back(2);

@@ -32,7 +32,7 @@ impl Run {
 
     /// The last log gets no load.
     fn with_blocks(route: WriteRoute, block_bytes: usize) -> Run {
-        let config = Config { segment_bytes: 2 << 20, tail_cache_bytes: 0, spare_files_min: 0, ..Config::new("sim") };
+        let config = Config { segment_bytes: 2 << 20, tail_cache_bytes: 0, ..Config::new("sim") };
         let world = world();
         world.set_pool_bytes(config.arena_bytes);
         world.report_write_through();

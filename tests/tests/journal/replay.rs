@@ -1,7 +1,7 @@
 //! Replay restores every acknowledged batch after a crash, and nothing that was removed.
 
 use crate::fixture::*;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline::{Config, SyncMode};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, Lie, Times};
@@ -48,7 +48,7 @@ fn replay_never_restores_truncated_records_whatever_the_shard_count() {
         assert!(journalled(&sim.world, uid(&sim.world, SEGMENT)).contains(&8));
         for world in [sim.killed(), sim.power_cut()] {
             let options = large_journal(Config { shards: after, ..config() });
-            let defective = options.clone().defect(Some(Defect::ReplayIgnoresTruncation));
+            let defective = options.clone().sabotage(Some(Sabotage::ReplayIgnoresTruncation));
             Sim::open(world.snapshot(), defective, sim.histories.clone()).check().expect_err("the defect shows");
             let mut next = Sim::open(world, options, sim.histories.clone());
             assert_eq!(paths(&next.world, RING).len(), after);
@@ -93,8 +93,8 @@ fn replay_leaves_a_recycled_file_alone() {
 }
 
 /// Wraps the journal while other logs overtake the slow first write-back of log 0, which pins the journal's tail.
-fn overtaken_write_back(defect: Option<Defect>) -> Sim {
-    let mut sim = Sim::write_through(small_journal(config()).defect(defect), 3);
+fn overtaken_write_back(defect: Option<Sabotage>) -> Sim {
+    let mut sim = Sim::write_through(small_journal(config()).sabotage(defect), 3);
     sim.commit(&[0], 1);
     sim.commit(&[1, 2], 4);
     inject(&sim.world, OperationKind::Write, SEGMENT, FaultEffect::Delay(400), Times::Once);
@@ -117,7 +117,7 @@ fn the_tail_only_advances_and_waits_for_the_slowest_write_back() {
 #[test]
 fn a_crash_at_any_turn_of_write_back_loses_nothing() {
     overtaken_write_back(None).check_crash_points().expect("nothing is lost");
-    overtaken_write_back(Some(Defect::TailBeforeSync)).check_crash_points().expect_err("the defect shows");
+    overtaken_write_back(Some(Sabotage::TailBeforeSync)).check_crash_points().expect_err("the defect shows");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use crate::reads::check_reads_and_lookups;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline::{Config, Options, SegmentState};
 use strandline_disk::sim::{FaultEffect, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
@@ -57,8 +57,8 @@ fn a_roll_waits_for_no_write_back_and_its_records_stay_readable_and_durable() {
 
 #[test]
 fn a_seal_before_the_write_back_is_detected() {
-    for defect in [None, Some(Defect::SealBeforeWriteBack)] {
-        let mut sim = Sim::write_through(options().defect(defect), 2);
+    for defect in [None, Some(Sabotage::SealBeforeWriteBack)] {
+        let mut sim = Sim::write_through(options().sabotage(defect), 2);
         sim.crash_points = Some(Vec::new());
         for _ in 0..RECORDS {
             sim.append(0, BYTES).expect("an append");

@@ -3,7 +3,7 @@
 
 use crate::fixture::*;
 use std::time::Duration;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline::{AppendError, Config, Level, Offset, Options, Store, SyncMode, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
@@ -164,9 +164,9 @@ fn a_log_can_be_deleted_while_it_coalesces_appends() {
     sim.assert_durable();
 }
 
-fn crash_while_routes_change(defect: Option<Defect>) -> Result<(), String> {
+fn crash_while_routes_change(defect: Option<Sabotage>) -> Result<(), String> {
     let options = small_journal(config()).write_back_bytes(16 << 10).spill_from(Some(1)).change_route_every(Some(5));
-    let mut sim = Sim::new(options.defect(defect), LOGS.len());
+    let mut sim = Sim::new(options.sabotage(defect), LOGS.len());
     sim.crash_points = Some(Vec::new());
     for round in 0..14 {
         accept(&mut sim, round % LOGS.len(), 1);
@@ -180,7 +180,7 @@ fn crash_while_routes_change(defect: Option<Defect>) -> Result<(), String> {
 #[test]
 fn a_crash_at_any_turn_loses_nothing_while_routes_change() {
     crash_while_routes_change(None).expect("nothing is lost");
-    let skip_flush = Defect::Sabotage(strandline::config::Sabotage::SkipFlush);
+    let skip_flush = Sabotage::SkipFlush;
     crash_while_routes_change(Some(skip_flush)).expect_err("the defect shows");
 }
 

@@ -6,7 +6,7 @@ use crate::fixture::*;
 use crate::reads::check_reads_and_lookups;
 use crate::view::{dump, export};
 use std::time::Duration;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline::format::journal::JournalHeader;
 use strandline::view::View;
 use strandline::{AppendError, Config, Offset, Options, ReadError, Store};
@@ -65,7 +65,7 @@ fn spilled_records_survive_a_crash_and_need_the_file_and_its_flush() {
     sim.assert_durable();
     sim.reopen(without(sim.killed(), RESCUE)).check().expect_err("the spill file is needed");
     assert!(paths(&sim.reopen(sim.killed()).world, RESCUE).is_empty());
-    let sim = spilled_with(options().defect(Some(Defect::TailBeforeSpill)));
+    let sim = spilled_with(options().sabotage(Some(Sabotage::TailBeforeSpill)));
     sim.reopen(sim.power_cut()).check().expect_err("the defect shows");
 }
 

@@ -66,7 +66,7 @@ const TURNS_FOR_A_NEIGHBOUR: usize = 40;
 
 #[test]
 fn a_log_that_is_always_busy_never_starves_its_neighbours() {
-    for sync in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile, SyncMode::Barrier] {
+    for sync in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile] {
         for hot in 1..=3 {
             let config = Config { idle_mark_after: Duration::from_secs(1), ..pipelined(sync, SmallCommits::Pad) };
             let mut machine = Machine::new(hot as u64, config);

@@ -1,6 +1,6 @@
 //! Each deliberate defect must be detected by the tiers that the table names, on runs that pass without it.
 
-use strandline::config::{self, Sabotage};
+use strandline::config::Sabotage;
 use strandline_disk::sim::Lie;
 use strandline_tests::tiers::controls::{self, By, Control, Defect, Tier};
 
@@ -82,14 +82,14 @@ fn uncleared_data_past_the_end_of_a_log_is_noticed() {
 #[test]
 fn a_journal_tail_that_passes_unsynced_batches_is_noticed() {
     for tier in [Tier::Scripts, Tier::T1] {
-        is_noticed(&Defect::Journal(config::Defect::TailBeforeSync), tier);
+        is_noticed(&Defect::Engine(Sabotage::TailBeforeSync), tier);
     }
 }
 
 #[test]
 fn a_replay_of_truncated_batches_is_noticed() {
     for tier in [Tier::Scripts, Tier::T1] {
-        is_noticed(&Defect::Journal(config::Defect::ReplayIgnoresTruncation), tier);
+        is_noticed(&Defect::Engine(Sabotage::ReplayIgnoresTruncation), tier);
     }
 }
 

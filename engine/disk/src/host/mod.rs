@@ -34,7 +34,7 @@ pub use counters::DiskCounters;
 #[doc(hidden)]
 pub use directory::pregrow_directory;
 pub use file_size::{check_file_size, file_size_limit};
-pub use inspect::{RootReader, RootReader as Look};
+pub use inspect::RootReader;
 #[doc(hidden)]
 pub use limits::grow_descriptor_table;
 pub use limits::open_files;

@@ -35,7 +35,7 @@ mod world;
 pub use block::SECTOR;
 pub use crash::Loss;
 pub use drive::{Driven, drive, drive_steps};
-pub use fault::{Fault, FaultEffect, FaultEffect as What, FaultTrigger, FaultTrigger as When, Times};
+pub use fault::{Fault, FaultEffect, FaultTrigger, Times};
 pub use lie::Lie;
 pub use sim_disk::SimDisk;
 pub use world::SimWorld;

@@ -122,9 +122,7 @@ impl<D: Disk> Env<D> {
 
     /// Whether the writes to this file may share a flush with those to others.
     pub fn may_share_flush(&self, file: &File) -> bool {
-        file.is_covered_by_barriers()
-            && matches!(self.config.sync, SyncMode::Auto | SyncMode::Barrier)
-            && self.has_volatile_cache()
+        file.is_covered_by_barriers() && self.config.sync == SyncMode::Auto && self.has_volatile_cache()
     }
 
     /// Whether a background write to this file can leave its flush to the next commit.

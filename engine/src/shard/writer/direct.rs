@@ -179,7 +179,7 @@ fn uses_dsync<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
     match cx.config.sync {
         SyncMode::PerFile => false,
         // Overlapping flushes would have to wait for each other.
-        SyncMode::Auto | SyncMode::Barrier if log.appends.has_io() && cx.has_volatile_cache() => false,
+        SyncMode::Auto if log.appends.has_io() && cx.has_volatile_cache() => false,
         // `RWF_DSYNC` does not cover earlier plain writes.
         _ => !has_plain_writes(log),
     }

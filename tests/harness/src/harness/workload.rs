@@ -7,7 +7,7 @@ use super::step::{At, LogOp, Step};
 use super::violation::Checked;
 use std::time::Duration;
 use strandline::config::{
-    CheckedConfig, Config, DESCRIPTORS_MIN, Defect, Preallocate, Removal, Sabotage, SmallCommits, SyncMode,
+    CheckedConfig, Config, DESCRIPTORS_MIN, Preallocate, Removal, Sabotage, SmallCommits, SyncMode,
 };
 use strandline::{Level, Options};
 use strandline_disk::sim::{Lie, Loss};
@@ -23,8 +23,6 @@ pub struct Variation {
     pub sabotage: Option<Sabotage>,
     /// A defect of the disk, active from the first open.
     pub lie: Option<Lie>,
-    /// A defect of the journal.
-    pub defect: Option<Defect>,
     /// The initial shard count, which then changes across some reopens and crashes.
     pub shards: Option<usize>,
 }
@@ -32,10 +30,7 @@ pub struct Variation {
 impl Variation {
     /// `config` with this variation's engine defects.
     pub(crate) fn apply(&self, config: Config) -> CheckedConfig {
-        Options::new(Config { sabotage: self.sabotage, ..config })
-            .defect(self.defect)
-            .check()
-            .expect("a valid configuration")
+        Options::new(Config { sabotage: self.sabotage, ..config }).check().expect("a valid configuration")
     }
 }
 

@@ -12,7 +12,7 @@ use crate::harness::violation::Checked;
 use crate::harness::workload::Variation;
 use std::fmt;
 use std::process::Command;
-use strandline::config::{self, Sabotage};
+use strandline::config::Sabotage;
 use strandline_disk::Errno;
 use strandline_disk::sim::{FaultEffect, Lie, Times};
 
@@ -46,8 +46,6 @@ pub const TIERS: [Tier; 8] =
 pub enum Defect {
     /// A defect of the engine.
     Engine(Sabotage),
-    /// A defect of the journal.
-    Journal(config::Defect),
     /// A defect of the disk.
     Disk(Lie),
 }
@@ -56,7 +54,6 @@ impl fmt::Display for Defect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Defect::Engine(sabotage) => write!(f, "{sabotage:?}"),
-            Defect::Journal(defect) => write!(f, "{defect:?}"),
             Defect::Disk(lie) => write!(f, "disk: {lie:?}"),
         }
     }
@@ -146,15 +143,6 @@ fn disk(lie: Lie, by: By, noticed_as: &'static [&'static str]) -> Control {
     }
 }
 
-fn journal(defect: config::Defect, by: By, noticed_as: &'static [&'static str]) -> Control {
-    Control {
-        defect: Defect::Journal(defect),
-        variation: Variation { defect: Some(defect), ..Variation::default() },
-        by,
-        noticed_as,
-    }
-}
-
 // These must match the checkers' wording, or the rows that use them fail.
 const READABLE: &[&str] = &["a record acknowledged as durable is readable after any crash"];
 const OPENS: &[&str] = &["the store opens after any crash"];
@@ -178,22 +166,22 @@ pub fn table() -> Vec<Control> {
 }
 
 fn journal_rows() -> Vec<Control> {
-    use config::Defect::{IgnoreOtherFlushes, ReplayIgnoresTruncation, TailBeforeSpill, TailBeforeSync};
+    use Sabotage::{IgnoreOtherFlushes, ReplayIgnoresTruncation, TailBeforeSpill, TailBeforeSync};
     vec![
         disk(Lie::SkipSyncOf("journal/ring".to_owned()), By::Script(scripts::journal_laps), READABLE),
         engine(Sabotage::SkipFlush, By::Script(scripts::journal_laps), READABLE),
-        journal(TailBeforeSync, By::Script(scripts::journal_laps), READABLE),
-        journal(TailBeforeSync, By::Histories, READABLE),
-        journal(ReplayIgnoresTruncation, By::Script(scripts::overwritten_truncation), READABLE),
-        journal(ReplayIgnoresTruncation, By::Histories, READABLE),
-        journal(
+        engine(TailBeforeSync, By::Script(scripts::journal_laps), READABLE),
+        engine(TailBeforeSync, By::Histories, READABLE),
+        engine(ReplayIgnoresTruncation, By::Script(scripts::overwritten_truncation), READABLE),
+        engine(ReplayIgnoresTruncation, By::Histories, READABLE),
+        engine(
             IgnoreOtherFlushes,
             By::Test("journal/flushes.rs", "a_direct_write_that_another_ring_dropped_is_not_acknowledged"),
             &[],
         ),
         disk(Lie::SkipBarrier, By::Test("journal/shared_flush.rs", "a_barrier_that_flushes_nothing_is_detected"), &[]),
-        journal(
-            config::Defect::SealBeforeWriteBack,
+        engine(
+            Sabotage::SealBeforeWriteBack,
             By::Test("journal/rolls.rs", "a_seal_before_the_write_back_is_detected"),
             &[],
         ),
@@ -202,19 +190,15 @@ fn journal_rows() -> Vec<Control> {
             By::Test("journal/checkpoints.rs", "a_checkpoint_that_commits_nothing_is_detected"),
             &[],
         ),
-        journal(
+        engine(
             TailBeforeSpill,
             By::Test("journal/spill.rs", "spilled_records_survive_a_crash_and_need_the_file_and_its_flush"),
             &[],
         ),
-        journal(
-            config::Defect::ExpireWithoutLeading,
-            By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"),
-            &[],
-        ),
-        journal(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),
-        journal(TailBeforeSync, By::PowerCuts { cuts: 400, mode: None }, LOST),
-        journal(ReplayIgnoresTruncation, By::PowerCuts { cuts: 200, mode: None }, WRONG_OR_LOST),
+        engine(Sabotage::ExpireWithoutLeading, By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"), &[]),
+        engine(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),
+        engine(TailBeforeSync, By::PowerCuts { cuts: 400, mode: None }, LOST),
+        engine(ReplayIgnoresTruncation, By::PowerCuts { cuts: 200, mode: None }, WRONG_OR_LOST),
     ]
 }
 
@@ -358,18 +342,11 @@ pub fn missing() -> Vec<String> {
     let named = |variant: &String| {
         table.iter().any(|control| match &control.defect {
             Defect::Engine(sabotage) => format!("{sabotage:?}") == *variant,
-            Defect::Journal(defect) => format!("{defect:?}") == *variant,
             Defect::Disk(lie) => format!("{lie:?}").split('(').next() == Some(variant),
         })
     };
-    let variants = [
-        variants(source, "pub enum Sabotage {"),
-        variants(source, "pub enum Defect {"),
-        variants(lies, "pub enum Lie {"),
-    ];
-    // A wrapper, and a released variant that has no effect.
-    let exempt = ["Sabotage", "BarrierForAll"];
-    let variants = variants.into_iter().flatten().filter(|variant| !exempt.contains(&variant.as_str()));
+    let variants = [variants(source, "pub enum Sabotage {"), variants(lies, "pub enum Lie {")];
+    let variants = variants.into_iter().flatten();
     let defects = variants.filter(|variant| !named(variant)).map(|variant| format!("no row for {variant}"));
     let noticed = |tier: &Tier| table.iter().any(|control| control.tier() == Some(*tier));
     let tiers = TIERS.iter().filter(|tier| !noticed(tier)).map(|tier| format!("no defect for {tier:?}"));

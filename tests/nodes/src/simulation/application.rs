@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
 use std::sync::OnceLock;
 use std::time::Duration;
-use strandline::config::Defect;
+use strandline::config::Sabotage;
 use strandline_embed::{Cleanup, ErrorKind, Log, Options, Policy, Strandline, Table};
 use strandline_kernel::{Process, now, sleep};
 
@@ -43,7 +43,7 @@ compaction.map_bytes = "1MiB"
 orphans.mode = "delete"
 "#;
 
-pub static ENGINE_DEFECT: OnceLock<Defect> = OnceLock::new();
+pub static ENGINE_DEFECT: OnceLock<Sabotage> = OnceLock::new();
 
 /// One run of the program. It is never dropped, since its process may be killed.
 pub struct Application {
@@ -73,7 +73,7 @@ impl Cluster {
             if let Some(bucket) = bucket {
                 options = options.remote(bucket);
             }
-            options.defect(ENGINE_DEFECT.get().copied())
+            options.sabotage(ENGINE_DEFECT.get().copied())
         }
     }
 }

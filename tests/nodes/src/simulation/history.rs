@@ -24,7 +24,7 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         defect.inject();
     }
     if case.defect == Some(Defect::ExpireWithoutLeading) {
-        ENGINE_DEFECT.get_or_init(|| strandline::config::Defect::ExpireWithoutLeading);
+        ENGINE_DEFECT.get_or_init(|| strandline::config::Sabotage::ExpireWithoutLeading);
     }
     let counts = strandline_kernel::run(case.seed, move || {
         // Drive 0 holds the settings, the key and the backups.
