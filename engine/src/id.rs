@@ -213,7 +213,6 @@ impl StoreId {
     }
 
     /// Whether its store was created at format 5 or later. Earlier IDs are random in all bits.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_checksummed(self) -> bool {
         StoreId::checksummed(self.0) == self

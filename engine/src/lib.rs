@@ -7,8 +7,8 @@
 //! application. `strandline-embed` starts both with one call.
 //!
 //! # Compatibility
-//! Later releases keep the released public API working (`#[doc(hidden)]` items are internal) and open every store that
-//! an earlier release wrote.
+//! Later releases open every store that an earlier release wrote. Of this crate's API, only the calls that the manual
+//! shows are stable.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]
@@ -42,15 +42,18 @@ pub mod segment;
 mod semaphore;
 #[doc(hidden)]
 pub mod shard;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulation;
 mod store;
 mod sync;
-#[doc(hidden)]
 pub mod text;
 pub mod view;
 
 pub use batch::{
     Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, SharedSlice, StoredBatch, StoredRecord,
 };
+pub use claimant::Claimant;
 pub use config::{
     Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteCache, WriteRoute,
 };
@@ -62,47 +65,47 @@ pub use format::codec::unpack_up_to;
 pub use format::manifest::{ScrubAt, ScrubCursor};
 pub use host::{
     BatchLayout, BindingsUnavailable, ForgetFailed, Forgotten, Host, HostBindings, HostForgotten, HostStandings,
-    LookupFailed, Refusal, SharedFieldRule, SharedHost, SharedLayout, Standing,
+    LookupFailed, Refusal, SharedBucket, SharedFieldRule, SharedHost, SharedKeys, SharedLayout, Standing,
 };
 pub use id::{Cleaned, LogId, Offset, RangeNumber, Topic};
+pub use log::access::Reservation;
 pub use log::shared::Bounds;
 pub use log::{Level, Receipt};
 pub use manifest::FORMAT;
 pub use pending::{Pending, Unfinished};
 pub use policy::{Bound, Cleanup, Fields, Gate, Policies, Policy, PolicyName, TopicPolicy};
 pub use removal::reclaim::evidence::{Evidence, FileHeader};
-pub use removal::space::pressure::{Marks, Pressure, Stage};
+pub use removal::reclaim::release::is_name_reused;
+pub use removal::space::pressure::{Marks, Pressure, Stage, WatermarkConfig};
 pub use removal::workers::progress::Removed;
 pub use removal::workers::scrubber::ScrubCounters;
+pub use role::StoredRole;
+pub use scheduler::Scheduler;
+pub use scheduler::backlog::{Backlog, Work};
 pub use scheduler::latencies::Seen as CommitTimes;
+pub use scheduler::sweeps::{Demand, Listener};
+pub use segment::export::Export;
 pub use segment::filter::{CompactionFilter, Merge, Rewritten, SharedFilter, Sifted};
-pub use segment::time::Time;
-pub use shard::OpenReport;
+pub use segment::remote::is_missing;
+pub use segment::scan::Damage;
+pub use segment::time::{Latest, Time};
 pub use shard::clock::{
     CLOCK_TOLERANCE_MS, ClockAnchor, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS, StoreClock,
 };
 pub use shard::protocol::{
-    Changed, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadAnswer, Repaired, Restamped,
-    Rot, Scrubbed, Sealed, SegmentInfo, SegmentState, Truncated, Verified,
+    Changed, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadAnswer, ReadBatches,
+    Repaired, Restamped, Room, Rot, Scrubbed, SealAge, Sealed, SegmentInfo, SegmentState, Truncated, Uploaded,
+    Verified,
 };
-#[doc(hidden)]
-pub use store::SnapshotDraft;
-#[doc(hidden)]
-pub use store::{ATOMIC_TOPIC, EncodedUpdates, LogWatch, Stamp, TombstoneHold};
+pub use shard::{OpenReport, topic_text};
 pub use store::{
-    Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, MultiAppend, PendingOperation, Pin, PolicyAdmin, ReadOptions, Reading,
-    ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter,
-    Snapshot, Store, Subscription, Table, WaitingOrphan, WriteStatus,
+    ATOMIC_TOPIC, Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters,
+    EncodedUpdates, Follower, Inventory, ListedSegments, Log, LogWatch, MemoryBounds, MultiAppend, PendingOperation,
+    Pin, PolicyAdmin, ReadOptions, Reading, ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows,
+    Seeking, ShardDriver, ShardStarter, Snapshot, SnapshotDraft, Stamp, Store, Subscription, Table, Tiers,
+    TombstoneHold, WaitingOrphan, WriteStatus, check_master_keys, create_from_state,
 };
-#[doc(hidden)]
-pub use store::{Tiers, check_master_keys, create_from_state};
-#[doc(hidden)]
 pub use strandline_disk::cooperate;
-#[doc(hidden)]
-pub use strandline_disk::host::since_thread_shortage;
-pub use strandline_disk::host::{Backend, set_io_threads_max};
+pub use strandline_disk::host::{Backend, set_io_threads_max, since_thread_shortage};
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 pub use view::needs_migration;
-#[doc(hidden)]
-pub use {claimant::Claimant, log::access::Reservation, role::StoredRole, shard::protocol::Room};

@@ -19,10 +19,8 @@ mod pool;
 mod starter;
 mod wait_queues;
 
-#[doc(hidden)]
 pub use pool::Pool;
 use pool::THREAD_NAME;
-#[doc(hidden)]
 pub use starter::spawn_when_possible;
 
 use blocking::BlockingCall;
@@ -93,7 +91,6 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Like [`block_on`], or `None` once `deadline` has passed.
-#[doc(hidden)]
 pub fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
     let mut future = std::pin::pin!(future);
     let mut output = None;
@@ -137,7 +134,6 @@ pub fn unblock<T: Send + 'static>(
 }
 
 /// Like [`unblock`], but returns the call if no thread can be started.
-#[doc(hidden)]
 pub fn try_unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     call: F,
 ) -> Result<impl Future<Output = T> + Send + 'static, F> {
@@ -207,7 +203,6 @@ impl<T> Pending<T> {
     }
 
     /// A second handle on a submitted append, for [`Pending::try_take`] only. `None` if it was rejected at once.
-    #[doc(hidden)]
     #[must_use]
     pub fn duplicate(&self) -> Option<Pending<T>> {
         matches!(self.0, Source::Slot(..)).then(|| Pending(self.0.clone()))

@@ -19,7 +19,6 @@ pub use fields::{
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
 };
 pub(crate) use internal::has_internal_name;
-#[doc(hidden)]
 pub use internal::{DELETION_MARKER, GROUP_MARKER, LOST_OFFSETS};
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL,

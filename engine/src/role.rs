@@ -8,7 +8,6 @@ use crate::id::Offset;
 const FIRST_FENCE: u64 = 1 << 63;
 
 /// Ordered by time: the leader of an epoch can become a replica in it, but not the other way round.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoredRole {
     pub epoch: u64,

@@ -2,11 +2,10 @@
 
 use clap::Parser;
 use std::collections::VecDeque;
-use strandline::SyncMode;
 use strandline::batch::{BatchBuilder, BatchLimits, Record};
+use strandline::{Config, Level, SyncMode};
 
-use strandline::shard::protocol::AppendPosition;
-use strandline::{Config, Level};
+use strandline::simulation::AppendPosition;
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};
 

@@ -132,7 +132,6 @@ impl Pool {
 
     /// Wraps `range` of memory outside the arena, to write it without copying. Direct I/O needs it block-aligned.
     /// Changing or sharing the buffer panics.
-    #[doc(hidden)]
     #[must_use]
     pub fn wrap(&self, memory: Arc<dyn AsRef<[u8]>>, Range { start, end }: Range<usize>) -> Buffer {
         assert!(start <= end && end <= (*memory).as_ref().len(), "the range is outside of the memory");
@@ -263,7 +262,6 @@ impl Buffer {
     }
 
     /// Has a kernel worker submit this buffer's I/O, so that page faults and the file system do not block the caller.
-    #[doc(hidden)]
     pub fn offload(&mut self) {
         self.is_offloaded = true;
     }

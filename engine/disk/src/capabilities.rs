@@ -141,7 +141,6 @@ impl Drive {
 
     /// Whether a durable overwrite bypasses its cache with Force Unit Access, instead of flushing it. Stacked devices,
     /// such as md and device mapper, report FUA and may still emulate it with a flush.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_native_fua(&self) -> bool {
         let is_physical = self.name.as_deref().is_some_and(|name| name.starts_with("nvme") || name.starts_with("sd"));

@@ -366,7 +366,6 @@ pub trait Disk: Clone + 'static {
 
     /// Whether a [barrier](Operation::Barrier) on a file whose size has changed makes everything before that change
     /// durable: all direct writes, sizes, extents and names.
-    #[doc(hidden)]
     fn commits_in_order(&self) -> bool {
         false
     }

@@ -45,7 +45,6 @@ pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(),
 
 /// Lets barriers on other files cover the writes to this one, if it is fully written and the drive has a cache to flush.
 /// The file must be synced, and must not be written past its end. Allocating or truncating through the handle undoes it.
-#[doc(hidden)]
 pub fn use_barriers<D: Disk>(disk: &D, file: &File) {
     let capabilities = disk.capabilities();
     let is_useful = capabilities.barrier.allowed && capabilities.drive.has_volatile_cache() && file.is_direct();

@@ -135,7 +135,6 @@ impl File {
 
     /// Whether a [barrier](crate::Operation::Barrier) on another file makes the writes through this handle durable. See
     /// [`files::use_barriers`](crate::files::use_barriers).
-    #[doc(hidden)]
     #[must_use]
     pub fn is_covered_by_barriers(&self) -> bool {
         self.inner.is_covered_by_barriers.get()

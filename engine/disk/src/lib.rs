@@ -4,7 +4,7 @@
 //! deterministic in-memory simulation, and [`reader`] read-only without the store lock. Operations own their buffers
 //! and handles until completion (invariant 1 of [`slot`]), so callers need no `unsafe`.
 //!
-//! Later releases keep the released public API working.
+//! This crate is internal: its API may change in any release.
 
 #[cfg(feature = "bare")]
 pub mod bare;
@@ -48,18 +48,12 @@ pub use rustix::io::Errno;
 pub use shared_buffer::SharedBuffer;
 pub use slot::{InFlight, Slots, Token};
 
-#[doc(hidden)]
 pub mod append_only;
-#[doc(hidden)]
 pub mod cooperate;
-#[doc(hidden)]
 pub mod crc;
-#[doc(hidden)]
 pub mod heap;
-#[doc(hidden)]
 pub mod prefetch;
 
 /// Whether this is a debug build. The crates above use it in place of `debug_assert!`, which the workspace's test profile
 /// turns off for them, together with the standard library's slow checks of unsafe code.
-#[doc(hidden)]
 pub const DEBUG_CHECKS: bool = cfg!(debug_assertions);

@@ -70,7 +70,6 @@ impl ReadDisk {
     }
 
     /// Makes reads of the file at `path` return these ranges in place of its own bytes. Replaces any earlier overlay.
-    #[doc(hidden)]
     pub fn set_overlay(&self, path: &str, ranges: Overlay) {
         self.0.overlay.replace((path.to_owned(), ranges));
     }

@@ -46,14 +46,12 @@ impl RealDisk {
     ///
     /// # Errors
     /// [`SetupError`].
-    #[doc(hidden)]
     pub fn open_for_shard(lock: Arc<RootLock>, options: &DiskOptions) -> Result<RealDisk, SetupError> {
         RealDisk::open_with(lock, options, Workers::PerLane).inspect(RealDisk::start_worker)
     }
 
     /// Starts a worker before the first operation needs one, when the process may be at its limit on threads. The POSIX
     /// backend has done that already.
-    #[doc(hidden)]
     pub fn start_worker(&self) {
         if let AnyDisk::Uring(disk) = &self.0 {
             disk.start_worker();

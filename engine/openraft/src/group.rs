@@ -80,7 +80,6 @@ impl<C: RaftTypeConfig> Groups<C> {
     }
 
     /// Like [`Groups::open`] on an open log, without the pin and the policy.
-    #[doc(hidden)]
     pub async fn of(log: Log, thresholds: TrimThresholds) -> io::Result<Groups<C>> {
         Ok(Groups(Arc::new(SharedLog::open(log, thresholds, Offset(0), None).await?)))
     }

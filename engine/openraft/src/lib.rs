@@ -22,6 +22,5 @@ mod state;
 #[doc(hidden)]
 pub use fuzzing::replay_records;
 pub use group::{Group, Groups};
-#[doc(hidden)]
 pub use group_index::TrimThresholds;
 pub use snapshots::{SnapshotError, Snapshots};

@@ -39,7 +39,6 @@ impl Batch {
 
     /// As [`Batch::foreign`], for a payload that begins at index `start` of a buffer from
     /// [`Log::buffer_for`](crate::Log::buffer_for).
-    #[doc(hidden)]
     pub fn foreign_from(start: usize, batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
         let BatchLimits { records_max, bytes_max } = limits;
         let payload_start = u16::try_from(start).map_err(|_| BatchError::NoPayload)?;

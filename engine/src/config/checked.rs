@@ -129,7 +129,6 @@ impl Config {
     }
 
     /// Raises `batch_bytes_max` to at least `bytes`, and the sizes that depend on it.
-    #[doc(hidden)]
     pub fn allow_batches_of(&mut self, bytes: u32) {
         self.batch_bytes_max = self.batch_bytes_max.max(bytes);
         // `check` refuses a larger batch.

@@ -23,7 +23,6 @@ pub use crate::format::key::KeyId;
 pub(crate) use cipher::{Key, random};
 pub(crate) use decrypt::{Decryptor, NotDecrypted};
 pub use key_file::KeyFile;
-#[doc(hidden)]
 pub use key_file::{parse as parse_key_file, redact_keys};
 pub(crate) use keyring::{Keyring, StoredKey};
 

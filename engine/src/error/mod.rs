@@ -515,7 +515,6 @@ pub enum ReadError {
 
 impl ReadError {
     /// Whether the read failed because of the drive.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_device_error(&self) -> bool {
         use strandline_disk::Errno;

@@ -12,21 +12,17 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
 }
 
 /// The name prefix of the policy that marks a topic as deleted. See `Node` in the sweeper.
-#[doc(hidden)]
 pub const DELETION_MARKER: &str = "strandline:deleted:";
 
 /// The name of the policy that marks a store's consumer offsets as incomplete, and of the group that `Node` then adds to
 /// its queues.
-#[doc(hidden)]
 pub const LOST_OFFSETS: &str = "strandline:lost-offsets";
 
 /// The name prefix of the policies that store the consumer groups of topics. They configure nothing, so they count
 /// neither as changes to the policies nor towards their limit.
-#[doc(hidden)]
 pub const GROUP_MARKER: &str = "strandline.groups:";
 
 impl PolicyName {
-    #[doc(hidden)]
     #[must_use]
     pub fn is_group_marker(&self) -> bool {
         self.as_str().starts_with(GROUP_MARKER)
@@ -35,7 +31,6 @@ impl PolicyName {
 
 impl Policies {
     /// The policy to define when `topic` loses records, if a queue's groups may be among them.
-    #[doc(hidden)]
     #[must_use]
     pub fn loss_marker(&self, topic: &Topic) -> Option<PolicyName> {
         let is_needed = topic.as_bytes() == TOPICS[0].as_bytes();

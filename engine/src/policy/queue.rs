@@ -43,7 +43,6 @@ impl Policy {
 
 impl Policies {
     /// Whether any policy has retention by consumption.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_queues(&self) -> bool {
         // Backwards, since the topics' own policies sort after the markers of their groups.
@@ -70,7 +69,6 @@ impl Policies {
     }
 
     /// Whether it [is a queue](Policies::is_queue), and retention is not on hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn expires_consumed(&self, topic: &Topic) -> bool {
         self.is_queue(topic) && !self.definitions.contains_key(RETENTION_HOLD)

@@ -69,7 +69,6 @@ impl Policy {
 impl Policies {
     /// Whether a policy sets `retention.rules` although releases that ignore the field can still open the store. One
     /// release accepted the field at format 3.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_unprotected_rules(&self) -> bool {
         self.levels.fields == super::FORMAT_3_LEVEL

@@ -128,7 +128,6 @@ impl Refusal for SnapshotError {
 
 impl Store {
     /// Audits an event that concerns orphan directories. Failures are logged.
-    #[doc(hidden)]
     pub fn audit_orphans(&self, event: &'static str, actor: &str, directories: &[String], reason: Option<String>) {
         let queue = self.manifest_queue();
         // This many of the longest names fit a line.
@@ -170,7 +169,6 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::audited`].
-    #[doc(hidden)]
     pub fn audited_as<T, E: Refusal>(
         &self,
         actor: &str,
@@ -197,7 +195,6 @@ impl Store {
     }
 
     /// Audits actions that have succeeded, with shared writes. Returns the error if a record may be missing.
-    #[doc(hidden)]
     pub fn audit_all(&self, records: Vec<AuditRecord>) -> Option<DiskError> {
         let mut writes = Vec::new();
         for record in records {

@@ -85,7 +85,6 @@ impl Compacting<'_> {
     }
 
     /// Like [`Compacting::rewrite_while`], but calls `before_swap` even if no segment is merged away.
-    #[doc(hidden)]
     pub fn rewrite_if(
         &self,
         segments: &[Seq],

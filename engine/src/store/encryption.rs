@@ -135,7 +135,6 @@ impl Log {
 
     /// Deletes the log, and the keys of its topic if it was the last. Once the deletion has started, both happen even
     /// if the future is dropped. `first` is the queue of the first shard.
-    #[doc(hidden)]
     pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> OperationResult<()> {
         let (topic, first) = (self.id().topic.clone(), first.clone());
         let delete = || self.request(|answer| crate::shard::protocol::Operation::Delete { answer });
@@ -157,7 +156,6 @@ impl Log {
 
     /// Creates the topic's key as [`Store::log`] does, for a shard that a test drives.
     #[cfg(feature = "simulation")]
-    #[doc(hidden)]
     pub async fn simulated_with_key(self) -> Log {
         self.with_key().await
     }
@@ -193,7 +191,6 @@ impl Store {
     }
 
     /// Why the next open would fail for its master keys, if the provider can be polled.
-    #[doc(hidden)]
     #[must_use]
     pub fn master_key_error(&self) -> Option<KeyError> {
         let provider = self.config().key_provider().filter(|provider| provider.may_be_polled())?;
@@ -207,7 +204,6 @@ impl Store {
     }
 
     /// The topics with a key that is only in memory, because its file was removed or emptied. Blocks.
-    #[doc(hidden)]
     #[must_use]
     pub fn topics_without_key_file(&self) -> Vec<crate::Topic> {
         let keyring = &self.reopen_state.keyring;

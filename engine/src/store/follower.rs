@@ -93,14 +93,12 @@ impl Follower {
     }
 
     /// How many of the log's truncations its position has been checked against.
-    #[doc(hidden)]
     #[must_use]
     pub fn cuts(&self) -> u64 {
         self.cuts
     }
 
     /// Moves back over records that were read but not used. Unlike a seek, it hides no truncation.
-    #[doc(hidden)]
     pub fn rewind(&mut self, offset: Offset) {
         if offset < self.position {
             self.position = offset;

@@ -90,7 +90,6 @@ impl Log {
 
     /// A log of a shard that a test drives.
     #[cfg(feature = "simulation")]
-    #[doc(hidden)]
     #[must_use]
     pub fn simulated(id: LogId, opened: OpenedLog, config: &CheckedConfig, queue: Arc<Queue>) -> Log {
         Log::new(id, opened, config, queue, KeyRule::new(KeyRules::new(None, false)))
@@ -103,7 +102,6 @@ impl Log {
     }
 
     /// A handle for rewriting stored records. It accepts any batch that fits a commit, ignoring the batch limits.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_stored_records(&self) -> Log {
         Log { limits: BatchLimits { records_max: u32::MAX, bytes_max: self.stored_bytes_max }, ..self.clone() }
@@ -215,7 +213,6 @@ impl Log {
     }
 
     /// Like [`Log::follow`], but acknowledges at `level`.
-    #[doc(hidden)]
     pub fn follow_with(&self, expected: Offset, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
         self.submit_append(batch, level, AppendPosition::At(expected))
     }
@@ -265,7 +262,6 @@ impl Log {
     }
 
     /// Starts an append with the conditions of both [`Log::append_at`] and [`Log::append_in_order`].
-    #[doc(hidden)]
     pub fn submit_at(&self, expected: Offset, refusals: u64, batch: Batch) -> Result<Appending, Overloaded> {
         self.submit_append(batch, Level::Durable, AppendPosition::ExpectedBehind(expected, refusals))
     }
@@ -284,7 +280,6 @@ impl Log {
 
     /// A buffer to extend by a payload of `bytes`, for [`Batch::foreign_from`]. A large one is then written without a
     /// copy.
-    #[doc(hidden)]
     #[must_use]
     pub fn buffer_for(&self, bytes: usize) -> Vec<u8> {
         let mut buffer = self.queue.payload();
@@ -299,7 +294,6 @@ impl Log {
     }
 
     /// Like [`Log::append_when_room`], but acknowledges at `level`.
-    #[doc(hidden)]
     pub async fn append_with_when_room(&self, batch: Batch, level: Level) -> Result<Receipt, AppendError> {
         self.outcome(self.submit_with_when_room(batch, level, AppendPosition::Next).await).await
     }
@@ -420,7 +414,6 @@ impl Log {
 
     /// A read that needs neither the shard nor a channel, if the tail cache has it.
     #[inline]
-    #[doc(hidden)]
     #[must_use]
     pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadAnswer> {
         let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
@@ -492,7 +485,6 @@ impl Log {
     }
 
     /// Like [`Log::offset_at`], ignoring the records before `from`.
-    #[doc(hidden)]
     pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
         let (answer, pending) = pair();
         let log = self.number;

@@ -61,7 +61,6 @@ pub use reclaim::ReclaimStatus;
 pub use replica_update::{EncodedUpdates, ReplicaPosition, ReplicaUpdate};
 pub use role::{LogWatch, TombstoneHold};
 pub use snapshot::{Snapshot, SnapshotDraft};
-#[doc(hidden)]
 pub use stamp::Stamp;
 pub use store::{Counters, Store};
 pub use subscription::Subscription;

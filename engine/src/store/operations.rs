@@ -80,7 +80,6 @@ impl Log {
     }
 
     /// Trims the log unless it is pinned, and then rewrites its oldest segment without the trimmed batches.
-    #[doc(hidden)]
     pub fn shorten(&self, start: Offset) -> PendingOperation<Offset> {
         self.request(|answer| Operation::Shorten { start, answer })
     }

@@ -140,7 +140,6 @@ impl PolicyAdmin<'_> {
     }
 
     /// The non-blocking form of [`list`](Self::list).
-    #[doc(hidden)]
     pub async fn list_async(&self) -> Result<Arc<Policies>, PolicyError> {
         let policies = self.store.node.unstored_policies.load_full().unwrap_or_else(|| self.stored());
         let Some(host) = self.store.host() else { return Ok(policies) };

@@ -8,10 +8,8 @@ use crate::id::{Epoch, Offset};
 use crate::shard::protocol::{LogInfo, Operation};
 use std::sync::atomic::Ordering;
 
-#[doc(hidden)]
 impl Log {
     /// The store's count of created and deleted logs, once this one was created or recovered.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes_when_added(&self) -> u64 {
         self.shared.lineage.origin().map_or(0, |origin| origin.log_changes)

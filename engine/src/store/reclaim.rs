@@ -37,7 +37,6 @@ impl Store {
     }
 
     /// For a sweeper to report its backlogs.
-    #[doc(hidden)]
     #[must_use]
     pub fn scheduler(&self) -> &Scheduler {
         &self.reopen_state.scheduler

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use strandline_disk::{BLOCK, DiskError, Doorbell, Errno};
 
-#[doc(hidden)]
 impl Store {
     /// The ID of the store in a directory, if it has one. Changes nothing.
     pub fn id_at(root: &Path) -> io::Result<Option<StoreId>> {
@@ -185,40 +184,34 @@ impl Log {
     }
 
     /// False if recovery could not read its last segment. [`Log::latest`] may then lie below acknowledged records.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_end_known(&self) -> bool {
         self.shared.is_end_known()
     }
 
     /// Whether its bounds can be relied on.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_current_bounds(&self) -> bool {
         self.is_available() && self.is_end_known()
     }
 
     /// Whether its store is [supervised](Store::supervise), and so is reopened after a failure.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_supervised(&self) -> bool {
         self.queue.outlives_shard()
     }
 
     /// As [`Store::unless_offline`].
-    #[doc(hidden)]
     pub async fn unless_offline<F: Future>(&self, work: F) -> Option<F::Output> {
         if self.queue.may_hang() { Box::pin(unless_suspended(&self.queue, work)).await } else { Some(work.await) }
     }
 
     /// Awaits an append. If its drive is one of several and hangs, this fails, and the append may still be stored.
-    #[doc(hidden)]
     pub async fn outcome(&self, appending: Appending) -> Result<Receipt, AppendError> {
         self.unless_offline(appending).await.unwrap_or(Err(AppendError::ShardGone))
     }
 
     /// What a listing shows of a log that is not available.
-    #[doc(hidden)]
     #[must_use]
     pub fn offline_info(&self) -> crate::LogInfo {
         let segment = crate::id::SegmentId { log: self.id().clone(), seq: Default::default() };
@@ -237,7 +230,6 @@ impl Log {
     }
 
     /// Whether both are handles of one log.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_same(&self, other: &Log) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
@@ -245,7 +237,6 @@ impl Log {
 }
 
 impl OpenError {
-    #[doc(hidden)]
     #[must_use]
     pub fn is_lock_held(&self) -> bool {
         matches!(self, OpenError::Setup(setup) if matches!(**setup, strandline_disk::host::SetupError::LockHeld { .. }))

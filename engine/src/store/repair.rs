@@ -24,7 +24,6 @@ impl Store {
 
     /// Like [`Store::repair_segment`], for a rewritten segment. `published` is the upload from before the rewrite, if
     /// the bucket's catalog still lists it.
-    #[doc(hidden)]
     pub fn repair_segment_from(
         &self,
         segment: &SegmentId,

@@ -47,7 +47,6 @@ impl Log {
     }
 
     /// Refuses an update that does not fit the log. It `compares` the last records too, if the update allows that.
-    #[doc(hidden)]
     pub async fn check_update(&self, update: &ReplicaUpdate, compares: bool) -> Result<(), ReplicationError> {
         if update.position.end != self.latest() {
             return Err(ReplicationError::StaleUpdate { end: self.latest() });
@@ -66,7 +65,6 @@ impl Log {
     }
 
     /// Starts to trim what the leader has trimmed. Do so even if the update has failed, since it may lack that space.
-    #[doc(hidden)]
     pub fn trim_for(&self, update: &ReplicaUpdate) -> Option<PendingOperation<Offset>> {
         let start = update.leader_start.min(self.latest());
         (start > self.earliest()).then(|| self.trim(start))
@@ -74,7 +72,6 @@ impl Log {
 
     /// Applies a [checked](Log::check_update) update, except for its trim. Nothing else may be in flight. The records
     /// below `worker_end` may use the workers' share of a full disk.
-    #[doc(hidden)]
     pub async fn apply_update(&self, update: &ReplicaUpdate, worker_end: Offset) -> Result<(), ReplicationError> {
         let refusals = self.refusals() as u32;
         let from = update.first();
@@ -126,7 +123,6 @@ impl Log {
     }
 
     /// On a replica: where its records start to differ from the leader's, if the update says so.
-    #[doc(hidden)]
     #[must_use]
     pub fn truncation_by(&self, update: &ReplicaUpdate) -> Option<Offset> {
         let own_end = || self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1;

@@ -79,14 +79,12 @@ impl ReplicaUpdate {
     }
 
     /// The replica's end offset after this update, or the offset that it would have to truncate to.
-    #[doc(hidden)]
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
     }
 
     /// The offset from which the replica continues if it keeps none of its records, or else has no truncation to make.
-    #[doc(hidden)]
     #[must_use]
     pub fn first(&self) -> Offset {
         let from = self.matched().unwrap_or_default().max(self.leader_start);
@@ -95,13 +93,11 @@ impl ReplicaUpdate {
     }
 
     /// When the leader stored the first batch, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_store_time_ms(&self) -> Option<u64> {
         self.batches.first().map(|first| first.store_time_ms())
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn leader_start(&self) -> Offset {
         self.leader_start
@@ -109,14 +105,12 @@ impl ReplicaUpdate {
 
     /// Adds what the leader of a role has sent beside the update. A leader without a high watermark has acknowledged all
     /// of its records.
-    #[doc(hidden)]
     pub fn complete(&mut self, high_watermark: Option<Offset>, prior_epoch: Option<u64>) {
         self.high_watermark = high_watermark.or(self.high_watermark).or(Some(self.end));
         self.prior_epoch = prior_epoch;
     }
 
     /// Adds the result of [`ReplicaUpdate::to_bytes`] to `bytes`.
-    #[doc(hidden)]
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let origin = bytes.len();
         let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
@@ -166,7 +160,6 @@ impl ReplicaUpdate {
 }
 
 /// A buffer with several encoded updates, whose batches share it.
-#[doc(hidden)]
 pub struct EncodedUpdates(Arc<ReadBytes>);
 
 impl EncodedUpdates {

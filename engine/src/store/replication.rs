@@ -65,7 +65,6 @@ impl Log {
     }
 
     /// Like [`Log::advance_high_watermark`], without waking readers. Returns whether the watermark moved.
-    #[doc(hidden)]
     pub fn raise_high_watermark(&self, offset: Offset) -> bool {
         let has_moved = self.shared.replica.with(|replica| {
             let old = replica.high_watermark;
@@ -116,7 +115,6 @@ impl Log {
 
     /// Like [`Log::fetch_for_replica`], for the records below `limit`. A replica that `is_verified` has had its records
     /// compared, and gets no fingerprint.
-    #[doc(hidden)]
     pub async fn fetch_update(
         &self,
         position: ReplicaPosition,
@@ -173,14 +171,12 @@ impl Log {
     }
 
     /// The leader epoch of the record at `offset`.
-    #[doc(hidden)]
     #[must_use]
     pub fn epoch_at(&self, offset: Offset) -> u64 {
         self.shared.replica.with(|replica| replica.epoch_at(offset))
     }
 
     /// The leader epoch of the record before `end`, even if that was the last to be trimmed. 0 if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn epoch_before(&self, end: Offset) -> u64 {
         end.0.checked_sub(1).map_or(0, |last| self.epoch_at(Offset(last)))

@@ -30,7 +30,6 @@ fn stopped_error(queue: &Queue) -> AppendError {
     if queue.is_closed() { AppendError::Closed } else { AppendError::ShardGone }
 }
 
-#[doc(hidden)]
 impl Log {
     pub fn reservation(&self) -> Reservation {
         self.shared.access.reservation()
@@ -134,7 +133,6 @@ impl Log {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Adds the batch to `bytes`, as it would be stored at `first`.
     pub fn encode_at(&self, first: Offset, bytes: &mut Vec<u8>) {

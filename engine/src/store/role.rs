@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::Waker;
 
-#[doc(hidden)]
 impl Log {
     /// The offset at which the log is fenced, if it is. The value may encode a [role](crate::StoredRole) instead. Does
     /// not block.
@@ -114,7 +113,6 @@ impl Log {
 }
 
 /// Keeps compaction from dropping a log's tombstones.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct TombstoneHold(Arc<SharedLog>);
 
@@ -125,7 +123,6 @@ impl Drop for TombstoneHold {
 }
 
 /// Wakes a task when a log's bounds, high watermark or consumer offsets change, or when it is closed or reopened.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LogWatch {
     shared: Arc<SharedLog>,

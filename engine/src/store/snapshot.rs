@@ -22,7 +22,6 @@ const NAME_BYTES_MAX: usize = 64;
 const LOGS_AT_ONCE: usize = 128;
 
 /// A snapshot whose logs are linked, and can still be linked again. It has no manifest yet.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SnapshotDraft {
     name: Name,
@@ -73,7 +72,6 @@ impl Store {
     }
 
     /// The first step of [`Store::snapshot`], which links all logs.
-    #[doc(hidden)]
     pub fn begin_snapshot(&self, name: &str) -> Result<SnapshotDraft, SnapshotError> {
         let name = parse_name(name)?;
         self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
@@ -81,7 +79,6 @@ impl Store {
     }
 
     /// Drops the logs that were deleted since, and links the new ones and those for which `has_changed` holds.
-    #[doc(hidden)]
     pub fn update_snapshot(
         &self,
         mut draft: SnapshotDraft,
@@ -97,7 +94,6 @@ impl Store {
     }
 
     /// The last step of [`Store::snapshot`]. It also audits the failure of an earlier one.
-    #[doc(hidden)]
     pub fn finish_snapshot(
         &self,
         name: &str,

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 
 /// Identifies a log's history (its store, restarts, truncations and leaders) at one point in time. It is stored with
 /// committed offsets, so its fields are part of the format.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// The lower half of the store's ID.
@@ -43,7 +42,6 @@ impl Stamp {
     }
 }
 
-#[doc(hidden)]
 impl Log {
     /// Its store's ID, and its incarnation or 0.
     pub fn identity(&self) -> (u128, u64) {

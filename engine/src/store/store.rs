@@ -359,7 +359,6 @@ impl Store {
     }
 
     /// Like [`Store::log_with_async`], for a log that the node has placed on this store.
-    #[doc(hidden)]
     pub async fn open_claimed(&self, id: LogId, options: LogOptions) -> Result<Log, LogError> {
         let (mut answer, pending) = pair();
         let keyring = &self.reopen_state.keyring;

@@ -72,7 +72,6 @@ impl Store {
     }
 
     /// Like [`Store::inventory_async`], as one ordered list, which takes less memory.
-    #[doc(hidden)]
     pub async fn list_logs(&self) -> Result<Vec<LogInfo>, OperationError> {
         // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
         self.common().services.note_space_use(false);
@@ -80,7 +79,6 @@ impl Store {
     }
 
     /// Like [`Store::inventory`], for those of `logs` that exist.
-    #[doc(hidden)]
     pub fn inventory_of(&self, logs: Arc<[LogId]>) -> Result<Inventory, OperationError> {
         block_on(self.collect_inventory(|answer, admitted| Command::InventoryOf {
             logs: logs.clone(),
@@ -122,7 +120,6 @@ impl Store {
     }
 
     /// The partitions of one topic. The cost does not depend on the number of topics.
-    #[doc(hidden)]
     pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, OperationError> {
         Ok(self.list(Some(topic)).await?.remove(topic).unwrap_or_default())
     }
@@ -261,7 +258,6 @@ impl Store {
     }
 
     /// Checkpoints the manifest of a format-2 store now, for benchmarks.
-    #[doc(hidden)]
     pub fn checkpoint_manifest(&self) -> PendingOperation<()> {
         self.manifest_queue().request(Class::Control, |answer, admitted| Command::Checkpoint { answer, admitted })
     }
@@ -284,7 +280,6 @@ impl Store {
     }
 
     /// Like [`Store::find_async`], but creates no topic key.
-    #[doc(hidden)]
     pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
         let id = LogId { topic: topic.clone(), range };
         let found = self.queue_of(&id).request(Class::Maintenance, |answer, admitted| Command::FindLog {

@@ -11,7 +11,6 @@ const READ_BYTES: usize = 1 << 20;
 impl Log {
     /// The store time of the last record without a timestamp in a segment with these offsets. Each batch is read only
     /// once while the store is open, even if the future is dropped.
-    #[doc(hidden)]
     pub async fn last_unstamped_ms(&self, offsets: Range<Offset>) -> Result<Option<u64>, ReadError> {
         let mut search = self.shared.unstamped.resume(offsets.start, self.shared.cuts());
         while let from = search.next.max(self.earliest())

@@ -9,8 +9,7 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline::shard::protocol::ReadBatches;
-use strandline::{Follower, Offset, ReadError, StoredBatch};
+use strandline::{Follower, Offset, ReadBatches, ReadError, StoredBatch};
 
 pub(crate) const READ_BYTES: usize = 1 << 20;
 

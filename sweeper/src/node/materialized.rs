@@ -6,8 +6,7 @@ use crate::sync::lock;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use std::sync::{Arc, Mutex};
-use strandline::shard::protocol::ReadBatches;
-use strandline::{Log, Offset, ReadError, ReadOptions, Rows, Stamp};
+use strandline::{Log, Offset, ReadBatches, ReadError, ReadOptions, Rows, Stamp};
 
 const READ: ReadOptions = ReadOptions { bytes: 1 << 20, past_durable: false };
 

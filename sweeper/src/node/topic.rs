@@ -3,8 +3,7 @@
 use super::error::{NodeError, Reason, Result};
 use crate::topic_text::show;
 use strandline::audit::{self, AuditRecord};
-use strandline::{Audited, Fields, Log, Store, Topic};
-use strandline::{LogId, RangeNumber};
+use strandline::{Audited, Fields, Log, LogId, RangeNumber, Store, Topic};
 
 /// Names the node in the audit log, for what it does by itself.
 pub(super) const ACTOR: &str = "node";
@@ -47,7 +46,7 @@ pub fn own_policy(topic: &Topic) -> String {
 /// Completes the audit record of an event about a topic.
 #[must_use]
 pub fn audit_event(event: &'static str, topic: &Topic, base: AuditRecord) -> AuditRecord {
-    AuditRecord { event, topic: Some(audit::text(&strandline::shard::topic_text(topic))), ..base }
+    AuditRecord { event, topic: Some(audit::text(&strandline::topic_text(topic))), ..base }
 }
 
 /// Runs `create`, and audits it as a new topic if `is_new`, or else as added partitions.

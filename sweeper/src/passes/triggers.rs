@@ -7,8 +7,7 @@ use crate::passes::runtime::worker::Worker;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use strandline::Store;
-use strandline::scheduler::sweeps::{Demand, Listener};
+use strandline::{Demand, Listener, Store};
 
 pub(crate) struct Triggers {
     retention: Worker<Sweep>,

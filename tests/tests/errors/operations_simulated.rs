@@ -4,7 +4,7 @@ use super::simulated::{Machine, on_commit, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::protocol::{AppendPosition, Class, Command, LogNumber, Operation, OperationResult};
+use strandline::simulation::{AppendPosition, Class, Command, LogNumber, Operation, OperationResult};
 use strandline::{AppendError, BatchBuilder, Offset, OperationError, Record};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
 use strandline_disk::{Errno, OperationKind as DiskVerb};

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::config::Sabotage;
 use strandline::pending::{Pending, Unanswered, pair};
-use strandline::shard::protocol::{
-    AppendAnswer, AppendPosition, Class, Command, LogNumber, OpenedLog, Queue, ReadAnswer, verified,
+use strandline::simulation::{
+    AppendAnswer, AppendPosition, Class, Command, LogNumber, OpenedLog, Queue, Shard, verified,
 };
-use strandline::shard::{self, Shard};
 use strandline::{
-    AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadError,
-    Record, Store, Topic,
+    AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadAnswer,
+    ReadError, Record, Store, Topic,
 };
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimDisk, SimWorld, Times};
 use strandline_disk::{Disk, Errno, OperationKind};
@@ -34,7 +33,8 @@ impl Machine {
         let config = Config { idle_close_after: None, ..small(Path::new("/")) }.check().expect("a configuration");
         let disk = world.open();
         let queue = Queue::new(&config, disk.doorbell());
-        let (shard, _) = strandline_disk::sim::drive(&disk, shard::open(disk.clone(), config, queue.clone()))?;
+        let (shard, _) =
+            strandline_disk::sim::drive(&disk, strandline::simulation::open(disk.clone(), config, queue.clone()))?;
         Ok(Machine { world, shard, queue })
     }
 

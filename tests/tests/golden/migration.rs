@@ -6,8 +6,7 @@ use std::task::{Context, Poll, Waker};
 use strandline::config::CheckedConfig;
 use strandline::encryption::MasterKey;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Class, Command, Queue};
-use strandline::shard::{self, Shard};
+use strandline::simulation::{Class, Command, Queue, Shard};
 use strandline::view::View;
 use strandline::{Bounds, Config, FORMAT, Log, LogId, LogOptions, Options, Policies, Store, needs_migration};
 use strandline_disk::Disk;
@@ -91,7 +90,8 @@ fn contents(world: &SimWorld, config: &CheckedConfig) -> (Policies, BTreeMap<Log
     world.land_strays();
     let disk = world.open();
     let queue = Queue::new(config, disk.doorbell());
-    let (mut shard, report) = drive(&disk, shard::open(disk.clone(), config.clone(), queue.clone())).expect("a store");
+    let (mut shard, report) =
+        drive(&disk, strandline::simulation::open(disk.clone(), config.clone(), queue.clone())).expect("a store");
     assert_eq!((report.damaged, report.strays), (Vec::new(), Vec::new()));
     let (answer, inventory) = pair();
     queue.push(Command::Inventory { answer, admitted: queue.admit(Class::Control).expect("admitted") });
@@ -136,7 +136,8 @@ fn a_power_cut_at_each_write_of_the_migration_loses_nothing() {
         let world = simulated(&root, &config);
         let expected = contents(&world.snapshot(), &config);
         let disk = world.open();
-        let mut opening = Box::pin(shard::open(disk.clone(), config.clone(), Queue::new(&config, disk.doorbell())));
+        let mut opening =
+            Box::pin(strandline::simulation::open(disk.clone(), config.clone(), Queue::new(&config, disk.doorbell())));
         let mut changes = BTreeMap::new();
         while let Driven::Pending(rest) = drive_steps(&disk, opening, 1) {
             opening = rest;

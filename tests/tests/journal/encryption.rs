@@ -6,7 +6,7 @@ use std::sync::Arc;
 use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::format::key::{KeyRecord, Trailer};
 use strandline::format::segment::SegmentHeader;
-use strandline::shard::protocol::{Command, KeyChange};
+use strandline::simulation::{Command, KeyChange};
 use strandline::{AppendError, Options};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{BLOCK, Errno, OperationKind};

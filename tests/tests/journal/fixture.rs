@@ -5,7 +5,7 @@ use std::time::Duration;
 use strandline::format::journal::{Entry, Frame, JournalHeader};
 use strandline::format::segment::SegmentHeader;
 use strandline::id::Uid;
-use strandline::shard::protocol::Operation;
+use strandline::simulation::Operation;
 use strandline::{AppendError, Appending, Batch, Config, Log, Offset, Options, ReadError, Record, StoredBatch};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{BLOCK, OperationKind, transfer};

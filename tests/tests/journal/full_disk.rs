@@ -73,7 +73,7 @@ fn erasure_deletes_a_torn_tail_that_was_saved_before_it_was_on() {
 #[test]
 fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
     let mut sim = Sim::new(large_journal(config()), 1);
-    let sweeper: std::sync::Arc<strandline::scheduler::sweeps::Listener> = std::sync::Arc::new(|_| {});
+    let sweeper: std::sync::Arc<strandline::Listener> = std::sync::Arc::new(|_| {});
     sim.machine.running().scheduler().sweeps.listen(&sweeper);
     sim.commit(&[0], 3);
     inject(&sim.world, OperationKind::Allocate, "t0-r0-s", FaultEffect::Errno(Errno::NOSPC), Times::Forever);

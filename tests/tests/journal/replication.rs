@@ -6,9 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::pending::pair;
-use strandline::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask};
-use strandline::segment::group::Basis;
-use strandline::shard::protocol::Operation;
+use strandline::simulation::{Basis, CompactRequest, Compacted, CompactionTask, Operation};
 use strandline::{
     AppendError, Appending, CompactionFilter, Config, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaPosition,
     ReplicaUpdate, ReplicationError, StoredRecord,

@@ -1,9 +1,8 @@
 //! Cold reads are split into pieces only while commits run. Appends are throttled when space reclamation falls behind.
 
 use crate::fixture::*;
-use strandline::scheduler::Class;
-use strandline::scheduler::backlog::Work;
-use strandline::{AppendError, Config, Level, Offset, Stage};
+use strandline::simulation::IoClass as Class;
+use strandline::{AppendError, Config, Level, Offset, Stage, Work};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Disk, Errno, OperationKind};
 

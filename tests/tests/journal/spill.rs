@@ -309,7 +309,7 @@ fn a_deletion_that_fails_keeps_the_backlog() {
     // A write that fails with EIO may still have stored the deletion.
     inject(&sim.world, OperationKind::Write, "manifest", FaultEffect::Errno(Errno::ROFS), Times::Forever);
     let (answer, deleted) = strandline::pending::pair();
-    assert!(sim.machine.running().try_submit(0, strandline::shard::protocol::Operation::Delete { answer }));
+    assert!(sim.machine.running().try_submit(0, strandline::simulation::Operation::Delete { answer }));
     sim.wait(deleted).expect_err("the manifest cannot be written");
     (0..2).for_each(|_| sim.advance_secs(31));
     sim.assert_durable();

@@ -11,10 +11,9 @@ use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::policy::FieldValue;
-use strandline::shard::protocol::{
-    AppendAnswer, AppendPosition, Class, Command, LogNumber, Operation, PolicyAnswer, PolicyRequest, Queue,
+use strandline::simulation::{
+    AppendAnswer, AppendPosition, Class, Command, LogNumber, Operation, PolicyAnswer, PolicyRequest, Queue, Shard,
 };
-use strandline::shard::{self, Shard};
 use strandline::{
     AppendError, BatchBuilder, Fields, Level, LogId, LogOptions, OpenError, OperationError, Policies, PolicyChange,
     PolicyError, RangeNumber, Receipt, Record, Topic,
@@ -95,7 +94,7 @@ impl PolicyFixture {
         world.land_strays();
         let disk = world.open();
         let queue = Queue::new(&config, disk.doorbell());
-        let (shard, _) = drive(&disk, shard::open(disk.clone(), config.clone(), queue.clone()))?;
+        let (shard, _) = drive(&disk, strandline::simulation::open(disk.clone(), config.clone(), queue.clone()))?;
         let published = shard.policies().expect("it keeps the manifest");
         Ok(PolicyFixture { world, config, shard, queue, published })
     }

@@ -9,8 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Class, Command, Queue};
-use strandline::shard::{self, Shard};
+use strandline::simulation::{Class, Command, Queue, Shard};
 use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimDisk, SimWorld, Times, drive};
 use strandline_disk::{Disk, Errno, OperationKind};
@@ -112,7 +111,7 @@ impl Incarnation {
         };
         let (disk, checked) = (world.open(), config.clone().check().expect("a configuration"));
         let queue = Queue::new(&checked, disk.doorbell());
-        let opened = drive(&disk, shard::open(disk.clone(), checked, queue.clone()));
+        let opened = drive(&disk, strandline::simulation::open(disk.clone(), checked, queue.clone()));
         let (shard, _) = opened.expect("a store opens after any crash");
         Incarnation { shard: RefCell::new(shard), queue, config, turns: Cell::new(0) }
     }

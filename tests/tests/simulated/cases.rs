@@ -2,7 +2,7 @@
 
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation as LogOperation};
+use strandline::simulation::{Admitted, Class, Command, LogNumber, Operation as LogOperation};
 use strandline_disk::OperationKind;
 use strandline_tests::harness::{Machine, Step};
 

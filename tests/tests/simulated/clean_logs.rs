@@ -3,7 +3,7 @@
 use strandline::config::CheckedConfig;
 use strandline::format::manifest::Edit;
 use strandline::manifest::state::Stage;
-use strandline::shard::{Reopened, idle_segment, reopen_segment};
+use strandline::simulation::{Reopened, idle_segment, reopen_segment};
 use strandline_disk::sim::{Loss, SimWorld, drive};
 use strandline_tests::harness::edits::{clean, edit};
 use strandline_tests::harness::files::{Disk, SegmentFile};

@@ -4,7 +4,7 @@ use super::cases::answer_of;
 use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::manifest::ManifestError;
 use strandline::pending::{Pending, pair};
-use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::simulation::{Operation, OperationResult};
 use strandline::{Cleaned, Offset, OperationError};
 use strandline_disk::sim::Loss;
 use strandline_tests::harness::machine::small;

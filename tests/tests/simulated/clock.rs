@@ -6,7 +6,7 @@ use strandline::config::Config;
 use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::pending::Pending;
-use strandline::shard::protocol::{Command, Operation, OperationResult};
+use strandline::simulation::{Command, Operation, OperationResult};
 use strandline::{LogInfo, OperationError, Restamped, SegmentState};
 use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};

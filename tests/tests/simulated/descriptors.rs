@@ -242,9 +242,7 @@ fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_th
     let read = machine.read(1, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: BUDGET, .. })), "{read:?}");
     let (given, mut verified) = pair();
-    assert!(
-        machine.running().try_submit(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given })
-    );
+    assert!(machine.running().try_submit(2, strandline::simulation::Operation::Verify { seq: None, answer: given }));
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("a response");
     assert!(matches!(&verified, Err(OperationError::TooManyOpen { .. })), "{verified:?}");

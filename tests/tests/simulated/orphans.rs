@@ -7,7 +7,7 @@ use strandline::config::{Config, Sabotage};
 use strandline::format::segment::{SegmentHeader, SegmentState};
 use strandline::id::Uid;
 use strandline::pending::{Answer, Pending, pair};
-use strandline::shard::protocol::{Class, Command, OrphanAnswer, OrphanRequest};
+use strandline::simulation::{Class, Command, OrphanAnswer, OrphanRequest};
 use strandline::{Evidence, FileHeader, ObservedDirectory, OrphanError, PurgeReport, QuarantineOutcome};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{BLOCK, Disk as _, Errno, Name, OperationKind};

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline::shard::protocol::{AppendAnswer, AppendPosition};
+use strandline::simulation::{AppendAnswer, AppendPosition};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};

@@ -7,7 +7,7 @@ use strandline::batch::Batch;
 use strandline::config::Config;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::pending::{Answer, Pending, Unanswered};
-use strandline::shard::protocol::{AppendAnswer, AppendPosition, Command, Operation, OperationResult};
+use strandline::simulation::{AppendAnswer, AppendPosition, Command, Operation, OperationResult};
 use strandline::{AppendError, Level, Offset, OperationError};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_disk::{Errno, OperationKind as Kind};

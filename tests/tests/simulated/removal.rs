@@ -4,7 +4,7 @@ use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
-use strandline::shard::protocol::AppendPosition;
+use strandline::simulation::AppendPosition;
 use strandline::{AppendError, Level, Removal};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
 use strandline_disk::{Errno, OperationKind};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use strandline::id::{Cleaned, Seq};
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::simulation::{Operation, OperationResult};
 use strandline::{Offset, Repaired};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_disk::{BLOCK, Errno, OperationKind};
@@ -145,7 +145,7 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
             0,
             Operation::Repair {
                 seq: seq(3),
-                loss: strandline::shard::protocol::Loss::Accepted,
+                loss: strandline::simulation::Loss::Accepted,
                 predecessors: Box::default(),
                 answer
             }

@@ -3,7 +3,7 @@
 use super::consistency::Fixture;
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::protocol::Command;
+use strandline::simulation::Command;
 use strandline::{AppendError, Offset, OpenError, SegmentState};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, Times};
 use strandline_disk::{Errno, OperationKind};
@@ -40,7 +40,7 @@ fn a_seal_that_hit_enospc_does_not_block_retention_even_if_the_disk_stays_full()
         let (queue, (answer, inventory)) = (store.machine.running().queues[0].clone(), pair());
         queue.push(Command::Inventory {
             answer,
-            admitted: queue.try_admit(strandline::shard::protocol::Class::Maintenance).expect("admitted"),
+            admitted: queue.try_admit(strandline::simulation::Class::Maintenance).expect("admitted"),
         });
         store.wait(inventory).expect("an inventory");
         assert_eq!(store.wait(store.log.stats()).expect("stats").segments[0].state, SegmentState::Sealed);

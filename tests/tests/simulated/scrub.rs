@@ -5,14 +5,11 @@ use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::config::Config;
 use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubRequest};
-use strandline::segment::active::batch_limit;
-use strandline::segment::scan::{Damage, scan};
-use strandline::segment::scrub::{self, ScrubResult, Target};
-use strandline::segment::source::SegmentSource;
-use strandline::segment::stream::IoSize;
-use strandline::shard::protocol::{Command, Operation, OperationResult};
-use strandline::{LogId, OperationError, ScrubAt, ScrubCursor};
+use strandline::simulation::{
+    Command, IoSize, Operation, OperationResult, ScrubAnswer, ScrubRequest, ScrubResult, SegmentSource, Target,
+    batch_limit, scan,
+};
+use strandline::{Damage, LogId, OperationError, ScrubAt, ScrubCursor};
 use strandline_disk::sim::{Loss, drive};
 use strandline_disk::{BLOCK, DiskError, Position};
 use strandline_tests::harness::checker::walk;
@@ -317,7 +314,7 @@ fn a_piecewise_scrub_reports_the_same_damage_as_a_full_scan() {
                 );
                 Some(IoSize::single(piece))
             };
-            let found = scrub::scrub(&disk, target.clone(), pace).await?.expect("not stopped");
+            let found = strandline::simulation::scrub(&disk, target.clone(), pace).await?.expect("not stopped");
             let source = SegmentSource::open(&disk, &closed.id, closed.generation).await?;
             Ok::<_, DiskError>((found, scan(source, &closed.expected()).await?))
         })

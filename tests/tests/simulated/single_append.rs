@@ -2,7 +2,7 @@
 
 use strandline::Level;
 use strandline::pending::Pending;
-use strandline::shard::protocol::AppendAnswer;
+use strandline::simulation::AppendAnswer;
 use strandline_tests::harness::Machine;
 use strandline_tests::harness::machine::batch_of;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Linked, Operation, OperationResult};
+use strandline::simulation::{Linked, Operation, OperationResult};
 use strandline::{Offset, OperationError, SnapshotError};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{BLOCK, Errno, Name, OperationKind};

@@ -20,7 +20,6 @@ const NAMES_MAX: usize = 15 * NAMES;
 
 /// [`Disk::pregrow_directory`](crate::Disk::pregrow_directory) outside an open store, for up to 150,000 `entries`.
 /// Syncs the directory if it grew.
-#[doc(hidden)]
 pub fn pregrow_directory(path: &Path, prefix: &Name, entries: usize) -> std::io::Result<()> {
     let directory = std::fs::File::open(path)?;
     if !filesystem::inspect(directory.as_fd()).0.is_ext4_without_journal() {

@@ -31,11 +31,9 @@ pub(crate) mod threads;
 pub use backend::{BACKEND_VARIABLE, Backend};
 pub use control_group::memory_limit;
 pub use counters::DiskCounters;
-#[doc(hidden)]
 pub use directory::pregrow_directory;
 pub use file_size::{check_file_size, file_size_limit};
 pub use inspect::RootReader;
-#[doc(hidden)]
 pub use limits::grow_descriptor_table;
 pub use limits::open_files;
 pub use options::{DirectMode, DiskOptions};

@@ -24,13 +24,11 @@ pub fn set_io_threads_max(threads: u32) {
 }
 
 /// Records that the system has refused to start a thread.
-#[doc(hidden)]
 pub fn note_thread_shortage() {
     SHORTAGE_NS.store(boot_ns(), Relaxed);
 }
 
 /// The time since the system last refused to start a thread.
-#[doc(hidden)]
 #[must_use]
 pub fn since_thread_shortage() -> Option<Duration> {
     let at_ns = SHORTAGE_NS.load(Relaxed);

@@ -135,7 +135,6 @@ impl SimWorld {
 
     /// Makes writes pass one queue in order. Each holds it for its bytes or for one request, whichever takes longer,
     /// and completes `latency` later.
-    #[doc(hidden)]
     pub fn set_speed(&self, bytes_per_second: u64, requests_per_second: u64, latency: std::time::Duration) {
         let speed = &mut self.0.borrow_mut().options.speed;
         let free_ns = speed.map_or(0, |speed| speed.free_ns);
@@ -272,19 +271,16 @@ impl SimWorld {
     }
 
     /// Gives the file system a log, as XFS has. See [`crate::Disk::commits_in_order`].
-    #[doc(hidden)]
     pub fn commit_in_order(&self) {
         self.0.borrow_mut().options.has_ordered_log = true;
     }
 
     /// Makes disks opened from now on report ext4 without a journal. They behave as before.
-    #[doc(hidden)]
     pub fn report_no_journal(&self) {
         self.0.borrow_mut().options.lacks_journal = true;
     }
 
     /// Makes disks opened from now on report an NVMe drive, whose Force Unit Access is trusted.
-    #[doc(hidden)]
     pub fn report_nvme(&self) {
         self.0.borrow_mut().options.nvme = true;
     }

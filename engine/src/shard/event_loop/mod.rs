@@ -76,7 +76,6 @@ impl<D: Disk> Shard<D> {
 
     /// Whether background writes wait for a checkpoint.
     #[cfg(feature = "simulation")]
-    #[doc(hidden)]
     pub fn awaits_checkpoint(&self) -> bool {
         self.core.cx.checkpoint_due_ns() != u64::MAX
     }

@@ -9,10 +9,9 @@ use crate::text::any_count;
 use clap::Args;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use strandline::Offset;
 use strandline::layout::directory_name;
-use strandline::segment::scan::Damage;
 use strandline::view::{ListedLog, ListedSegment, SegmentItem, View, ViewError};
+use strandline::{Damage, Offset};
 
 /// Arguments of `dump`.
 #[derive(Clone, Debug, Args)]

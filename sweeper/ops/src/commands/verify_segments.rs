@@ -13,9 +13,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::available_parallelism;
+use strandline::is_missing;
 use strandline::layout::directory_name;
 use strandline::remote::{Bucket, Location};
-use strandline::segment::remote::is_missing;
 use strandline::view::{ListedSegment, View};
 
 /// Upper limit for `--jobs`; fewer are enough to saturate a drive.

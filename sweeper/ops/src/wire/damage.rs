@@ -4,7 +4,6 @@ use super::write_unaudited;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use strandline::Rot;
-use strandline::segment::scan;
 
 /// The damaged part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,8 +37,8 @@ pub struct Damage {
 }
 
 impl Damage {
-    pub(crate) fn of(segment: &str, damage: scan::Damage) -> Damage {
-        let scan::Damage { position, until, from, to, reason } = damage;
+    pub(crate) fn of(segment: &str, damage: strandline::Damage) -> Damage {
+        let strandline::Damage { position, until, from, to, reason } = damage;
         Damage {
             segment: segment.to_owned(),
             kind: DamageKind::Stretch,
@@ -84,7 +83,7 @@ pub struct Repaired {
 impl Repaired {
     pub(crate) fn new(segment: &str, repaired: strandline::Repaired, unaudited: Option<String>) -> Repaired {
         let of = |Rot { position, until, from, to, reason, .. }: Rot| {
-            Damage::of(segment, scan::Damage { position, until, from, to, reason })
+            Damage::of(segment, strandline::Damage { position, until, from, to, reason })
         };
         Repaired {
             segment: segment.to_owned(),

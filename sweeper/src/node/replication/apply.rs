@@ -13,8 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use strandline::format::provenance::ProvenanceChange;
 use strandline::outlined::boxed_send;
-use strandline::shard::protocol::SealAge;
-use strandline::{EncodedUpdates, Log, Offset, ReplicaUpdate, ReplicationError, Reservation};
+use strandline::{EncodedUpdates, Log, Offset, ReplicaUpdate, ReplicationError, Reservation, SealAge};
 
 /// One entry of a response.
 pub(super) enum Step {

@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Range;
 use strandline::format::checksum::crc32c;
-use strandline::shard::protocol::SealAge;
-use strandline::{Offset, ReplicaPosition};
+use strandline::{Offset, ReplicaPosition, SealAge};
 
 const REQUEST: [u8; 8] = *b"SLFETCH1";
 const RESPONSE: [u8; 8] = *b"SLBATCH1";

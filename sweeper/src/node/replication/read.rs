@@ -11,8 +11,7 @@ use crate::node::error::{Reason, Result};
 use std::pin::pin;
 use std::sync::Arc;
 use strandline::format::provenance::Provenance;
-use strandline::shard::protocol::SealAge;
-use strandline::{Log, Offset, ReplicaPosition, ReplicaUpdate};
+use strandline::{Log, Offset, ReplicaPosition, ReplicaUpdate, SealAge};
 
 pub(super) struct Read {
     pub term: Arc<Term>,

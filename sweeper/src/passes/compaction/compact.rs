@@ -18,9 +18,7 @@ use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use strandline::Claimant;
-use strandline::scheduler::backlog::{Backlog, Work};
-use strandline::{LogId, Store};
+use strandline::{Backlog, Claimant, LogId, Store, Work};
 
 /// A compaction that reads fewer bytes than this never causes a low-yield backoff.
 const CHEAP_BYTES: u64 = 128 << 10;

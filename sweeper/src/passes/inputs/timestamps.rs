@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::segment::time::Latest;
-use strandline::{Log, LogId, OperationError, ReadError, Store, Time};
+use strandline::{Latest, Log, LogId, OperationError, ReadError, Store, Time};
 
 /// The timeout for reads, which may go to a bucket. A later pass reads the rest.
 const READ_WAIT: Duration = Duration::from_secs(2);

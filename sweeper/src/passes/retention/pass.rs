@@ -18,8 +18,7 @@ use futures_util::{StreamExt, stream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::pending::block_on;
-use strandline::scheduler::backlog::Work;
-use strandline::{LogId, OperationError, Stage, Store};
+use strandline::{LogId, OperationError, Stage, Store, Work};
 
 /// Growing logs trigger the next listing only after this multiple of the last one's duration.
 const GROWTH_PAUSE_FACTOR: u32 = 32;

@@ -7,12 +7,11 @@ use super::report::TierReport;
 use super::upload::{Uploader, upload_again};
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, HashMap};
-use strandline::OperationError;
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::outlined;
 use strandline::remote::{Location, RemoteErrorKind};
-use strandline::shard::protocol::Uploaded;
+use strandline::{OperationError, Uploaded};
 
 const HOLD_RETRY_MS: u64 = 500;
 /// Maximum concurrent read-backs. Each needs 5 MiB.

@@ -15,9 +15,7 @@ use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::outlined;
 use strandline::remote::{Condition, Location};
-use strandline::scheduler::backlog::Work;
-use strandline::segment::export::Export;
-use strandline::{OperationError, Tiers};
+use strandline::{Export, OperationError, Tiers, Work};
 
 /// A part that takes longer than this halves the upload window.
 const SLOW_PART_MS: u64 = 5_000;
@@ -257,7 +255,7 @@ impl Uploader {
 }
 
 /// Whether a part was uploaded lately. Errors then mean a flaky uplink, not an outage.
-pub(super) fn is_progressing(scheduler: &strandline::scheduler::Scheduler, now_ns: u64) -> bool {
+pub(super) fn is_progressing(scheduler: &strandline::Scheduler, now_ns: u64) -> bool {
     scheduler.backlog(Work::Upload, |backlog| backlog.has_progressed_within(PASS_MS * 1_000_000, now_ns))
 }
 

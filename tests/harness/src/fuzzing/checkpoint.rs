@@ -7,7 +7,7 @@ use strandline::format::checksum::crc32c;
 use strandline::format::index::INDEX_ENTRY_BYTES;
 use strandline::id::Epoch;
 use strandline::layout::{INDEX_CHECKPOINT_PREFIX, MANIFEST_DIRECTORY};
-use strandline::segment::checkpoint::{Saved, load};
+use strandline::simulation::{Saved, load};
 use strandline_disk::sim::{SimWorld, drive};
 
 /// The input is a checkpoint file.

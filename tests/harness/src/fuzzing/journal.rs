@@ -6,8 +6,8 @@ use strandline::format::checksum::crc32c;
 use strandline::format::journal::{ENTRY_BYTES, FRAME_HEADER_BYTES, Frame, JournalHeader};
 use strandline::format::manifest::Edit;
 use strandline::id::{Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
+use strandline::layout;
 use strandline::manifest::{identity, state::State};
-use strandline::{layout, shard};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{BLOCK, Disk, Position};
 
@@ -40,7 +40,8 @@ pub fn replayed(bytes: &[u8]) -> (Vec<u8>, Vec<String>) {
     world.put_file(&format!("journal/ring.{UID}"), &journal);
     let [first, second] = [(); 2].map(|()| {
         let (disk, before) = (world.open(), world.operations());
-        let opened = drive(&disk, shard::open_manifest(&disk, &config)).expect("no journal keeps a store from opening");
+        let opened = drive(&disk, strandline::simulation::open_manifest(&disk, &config))
+            .expect("no journal keeps a store from opening");
         let operations = world.operations() - before;
         assert!(operations <= 2_000 + bytes.len() as u64, "{operations} operations");
         (world.durable_file(LIVE).expect("the live segment"), opened.report.damaged)

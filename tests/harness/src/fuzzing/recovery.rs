@@ -1,13 +1,11 @@
 //! Fuzzes the recovery of a segment, with arbitrary file contents and arbitrary manifest metadata.
 
 use super::{INPUT_BYTES_MAX, UID, choices, cut, sign};
+use strandline::Damage;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::format::segment::DATA_START;
 use strandline::id::{Cut, Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic};
-use strandline::segment::scan::{Damage, Expected, Scanned, scan};
-use strandline::segment::scrub::{self, Target};
-use strandline::segment::source::{SegmentSource, open_file};
-use strandline::segment::stream::IoSize;
+use strandline::simulation::{Expected, IoSize, Scanned, SegmentSource, Target, open_file, scan};
 use strandline_disk::sim::{SimDisk, SimWorld, drive};
 use strandline_disk::{BLOCK, File, OpenFile, Position};
 
@@ -89,7 +87,7 @@ fn scrub(disk: &SimDisk, file: &File, expected: &Expected, scanned: &Scanned) {
     };
     let closed = target.clone().closed();
     let whole = drive(disk, scan(SegmentSource::new(disk, file), &closed.expected())).expect("no I/O error");
-    let found = drive(disk, scrub::scrub(disk, target, async |_| Some(IoSize::single(3 * BLOCK))));
+    let found = drive(disk, strandline::simulation::scrub(disk, target, async |_| Some(IoSize::single(3 * BLOCK))));
     let found = found.expect("no I/O error").expect("not stopped");
     // The scan leaves the header block to its caller. Messages may differ for a file that ends within a block.
     let locations = |damage: &[Damage]| {

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::compactor::{CompactAnswer, CompactRequest, Compacted, CompactionTask};
-use strandline::segment::group::{Basis, Group};
-use strandline::shard::protocol::{Operation, OperationResult, Swapped};
+use strandline::simulation::{
+    Basis, CompactAnswer, CompactRequest, Compacted, CompactionTask, Group, Operation, OperationResult, Swapped,
+};
 use strandline::{CompactionFilter, LogInfo, Merge, OperationError, SegmentState, SharedFilter, StoredRecord};
 
 /// A compaction filter that keeps every record.

@@ -8,11 +8,10 @@ use super::running::{Opening, PendingLog, PendingRead, Running, TURNS_MAX, open}
 use super::step::Step;
 use super::violation::{Checked, broken, ensure};
 use std::time::Duration;
-use strandline::Options;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Record, StoredBatch};
 use strandline::config::{CheckedConfig, Config};
-use strandline::shard::ShardState;
-use strandline::{Level, Offset, ReadAnswer, ReadError};
+use strandline::simulation::ShardState;
+use strandline::{Level, Offset, Options, ReadAnswer, ReadError};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
 

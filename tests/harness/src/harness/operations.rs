@@ -14,7 +14,7 @@ use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Operation, OperationResult};
+use strandline::simulation::{Operation, OperationResult};
 use strandline::{LogInfo, Offset, OperationError, Repaired, Sealed, SegmentState};
 use strandline_disk::BLOCK;
 
@@ -372,7 +372,7 @@ impl Machine {
             log,
             Operation::Repair {
                 seq,
-                loss: strandline::shard::protocol::Loss::Accepted,
+                loss: strandline::simulation::Loss::Accepted,
                 predecessors: Box::default(),
                 answer,
             },

@@ -12,21 +12,14 @@ use strandline::batch::Batch;
 use strandline::config::CheckedConfig;
 use strandline::format::checksum::crc32c;
 use strandline::pending::{Pending, pair};
-use strandline::removal::space::pressure::{Pressure, Stage};
-use strandline::removal::workers::compactor::CompactRequest;
-use strandline::removal::workers::inbox::Inbox;
-use strandline::removal::workers::progress::Removed;
-use strandline::removal::workers::scrubber::ScrubRequest;
-use strandline::removal::workers::settings::Settings;
-use strandline::removal::workers::upkeep::upkeep;
-use strandline::shard::clock::StoreClock;
-use strandline::shard::protocol::{
-    AppendAnswer, AppendPosition, Class, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation,
-    OperationResult, Queue, Swapped,
+use strandline::simulation::{
+    AppendAnswer, AppendPosition, Class, Command, CommonState, CompactRequest, DurableAnswer, Inbox, LogAnswer,
+    LogNumber, Opened, OpenedLog, Operation, OperationResult, Queue, ScrubRequest, Settings, Shard, ShardState, Share,
+    Swapped, upkeep,
 };
-use strandline::shard::{self, CommonState, Opened, Shard, ShardState, Share};
 use strandline::{
-    CloseError, Level, LogId, LogInfo, Offset, OpenError, OpenReport, Receipt, ScrubCursor, Sealed, Truncated, Verified,
+    CloseError, Level, LogId, LogInfo, Offset, OpenError, OpenReport, Pressure, Receipt, Removed, ScrubCursor, Sealed,
+    Stage, StoreClock, Truncated, Verified,
 };
 use strandline_disk::sim::{SimDisk, SimWorld};
 use strandline_disk::{Disk, DiskError, Wait};
@@ -164,7 +157,7 @@ pub struct Running {
     /// What the shards share.
     common: Arc<CommonState>,
     /// Tells the shards about the flushes of the remover, while it runs.
-    flushes: Option<shard::FlushReporter>,
+    flushes: Option<strandline::simulation::FlushReporter>,
     /// Chooses the order of the shards' turns.
     order: Random,
 }
@@ -218,7 +211,7 @@ pub fn open(
     let mut order = Random::new(world.operations());
     let mut reading: Option<Work<Opened<SimDisk>>> = {
         let (disk, config) = (disks[0].clone(), config.clone());
-        Some(Box::pin(async move { shard::open_manifest(&disk, &config).await }))
+        Some(Box::pin(async move { strandline::simulation::open_manifest(&disk, &config).await }))
     };
     let (mut parts, mut remover, mut report): (Vec<ShardSlot>, _, _) = (Vec::new(), None, OpenReport::default());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -302,7 +295,12 @@ fn open_shards(
     let parts = shares.into_iter().zip(disks).zip(queues).map(|((logs, disk), queue)| {
         let (edits, common, manifest) = (edits.clone(), common.clone(), manifest.take());
         let share = Share { store, life, edits, manifest, common, logs };
-        ShardSlot::Opens(Box::pin(shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)))
+        ShardSlot::Opens(Box::pin(strandline::simulation::open_logs(
+            disk.clone(),
+            config.clone(),
+            queue.clone(),
+            share,
+        )))
     });
     parts.collect()
 }
@@ -413,7 +411,7 @@ impl Running {
 
     /// Paces background work and appends.
     #[must_use]
-    pub fn scheduler(&self) -> &Arc<strandline::scheduler::Scheduler> {
+    pub fn scheduler(&self) -> &Arc<strandline::Scheduler> {
         &self.common.services.scheduler
     }
 
@@ -535,7 +533,7 @@ impl Running {
         let admitted = queue.admit(Class::Read).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::Read { log: number, offset, bytes, past_durable, answer, admitted });
-        Some(strandline::Unfinished::new(pending, strandline::shard::protocol::verified))
+        Some(strandline::Unfinished::new(pending, strandline::simulation::verified))
     }
 
     /// Waits for the last receipt of a log to become durable; `None` when there is none, or the queue is full.

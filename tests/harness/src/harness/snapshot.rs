@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::manifest::segment_map::SegmentMap;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{
-    Class, Command, Linked, Operation, OperationResult, SnapshotAnswer, SnapshotRequest,
-};
+use strandline::simulation::{Class, Command, Linked, Operation, OperationResult, SnapshotAnswer, SnapshotRequest};
 use strandline::{Offset, OperationError, Sealed, SnapshotError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};

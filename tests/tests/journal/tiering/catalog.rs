@@ -82,7 +82,7 @@ fn a_server_that_ignores_conditions_gets_no_segment() {
 
 #[test]
 fn compaction_is_refused_for_more_evicted_data_than_the_disk_can_take() {
-    use strandline::shard::protocol::{Class, Command, PolicyRequest};
+    use strandline::simulation::{Class, Command, PolicyRequest};
     let mut store = Tiered::filled(1, 8);
     store.run_until_idle();
     let mut compact = |free: u64| {

@@ -99,7 +99,7 @@ fn space_in_a_full_bucket_goes_to_the_catalog_and_then_to_the_oldest_segment() {
 
 #[test]
 fn the_upload_backlog_is_known_during_a_pass() {
-    use strandline::scheduler::backlog::{Backlog, Work};
+    use strandline::{Backlog, Work};
     let backlog = |sim: &mut Sim| {
         sim.machine.running().tiers().scheduler().backlog(Work::Upload, |backlog: &mut Backlog| backlog.bytes())
     };

@@ -18,7 +18,7 @@ use strandline::manifest::identity;
 use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::Location;
-use strandline::shard::protocol::Operation;
+use strandline::simulation::Operation;
 use strandline::{Offset, OperationError, Options, Repaired, layout};
 use strandline_disk::sim::SimWorld;
 use strandline_disk::{Disk, Wait};
@@ -138,7 +138,7 @@ impl Tiered {
             log,
             Operation::Repair {
                 seq,
-                loss: strandline::shard::protocol::Loss::Accepted,
+                loss: strandline::simulation::Loss::Accepted,
                 predecessors: Box::default(),
                 answer
             }

@@ -4,8 +4,7 @@
 //! timestamps of producers nor a difference between the two clocks can make a copy expire early.
 
 use std::ops::Range;
-use strandline::Offset;
-use strandline::shard::protocol::SealAge;
+use strandline::{Offset, SealAge};
 
 /// An update has at most this many ages. The replica's earlier segments take the first.
 const AGES_MAX: usize = 64;

@@ -6,9 +6,8 @@ use super::history::History;
 use super::writes::{Action, Gap, Link, Share, Stage, plan, rolled_back};
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
-use strandline::Offset;
 use strandline::format::provenance::{PartitionId, Provenance, ProvenanceChange};
-use strandline::shard::protocol::SealAge;
+use strandline::{Offset, SealAge};
 
 fn id(number: u64, epoch: u64, is_original: bool) -> Option<PartitionId> {
     Some(PartitionId { number: NonZeroU64::new(number)?, epoch, is_original })
