@@ -31,17 +31,17 @@ pub mod outlined;
 pub mod pending;
 pub mod policy;
 pub mod remote;
-#[doc(hidden)]
-pub mod removal;
+#[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+mod removal;
 mod role;
 mod route;
-#[doc(hidden)]
-pub mod scheduler;
-#[doc(hidden)]
-pub mod segment;
+#[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+mod scheduler;
+#[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+mod segment;
 mod semaphore;
-#[doc(hidden)]
-pub mod shard;
+#[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+mod shard;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
@@ -109,3 +109,5 @@ pub use strandline_disk::cooperate;
 pub use strandline_disk::host::{Backend, set_io_threads_max, since_thread_shortage};
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 pub use view::needs_migration;
+
+pub use store::PendingOperation as Asked;

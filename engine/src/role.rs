@@ -10,11 +10,14 @@ const FIRST_FENCE: u64 = 1 << 63;
 /// Ordered by time: the leader of an epoch can become a replica in it, but not the other way round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoredRole {
+    /// The leader epoch.
     pub epoch: u64,
+    /// Whether the log copies a leader, rather than having led the epoch.
     pub is_replica: bool,
 }
 
 impl StoredRole {
+    /// The largest epoch that can be stored.
     pub const EPOCH_MAX: u64 = (1 << 61) - 1;
 
     /// `None` for an ordinary fence.
@@ -24,6 +27,7 @@ impl StoredRole {
         Some(StoredRole { epoch: bits >> 1, is_replica: bits & 1 == 1 })
     }
 
+    /// The fence limit that stores this role.
     #[must_use]
     pub fn fence(self) -> Offset {
         assert!(self.epoch <= StoredRole::EPOCH_MAX, "epoch {} is too large", self.epoch);

@@ -23,6 +23,7 @@ pub const LOST_OFFSETS: &str = "strandline:lost-offsets";
 pub const GROUP_MARKER: &str = "strandline.groups:";
 
 impl PolicyName {
+    /// Whether it starts with [`GROUP_MARKER`].
     #[must_use]
     pub fn is_group_marker(&self) -> bool {
         self.as_str().starts_with(GROUP_MARKER)

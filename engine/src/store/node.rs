@@ -22,7 +22,6 @@ pub(super) const ENTRIES_PER_COMMIT: usize = 64;
 /// Checks with the node whether a store may open or create a log. `None` allows it at once.
 type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
 
-#[doc(hidden)]
 pub use crate::claimant::ATOMIC_TOPIC;
 
 /// Takes a snapshot with this name and actor, between two atomic writes. `None` leaves it to the store.

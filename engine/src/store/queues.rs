@@ -45,6 +45,7 @@ impl Log {
         self.shared.access.has_long_backlog.load(Ordering::SeqCst)
     }
 
+    /// Whether the log was deleted.
     pub fn is_deleted(&self) -> bool {
         self.shared.access.is_deleted.load(Ordering::Acquire)
     }

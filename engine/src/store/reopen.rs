@@ -46,6 +46,7 @@ impl Store {
         Log::new(id.clone(), expect_log(&queue, id), self.config(), queue, KeyRule::new(self.key_rules.clone()))
     }
 
+    /// The store's ID.
     pub fn id(&self) -> StoreId {
         *self.reopen_state.id.get().expect("the ID is set before a store is returned")
     }
@@ -61,6 +62,7 @@ impl Store {
         self.queues().for_each(|queue| queue.set_may_hang());
     }
 
+    /// Whether the store is neither suspended nor closed.
     pub fn is_available(&self) -> bool {
         self.queues().all(|queue| !queue.is_suspended() && !queue.is_closed())
     }
@@ -138,6 +140,7 @@ impl Store {
         Ok(())
     }
 
+    /// Lets a suspended store accept requests.
     pub fn resume(&self) {
         self.queues().for_each(|queue| queue.resume());
     }
@@ -237,6 +240,7 @@ impl Log {
 }
 
 impl OpenError {
+    /// Whether another process or store holds the directory's lock.
     #[must_use]
     pub fn is_lock_held(&self) -> bool {
         matches!(self, OpenError::Setup(setup) if matches!(**setup, strandline_disk::host::SetupError::LockHeld { .. }))

@@ -98,6 +98,7 @@ impl ReplicaUpdate {
         self.batches.first().map(|first| first.store_time_ms())
     }
 
+    /// The leader's first offset.
     #[must_use]
     pub fn leader_start(&self) -> Offset {
         self.leader_start
@@ -163,6 +164,7 @@ impl ReplicaUpdate {
 pub struct EncodedUpdates(Arc<ReadBytes>);
 
 impl EncodedUpdates {
+    /// Takes the bytes of a message.
     #[must_use]
     pub fn new(bytes: Vec<u8>) -> EncodedUpdates {
         EncodedUpdates(Arc::new(bytes.into()))

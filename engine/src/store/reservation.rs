@@ -31,6 +31,7 @@ fn stopped_error(queue: &Queue) -> AppendError {
 }
 
 impl Log {
+    /// How the log is reserved for atomic writes.
     pub fn reservation(&self) -> Reservation {
         self.shared.access.reservation()
     }

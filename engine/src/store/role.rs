@@ -19,14 +19,17 @@ impl Log {
         self.shared.access.fence()
     }
 
+    /// The role that the log has stored, if any.
     pub fn stored_role(&self) -> Option<StoredRole> {
         self.fence_limit().and_then(StoredRole::from_fence)
     }
 
+    /// Always true.
     pub fn has_format_6(&self) -> bool {
         true
     }
 
+    /// What is known about the origin of the log's records.
     pub fn provenance(&self) -> Provenance {
         self.shared.replica.with(|replica| replica.provenance())
     }
@@ -62,11 +65,13 @@ impl Log {
         Ok(())
     }
 
+    /// Keeps compaction from dropping tombstones while the guard lives.
     pub fn hold_tombstones(&self) -> TombstoneHold {
         self.shared.replica.tombstone_holds.fetch_add(1, SeqCst);
         TombstoneHold(self.shared.clone())
     }
 
+    /// Whether a [`TombstoneHold`] exists for the log.
     pub fn holds_tombstones(&self) -> bool {
         self.shared.replica.tombstone_holds.load(SeqCst) > 0
     }
@@ -103,10 +108,12 @@ impl Log {
         }
     }
 
+    /// Starts to watch the log for changes.
     pub fn watch(&self) -> LogWatch {
         LogWatch { shared: self.shared.clone(), key: None }
     }
 
+    /// Wakes every [`LogWatch`] and tailing reader of the log.
     pub fn wake_watchers(&self) {
         self.shared.wake_tailing_readers();
     }

@@ -48,6 +48,7 @@ impl Log {
         (self.shared.lineage.origin().map_or(0, |origin| origin.store.0), self.stamp().log)
     }
 
+    /// The log's current [`Stamp`].
     pub fn stamp(&self) -> Stamp {
         let lineage = &self.shared.lineage;
         let origin = lineage.origin();
@@ -164,6 +165,7 @@ impl Log {
         self.shared.lineage.is_replica.load(Ordering::Acquire)
     }
 
+    /// Sets whether the log copies a leader.
     pub fn set_replica(&self, is_replica: bool) {
         if !self.shared.lineage.is_replica.swap(is_replica, Ordering::AcqRel) && is_replica {
             self.queue.has_replicas.store(true, Ordering::Release);

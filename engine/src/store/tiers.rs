@@ -41,7 +41,7 @@ pub struct Tiers {
 }
 
 impl Store {
-    #[doc(hidden)]
+    /// The operations of tiered storage, for the sweeper.
     #[must_use]
     pub fn tiers(&self) -> Tiers {
         Tiers::new(self.queues().cloned().collect(), self.common())
@@ -49,7 +49,7 @@ impl Store {
 }
 
 impl super::Log {
-    #[doc(hidden)]
+    /// Which of its records are only in the bucket.
     #[must_use]
     pub fn eviction(&self) -> &Eviction {
         &self.shared.eviction

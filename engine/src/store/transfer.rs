@@ -160,7 +160,6 @@ fn for_import(entry: Edit, owner_epoch: u16) -> Option<Edit> {
 
 impl Log {
     /// Deletes a log that lives on in another store. Its topic's keys stay, since snapshots may need them.
-    #[doc(hidden)]
     pub fn delete_copy(&self) -> OperationResult<()> {
         self.request(|answer| Operation::Delete { answer }).wait()
     }

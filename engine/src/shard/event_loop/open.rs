@@ -46,7 +46,7 @@ pub struct Share<D> {
     pub logs: Vec<(LogId, Arc<LogRecord>)>,
 }
 
-/// Opens a single-shard store. Released files wait for a [`crate::removal::workers::remover::Remover`].
+/// Opens a single-shard store. Released files wait for a `Remover`.
 ///
 /// # Errors
 /// [`OpenError`]. Corrupt segments are reported instead of failing the open.

@@ -267,7 +267,7 @@ impl Backup {
 /// The free space that a store needs on a file system of this size: at least its soft watermark.
 fn space_to_leave(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
     let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
-    let marks = strandline::removal::space::pressure::WatermarkConfig::of(&config).marks(total_bytes);
+    let marks = strandline::WatermarkConfig::of(&config).marks(total_bytes);
     Ok(marks.soft.max(marks.hard).max(config.segment_bytes.min(total_bytes / 16)))
 }
 

@@ -18,11 +18,11 @@ use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use strandline::is_name_reused;
 use strandline::layout::{
     ASIDE_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY, SNAPSHOTS_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY,
     data_file_name, directory_name,
 };
-use strandline::removal::reclaim::release::is_name_reused;
 use strandline::view::{StoreListing, View};
 
 /// Arguments of `du`.

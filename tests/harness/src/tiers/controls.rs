@@ -261,7 +261,7 @@ const SEQUENCE: Coverage = Coverage { all_subsets_of: 8, seeded_subsets: 64, one
 /// If the defect was not detected, or the run without it failed.
 pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, String> {
     let Variation { sabotage, .. } = control.variation;
-    let baseline = Variation { sabotage: None, lie: None, defect: None, ..control.variation.clone() };
+    let baseline = Variation { sabotage: None, lie: None, ..control.variation.clone() };
     match control.by {
         By::Histories => detect(control, 0..SEEDS, |seed, is_baseline| {
             let variation = if is_baseline { &baseline } else { &control.variation };

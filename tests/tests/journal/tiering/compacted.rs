@@ -2,7 +2,7 @@
 
 use super::*;
 use strandline::format::manifest::{Edit, PolicyEdit};
-use strandline::shard::protocol::{Class, Command};
+use strandline::simulation::{Class, Command};
 use strandline::{Cleanup, Offset, Policy};
 
 fn compact_everything(store: &mut Tiered) {
