@@ -109,5 +109,3 @@ pub use strandline_disk::cooperate;
 pub use strandline_disk::host::{Backend, set_io_threads_max, since_thread_shortage};
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};
 pub use view::needs_migration;
-
-pub use store::PendingOperation as Asked;

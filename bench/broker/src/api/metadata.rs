@@ -16,7 +16,7 @@ use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::removal::space::pressure::Stage;
+use strandline::Stage;
 use strandline_sweeper::node::NewPolicy;
 
 pub(super) async fn handle(
