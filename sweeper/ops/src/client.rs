@@ -1,23 +1,24 @@
 //! The HTTP client for the admin socket. Each request uses its own connection.
-//!
-//! It uses HTTP/1.0, so a response is never chunked and ends at EOF. Only the status and the body need parsing.
 
 use crate::admin::{ACTOR_HEADER, socket_path};
 use crate::error::{Exit, OpsError, exit_of};
 use crate::wire::Refusal;
+use axum::BoxError;
+use axum::body::{Body, Bytes, to_bytes};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::File;
-use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// The read timeout. A pass over a large store takes minutes.
+/// The limit on one request. A pass over a large store takes minutes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The maximum response size.
-const RESPONSE_BYTES_MAX: u64 = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A client of the process that has a store open.
 #[derive(Debug)]
@@ -29,74 +30,48 @@ impl Client {
     /// Returns a client for the store at `root`, or `None` if no process listens on its admin socket.
     #[must_use]
     pub fn find(root: &Path) -> Option<Client> {
-        let client = Client { root: File::open(root).ok()? };
-        client.connect().is_ok().then_some(client)
-    }
-
-    fn connect(&self) -> io::Result<UnixStream> {
-        UnixStream::connect(socket_path(&self.root))
+        let root = File::open(root).ok()?;
+        UnixStream::connect(socket_path(&root)).is_ok().then_some(Client { root })
     }
 
     /// Calls a route, given as `METHOD /path`.
     pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
-        serde_json::from_str(&self.text(route, body)?).map_err(|error| failed(error.into()))
+        serde_json::from_str(&self.text(route, body)?).map_err(failed)
     }
 
     /// Like `call`, but returns the response body as text.
     pub fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
-        let response = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
-        let (status, body) = split(&response).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
-        if status == 200 {
-            return Ok(String::from_utf8_lossy(body).into_owned());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let response =
+            runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(route, body)).await });
+        let (status, body) = response.map_err(failed)?.map_err(failed)?;
+        if status == StatusCode::OK {
+            return Ok(String::from_utf8_lossy(&body).into_owned());
         }
-        match serde_json::from_slice(body) {
+        match serde_json::from_slice(&body) {
             Ok(Refusal { error, message }) => Err(OpsError::new(exit_of(&error), &error, message)),
-            Err(_) => Err(failed(io::Error::other(format!("status {status}")))),
+            Err(_) => Err(failed(status)),
         }
     }
 
-    fn exchange(&self, route: &str, body: &impl Serialize, actor: &str) -> io::Result<Vec<u8>> {
-        let mut stream = self.connect()?;
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        let body = if route.starts_with("GET") { Vec::new() } else { serde_json::to_vec(body)? };
-        let length = body.len();
-        // A line break in the name would end the header.
-        let actor: String = actor.chars().filter(|letter| !letter.is_control()).collect();
-        write!(
-            stream,
-            "{route} HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{ACTOR_HEADER}: {actor}\r\n\r\n"
-        )?;
-        stream.write_all(&body)?;
-        let mut response = Vec::new();
-        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
-        Ok(response)
+    async fn exchange(&self, route: &str, body: &impl Serialize) -> Result<(StatusCode, Bytes), BoxError> {
+        let (method, path) = route.split_once(' ').expect("a method and a path");
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "localhost")
+            .header("content-type", "application/json")
+            .header(ACTOR_HEADER, crate::desk::actor("cli").replace(char::is_control, "").into_bytes())
+            .body(if method == "GET" { String::new() } else { serde_json::to_string(body)? })?;
+        let stream = tokio::net::UnixStream::connect(socket_path(&self.root)).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let response = sender.send_request(request).await?;
+        Ok((response.status(), to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?))
     }
 }
 
-fn failed(error: io::Error) -> OpsError {
+fn failed(error: impl std::fmt::Display) -> OpsError {
     let message = format!("no response from the server ({error}): check its log, or stop it and retry");
     OpsError::new(Exit::Failed, "no_answer", message)
-}
-
-/// Splits a response into its status code and body.
-fn split(response: &[u8]) -> Option<(u16, &[u8])> {
-    let end = response.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let (head, body) = (response.get(..end)?, response.get(end + 4..)?);
-    let line = std::str::from_utf8(head.split(|byte| *byte == b'\r').next()?).ok()?;
-    let status = line.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    Some((status, body))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn split_parses_valid_responses_and_rejects_others() {
-        assert_eq!(split(b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{}\r\n\r\n"), Some((200, &b"{}\r\n\r\n"[..])));
-        assert_eq!(split(b"HTTP/1.1 409 Conflict\r\n\r\n"), Some((409, &b""[..])));
-        for response in [&b""[..], b"HTTP/1.0 200 OK", b"HTTP/2 200\r\n\r\n", b"HTTP/1.0\r\n\r\n", b"\xff\r\n\r\n"] {
-            assert_eq!(split(response), None);
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::{SegmentFile, remove};
 use crate::restoring::sync;
-use chrono::{DateTime, NaiveDateTime};
+use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
@@ -64,8 +64,9 @@ impl Destination {
     fn list(&self) -> io::Result<Vec<ListedBackup>> {
         let parse = |path: PathBuf| {
             let name = path.file_name()?.to_str()?;
-            let time = NaiveDateTime::parse_from_str(name.trim_end_matches(INCOMPLETE), NAME_FORMAT).ok()?;
-            Some(ListedBackup { time: time.and_utc().timestamp(), is_complete: !name.ends_with(INCOMPLETE), path })
+            let time = DateTime::strptime(NAME_FORMAT, name.trim_end_matches(INCOMPLETE)).ok()?;
+            let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
+            Some(ListedBackup { time, is_complete: !name.ends_with(INCOMPLETE), path })
         };
         let paths = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         Ok(BTreeSet::from_iter(paths.into_iter().filter_map(parse)).into_iter().collect())
@@ -116,7 +117,7 @@ impl Destination {
     /// Gives the copy a name that sorts after all others, even if the clock was set back.
     pub fn finish(&self, now_ms: u64, is_complete: bool) -> io::Result<PathBuf> {
         let time = self.list()?.last().map_or(0, |last| last.time + 1).max((now_ms / 1_000) as i64);
-        let name = DateTime::from_timestamp(time, 0).unwrap_or_default().format(NAME_FORMAT);
+        let name = Timestamp::from_second(time).map_err(io::Error::other)?.strftime(NAME_FORMAT);
         let path = self.path.join(format!("{name}{}", if is_complete { "" } else { INCOMPLETE }));
         fs::rename(self.partial(), &path).and_then(|()| sync(&self.path)).map(|()| path)
     }

@@ -1,11 +1,10 @@
 //! Removes a backup's snapshots when a signal ends it. They would keep deleted data on the store's disk.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag;
+use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Bounds the cleanup, because the store's drive may hang.
@@ -20,15 +19,9 @@ pub(crate) fn snapshots() -> MutexGuard<'static, Vec<PathBuf>> {
 
 /// Further signals are ignored, since `timeout` sends two.
 pub(crate) fn catch_signals() -> std::io::Result<()> {
-    let caught = Arc::new(AtomicUsize::new(0));
-    for signal in [SIGHUP, SIGINT, SIGTERM] {
-        flag::register_usize(signal, caught.clone(), signal as usize)?;
-    }
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     let watch = move || {
-        while caught.load(SeqCst) == 0 {
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        let signal = caught.load(SeqCst) as i32;
+        let signal = signals.forever().next().expect("nothing closes the iterator");
         let clean_up = move || {
             let all = snapshots();
             all.iter().for_each(|snapshot| _ = super::remove_snapshot(snapshot));

@@ -5,7 +5,8 @@ use crate::ask::Reset;
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use crate::wire::Done;
-use chrono::DateTime;
+use jiff::civil;
+use jiff::fmt::temporal::Pieces;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline::audit::{self, AuditRecord};
@@ -189,10 +190,23 @@ pub(super) fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
 
 /// An RFC 3339 time in Unix milliseconds. The zone defaults to UTC, and the time of day to midnight.
 fn read_instant(text: &str) -> Option<i64> {
-    let time = ["", "Z", "T00:00:00Z"]
-        .iter()
-        .find_map(|suffix| DateTime::parse_from_rfc3339(&format!("{text}{suffix}")).ok())?;
-    Some(time.timestamp_millis()).filter(|ms| *ms >= 0)
+    let mut text = text.replace('\u{2212}', "-");
+    // jiff takes at most nine decimals.
+    if let Some((whole, rest)) = text.split_once('.') {
+        let zone = rest.trim_start_matches(|letter: char| letter.is_ascii_digit());
+        text = format!("{whole}.{:.3}{zone}", &rest[..rest.len() - zone.len()]);
+    }
+    let pieces = Pieces::parse(&text).ok()?;
+    // A date without dashes is an offset, and a zone's name would need a database.
+    if text.get(4..5) != Some("-") || pieces.time_zone_annotation().is_some() {
+        return None;
+    }
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or(civil::Time::MIN));
+    let local_ms = local.duration_since(civil::date(1970, 1, 1).at(0, 0, 0, 0)).as_millis() as i64;
+    let offset_ms = pieces.to_numeric_offset().map_or(0, |offset| i64::from(offset.seconds()) * 1_000);
+    // jiff reads a leap second as the second before it.
+    let leap_ms = if text.get(16..19) == Some(":60") { 1_000 } else { 0 };
+    Some(local_ms - offset_ms + leap_ms).filter(|ms| *ms >= 0)
 }
 
 #[cfg(test)]
@@ -205,6 +219,23 @@ mod tests {
             assert_eq!(read_instant(text), Some(1_767_250_800_000), "{text}");
         }
         assert_eq!(read_instant("2026-01-01"), Some(1_767_225_600_000));
-        assert_eq!(read_instant("2026-01-01T09:00:00.000+2"), None);
+        for text in
+            ["2026-01-01T09:00:00.000+2", "2026-01-01T09:00:00[EUROPE/PARIS]", "20260101", "1969-12-31", "2026-02-30"]
+        {
+            assert_eq!(read_instant(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_time_of_rfc_3339_is_read() {
+        for (text, ms) in [
+            ("2026-01-01T00:00:00.1239999999999Z", 1_767_225_600_123),
+            ("2026-01-01 00:00:00-00:00", 1_767_225_600_000),
+            ("2025-12-31T23:00:00\u{2212}01:00", 1_767_225_600_000),
+            ("2025-12-31T23:59:60Z", 1_767_225_600_000),
+            ("9999-12-31", 253_402_214_400_000),
+        ] {
+            assert_eq!(read_instant(text), Some(ms), "{text}");
+        }
     }
 }

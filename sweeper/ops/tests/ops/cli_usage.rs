@@ -131,7 +131,7 @@ fn requests_to_a_running_store_use_its_socket() {
     });
     let output = dir.run(&["policy", "delete", "short"]);
     let request = served.join().expect("served");
-    assert!(request.starts_with("POST /ask HTTP/1.0\r\n") && request.contains("strandline-actor: cli@"), "{request}");
+    assert!(request.starts_with("POST /ask HTTP/1.1\r\n") && request.contains("strandline-actor: cli@"), "{request}");
     assert!(request.ends_with(r#"{"ask":"delete_policy","name":"short","force":false}"#), "{request}");
     assert_eq!((output.code, output.err.as_str()), (3, "strandline: policy_in_use: clicks\n"));
 }
