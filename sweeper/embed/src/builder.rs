@@ -13,7 +13,7 @@ use std::time::Duration;
 use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::pending::try_unblock;
 use strandline::policy::DefaultRetention;
-use strandline::{Config, OpenError, Options};
+use strandline::{Config, OpenError};
 #[cfg(feature = "ops")]
 use strandline_ops::{
     desk::AdminService,
@@ -33,7 +33,7 @@ pub struct Builder {
     replica_timeout: Duration,
     copies_min: Option<usize>,
     limits: TopicLimits,
-    tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
+    tuning: Vec<Box<dyn FnOnce(Config) -> Config + Send>>,
     #[cfg(feature = "remote")]
     remote: Option<crate::Remote>,
     #[cfg(feature = "ops")]
@@ -149,7 +149,7 @@ impl Builder {
 
     /// Encrypts new appends with master keys from `keys`, such as a KMS. This overrides `encryption.key_file`.
     pub fn encryption(self, keys: impl KeyProvider) -> Builder {
-        self.options(|options| options.encryption(Arc::new(keys)))
+        self.options(|config| config.encryption(Arc::new(keys)))
     }
 
     /// Pins that hold data from the first retention pass on.
@@ -160,11 +160,11 @@ impl Builder {
 
     /// Changes the engine's settings, after all other sources.
     pub fn configure(self, change: impl FnOnce(&mut Config) + Send + 'static) -> Builder {
-        self.options(|options| options.configure(change))
+        self.options(|config| config.configure(change))
     }
 
-    /// Like [`Builder::configure`], for the settings of [`Options`].
-    pub fn options(mut self, change: impl FnOnce(Options) -> Options + Send + 'static) -> Builder {
+    /// Like [`Builder::configure`], for chaining the setters of [`Config`]: `|config| config.journal_bytes(64 << 20)`.
+    pub fn options(mut self, change: impl FnOnce(Config) -> Config + Send + 'static) -> Builder {
         self.tuning.push(Box::new(change));
         self
     }
@@ -208,31 +208,31 @@ impl Builder {
         #[cfg(feature = "ops")]
         let settings = sources.load().map_err(|error| crate::Error::Invalid(error.message))?;
         #[cfg(feature = "ops")]
-        let (options, schedule, retention) = (settings.options(), settings.schedule(), settings.retention());
+        let (config, schedule, retention) = (settings.options(), settings.schedule(), settings.retention());
         #[cfg(feature = "ops")]
         let drives = settings.drives().to_vec();
         #[cfg(not(feature = "ops"))]
-        let (options, schedule, retention, drives) = {
+        let (config, schedule, retention, drives) = {
             let mut config = Config::new(&self.directory);
             config.shards = config.shards_for_host(1 + self.drives.len());
-            (Options::new(config), Schedule::default(), self.retention, self.drives)
+            (config, Schedule::default(), self.retention, self.drives)
         };
 
-        let options =
-            options.default_retention(retention).configure(|config| Rolling::Embedded.configure(retention, config));
+        let config =
+            config.default_retention(retention).configure(|config| Rolling::Embedded.configure(retention, config));
         #[cfg(feature = "remote")]
-        let options = match self.remote {
-            Some(remote) if options.clone().check().is_ok_and(|config| config.bucket().is_none()) => {
-                options.remote(remote.connect()?)
+        let config = match self.remote {
+            Some(remote) if config.clone().check().is_ok_and(|checked| checked.bucket().is_none()) => {
+                config.remote(remote.connect()?)
             }
-            _ => options,
+            _ => config,
         };
-        let options = self.tuning.into_iter().fold(options, |options, change| change(options));
-        let root = options.clone().check().map_err(OpenError::from)?.root.clone();
+        let config = self.tuning.into_iter().fold(config, |config, change| change(config));
+        let root = config.clone().check().map_err(OpenError::from)?.root.clone();
         let root = if drives.is_empty() { Root::create(root)? } else { Root::untouched(root) };
         let plan = Plan {
             drives,
-            options,
+            config,
             schedule,
             pins: self.pins,
             replica_timeout: self.replica_timeout,
@@ -248,7 +248,7 @@ impl Builder {
 /// A builder's final settings.
 struct Plan {
     drives: Vec<PathBuf>,
-    options: Options,
+    config: Config,
     schedule: Schedule,
     limits: TopicLimits,
     pins: PinBoard,
@@ -260,7 +260,7 @@ struct Plan {
 
 impl Plan {
     fn start(self) -> Result<Services> {
-        let node = Node::open_drives(self.options, &self.drives)?.start(self.schedule, self.pins)?;
+        let node = Node::open_drives(self.config, &self.drives)?.start(self.schedule, self.pins)?;
         node.set_limits(self.limits);
         node.replication().set_timeout(self.replica_timeout);
         if let Some(copies) = self.copies_min {
