@@ -115,7 +115,8 @@ const DISK_BACKENDS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DIS
 const DISK_SELECTOR: &str = "real";
 
 /// Where `unsafe` is allowed: the disk crate, and test code that counts allocations or filters system calls.
-const UNSAFE_ALLOWED: [&str; 4] = ["engine/disk/", "tests/kernel/", "tests/kit/", "tests/tests/allocations.rs"];
+const UNSAFE_ALLOWED: [&str; 5] =
+    ["engine/disk/", "tests/nodes/src/kernel/", "tests/nodes/src/main.rs", "tests/kit/", "tests/tests/allocations.rs"];
 
 const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;

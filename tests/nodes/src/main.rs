@@ -1,7 +1,9 @@
 //! Runs whole nodes through seeded histories on a simulated kernel. `docs/internals/testing.md` describes it.
-#![forbid(unsafe_code)]
 
 #[cfg(all(target_arch = "x86_64", target_env = "gnu"))]
+mod kernel;
+#[cfg(all(target_arch = "x86_64", target_env = "gnu"))]
+#[forbid(unsafe_code)]
 mod simulation;
 
 use std::process::ExitCode;

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, Machine};
 use super::consumers::Reader;
 use super::metadata::{Assignment, Metadata};
 use super::oracle::{PROCESSOR, Partition, Rule, Topic};
+use crate::kernel::{Process, now, sleep};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
@@ -11,7 +12,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use strandline::config::Sabotage;
 use strandline_embed::{Cleanup, ErrorKind, Log, Options, Policy, Strandline, Table};
-use strandline_kernel::{Process, now, sleep};
 
 pub const SETTINGS_FILE: &str = "/0/strandline.toml";
 pub const KEY_FILE: &str = "/0/master.key";

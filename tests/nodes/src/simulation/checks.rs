@@ -5,9 +5,9 @@ use super::cluster::{Cluster, eventually};
 use super::coverage::Check;
 use super::faults::pass_time;
 use super::oracle::{PROCESSOR, Partition, Records, Rule, Topic};
+use crate::kernel::now;
 use std::collections::BTreeMap;
 use strandline_embed::{DriveStatus, ErrorKind};
-use strandline_kernel::now;
 use strandline_testkit::Random;
 
 /// What a node without topics may keep for each shard. Most of the heap is pools of buffers.

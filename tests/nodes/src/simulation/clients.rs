@@ -3,12 +3,12 @@
 use super::application::{Application, REPLICA_TIMEOUT};
 use super::coverage::Check;
 use super::oracle::{Id, PROCESSOR, Partition, RESULTS, Records, RowWrite, Rule, STATE, Topic};
+use crate::kernel::now;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Record, Role, Table};
-use strandline_kernel::now;
 use strandline_testkit::Random;
 
 pub const KEYS: u8 = 6;

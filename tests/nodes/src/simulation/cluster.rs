@@ -5,13 +5,13 @@ use super::disasters::Backup;
 use super::metadata::Metadata;
 use super::oracle::{Id, Oracle, Partition, Rule, Topic};
 use super::plan::{Configuration, FEATURES, Fault};
+use crate::kernel::{Health, Process, Task, mount, now, sleep, with_drive};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_harness::bucket::SimBucket;
-use strandline_kernel::{Health, Process, Task, mount, now, sleep, with_drive};
 use strandline_testkit::Random;
 
 pub const DRIVE_BYTES: usize = 64 << 20;

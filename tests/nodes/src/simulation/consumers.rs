@@ -109,7 +109,7 @@ impl Application {
             match impatiently(random, reader.consumer.try_recv_async()) {
                 Err(Error::Expired { offsets, .. }) => {
                     trace!("  node {}: {call} has missed {offsets:?}", self.node);
-                    self.cluster.oracle().check_start(partition, offsets.end, strandline_kernel::now());
+                    self.cluster.oracle().check_start(partition, offsets.end, crate::kernel::now());
                     self.check_next(reader, partition, offsets.clone());
                     self.note_skip(reader, partition, offsets.end);
                 }

@@ -4,9 +4,9 @@ use super::application::HOUR;
 use super::cluster::Cluster;
 use super::oracle::{Partition, Topic};
 use super::plan::{Action, Fault};
+use crate::kernel::{Drive, Health, leap, sleep, with_drive};
 use std::time::Duration;
 use strandline_harness::bucket::Failure;
-use strandline_kernel::{Drive, Health, leap, sleep, with_drive};
 use strandline_testkit::Random;
 
 /// Lets time pass in leaps, after each of which the background work can finish.

@@ -2,9 +2,9 @@
 
 use super::cluster::{Cluster, eventually};
 use super::oracle::{PROCESSOR, Partition, Rule, Topic};
+use crate::kernel::sleep;
 use std::time::Duration;
 use strandline_embed::AtomicWrite;
-use strandline_kernel::sleep;
 use strandline_testkit::Random;
 
 /// Enough to end a shortage, and for a few segments.

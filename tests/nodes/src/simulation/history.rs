@@ -9,10 +9,10 @@ use super::faults::pass_time;
 use super::oracle::{Limits, PROCESSOR, Partition, Rule, Topic};
 use super::plan::{self, Action};
 use super::trace;
+use crate::kernel::{fingerprint, mount, sleep};
 use std::io;
 use std::time::Duration;
 use strandline_embed::AtomicWrite;
-use strandline_kernel::{fingerprint, mount, sleep};
 use strandline_sweeper::node::Defect;
 use strandline_testkit::Random;
 
@@ -26,7 +26,7 @@ pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     if case.defect == Some(Defect::ExpireWithoutLeading) {
         ENGINE_DEFECT.get_or_init(|| strandline::config::Sabotage::ExpireWithoutLeading);
     }
-    let counts = strandline_kernel::run(case.seed, move || {
+    let counts = crate::kernel::run(case.seed, move || {
         // Drive 0 holds the settings, the key and the backups.
         mount(1 << 40, Duration::from_micros(10));
         let key = format!("{:016x}", Random::salted(case.seed, 3).bits()).repeat(4);

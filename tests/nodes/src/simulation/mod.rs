@@ -97,7 +97,7 @@ fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
     if let Some(quiet) = std::env::var_os(QUIET) {
         return history::run(case, quiet == "1");
     }
-    strandline_kernel::disable_aslr();
+    crate::kernel::disable_aslr();
     Err(case.command()?.arg0("strandline-nodes").env(QUIET, if is_quiet { "1" } else { "0" }).exec())
 }
 

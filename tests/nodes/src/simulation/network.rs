@@ -1,8 +1,8 @@
 //! The fetch loops between the nodes, whose messages are delayed, lost and repeated.
 
 use super::application::Application;
+use crate::kernel::{now, sleep};
 use std::time::Duration;
-use strandline_kernel::{now, sleep};
 use strandline_testkit::Random;
 
 const FETCH_WAIT: Duration = Duration::from_millis(300);

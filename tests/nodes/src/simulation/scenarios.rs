@@ -2,13 +2,13 @@
 
 use super::cluster::{PATIENCE, finish};
 use super::oracle::Rule;
+use crate::kernel::{Process, mount, now, sleep, with_drive};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::fs::MetadataExt;
 use std::task::{Context, Waker};
 use std::time::Duration;
 use strandline_embed::{AtomicWrite, Batch, ErrorKind, Log, Policy, Record, Result, Strandline};
-use strandline_kernel::{Process, mount, now, sleep, with_drive};
 
 const DRIVE_BYTES: usize = 64 << 20;
 /// The default `free_hard_bytes` on such a drive.
@@ -62,7 +62,7 @@ pub fn run(name: Option<String>, seed: u64) -> io::Result<()> {
         .ok_or_else(|| io::Error::other(format!("no scenario {name:?}")))?;
     super::trace::start(true);
     std::panic::set_hook(Box::new(|panic| Rule::Panic.fail(panic)));
-    strandline_kernel::run(seed, move || {
+    crate::kernel::run(seed, move || {
         mount(DRIVE_BYTES, Duration::from_micros(50));
         mount(16 * DRIVE_BYTES, Duration::from_micros(50));
         finish(Process::HOST, scenario).unwrap_or_else(|error| Rule::NoProgress.fail(format!("{error}; {}", usage())));
@@ -448,7 +448,7 @@ fn a_drive_that_returns_while_idle_is_reopened() -> Result<()> {
     let (_store, jobs) = open(1, &Policy::default())?;
     append(&jobs)?;
     sleep(200 * SECOND);
-    with_drive(1, strandline_kernel::Drive::cut_power);
+    with_drive(1, crate::kernel::Drive::cut_power);
     sleep(10 * SECOND);
     append(&jobs)
 }

@@ -1,8 +1,8 @@
 //! Prints a history with its nodes' log lines. Printing does not change the history.
 
+use crate::kernel::{Process, now};
 use std::fmt::{Arguments, Debug, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use strandline_kernel::{Process, now};
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};

@@ -2,6 +2,7 @@
 
 use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, Name, View, Watched};
+use crate::kernel::{now, set_clock_ahead};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
@@ -9,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline::Offset;
 use strandline_embed::{Bound, Cleanup, Policy};
-use strandline_kernel::{now, set_clock_ahead};
 use strandline_sweeper::decide::Pin;
 use strandline_testkit::Random;
 

@@ -2,6 +2,7 @@
 
 use super::rig::{MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
+use crate::kernel::{Health, sleep, with_drive};
 use crate::simulation::application::HOUR;
 use crate::simulation::cluster::eventually;
 use crate::simulation::coverage::Check;
@@ -9,7 +10,6 @@ use crate::simulation::oracle::Rule;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 use strandline_embed::{Cleanup, DriveStatus, ErrorKind, Policy};
-use strandline_kernel::{Health, sleep, with_drive};
 use strandline_testkit::Random;
 
 const PARTITIONS: u32 = 3;

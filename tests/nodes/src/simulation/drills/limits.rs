@@ -2,12 +2,12 @@
 
 use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, MARKER_BYTES, Name, Watched};
+use crate::kernel::{set_clock_ahead, sleep};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline_embed::Policy;
-use strandline_kernel::{set_clock_ahead, sleep};
 use strandline_testkit::Random;
 
 const NAME: Name = Name("limited", 0);

@@ -19,8 +19,8 @@ mod tiering;
 mod trio;
 mod watched;
 
+use crate::kernel::leap;
 use rig::DAY;
-use strandline_kernel::leap;
 use strandline_testkit::Random;
 
 type Drill = fn(&mut Random);

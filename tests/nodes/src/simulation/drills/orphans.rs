@@ -3,6 +3,7 @@
 use super::registry::LOOKUP_OUTAGES;
 use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
+use crate::kernel::{Drive, now, set_clock_ahead, with_drive};
 use crate::simulation::application::HOUR;
 use crate::simulation::cluster::DRIVE_BYTES;
 use crate::simulation::coverage::Check;
@@ -12,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::Policy;
-use strandline_kernel::{Drive, now, set_clock_ahead, with_drive};
 use strandline_testkit::Random;
 
 const INTERVAL: Duration = MINUTE.saturating_mul(5);
@@ -59,7 +59,7 @@ impl Model {
         rig.advance(STEP);
         // Further passes must neither count as sightings nor exceed the cap.
         rig.call(|store| store.with(|_, sweeper| sweeper.reschedule(sweeper.schedule())));
-        strandline_kernel::sleep(Duration::from_millis(200));
+        crate::kernel::sleep(Duration::from_millis(200));
         let has_restarted = rig.restarts > restarts;
         let mut due = BTreeSet::new();
         for (name, (changed, sightings)) in &mut self.orphans {

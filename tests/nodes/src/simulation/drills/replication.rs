@@ -2,12 +2,12 @@
 
 use super::rig::DAY;
 use super::trio::{NAME, Trio, expect_refusal, succeed};
+use crate::kernel::{leap, sleep};
 use crate::simulation::clients::value_of;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline_embed::{Cleanup, Error, ErrorKind, Policy};
-use strandline_kernel::{leap, sleep};
 use strandline_testkit::Random;
 
 /// Reads, acknowledgements and retention stop at what the slowest in-sync replica has.

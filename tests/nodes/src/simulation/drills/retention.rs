@@ -3,6 +3,7 @@
 use super::registry::{FORGET_OUTAGES, LOOKUP_OUTAGES};
 use super::rig::{DAY, MINUTE, Rig};
 use super::watched::{Draft, MARKER_BYTES, Name, Segment, View, Watched};
+use crate::kernel::{now, set_clock_ahead};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::Rule;
@@ -10,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::{Offset, PolicyChange, Topic};
 use strandline_embed::{Bound, Policy, RetentionRules};
-use strandline_kernel::{now, set_clock_ahead};
 use strandline_sweeper::decide::Pin;
 use strandline_testkit::Random;
 

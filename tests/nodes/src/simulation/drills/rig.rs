@@ -1,6 +1,7 @@
 //! One node for a drill: its settings, its calls, its interruptions and its time.
 
 use super::registry::Registry;
+use crate::kernel::{Drive, Process, Task, leap, mount, sleep, with_drive};
 use crate::simulation::application::{HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS};
 use crate::simulation::cluster::{DRIVE_BYTES, finish};
 use crate::simulation::oracle::Rule;
@@ -15,7 +16,6 @@ use strandline::policy::RETENTION_HOLD;
 use strandline::{LogId, PolicyChange};
 use strandline_embed::{Policy, Result, Strandline};
 use strandline_harness::bucket::SimBucket;
-use strandline_kernel::{Drive, Process, Task, leap, mount, sleep, with_drive};
 use strandline_sweeper::decide::Pin;
 use strandline_sweeper::pins::PinBoard;
 use strandline_testkit::Random;

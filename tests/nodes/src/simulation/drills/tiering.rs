@@ -2,6 +2,7 @@
 
 use super::rig::{MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
+use crate::kernel::{Process, now, sleep, with_drive};
 use crate::simulation::application::{HOUR, KEY_FILE};
 use crate::simulation::cluster::finish;
 use crate::simulation::coverage::Check;
@@ -13,7 +14,6 @@ use strandline::PolicyChange;
 use strandline::encryption::KeyFile;
 use strandline_embed::{Cleanup, Config, Options, Policy};
 use strandline_harness::bucket::{Failure, SimBucket};
-use strandline_kernel::{Process, now, sleep, with_drive};
 use strandline_sweeper::tiering::{self, RestoreMode};
 use strandline_testkit::Random;
 

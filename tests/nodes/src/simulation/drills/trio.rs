@@ -2,6 +2,7 @@
 
 use super::rig::{MINUTE, Rig};
 use super::watched::{Draft, Name, Watched};
+use crate::kernel::{leap, sleep};
 use crate::simulation::clients::value_of;
 use crate::simulation::cluster::PATIENCE;
 use crate::simulation::coverage::Check;
@@ -9,7 +10,6 @@ use crate::simulation::oracle::Rule;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_embed::{Error, ErrorKind, Policy, Record, Result, Strandline};
-use strandline_kernel::{leap, sleep};
 use strandline_testkit::Random;
 
 pub const NAME: Name = Name("copied", 0);

@@ -1,6 +1,7 @@
 //! What a drill has written to one partition, and when.
 
 use super::rig::Rig;
+use crate::kernel::now;
 use crate::simulation::clients::{id_of, value_of};
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::{Id, Rule};
@@ -14,7 +15,6 @@ use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
 use strandline::{LogId, Offset};
 use strandline_embed::{Log, Record, Result, Strandline};
-use strandline_kernel::now;
 
 /// An upper bound of the markers that idleness and recovery add to an active segment.
 pub const MARKER_BYTES: u64 = 512;

@@ -4,6 +4,7 @@ use super::steps::{
     NAME, check_evicted, create, create_named, damage_file, expect_evicted, expect_start, require, set_global,
     set_policy, write, write_segments,
 };
+use crate::kernel::{set_clock_ahead, sleep};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -16,7 +17,6 @@ use std::time::Duration;
 use strandline::{PolicyChange, Topic};
 use strandline_embed::{Cleanup, Policy};
 use strandline_harness::bucket::Failure;
-use strandline_kernel::{set_clock_ahead, sleep};
 use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 

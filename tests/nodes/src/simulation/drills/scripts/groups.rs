@@ -1,6 +1,7 @@
 //! Which topics are queues, who holds their records, and which writes a full queue or disk admits.
 
 use super::steps::{NAME, create_named, expect_start, open, require, set_global, write_segments};
+use crate::kernel::sleep;
 use crate::simulation::application::HOUR;
 use crate::simulation::clients::value_of;
 use crate::simulation::coverage::Check;
@@ -14,7 +15,6 @@ use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
 use strandline::{Offset, PolicyChange, Store, Topic};
 use strandline_embed::{AtomicWrite, Cleanup, ErrorKind, Policy, Record};
-use strandline_kernel::sleep;
 use strandline_sweeper::node::OFFSETS_TOPIC;
 use strandline_testkit::Random;
 

@@ -5,6 +5,7 @@ use super::steps::{
     NAME, check_offsets, create, create_named, expect_evicted, require, set_global, set_policy, trim, write,
     write_segments,
 };
+use crate::kernel::{set_clock_ahead, with_drive};
 use crate::simulation::application::{HOUR, KEY_FILE};
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -16,7 +17,6 @@ use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline::{Offset, PolicyChange};
 use strandline_embed::{Bound, Cleanup, Policy};
-use strandline_kernel::{set_clock_ahead, with_drive};
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] =

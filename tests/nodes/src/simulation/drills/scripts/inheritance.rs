@@ -4,6 +4,7 @@ use super::evictions::policy_of;
 use super::steps::{
     check_evicted, check_offsets, create_named, open, open_with, require, set_global, write, write_segments,
 };
+use crate::kernel::now;
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -14,7 +15,6 @@ use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline::{PolicyChange, Topic};
 use strandline_embed::{Bound, Cleanup, Policy, RetentionRules};
-use strandline_kernel::now;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[

@@ -4,6 +4,7 @@ use super::steps::{
     NAME, create, damage_file, damage_manifest, expect_evicted, expect_start, require, set_policy, trim, write,
     write_segments,
 };
+use crate::kernel::{set_clock_ahead, sleep};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -16,7 +17,6 @@ use std::time::Duration;
 use strandline::remote::RemoteErrorKind;
 use strandline_embed::Policy;
 use strandline_harness::bucket::{Failure, SimBucket};
-use strandline_kernel::{set_clock_ahead, sleep};
 use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 

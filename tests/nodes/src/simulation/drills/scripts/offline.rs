@@ -1,6 +1,7 @@
 //! What an offline drive holds of a queue that is spread over three drives.
 
 use super::steps::{NAME, set_policy, write_segments};
+use crate::kernel::{Health, with_drive};
 use crate::simulation::cluster::eventually;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -8,7 +9,6 @@ use crate::simulation::drills::rig::Rig;
 use crate::simulation::drills::watched::{Name, Watched};
 use crate::simulation::oracle::Rule;
 use strandline_embed::{DriveStatus, Policy};
-use strandline_kernel::{Health, with_drive};
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[known_members, hidden_group, earlier_group];

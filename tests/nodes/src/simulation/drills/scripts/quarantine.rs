@@ -1,6 +1,7 @@
 //! The safeguards of the orphan sweep at their bounds, and across restarts.
 
 use super::steps::{create, damage_manifest, require, write_segments};
+use crate::kernel::{Drive, sleep, with_drive};
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -12,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline_embed::Policy;
-use strandline_kernel::{Drive, sleep, with_drive};
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[

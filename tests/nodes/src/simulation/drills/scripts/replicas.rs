@@ -1,6 +1,7 @@
 //! What a leader and its replicas acknowledge, delete and upload as the in-sync set changes.
 
 use super::steps::{pin, require, unpin};
+use crate::kernel::{leap, sleep};
 use crate::simulation::application::HOUR;
 use crate::simulation::cluster::PATIENCE;
 use crate::simulation::coverage::Check;
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::{AtomicWrite, Cleanup, Error, ErrorKind, Policy, Record, Result, RetentionRules, Strandline};
 use strandline_harness::bucket::SimBucket;
-use strandline_kernel::{leap, sleep};
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[

@@ -1,6 +1,7 @@
 //! Changes that arrive while retention works off its plans, one segment in each pass.
 
 use super::steps::{NAME, create, pin, require, set_policy, write_segments};
+use crate::kernel::sleep;
 use crate::simulation::cluster::PATIENCE;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -11,7 +12,6 @@ use crate::simulation::oracle::Rule;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::{Policy, Result, Strandline};
-use strandline_kernel::sleep;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[new_pin, new_policy, new_group];

@@ -2,12 +2,12 @@
 
 use super::objects::{expect_objects, put_leftover, upload};
 use super::steps::{create, expect_offsets, expect_start, open, open_with, pin, set_policy, trim, write};
+use crate::kernel::sleep;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
 use crate::simulation::drills::rig::MINUTE;
 use std::time::Duration;
 use strandline_embed::{Cleanup, Policy};
-use strandline_kernel::sleep;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] = &[

@@ -3,6 +3,7 @@
 use super::steps::{
     NAME, create, create_named, expect_start, open_with, pin, require, set_policy, unpin, write, write_segments,
 };
+use crate::kernel::sleep;
 use crate::simulation::application::HOUR;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
@@ -11,7 +12,6 @@ use crate::simulation::drills::watched::{Draft, Watched};
 use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline_embed::{Policy, RetentionRules};
-use strandline_kernel::sleep;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] =

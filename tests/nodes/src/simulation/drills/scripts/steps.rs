@@ -1,12 +1,12 @@
 //! The steps and expectations that the scripts share.
 
+use crate::kernel::{Drive, with_drive};
 use crate::simulation::drills::rig::Rig;
 use crate::simulation::drills::watched::{Draft, Name, Watched};
 use crate::simulation::oracle::Rule;
 use std::panic::Location;
 use strandline::{Offset, PolicyChange};
 use strandline_embed::Policy;
-use strandline_kernel::{Drive, with_drive};
 use strandline_sweeper::decide::Pin;
 use strandline_testkit::Random;
 

@@ -1,6 +1,7 @@
 //! Which copies may lead or follow, and what a new leader has to remember.
 
 use super::steps::{damage_file, require, write};
+use crate::kernel::sleep;
 use crate::simulation::coverage::Check;
 use crate::simulation::drills::Drill;
 use crate::simulation::drills::rig::{MINUTE, Rig};
@@ -9,7 +10,6 @@ use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline_embed::{AtomicWrite, Bound, Cleanup, ErrorKind, Policy, Record};
-use strandline_kernel::sleep;
 use strandline_testkit::Random;
 
 pub const SCRIPTS: &[Drill] =

@@ -4,8 +4,7 @@
 //! time, the clocks jump to the next deadline, and files live on [drives](mount) in memory. Each thread belongs to a
 //! [`Process`], which can be killed at any point.
 //!
-//! Linking this library replaces several functions of glibc, so the program cannot start real threads.
-#![cfg(all(target_arch = "x86_64", target_env = "gnu"))]
+//! This module replaces several functions of glibc, so the program cannot start real threads.
 
 mod calls;
 mod descriptors;

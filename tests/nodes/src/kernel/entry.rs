@@ -1,7 +1,7 @@
 //! The two ways into the simulated kernel: trapped system calls, and the functions of glibc that it replaces.
 
-use crate::scheduler::{self, Process};
-use crate::{Global, calls};
+use super::scheduler::{self, Process};
+use super::{Global, calls};
 use std::arch::asm;
 use std::ffi::{c_char, c_int, c_void};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,8 +1,8 @@
 //! The system calls for time, waiting and the process. Every other call goes to `file_calls`.
 
-use crate::descriptors::{self, Object};
-use crate::scheduler::{self, Event};
-use crate::{Global, Result, file_calls};
+use super::descriptors::{self, Object};
+use super::scheduler::{self, Event};
+use super::{Global, Result, file_calls};
 use std::ffi::CStr;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The bytes of a file, and what a power cut leaves of them.
 
-use crate::scheduler::random;
+use super::scheduler::random;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,10 +1,10 @@
 //! A drive whose file system promises little. A change to names is atomic, and is durable once all its directories are
 //! synced. A power cut keeps any of the others, in the order of each name.
 
-use crate::calls::wall_time;
-use crate::file::{BLOCK, File};
-use crate::scheduler::{self, Event, random};
-use crate::{Global, Result};
+use super::calls::wall_time;
+use super::file::{BLOCK, File};
+use super::scheduler::{self, Event, random};
+use super::{Global, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -27,14 +27,14 @@ pub enum Health {
 
 /// An inode, for as long as its drive stays mounted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(super) struct Place {
     pub drive: usize,
     pub mount: usize,
     pub inode: usize,
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Inode {
+pub(super) struct Inode {
     pub is_directory: bool,
     pub file: File,
     pub links: usize,
@@ -43,7 +43,7 @@ pub(crate) struct Inode {
 }
 
 /// A directory's inode, and a name in it.
-pub(crate) type Name = (usize, String);
+pub(super) type Name = (usize, String);
 /// What some names refer to. `None` removes one.
 type Edit = Vec<(Name, Option<usize>)>;
 
@@ -92,7 +92,7 @@ pub fn with_drive<R>(number: usize, access: impl FnOnce(&mut Drive) -> R) -> R {
     DRIVES.with(|drives| access(&mut drives[number]))
 }
 
-pub(crate) fn root(name: &str) -> Result<Place> {
+pub(super) fn root(name: &str) -> Result<Place> {
     let drive: usize = name.parse().map_err(|_| libc::ENOENT)?;
     DRIVES.with(|drives| match drives.get(drive) {
         Some(found) if found.health != Health::Absent => Ok(Place { drive, mount: found.mount, inode: ROOT }),
@@ -100,7 +100,7 @@ pub(crate) fn root(name: &str) -> Result<Place> {
     })
 }
 
-pub(crate) fn release(place: Place) {
+pub(super) fn release(place: Place) {
     DRIVES.with(|drives| {
         if drives[place.drive].mount == place.mount {
             drives[place.drive].inode(place.inode).opens -= 1;
@@ -176,29 +176,29 @@ impl Drive {
         self.cut_power();
     }
 
-    pub(crate) fn inode(&mut self, number: usize) -> &mut Inode {
+    pub(super) fn inode(&mut self, number: usize) -> &mut Inode {
         self.inodes.get_mut(&number).expect("it has a name or is open")
     }
 
-    pub(crate) fn find(&self, directory: usize, path: &str) -> Result<usize> {
+    pub(super) fn find(&self, directory: usize, path: &str) -> Result<usize> {
         let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
         parts.try_fold(directory, |at, part| self.names.get(&(at, part.to_owned())).copied().ok_or(libc::ENOENT))
     }
 
     /// The name that a path has or would have.
-    pub(crate) fn name(&self, directory: usize, path: &str) -> Result<Name> {
+    pub(super) fn name(&self, directory: usize, path: &str) -> Result<Name> {
         let (parent, last) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.find(directory, parent)?;
         if self.inodes[&parent].links == 0 { Err(libc::ENOENT) } else { Ok((parent, last.to_owned())) }
     }
 
     /// The first entry of a directory whose name is greater than `previous`.
-    pub(crate) fn next_entry(&self, directory: usize, previous: &str) -> Option<(String, usize)> {
+    pub(super) fn next_entry(&self, directory: usize, previous: &str) -> Option<(String, usize)> {
         let ((parent, name), inode) = self.names.range((directory, format!("{previous}\0"))..).next()?;
         (*parent == directory).then(|| (name.clone(), *inode))
     }
 
-    pub(crate) fn create(&mut self, directory: usize, path: &str, is_directory: bool) -> Result<usize> {
+    pub(super) fn create(&mut self, directory: usize, path: &str, is_directory: bool) -> Result<usize> {
         if self.find(directory, path).is_ok() {
             return Err(libc::EEXIST);
         }
@@ -213,7 +213,7 @@ impl Drive {
     }
 
     /// Changes names atomically.
-    pub(crate) fn edit(&mut self, mut edit: Edit) {
+    pub(super) fn edit(&mut self, mut edit: Edit) {
         for (name, target) in &mut edit {
             let old = self.names.remove(name);
             if let Some(old) = old {
@@ -232,7 +232,7 @@ impl Drive {
         self.unsynced.push(Unsynced { undo: edit, directories });
     }
 
-    pub(crate) fn allocate(&mut self, number: usize, range: Range<usize>) -> Result<()> {
+    pub(super) fn allocate(&mut self, number: usize, range: Range<usize>) -> Result<()> {
         let more = self.inode(number).file.missing(&range);
         if more > 0 && more > self.free_bytes() {
             return Err(libc::ENOSPC);
@@ -243,7 +243,7 @@ impl Drive {
         Ok(())
     }
 
-    pub(crate) fn sync_directory(&mut self, directory: usize) {
+    pub(super) fn sync_directory(&mut self, directory: usize) {
         for change in &mut self.unsynced {
             change.directories.remove(&directory);
         }

@@ -1,10 +1,10 @@
 //! The system calls for files and directories.
 
-use crate::calls::{Argument, USER};
-use crate::descriptors::{self, Object, Open};
-use crate::drive::{self, Drive, Place};
-use crate::file::BLOCK;
-use crate::{Process, Result};
+use super::calls::{Argument, USER};
+use super::descriptors::{self, Object, Open};
+use super::drive::{self, Drive, Place};
+use super::file::BLOCK;
+use super::{Process, Result};
 use libc::AT_FDCWD;
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! Runs threads one at a time, in a seeded order and in virtual time.
 
-use crate::thread_locals::{self, ThreadLocals};
-use crate::{Global, descriptors, entry, heap};
+use super::thread_locals::{self, ThreadLocals};
+use super::{Global, descriptors, entry, heap};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::Cell;
@@ -18,7 +18,7 @@ const READING_TIME: Duration = Duration::from_nanos(200);
 
 /// What a thread can wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Event {
+pub(super) enum Event {
     Futex(usize),
     Exit(usize),
     Descriptor(i32),
@@ -27,7 +27,7 @@ pub(crate) enum Event {
 
 /// A group of threads, with their descriptors and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Process(pub(crate) usize);
+pub struct Process(pub(super) usize);
 
 struct Thread {
     process: Process,
@@ -147,7 +147,7 @@ pub fn now() -> Duration {
     with(|scheduler| scheduler.now)
 }
 
-pub(crate) fn read_clock() -> Duration {
+pub(super) fn read_clock() -> Duration {
     leap(READING_TIME);
     now()
 }
@@ -167,12 +167,12 @@ pub fn fingerprint() -> u64 {
     with(|scheduler| scheduler.fingerprint)
 }
 
-pub(crate) fn random(limit: u64) -> u64 {
+pub(super) fn random(limit: u64) -> u64 {
     with(|scheduler| scheduler.random.below_u64(limit))
 }
 
 /// Sometimes lets other threads overtake this one, and rarely for long.
-pub(crate) fn preempt() {
+pub(super) fn preempt() {
     match random(256) {
         0 => sleep(Duration::from_micros(random(10_000))),
         1..32 => sleep(Duration::ZERO),
@@ -181,7 +181,7 @@ pub(crate) fn preempt() {
 }
 
 /// Returns false if the deadline came first.
-pub(crate) fn wait(events: &[Event], deadline: Option<Duration>) -> bool {
+pub(super) fn wait(events: &[Event], deadline: Option<Duration>) -> bool {
     let yielder = with(|scheduler| {
         let id = scheduler.current;
         scheduler.waiting.extend(events.iter().map(|event| (*event, id)));
@@ -197,7 +197,7 @@ pub(crate) fn wait(events: &[Event], deadline: Option<Duration>) -> bool {
 }
 
 /// Returns how many threads it has woken.
-pub(crate) fn wake(event: Event, limit: usize) -> usize {
+pub(super) fn wake(event: Event, limit: usize) -> usize {
     with(|scheduler| {
         let mut count = 0;
         while count < limit
@@ -210,11 +210,11 @@ pub(crate) fn wake(event: Event, limit: usize) -> usize {
     })
 }
 
-pub(crate) fn at_exit(destructor: impl FnOnce() + 'static) {
+pub(super) fn at_exit(destructor: impl FnOnce() + 'static) {
     with(|scheduler| scheduler.running().destructors.push(Box::new(destructor)));
 }
 
-pub(crate) fn join(thread: usize, deadline: Option<Duration>) {
+pub(super) fn join(thread: usize, deadline: Option<Duration>) {
     if with(|scheduler| scheduler.threads[thread].is_some()) {
         wait(&[Event::Exit(thread)], deadline);
     }
@@ -222,7 +222,7 @@ pub(crate) fn join(thread: usize, deadline: Option<Duration>) {
 
 /// A thread that returns a value.
 pub struct Task<T> {
-    pub(crate) thread: usize,
+    pub(super) thread: usize,
     result: Rc<Cell<Option<T>>>,
 }
 

@@ -1,6 +1,6 @@
 //! Counts the heap memory of each simulated process.
 
-use crate::Process;
+use super::Process;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

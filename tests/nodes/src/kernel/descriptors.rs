@@ -1,8 +1,8 @@
 //! The table of open descriptors, and `poll`.
 
-use crate::drive::{self, Place};
-use crate::scheduler::{self, Event, Process};
-use crate::{Global, Result};
+use super::drive::{self, Place};
+use super::scheduler::{self, Event, Process};
+use super::{Global, Result};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
