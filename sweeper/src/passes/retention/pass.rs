@@ -132,12 +132,6 @@ impl Sweep {
         done
     }
 
-    /// Use `pass_in_detail`.
-    #[deprecated(note = "use Sweep::pass_in_detail")]
-    pub fn pass(&mut self, store: &Store, at: ClockReading, limits: &Limits) -> Result<Report, Skip> {
-        self.pass_in_detail(store, at, limits)
-    }
-
     fn run(&mut self, store: &Store, at: ClockReading, limits: &Limits, scope: &Scope) -> Result<Report, Skip> {
         let turn = self.round.due.turn.clone();
         let result = self.plan_and_execute(store, at, limits, scope);
