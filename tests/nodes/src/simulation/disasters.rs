@@ -104,14 +104,6 @@ impl Cluster {
         self.await_metadata();
     }
 
-    fn reset_replica(&self, node: usize, partition: Partition) {
-        eventually(Rule::NoProgress, || {
-            self.run(node, move |own| {
-                own.report(format_args!("{partition:?}.reset_replica()"), own.log(partition)?.reset_replica())
-            })
-        });
-    }
-
     pub fn corrupt(&'static self, node: usize, random: &mut Random) -> Option<()> {
         self.settle();
         let (partition, _) = self.choose(&[Topic::Events, Topic::Jobs], random)?;
