@@ -1,9 +1,10 @@
 //! The names and addresses of members.
 
-use anyhow::{Context, Result, ensure};
+use crate::error::invalid;
 use rustls::pki_types::ServerName;
 use std::fmt;
 use std::str::FromStr;
+use strandline_embed::Error;
 
 /// The name of the certificate authority's file, which no member can have.
 pub const AUTHORITY: &str = "ca";
@@ -37,17 +38,18 @@ impl fmt::Display for Address {
 }
 
 impl FromStr for Address {
-    type Err = anyhow::Error;
+    type Err = Error;
 
-    fn from_str(text: &str) -> Result<Address> {
-        let (name, endpoint) = text.split_once('=').context("expected NAME=HOST:PORT")?;
+    fn from_str(text: &str) -> Result<Address, Error> {
+        let (name, endpoint) = text.split_once('=').ok_or_else(|| invalid("expected NAME=HOST:PORT"))?;
         let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"=,;/".contains(&byte);
-        ensure!(
-            endpoint.len() <= ENDPOINT_BYTES_MAX && endpoint.bytes().all(is_allowed),
-            "expected one NAME=HOST:PORT, with only commas between members"
-        );
+        if endpoint.len() > ENDPOINT_BYTES_MAX || !endpoint.bytes().all(is_allowed) {
+            return Err(invalid("expected one NAME=HOST:PORT, with only commas between members"));
+        }
         let has_port = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0);
-        ensure!(endpoint.rsplit_once(':').is_some_and(has_port), "expected NAME=HOST:PORT");
+        if !endpoint.rsplit_once(':').is_some_and(has_port) {
+            return Err(invalid("expected NAME=HOST:PORT"));
+        }
         Ok(Address { name: parse_name(name)?, endpoint: endpoint.to_owned() })
     }
 }
@@ -57,11 +59,12 @@ impl FromStr for Address {
 /// # Errors
 ///
 /// It is not such a name.
-pub fn parse_name(name: &str) -> Result<String> {
+pub fn parse_name(name: &str) -> Result<String, Error> {
     let is_label = name.len() <= 20 && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-    ensure!(
-        is_label && name != AUTHORITY && matches!(ServerName::try_from(name), Ok(ServerName::DnsName(_))),
-        "a name has up to 20 lowercase letters, digits and inner hyphens, and is neither a number nor {AUTHORITY:?}"
-    );
+    if !is_label || name == AUTHORITY || !matches!(ServerName::try_from(name), Ok(ServerName::DnsName(_))) {
+        return Err(invalid(format!(
+            "a name has up to 20 lowercase letters, digits and inner hyphens, and is neither a number nor {AUTHORITY:?}"
+        )));
+    }
     Ok(name.to_owned())
 }

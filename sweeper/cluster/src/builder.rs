@@ -2,6 +2,7 @@
 
 use crate::address::Address;
 use crate::cluster::Cluster;
+use crate::error::{invalid, of_setup};
 use crate::member::host::Host;
 use crate::member::identity::Identity;
 use crate::member::peers::Peers;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_embed::Strandline;
+use strandline_embed::{Error, Strandline};
 use tokio::net::TcpListener;
 
 const LAG_MIN: Duration = Duration::from_secs(1);
@@ -55,11 +56,17 @@ impl Cluster {
 /// # Errors
 ///
 /// It is too long, has a name twice, or lacks `name`.
-pub fn check_members(name: &str, members: &[Address]) -> Result<()> {
+pub fn check_members(name: &str, members: &[Address]) -> Result<(), Error> {
     let names = BTreeSet::from_iter(members.iter().map(Address::name));
-    ensure!(names.len() == members.len(), "the list of members has a name twice");
-    ensure!(members.len() <= MEMBERS_MAX, "a cluster has at most {MEMBERS_MAX} members");
-    ensure!(names.contains(name), "the name {name} is not one of the members");
+    if names.len() < members.len() {
+        return Err(invalid("the list of members has a name twice"));
+    }
+    if members.len() > MEMBERS_MAX {
+        return Err(invalid(format!("a cluster has at most {MEMBERS_MAX} members")));
+    }
+    if !names.contains(name) {
+        return Err(invalid(format!("the name {name} is not one of the members")));
+    }
     Ok(())
 }
 
@@ -95,7 +102,11 @@ impl Builder {
     /// # Errors
     ///
     /// A setting is invalid, the address is in use, or the directory is that of another member.
-    pub async fn start(self) -> Result<Cluster> {
+    pub async fn start(self) -> Result<Cluster, Error> {
+        self.launch().await.map_err(of_setup)
+    }
+
+    async fn launch(self) -> Result<Cluster> {
         let Builder { store, members, tls, directory, endpoint, lag_max, handler } = self;
         let name = tls.name().to_owned();
         check_members(&name, &members)?;

@@ -152,7 +152,7 @@ impl Operation {
                 let is_final = |status: &ClusterStatus| {
                     status.check_dispensable(&member).is_ok() || !status.members.contains_key(&member)
                 };
-                wait.until(client, is_final).await?.check_dispensable(&member).map_err(anyhow::Error::msg)?;
+                wait.until(client, is_final).await?.check_dispensable(&member)?;
                 writeln!(output, "Member {member} can be stopped or replaced.")?;
             }
             Operation::AcceptLoss { yes: true } => write!(output, "{}", client.accept_loss().await?)?,

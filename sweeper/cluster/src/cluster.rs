@@ -1,16 +1,16 @@
 //! The handle of a running member.
 
 use crate::address::Address;
-use crate::failure::Failure;
+use crate::error::{Attempts, invalid, is_final, not_found, unavailable};
 use crate::member::Member;
 use crate::member::host::{Host, Order};
 use crate::member::receipts::{self, WriteId};
-use crate::metadata::{Assignments, Command, Limits, Topic, TopicChange, TopicConfig, parse_stored_name};
+use crate::metadata::{Assignments, Command, Limits, Metadata, Topic, TopicChange, TopicConfig, parse_stored_name};
 use crate::rules::status::ClusterStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline_embed::{Batch, Consumer, Log, Policy, Strandline, Table};
+use strandline_embed::{Batch, Consumer, Error, ErrorKind, Log, Policy, Strandline, Table};
 use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -18,8 +18,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// One member of a cluster. Cheap to clone.
 ///
-/// A call that needs the other members waits up to 20 s for them, and then fails with [`Failure::Unavailable`]. A change
-/// may still take effect after that, and can be repeated. Invalid input gives [`Failure::Refused`], and changes nothing.
+/// A call that needs the other members waits up to 20 s for them, and then fails with [`ErrorKind::Unavailable`].
+/// A change [may still take effect](Error::may_have_taken_effect) after that, and can be repeated. Bad input changes
+/// nothing, and gives `Invalid`, `NotFound` or `Limit`. A member that has stopped gives `Closed`.
 #[derive(Clone)]
 pub struct Cluster {
     host: Arc<Host>,
@@ -70,12 +71,12 @@ impl Cluster {
     /// # Errors
     ///
     /// The member has stopped.
-    pub async fn ready(&self) -> anyhow::Result<()> {
+    pub async fn ready(&self) -> Result<(), Error> {
         let mut changes = self.changes();
         while !self.host.member().is_ok_and(|member| member.is_ready()) {
             if !changes.changed().await {
-                self.stopped().await?;
-                anyhow::bail!("the member has stopped");
+                self.outcome().await?;
+                return Err(Error::new(ErrorKind::Closed, "the member has stopped"));
             }
         }
         Ok(())
@@ -85,20 +86,26 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// It has failed: its list of members is wrong, or Raft's storage has failed.
+    /// It has failed: its list of members is wrong, or Raft's storage has failed. The program should exit, so the
+    /// [`Error`] is wrapped for `main` to return.
     pub async fn stopped(&self) -> anyhow::Result<()> {
-        let outcome = self.host.outcome.subscribe().wait_for(Option::is_some).await?.clone();
-        outcome.expect("it was awaited").map_err(anyhow::Error::msg)
+        Ok(self.outcome().await?)
+    }
+
+    async fn outcome(&self) -> Result<(), Error> {
+        let mut outcomes = self.host.outcome.subscribe();
+        let outcome = outcomes.wait_for(Option::is_some).await.expect("the sender is in `self`").clone();
+        outcome.expect("it was awaited").map_err(|cause| Error::new(ErrorKind::Closed, cause))
     }
 
     /// Stops the member, but leaves its store open. The others take over as after a failure.
     ///
     /// # Errors
     ///
-    /// Those of [`Cluster::stopped`].
-    pub async fn stop(&self) -> anyhow::Result<()> {
+    /// The member has failed before, as in [`Cluster::stopped`].
+    pub async fn stop(&self) -> Result<(), Error> {
         self.host.order(Order::Stop);
-        self.stopped().await
+        self.outcome().await
     }
 
     /// Watches for the changes from now on.
@@ -117,7 +124,7 @@ impl Cluster {
     /// # Errors
     ///
     /// The member is starting, or has stopped.
-    pub fn assignments(&self) -> Result<Assignments, Failure> {
+    pub fn assignments(&self) -> Result<Assignments, Error> {
         let member = self.host.member()?;
         let metadata = member.metadata();
         Ok(Assignments {
@@ -128,18 +135,20 @@ impl Cluster {
         })
     }
 
-    async fn retry<T, F>(&self, attempt: impl Fn(Arc<Member>) -> F) -> Result<T, Failure>
+    async fn retry<T, F>(&self, attempt: impl Fn(Arc<Member>) -> F) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Result<T, Error>>,
     {
         let started = Instant::now();
+        let mut attempts = Attempts::default();
         loop {
             let result = match self.host.member() {
                 Ok(member) => attempt(member).await,
-                Err(failure) => Err(failure),
+                Err(error) => Err(error),
             };
+            let result = result.map_err(|error| attempts.failed(error));
             let is_over = started.elapsed() >= self.patience || self.host.outcome.borrow().is_some();
-            if is_over || !matches!(result, Err(Failure::Unavailable(_))) {
+            if is_over || result.as_ref().err().is_none_or(is_final) {
                 return result;
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -150,7 +159,7 @@ impl Cluster {
 /// Changing topics, on any member. Each call returns once this member has applied the change.
 #[allow(clippy::missing_errors_doc, reason = "the type describes them")]
 impl Cluster {
-    async fn decide(&self, command: Command) -> Result<(), Failure> {
+    async fn decide(&self, command: Command) -> Result<(), Error> {
         let command = &command;
         self.retry(|member| async move {
             let index = member.propose(command.clone()).await?;
@@ -162,38 +171,38 @@ impl Cluster {
 
     /// Creates a topic or a queue. It also succeeds if the topic exists with the same settings, so every member can
     /// call it at every start.
-    pub async fn create_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Failure> {
+    pub async fn create_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Error> {
         self.decide(Command::create_topic(name, config)).await
     }
 
     /// Replaces a topic's policy.
-    pub async fn set_policy(&self, topic: &str, policy: &Policy) -> Result<(), Failure> {
+    pub async fn set_policy(&self, topic: &str, policy: &Policy) -> Result<(), Error> {
         self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Policy(policy.clone()))).await
     }
 
     /// Replaces the three limits of a topic's policy, and keeps the rest.
-    pub async fn set_limits(&self, topic: &str, limits: Limits) -> Result<(), Failure> {
+    pub async fn set_limits(&self, topic: &str, limits: Limits) -> Result<(), Error> {
         self.decide(Command::SetLimits(topic.to_owned(), limits)).await
     }
 
     /// Replaces a queue's consumer groups. **The queue then deletes the records that only a removed group had not read.**
-    pub async fn set_groups(&self, topic: &str, groups: &[&str]) -> Result<(), Failure> {
+    pub async fn set_groups(&self, topic: &str, groups: &[&str]) -> Result<(), Error> {
         let groups = groups.iter().copied().map(str::to_owned).collect();
         self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Groups(groups))).await
     }
 
     /// Raises a topic's number of partitions.
-    pub async fn set_partitions(&self, topic: &str, partitions: u32) -> Result<(), Failure> {
+    pub async fn set_partitions(&self, topic: &str, partitions: u32) -> Result<(), Error> {
         self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Partitions(partitions))).await
     }
 
     /// Changes a placement group's number of copies. They are then made or deleted in the background.
-    pub async fn set_copies(&self, placement: &str, copies: usize) -> Result<(), Failure> {
+    pub async fn set_copies(&self, placement: &str, copies: usize) -> Result<(), Error> {
         self.decide(Command::SetCopies(placement.to_owned(), copies)).await
     }
 
     /// Deletes a topic on every member, if it exists.
-    pub async fn delete_topic(&self, name: &str) -> Result<(), Failure> {
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
         self.decide(Command::DeleteTopic(name.to_owned())).await
     }
 }
@@ -218,9 +227,10 @@ impl Cluster {
     /// The member that was last elected to lead a partition, as far as this one knows. It may have failed since.
     #[must_use]
     pub fn leader(&self, topic: &str, partition: u32) -> Option<Address> {
-        let metadata = self.host.member().ok()?.metadata();
+        let member = self.host.member().ok()?;
+        let metadata = member.metadata();
         let topic = metadata.topics.get(topic).filter(|topic| partition < topic.partitions)?;
-        self.host.peers.address(metadata.nodes.get(&metadata.placements[&topic.placement].leader)?)
+        Some(member.leader(&topic.placement)?.1)
     }
 
     /// A partition in this member's store. Every member has a handle, which stays valid across failovers. Only the
@@ -228,7 +238,7 @@ impl Cluster {
     ///
     /// Write with [`Log::append_replicated`], [`Strandline::write`] or [`Cluster::append_once`]. A plain
     /// [`Log::append`] does not wait for the replicas, so a failover can lose it.
-    pub async fn log(&self, topic: &str, partition: u32) -> Result<Log, Failure> {
+    pub async fn log(&self, topic: &str, partition: u32) -> Result<Log, Error> {
         Ok(self.find(topic, partition).await?.1)
     }
 
@@ -244,64 +254,71 @@ impl Cluster {
     /// A consumer of the partitions that this member leads, whenever it leads them. Run one on every member.
     ///
     /// For a queue, `group` has to be one of its groups.
-    pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Failure> {
+    pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Error> {
         let (own, log) = self.find(topic, 0).await?;
         // A mistyped group would hold the queue's records for ever.
         if !own.groups.is_empty() && !own.groups.iter().any(|declared| declared == group) {
-            return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
+            return Err(invalid(format!("{group:?} is not a group of queue {topic}")));
         }
-        Ok(self.store().consumer_async(group, &log.topic()).await?)
+        self.store().consumer_async(group, &log.topic()).await
     }
 
     /// Opens a topic as a table. It needs one partition, and a policy that compacts.
-    pub async fn table(&self, topic: &str) -> Result<Table, Failure> {
+    pub async fn table(&self, topic: &str) -> Result<Table, Error> {
         let log = self.log(topic, 0).await?;
-        Ok(self.store().table_async(&log.topic()).await?)
+        self.store().table_async(&log.topic()).await
     }
 
     /// On their leader: atomically appends to [partitions](Cluster::log) of one placement group, and returns the first
     /// offset of each append.
     ///
-    /// After [`Failure::Unavailable`], repeat the call with the same `id` on whichever member leads by then. For a day,
-    /// the write is stored at most once, and every attempt that succeeds returns the same offsets.
-    pub async fn append_once(&self, id: WriteId, appends: Vec<(Log, Batch)>) -> Result<Vec<u64>, Failure> {
+    /// After `NotLeader`, `Unavailable` or `Unconfirmed`, repeat the call with the same `id` on whichever member
+    /// [leads](Error::leader) by then. For a day, the write is stored at most once, and every attempt that succeeds
+    /// returns the same offsets.
+    pub async fn append_once(&self, id: WriteId, appends: Vec<(Log, Batch)>) -> Result<Vec<u64>, Error> {
         let member = self.host.member()?;
         let metadata = member.metadata();
         let mut placements = BTreeSet::new();
         for (log, batch) in &appends {
-            let stored = log.topic();
-            let found =
-                parse_stored_name(&stored).and_then(|(name, id)| metadata.topics.get(name).filter(|own| own.id == id));
-            let topic = found.ok_or_else(|| Failure::Unavailable(format!("it does not know topic {stored:?}")))?;
-            placements.insert(&topic.placement);
+            placements.insert(&topic_of(&metadata, log)?.placement);
             if batch.is_empty() {
-                return Err(Failure::refused("an append needs at least one record"));
+                return Err(invalid("an append needs at least one record"));
             }
         }
         match Vec::from_iter(placements)[..] {
             [] => Ok(Vec::new()),
             [placement] => receipts::append_once(&member, placement, id, appends).await,
-            _ => Err(Failure::refused("the topics of one write must be in one placement group")),
+            _ => Err(invalid("the topics of one write must be in one placement group")),
         }
     }
 
-    async fn find(&self, name: &str, partition: u32) -> Result<(Topic, Log), Failure> {
+    async fn find(&self, name: &str, partition: u32) -> Result<(Topic, Log), Error> {
         self.retry(|member| async move { find(&member, name, partition).await }).await
     }
 }
 
+fn topic_of<'a>(metadata: &'a Metadata, log: &Log) -> Result<&'a Topic, Error> {
+    let stored = log.topic();
+    let (name, id) =
+        parse_stored_name(&stored).ok_or_else(|| invalid(format!("topic {stored:?} is not the cluster's")))?;
+    match metadata.topics.get(name).filter(|topic| topic.id == id) {
+        Some(topic) => Ok(topic),
+        None if id <= metadata.index => Err(Error::new(ErrorKind::Deleted, format!("topic {name:?} was deleted"))),
+        None => Err(unavailable(format!("it does not know topic {name:?}"))),
+    }
+}
+
 /// Fails until the partition has a role, since earlier writes would never be replicated.
-async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log), Failure> {
+async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log), Error> {
     let known = || member.metadata().topics.get(name).filter(|topic| partition < topic.partitions).cloned();
     if known().is_none() {
         // That may be due to outdated metadata.
         let current = member.current_metadata().await;
-        current.map_err(|_| Failure::Unavailable(format!("it does not know topic {name:?}")))?;
+        current.map_err(|_| unavailable(format!("it does not know topic {name:?}")))?;
     }
-    let topic =
-        known().ok_or_else(|| Failure::Refused(format!("partition {partition} of topic {name:?} does not exist")))?;
+    let topic = known().ok_or_else(|| not_found(format!("partition {partition} of topic {name:?} does not exist")))?;
     let log = member.logs.borrow().partition(&topic, partition).filter(|log| log.role().is_some()).cloned();
-    Ok((topic, log.ok_or_else(|| Failure::unavailable("it is starting"))?))
+    Ok((topic, log.ok_or_else(|| unavailable("it is starting"))?))
 }
 
 impl std::fmt::Debug for Cluster {

@@ -13,6 +13,8 @@
 //! | serve your clients on the cluster's port | [`Service`], [`Client::call`] |
 //! | operate it | [`Client`], or the ready-made commands of [`cli`] |
 //!
+//! Calls fail with the [`Error`] of `strandline-embed`, whose [kind](Error::kind) says what to do.
+//!
 //! To read the source, start with `metadata`, which Raft replicates, and `rules`, which decides. Neither does any I/O.
 //! `member` applies those decisions to one store.
 
@@ -23,7 +25,7 @@ mod builder;
 pub mod cli;
 mod client;
 mod cluster;
-mod failure;
+mod error;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/cluster.md")]
 mod manual {}
@@ -38,7 +40,6 @@ pub use address::{Address, parse_name};
 pub use builder::{Builder, check_members};
 pub use client::Client;
 pub use cluster::{Changes, Cluster};
-pub use failure::Failure;
 pub use member::receipts::WriteId;
 pub use metadata::{Assignment, Assignments, Limits, TopicConfig, TopicSpec};
 pub use net::certificates::{add_certificates, generate_certificates};
@@ -46,3 +47,8 @@ pub use net::tls::Tls;
 pub use rules::recovery::{GroupLoss, Loss, PartitionLoss};
 pub use rules::status::{ClusterStatus, GroupStatus, Health, MemberStatus};
 pub use service::{Response, Service};
+pub use strandline_embed::{Error, ErrorKind, Result};
+
+/// Another name of [`Error`].
+#[deprecated(note = "use `Error`, and match on its `kind()`")]
+pub type Failure = Error;

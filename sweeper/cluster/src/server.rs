@@ -1,11 +1,11 @@
 //! Accepts connections, and lets only members make the requests of members.
 
 use crate::cluster::Cluster;
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable, unknown_request};
 use crate::member::host::Host;
 use crate::member::{Member, fetch, membership, recovery, repair};
 use crate::net::connection::{CALL_TIMEOUT, frames};
-use crate::net::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode, reply};
+use crate::net::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode_error, reply};
 use crate::net::tls::is_for;
 use crate::service::Handler;
 use anyhow::{Context, Result};
@@ -14,6 +14,7 @@ use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_embed::Error;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -44,7 +45,7 @@ impl Sender {
         self.name.as_deref() == Some(name)
     }
 
-    fn member(&mut self, host: &Host) -> Result<String, Failure> {
+    fn member(&mut self, host: &Host) -> Result<String, Error> {
         if let Some(name) = self.name.as_ref().filter(|name| host.peers.is_member(name)) {
             return Ok(name.clone());
         }
@@ -52,8 +53,8 @@ impl Sender {
     }
 }
 
-fn wrong_certificate() -> Failure {
-    Failure::refused("the certificate is not that of the member")
+fn wrong_certificate() -> Error {
+    invalid("the certificate is not that of the member")
 }
 
 impl Server {
@@ -80,20 +81,20 @@ impl Server {
         let mut stream = frames(stream);
         while let Some(frame) = timeout(IDLE_TIME, stream.next()).await? {
             let response = self.respond(&mut sender, frame?.freeze()).await;
-            let response = response.unwrap_or_else(|failure| encode(&Err::<(), _>(failure)));
+            let response = response.unwrap_or_else(|error| encode_error(&error));
             timeout(IDLE_TIME, stream.send(Bytes::from(response))).await??;
         }
         Ok(())
     }
 
-    async fn respond(&self, sender: &mut Sender, frame: Bytes) -> Result<Vec<u8>, Failure> {
+    async fn respond(&self, sender: &mut Sender, frame: Bytes) -> Result<Vec<u8>, Error> {
         let host = &self.host;
-        match rmp_serde::from_slice::<Envelope>(&frame).map_err(Failure::unknown_request)? {
+        match rmp_serde::from_slice::<Envelope>(&frame).map_err(unknown_request)? {
             Request::Client(names, _) => {
                 if let Some(name) = names.iter().find(|name| !host.peers.is_known(name)) {
-                    return Err(Failure::Unavailable(format!("its cluster has no member {name:?}")));
+                    return Err(unavailable(format!("its cluster has no member {name:?}")));
                 }
-                let handler = self.handler.as_ref().ok_or_else(|| Failure::refused("this cluster has no service"))?;
+                let handler = self.handler.as_ref().ok_or_else(|| invalid("this cluster has no service"))?;
                 handler(Cluster::for_request(host.clone()), frame).await
             }
             Request::Admin(request) => respond_to_operator(host, request).await,
@@ -107,7 +108,7 @@ impl Server {
                 let sender = sender.member(host)?;
                 let member = host.member()?;
                 if node != member.node {
-                    return Err(Failure::Unavailable(format!("it is not node {node}")));
+                    return Err(unavailable(format!("it is not node {node}")));
                 }
                 respond_to_peer(&member, &sender, request).await
             }
@@ -115,17 +116,17 @@ impl Server {
     }
 }
 
-async fn respond_to_operator(host: &Host, request: AdminRequest) -> Result<Vec<u8>, Failure> {
+async fn respond_to_operator(host: &Host, request: AdminRequest) -> Result<Vec<u8>, Error> {
     match request {
         AdminRequest::Status => reply(host.status().await),
         AdminRequest::Roster => reply(host.peers.roster()),
         AdminRequest::Decide(command) if command.is_for_clients() => reply(host.member()?.propose(*command).await?),
-        AdminRequest::Decide(_) => Err(Failure::refused("only the cluster itself may decide that")),
+        AdminRequest::Decide(_) => Err(invalid("only the cluster itself may decide that")),
         AdminRequest::AcceptLoss { is_confirmed } => reply(recovery::accept_loss(host, is_confirmed).await?),
     }
 }
 
-async fn respond_to_peer(member: &Member, sender: &str, request: PeerRequest) -> Result<Vec<u8>, Failure> {
+async fn respond_to_peer(member: &Member, sender: &str, request: PeerRequest) -> Result<Vec<u8>, Error> {
     let raft = &member.consensus.raft;
     match request {
         PeerRequest::Fetch(request) => reply(fetch::serve(member, &request).await?),
@@ -133,8 +134,8 @@ async fn respond_to_peer(member: &Member, sender: &str, request: PeerRequest) ->
         PeerRequest::Propose(command) => reply(member.commit(command).await?),
         PeerRequest::ReadIndex => reply(member.read_index().await?),
         PeerRequest::Verify { topic, partition, from } => reply(repair::verify(member, &topic, partition, from).await?),
-        PeerRequest::AppendEntries(request) => reply(raft.append_entries(request).await.map_err(Failure::unavailable)?),
-        PeerRequest::Vote(request) => reply(raft.vote(request).await.map_err(Failure::unavailable)?),
+        PeerRequest::AppendEntries(request) => reply(raft.append_entries(request).await.map_err(unavailable)?),
+        PeerRequest::Vote(request) => reply(raft.vote(request).await.map_err(unavailable)?),
         PeerRequest::InstallSnapshot(request) => reply(raft.install_snapshot(request).await),
     }
 }

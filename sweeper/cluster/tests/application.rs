@@ -1,7 +1,10 @@
 //! What an application does with the library, with all members in one process.
 
 use std::time::{Duration, Instant};
-use strandline_cluster::{Address, Cluster, Failure, Health, Tls, TopicConfig, WriteId, generate_certificates};
+use strandline_cluster::{
+    Address, Client, Cluster, Error, ErrorKind, Health, Response, Service, Tls, TopicConfig, WriteId,
+    generate_certificates,
+};
 use strandline_embed::{AtomicWrite, Batch, Bound, Cleanup, Log, Policy, Record, Strandline};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
@@ -14,6 +17,18 @@ struct Members {
     /// While these are bound, no other test gets the ports.
     _reserved: Vec<TcpSocket>,
     place: TempDir,
+}
+
+/// Appends a record to the topic that the request names.
+struct Append;
+
+impl Service for Append {
+    type Request = String;
+
+    async fn respond(&self, cluster: &Cluster, topic: String) -> Result<Response, Error> {
+        let log = cluster.log(&topic, 0).await?;
+        Response::new(cluster.append_once(WriteId::first(), vec![(log.clone(), batch(&log, "job"))]).await?)
+    }
 }
 
 impl Members {
@@ -48,7 +63,7 @@ impl Members {
 
     async fn join(&self, store: &Strandline, name: &str) -> Cluster {
         let tls = Tls::load(&self.place.path().join("tls"), name).expect("loaded");
-        Cluster::builder(store, &self.addresses, &tls).start().await.expect("started")
+        Cluster::builder(store, &self.addresses, &tls).service(Append).start().await.expect("started")
     }
 
     /// The position of a topic's leader, once the cluster is whole.
@@ -78,6 +93,11 @@ fn until(is_done: impl AsyncFn() -> bool) -> impl Future<Output = ()> {
     }
 }
 
+/// The kind of a call's error.
+fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {
+    result.err().map(|error| error.kind())
+}
+
 fn batch(log: &Log, value: &str) -> Batch {
     let mut batch = log.batch();
     batch.push(&Record::new(value)).expect("it fits");
@@ -85,12 +105,14 @@ fn batch(log: &Log, value: &str) -> Batch {
 }
 
 /// Repeats the write on each member, as a client would.
-async fn append_once(members: &[Cluster], id: WriteId, topic: &str) -> Result<Vec<u64>, Failure> {
+async fn append_once(members: &[Cluster], id: WriteId, topic: &str) -> Result<Vec<u64>, Error> {
     let started = Instant::now();
     for member in members.iter().cycle() {
         let log = member.log(topic, 0).await?;
         match member.append_once(id, vec![(log.clone(), batch(&log, "job"))]).await {
-            Err(Failure::Unavailable(_)) if started.elapsed() < Duration::from_secs(120) => {}
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotLeader | ErrorKind::Unavailable | ErrorKind::Unconfirmed)
+                    && started.elapsed() < Duration::from_secs(120) => {}
             result => return result,
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -118,7 +140,7 @@ async fn a_queue_continues_on_the_next_leader_with_one_result_for_each_job() {
     for member in &members.all {
         member.create_topic("jobs", &topic.clone().with_groups(["workers"])).await.expect("created");
         member.create_topic("results", &topic).await.expect("created");
-        assert!(matches!(member.consumer("wrokers", "jobs").await, Err(Failure::Refused(_))));
+        assert_eq!(kind(member.consumer("wrokers", "jobs").await), Some(ErrorKind::Invalid));
         workers.spawn(work(member.clone()));
     }
     let mut id = WriteId::first();
@@ -136,7 +158,7 @@ async fn a_queue_continues_on_the_next_leader_with_one_result_for_each_job() {
     }
     assert_eq!(append_once(&members.all, id, "jobs").await.expect("it is known"), [9]);
     assert_eq!(append_once(&members.all, id.next(), "jobs").await.expect("acknowledged"), [10]);
-    assert!(matches!(append_once(&members.all, id, "jobs").await, Err(Failure::Refused(_))));
+    assert_eq!(kind(append_once(&members.all, id, "jobs").await), Some(ErrorKind::Invalid));
 
     // It joins again with the store that is still open, and with the consumer that it had.
     members.all.push(members.join(stopped.store(), stopped.name()).await);
@@ -162,7 +184,7 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
     a.set_partitions("jobs", 2).await.expect("changed");
     let contradictory =
         hour.clone().with_min_compaction_lag(Duration::from_secs(9)).with_max_compaction_lag(Duration::from_secs(1));
-    assert!(matches!(a.set_policy("jobs", &contradictory).await, Err(Failure::Refused(_))));
+    assert_eq!(kind(a.set_policy("jobs", &contradictory).await), Some(ErrorKind::Invalid));
     for member in &members.all {
         let stored = member.log("jobs", 1).await.expect("it exists").topic();
         let store = member.store();
@@ -188,7 +210,48 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
         let topics = async || member.store().topics_async().await.expect("listed");
         until(async || topics().await.keys().filter(|name| name.contains('.')).eq(["cluster.metadata", "local.1"]))
             .await;
-        assert!(matches!(member.log("jobs", 0).await, Err(Failure::Refused(_))));
+        assert!(member.log("jobs", 0).await.is_err_and(|error| error.kind() == ErrorKind::NotFound));
     }
+    members.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_has_its_kind_and_the_leader_on_a_member_and_in_a_client() {
+    let members = Members::start().await;
+    let full = TopicConfig::new(1).with_groups(["workers"]).with_policy(Policy::default().with_backlog_max_bytes(1));
+    members.all[0].create_topic("jobs", &full).await.expect("created");
+    let leader = members.leader("jobs").await;
+    let replica = (leader + 1) % 3;
+    let tls = Tls::load(&members.place.path().join("tls"), "a").expect("loaded");
+    let call = async |addresses: &[Address]| {
+        Client::new(addresses, &tls, Duration::ZERO).call_given::<Vec<u64>>(&"jobs").await.expect_err("it fails")
+    };
+
+    let copy = members.all[replica].log("jobs", 0).await.expect("it exists");
+    let direct = copy.append_replicated_async(batch(&copy, "job"), Duration::from_secs(9)).await;
+    for error in [direct.expect_err("it is a replica"), call(&members.addresses[replica..=replica]).await] {
+        assert!(error.kind() == ErrorKind::NotLeader && !error.may_have_taken_effect(), "{error:?}");
+        assert_eq!(error.leader().and_then(|leader| leader.name.as_deref()), Some(NAMES[leader]));
+    }
+
+    append_once(&members.all, WriteId::first(), "jobs").await.expect("the queue was empty");
+    assert_eq!(kind(append_once(&members.all, WriteId::first(), "jobs").await), Some(ErrorKind::BacklogFull));
+    let error = call(&members.addresses).await;
+    assert!(error.kind() == ErrorKind::BacklogFull && !error.may_have_taken_effect(), "{error:?}");
+
+    let member = &members.all[leader];
+    let log = member.log("jobs", 0).await.expect("it exists");
+    member.delete_topic("jobs").await.expect("deleted");
+    let stale = member.append_once(WriteId::first(), vec![(log.clone(), batch(&log, "job"))]).await;
+    assert_eq!(kind(stale), Some(ErrorKind::Deleted));
+    assert_eq!(call(&members.addresses[leader..=leader]).await.kind(), ErrorKind::NotFound);
+
+    let addresses = members.addresses.clone();
+    for member in &members.all {
+        member.stop().await.expect("stopped");
+        assert_eq!(kind(member.log("jobs", 0).await), Some(ErrorKind::Closed));
+    }
+    let error = call(&addresses).await;
+    assert!(error.kind() == ErrorKind::Unavailable && !error.may_have_taken_effect(), "{error:?}");
     members.stop().await;
 }

@@ -4,8 +4,8 @@ use crate::protocol::{Commit, Partition, Records, Request};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use strandline_cluster::{Cluster, Failure, Response, Service, WriteId};
-use strandline_embed::{AtomicWrite, Batch, Log, Record, Role};
+use strandline_cluster::{Cluster, Error, ErrorKind, Response, Service, WriteId};
+use strandline_embed::{AtomicWrite, Batch, Log, Record};
 
 /// Longer than an eviction takes, so that a read outlasts the failure of a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -17,7 +17,7 @@ pub struct Api;
 impl Service for Api {
     type Request = Request;
 
-    async fn respond(&self, cluster: &Cluster, request: Request) -> Result<Response, Failure> {
+    async fn respond(&self, cluster: &Cluster, request: Request) -> Result<Response, Error> {
         match request {
             Request::CreateTopic(name, spec) => Response::new(cluster.create_topic(&name, &spec.into()).await?),
             Request::SetLimits(name, limits) => Response::new(cluster.set_limits(&name, limits).await?),
@@ -37,7 +37,7 @@ async fn write(
     appends: Vec<(Partition, Vec<ByteBuf>)>,
     commit: Option<Commit>,
     id: WriteId,
-) -> Result<Vec<u64>, Failure> {
+) -> Result<Vec<u64>, Error> {
     let mut batches = Vec::new();
     for (Partition(topic, partition), values) in &appends {
         let log = cluster.log(topic, *partition).await?;
@@ -49,11 +49,11 @@ async fn write(
     let source = cluster.log(topic, *partition).await?;
     // A mistyped group would hold the queue's records for ever.
     if cluster.topic(topic).is_some_and(|own| !own.groups.is_empty() && !own.groups.contains(group)) {
-        return Err(Failure::Refused(format!("{group:?} is not a group of queue {topic}")));
+        return Err(Error::new(ErrorKind::Invalid, format!("{group:?} is not a group of queue {topic}")));
     }
     let topics = appends.iter().map(|(Partition(topic, _), _)| topic).chain([topic]);
     if BTreeSet::from_iter(topics.filter_map(|topic| cluster.topic(topic)?.placement)).len() > 1 {
-        return Err(Failure::Refused("the topics of one write must be in one placement group".to_owned()));
+        return Err(Error::new(ErrorKind::Invalid, "the topics of one write must be in one placement group"));
     }
     let mut write = AtomicWrite::default();
     // The expected offset keeps a repeated write from being stored twice.
@@ -64,9 +64,9 @@ async fn write(
     Ok(cluster.store().write_async(write).await?.into_iter().map(|offsets| offsets.start).collect())
 }
 
-fn batch_of(log: &Log, values: &[ByteBuf]) -> Result<Batch, Failure> {
+fn batch_of(log: &Log, values: &[ByteBuf]) -> Result<Batch, Error> {
     if values.is_empty() {
-        return Err(Failure::Refused("an append needs at least one record".to_owned()));
+        return Err(Error::new(ErrorKind::Invalid, "an append needs at least one record"));
     }
     let mut batch = log.batch();
     for value in values {
@@ -75,15 +75,15 @@ fn batch_of(log: &Log, values: &[ByteBuf]) -> Result<Batch, Failure> {
     Ok(batch)
 }
 
-async fn readable(cluster: &Cluster, Partition(topic, partition): &Partition, is_local: bool) -> Result<Log, Failure> {
+async fn readable(cluster: &Cluster, Partition(topic, partition): &Partition, is_local: bool) -> Result<Log, Error> {
     let log = cluster.log(topic, *partition).await?;
     if is_local {
-        return cluster.has_copy(topic).then_some(log).ok_or_else(|| Failure::Unavailable("it has no copy".to_owned()));
+        return cluster
+            .has_copy(topic)
+            .then_some(log)
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "it has no copy"));
     }
-    if !matches!(log.role(), Some(Role::Leader(_))) {
-        return Err(Failure::Unavailable("it does not lead the partition".to_owned()));
-    }
-    // This shows that the member still leads, and makes every acknowledged write readable.
+    // This fails unless the member still leads, and makes every acknowledged write readable.
     log.append_replicated_async(log.batch(), REPLICA_TIMEOUT).await?;
     Ok(log)
 }
@@ -94,7 +94,7 @@ async fn read(
     group: Option<String>,
     from: Option<u64>,
     count: usize,
-) -> Result<Records, Failure> {
+) -> Result<Records, Error> {
     let committed = match group {
         Some(group) => cluster.store().committed_async(&group, log).await?,
         None => None,

@@ -116,8 +116,8 @@ struct Target {
 pub async fn run() -> Result<()> {
     match Cli::parse().command {
         None => demo::run().await,
-        Some(Command::Certificates { directory, names, add: false }) => generate_certificates(&directory, &names),
-        Some(Command::Certificates { directory, names, add: true }) => add_certificates(&directory, &names),
+        Some(Command::Certificates { directory, names, add: false }) => Ok(generate_certificates(&directory, &names)?),
+        Some(Command::Certificates { directory, names, add: true }) => Ok(add_certificates(&directory, &names)?),
         Some(Command::Serve { cluster, options }) => {
             // openraft logs each failed heartbeat as an error. The pings report the same outage once.
             let targets =

@@ -3,7 +3,7 @@
 use crate::protocol::{Commit, Partition, Records, Request};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
-use strandline_cluster::{Address, Assignments, Failure, Limits, Tls, TopicSpec, WriteId};
+use strandline_cluster::{Address, Assignments, Error, Limits, Tls, TopicSpec, WriteId};
 
 /// Repeats each request until a member accepts it. A write is stored at most once all the same.
 pub struct Client {
@@ -23,17 +23,17 @@ impl Client {
     }
 
     /// Succeeds too if the topic exists with the same specification.
-    pub async fn create_topic(&mut self, name: &str, spec: TopicSpec) -> Result<(), Failure> {
+    pub async fn create_topic(&mut self, name: &str, spec: TopicSpec) -> Result<(), Error> {
         self.cluster.call(&Request::CreateTopic(name.to_owned(), spec)).await
     }
 
     /// Replaces all limits of a topic.
-    pub async fn set_limits(&mut self, name: &str, limits: Limits) -> Result<(), Failure> {
+    pub async fn set_limits(&mut self, name: &str, limits: Limits) -> Result<(), Error> {
         self.cluster.call(&Request::SetLimits(name.to_owned(), limits)).await
     }
 
     /// Deletes a topic on every member, if it exists.
-    pub async fn delete_topic(&mut self, name: &str) -> Result<(), Failure> {
+    pub async fn delete_topic(&mut self, name: &str) -> Result<(), Error> {
         self.cluster.call(&Request::DeleteTopic(name.to_owned())).await
     }
 
@@ -42,7 +42,7 @@ impl Client {
         &mut self,
         appends: Vec<(Partition, Vec<Vec<u8>>)>,
         commit: Option<Commit>,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<Vec<u64>, Error> {
         let id = self.next_write;
         self.next_write = id.next();
         let encoded = |(partition, values): (_, Vec<_>)| (partition, values.into_iter().map(ByteBuf::from).collect());
@@ -57,7 +57,7 @@ impl Client {
         group: Option<&str>,
         from: Option<u64>,
         count: usize,
-    ) -> Result<Records, Failure> {
+    ) -> Result<Records, Error> {
         let group = group.map(str::to_owned);
         self.cluster.call(&Request::Read { partition: partition.clone(), group, from, count, is_local: false }).await
     }
@@ -69,7 +69,7 @@ impl Client {
         group: Option<&str>,
         from: Option<u64>,
         count: usize,
-    ) -> Result<Records, Failure> {
+    ) -> Result<Records, Error> {
         let group = group.map(str::to_owned);
         self.cluster
             .call_given(&Request::Read { partition: partition.clone(), group, from, count, is_local: true })
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// The metadata of whichever member responds.
-    pub async fn status(&mut self) -> Result<Assignments, Failure> {
+    pub async fn status(&mut self) -> Result<Assignments, Error> {
         self.cluster.call_given(&Request::Status).await
     }
 }

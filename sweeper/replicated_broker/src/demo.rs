@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use strandline_cluster::{Address, Failure, Limits, Tls, TopicSpec, generate_certificates};
+use strandline_cluster::{Address, ErrorKind, Limits, Tls, TopicSpec, generate_certificates};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -42,7 +42,7 @@ pub async fn run() -> Result<()> {
     }
     drop(listeners);
     let mut processes = NAMES.iter().map(|name| start(place, name, &members)).collect::<Result<Vec<_>>>()?;
-    let addresses = members.iter().map(|member| member.parse()).collect::<Result<Vec<Address>>>()?;
+    let addresses = members.iter().map(|member| member.parse()).collect::<Result<Vec<Address>, _>>()?;
     let mut client = Client::new(&addresses, &Tls::load(&place.join("tls"), "client")?, PATIENCE);
 
     let spec = |groups| TopicSpec { partitions: 1, placement: "shop".to_owned(), groups, limits: Limits::default() };
@@ -86,9 +86,10 @@ async fn bill(client: &mut Client, round: usize) -> Result<()> {
             next: last + 1,
         };
         match client.write(vec![(Partition("invoices".to_owned(), 0), invoices)], Some(commit)).await {
-            // After a conflict, an earlier attempt has taken effect.
-            Ok(_) | Err(Failure::Conflict(_)) => {}
-            Err(failure) => return Err(failure.into()),
+            Ok(_) => {}
+            // An earlier attempt has taken effect.
+            Err(error) if error.kind() == ErrorKind::Conflict => {}
+            Err(error) => return Err(error.into()),
         }
     }
 }

@@ -70,6 +70,12 @@ impl Controller<'_> {
     async fn step(&mut self, metadata: &Metadata) -> Result<()> {
         let member = self.member;
         member.store.node()?.replication().set_copies_min(metadata.copies_min);
+        // The store's errors then name the leader.
+        for (node, name) in &metadata.nodes {
+            if let Some(address) = member.peers.address(name) {
+                member.store.set_node_address(*node, name, address.endpoint());
+            }
+        }
         let mut result = self.topics.apply(member, metadata).await.map_err(Into::into);
         // A group that lacks a topic here is left out, since its roles change together.
         let logs = member.logs.borrow().by_placement(metadata);

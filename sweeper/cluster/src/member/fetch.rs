@@ -2,7 +2,7 @@
 
 use super::Member;
 use super::peers::Link;
-use crate::failure::Failure;
+use crate::error::unavailable;
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use futures_util::future::join_all;
@@ -10,6 +10,7 @@ use serde_bytes::ByteBuf;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_embed::Error;
 
 /// Two fetches in flight keep the network and both drives busy.
 const LANES: usize = 2;
@@ -34,9 +35,9 @@ async fn run_lane(member: &Member, name: &str, lane: usize) {
     }
 }
 
-async fn exchange(member: &Member, link: &mut Link, lane: usize) -> Result<(), Failure> {
+async fn exchange(member: &Member, link: &mut Link, lane: usize) -> Result<(), Error> {
     let pong = member.peers.alive().remove(&link.name);
-    let leader = pong.ok_or_else(|| Failure::unavailable("it is unreachable"))?.node;
+    let leader = pong.ok_or_else(|| unavailable("it is unreachable"))?.node;
     let request = member.store.pipelined_fetch_request(member.node, leader, lane)?;
     let response: ByteBuf = link.call(&Request::Peer(leader, PeerRequest::Fetch(request.into())), CALL_TIMEOUT).await?;
     // Later requests retry the partitions that fail, and the controller finds their conflicts in the status.
@@ -44,6 +45,6 @@ async fn exchange(member: &Member, link: &mut Link, lane: usize) -> Result<(), F
     Ok(())
 }
 
-pub async fn serve(member: &Member, request: &[u8]) -> Result<ByteBuf, Failure> {
+pub async fn serve(member: &Member, request: &[u8]) -> Result<ByteBuf, Error> {
     Ok(member.store.serve_fetch_async(request, RESPONSE_BYTES, WAIT).await?.into())
 }

@@ -8,7 +8,7 @@ use super::peers::Peers;
 use super::raft::Storage;
 use super::saved::Saved;
 use super::{Member, has_hold, membership, monitor, unblock};
-use crate::failure::Failure;
+use crate::error::unavailable;
 use crate::metadata::{Metadata, gate};
 use crate::net::protocol::{Ping, Pong, Report, Verdict};
 use crate::rules::status::{ClusterStatus, Observation, Presence};
@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_embed::Strandline;
+use strandline_embed::{Error, ErrorKind, Strandline};
 use strandline_sweeper::node::ClusterState;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -67,9 +67,11 @@ impl Host {
         }
     }
 
-    pub fn member(&self) -> Result<Arc<Member>, Failure> {
-        let state = if self.outcome.borrow().is_some() { "it has stopped" } else { "it is starting" };
-        self.member.borrow().clone().ok_or_else(|| Failure::unavailable(state))
+    pub fn member(&self) -> Result<Arc<Member>, Error> {
+        if self.outcome.borrow().is_some() {
+            return Err(Error::new(ErrorKind::Closed, "the member has stopped"));
+        }
+        self.member.borrow().clone().ok_or_else(|| unavailable("it is starting"))
     }
 
     /// The latest that it has applied or saved.
@@ -237,7 +239,7 @@ impl Host {
         }
     }
 
-    pub async fn pong(&self, ping: &Ping) -> Result<Pong, Failure> {
+    pub async fn pong(&self, ping: &Ping) -> Result<Pong, Error> {
         self.peers.check_ping(ping)?;
         let mut pong = self.own_pong();
         if let Ok(member) = self.member() {

@@ -9,6 +9,7 @@ use openraft::{Membership, StorageError, StorageIOError, StoredMembership};
 use std::io::{self, Cursor};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use strandline_embed::ErrorReport;
 use strandline_openraft::Snapshots;
 use tokio::sync::watch;
 
@@ -102,7 +103,7 @@ impl RaftStateMachine<Types> for Machine {
     async fn apply<I: IntoIterator<Item = Entry<Types>> + Send>(
         &mut self,
         entries: I,
-    ) -> Stored<Vec<Result<(), String>>> {
+    ) -> Stored<Vec<Result<(), ErrorReport>>> {
         let mut metadata = Metadata::clone(&self.metadata.borrow());
         let mut results = Vec::new();
         for Entry { log_id, payload } in entries {
@@ -110,7 +111,7 @@ impl RaftStateMachine<Types> for Machine {
             metadata.index = log_id.index;
             results.push(match payload {
                 EntryPayload::Blank => Ok(()),
-                EntryPayload::Normal(command) => metadata.apply(command),
+                EntryPayload::Normal(command) => metadata.apply(command).map_err(|error| ErrorReport::from(&error)),
                 EntryPayload::Membership(members) => {
                     set_membership(&mut metadata, &members);
                     self.meta.last_membership = StoredMembership::new(Some(log_id), members);

@@ -2,7 +2,7 @@
 
 use super::Member;
 use super::peers::{PING_INTERVAL, SILENCE, WARNING_INTERVAL};
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable};
 use crate::metadata::{Command, Metadata};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Pong, Request};
@@ -12,6 +12,7 @@ use openraft::{BasicNode, ChangeMembers, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Instant;
+use strandline_embed::Error;
 use tokio::time::sleep;
 
 /// Returns once this node is admitted, and has applied everything that was decided before it started.
@@ -25,9 +26,9 @@ pub async fn join(member: &Member) -> Result<()> {
         }
         match request_admission(member).await {
             Ok(index) => break index,
-            Err(failure) if warned_at.elapsed() > WARNING_INTERVAL => {
+            Err(error) if warned_at.elapsed() > WARNING_INTERVAL => {
                 tracing::warn!(
-                    "cannot join yet; a new cluster needs all members with the same list, and any other a majority: {failure}"
+                    "cannot join yet; a new cluster needs all members with the same list, and any other a majority: {error}"
                 );
                 warned_at = Instant::now();
             }
@@ -92,11 +93,11 @@ async fn form(member: &Member) {
     }
 }
 
-async fn request_admission(member: &Member) -> Result<u64, Failure> {
+async fn request_admission(member: &Member) -> Result<u64, Error> {
     let peers = &member.peers;
     let roster = peers.roster();
     if !roster.members.contains_key(&peers.name) {
-        return Err(Failure::Unavailable(format!("the cluster has no member {}: run add-member", peers.name)));
+        return Err(unavailable(format!("the cluster has no member {}: run add-member", peers.name)));
     }
     let mut result = admit(member, &peers.name, member.node).await;
     for (other, pong) in peers.alive() {
@@ -109,17 +110,17 @@ async fn request_admission(member: &Member) -> Result<u64, Failure> {
 }
 
 /// On Raft's leader: makes `node` the only one of its name, and returns the index of the entry that records its start.
-pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Failure> {
+pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Error> {
     if member.peers.alive().get(name).is_some_and(|pong| pong.report.level < member.metadata().level) {
-        return Err(Failure::Refused(format!("member {name} runs an earlier release than its cluster: upgrade it")));
+        return Err(invalid(format!("member {name} runs an earlier release than its cluster: upgrade it")));
     }
     if member.raft_leader() != Some(member.node) {
-        return Err(Failure::unavailable("Raft has no leader that responds"));
+        return Err(unavailable("Raft has no leader that responds"));
     }
     // Of two processes with one name, the one at that member's address wins.
     let is_at_address = node == member.node || member.peers.alive().get(name).is_some_and(|pong| pong.node == node);
     if !is_at_address || member.metadata().retired.contains(&node) {
-        return Err(Failure::Unavailable(format!("node {node} does not respond at the address of member {name}")));
+        return Err(unavailable(format!("node {node} does not respond at the address of member {name}")));
     }
     member.record_members().await?;
     let replace = async {
@@ -127,7 +128,7 @@ pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Failur
         replace(member, name, node).await
     };
     let replaced = tokio::time::timeout(CALL_TIMEOUT, replace).await;
-    replaced.map_err(|_| Failure::unavailable("Raft has no quorum"))?.map_err(Failure::unavailable)?;
+    replaced.map_err(|_| unavailable("Raft has no quorum"))?.map_err(unavailable)?;
     member.commit(Command::Started(node)).await
 }
 

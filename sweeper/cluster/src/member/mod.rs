@@ -20,7 +20,8 @@ pub mod saved;
 mod tests;
 mod topics;
 
-use crate::failure::Failure;
+use crate::address::Address;
+use crate::error::unavailable;
 use crate::metadata::{Command, Metadata, gate};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
@@ -35,7 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::Fields;
 use strandline::policy::RETENTION_HOLD;
-use strandline_embed::Strandline;
+use strandline_embed::{Error, ErrorKind, Leader, Strandline};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use topics::Logs;
@@ -149,27 +150,42 @@ impl Member {
         healthy_at.is_some_and(|at| at.min(ticked_at).elapsed() < STALL_TIME)
     }
 
+    /// The member that was last elected to lead a placement group.
+    pub fn leader(&self, placement: &str) -> Option<(u64, Address)> {
+        let metadata = self.metadata();
+        let node = metadata.placements.get(placement)?.leader;
+        Some((node, self.peers.address(metadata.nodes.get(&node)?)?))
+    }
+
+    pub fn not_leader(&self, placement: &str) -> Error {
+        let error = Error::new(ErrorKind::NotLeader, format!("it does not lead placement group {placement}"));
+        match self.leader(placement).filter(|(node, _)| *node != self.node) {
+            Some((node, address)) => error.with_leader(Leader::new(node).at(address.name(), address.endpoint())),
+            None => error,
+        }
+    }
+
     pub fn raft_leader(&self) -> Option<u64> {
         self.consensus.raft.metrics().borrow().current_leader
     }
 
     /// Refuses a command that is invalid, or that a member would not understand yet.
-    async fn check(&self, command: &Command) -> Result<(), Failure> {
-        command.check().map_err(Failure::Refused)?;
+    async fn check(&self, command: &Command) -> Result<(), Error> {
+        command.check()?;
         let node = self.store.node()?;
         if let Some(policy) = command.policy() {
-            node.store().policies().check(&Fields::from(policy)).map_err(Failure::refused)?;
+            node.store().policies().check(&Fields::from(policy))?;
         }
         if let Some(novelty) = gate::novelty(command, &node.store().config().host_fields)
             && !self.metadata().is_upgraded()
         {
-            self.current_metadata().await?.require_upgrade(&novelty).map_err(Failure::Refused)?;
+            self.current_metadata().await?.require_upgrade(&novelty)?;
         }
         Ok(())
     }
 
     /// On Raft's leader: records the first roster, and opens the gate once every member runs this release.
-    async fn record_members(&self) -> Result<(), Failure> {
+    async fn record_members(&self) -> Result<(), Error> {
         if !self.metadata().has_roster() {
             self.write(Command::FirstRoster(self.peers.listed.clone())).await?;
         }
@@ -182,7 +198,7 @@ impl Member {
     }
 
     /// Only Raft's leader succeeds. Returns the index of the entry.
-    pub async fn commit(&self, command: Command) -> Result<u64, Failure> {
+    pub async fn commit(&self, command: Command) -> Result<u64, Error> {
         self.record_members().await?;
         self.check(&command).await?;
         self.write(self.placed(command)).await
@@ -200,31 +216,32 @@ impl Member {
         Command::Avoiding(down, Box::new(command))
     }
 
-    async fn write(&self, command: Command) -> Result<u64, Failure> {
+    async fn write(&self, command: Command) -> Result<u64, Error> {
         let written = timeout(CALL_TIMEOUT, self.consensus.raft.client_write(command)).await;
-        let written = written.map_err(|_| Failure::unavailable("Raft has no quorum"))?;
-        let response = written.map_err(|_| Failure::unavailable("it does not lead Raft"))?;
-        response.data.map_err(Failure::Refused)?;
+        let written = written.map_err(|_| unavailable("Raft has no quorum").in_doubt())?;
+        // It may have lost the lead after it sent the entry.
+        let response = written.map_err(|_| unavailable("it does not lead Raft").in_doubt())?;
+        response.data?;
         Ok(response.log_id.index)
     }
 
     /// Only Raft's leader succeeds. Its metadata then has every decision so far, and this returns its index.
-    pub async fn read_index(&self) -> Result<u64, Failure> {
+    pub async fn read_index(&self) -> Result<u64, Error> {
         match timeout(CALL_TIMEOUT, self.consensus.raft.ensure_linearizable()).await {
             Ok(Ok(_)) => Ok(self.metadata().index),
-            _ => Err(Failure::unavailable("it does not lead a majority in Raft")),
+            _ => Err(unavailable("it does not lead a majority in Raft")),
         }
     }
 
-    async fn call_raft_leader(&self, request: PeerRequest) -> Result<u64, Failure> {
+    async fn call_raft_leader(&self, request: PeerRequest) -> Result<u64, Error> {
         let leader = self.raft_leader();
         let found = self.peers.alive().into_iter().find(|(_, pong)| Some(pong.node) == leader);
-        let (name, pong) = found.ok_or_else(|| Failure::unavailable("Raft has no leader"))?;
+        let (name, pong) = found.ok_or_else(|| unavailable("Raft has no leader"))?;
         self.peers.link(&name).call(&Request::Peer(pong.node, request), CALL_TIMEOUT).await
     }
 
     /// Commits through Raft's leader. The command may take effect even after an error.
-    pub async fn propose(&self, command: Command) -> Result<u64, Failure> {
+    pub async fn propose(&self, command: Command) -> Result<u64, Error> {
         if self.raft_leader() == Some(self.node) {
             return self.commit(command).await;
         }
@@ -234,7 +251,7 @@ impl Member {
     }
 
     /// Metadata with every decision so far. This needs a quorum.
-    pub async fn current_metadata(&self) -> Result<Arc<Metadata>, Failure> {
+    pub async fn current_metadata(&self) -> Result<Arc<Metadata>, Error> {
         let index = if self.raft_leader() == Some(self.node) {
             self.read_index().await?
         } else {
@@ -243,7 +260,7 @@ impl Member {
         let mut changes = self.consensus.metadata.clone();
         match timeout(CALL_TIMEOUT, changes.wait_for(|metadata| metadata.index >= index)).await {
             Ok(Ok(metadata)) => Ok(metadata.clone()),
-            _ => Err(Failure::unavailable("its metadata is behind")),
+            _ => Err(unavailable("its metadata is behind")),
         }
     }
 

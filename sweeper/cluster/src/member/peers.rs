@@ -2,7 +2,7 @@
 
 use super::identity::Identity;
 use crate::address::Address;
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable};
 use crate::metadata::Roster;
 use crate::net::connection::{CONNECT_TIMEOUT, Connection};
 use crate::net::protocol::{Ping, Pong, Request, Verdict};
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use strandline_embed::Error;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -55,8 +56,8 @@ pub struct Link {
 }
 
 impl Link {
-    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Failure> {
-        let address = self.peers.address(&self.name).ok_or_else(|| Failure::unavailable("it is no member"))?;
+    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
+        let address = self.peers.address(&self.name).ok_or_else(|| unavailable("it is no member"))?;
         self.call_at(address, request, limit).await
     }
 
@@ -65,7 +66,7 @@ impl Link {
         address: Address,
         request: &Request,
         limit: Duration,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, Error> {
         self.connection.take_if(|connection| connection.address != address);
         let connection = self.connection.get_or_insert_with(|| Connection::new(address, self.peers.tls.clone()));
         connection.call(request, limit).await
@@ -180,7 +181,7 @@ impl Peers {
                 if was_reachable.replace(response.is_ok()) != Some(response.is_ok()) {
                     match response {
                         Ok(node) => tracing::info!("member {name} is reachable, as node {node}"),
-                        Err(failure) => tracing::warn!("member {name} is unreachable: {failure}"),
+                        Err(error) => tracing::warn!("member {name} is unreachable: {error}"),
                     }
                 }
             }
@@ -189,7 +190,7 @@ impl Peers {
     }
 
     /// Returns the other's node ID.
-    async fn ping_once(&self, link: &mut Link, endpoint: &str) -> Result<u64, Failure> {
+    async fn ping_once(&self, link: &mut Link, endpoint: &str) -> Result<u64, Error> {
         let ping = self.identity.ping(self.roster());
         let node = ping.node;
         let sent_at = Instant::now();
@@ -212,9 +213,9 @@ impl Peers {
         response.map(|pong| pong.node)
     }
 
-    fn refuse(&self, refusal: String) -> Failure {
+    fn refuse(&self, refusal: String) -> Error {
         self.refusal.send_replace(Some(refusal.clone()));
-        Failure::Refused(refusal)
+        invalid(refusal)
     }
 
     /// Whether all that it knows of its cluster is the list that it was started with.
@@ -248,9 +249,9 @@ impl Peers {
     }
 
     /// Refuses the ping of another cluster. If that of its own shows that its list is wrong, this member stops.
-    pub fn check_ping(&self, ping: &Ping) -> Result<(), Failure> {
+    pub fn check_ping(&self, ping: &Ping) -> Result<(), Error> {
         if self.identity.is_of_other_cluster(ping) {
-            return Err(Failure::refused("its directory is of another cluster: empty the one that is wrong"));
+            return Err(invalid("its directory is of another cluster: empty the one that is wrong"));
         }
         if ping.cluster.is_some() && self.has_only_list() {
             self.check_listed(&ping.name).map_err(|refusal| self.refuse(refusal))?;

@@ -121,7 +121,7 @@ impl RaftNetworkFactory<Types> for Network {
 impl Target {
     async fn call<T: DeserializeOwned, E: std::error::Error>(&mut self, request: PeerRequest) -> Rpc<T, E> {
         let response = self.link.call(&Request::Peer(self.node, request), CALL_TIMEOUT).await;
-        response.map_err(|failure| Unreachable::new(&failure).into())
+        response.map_err(|error| Unreachable::new(&error).into())
     }
 }
 

@@ -4,12 +4,12 @@
 //! receipt are one atomic write, so a failover keeps both or neither.
 
 use super::Member;
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable};
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, SystemTime};
-use strandline_embed::{AtomicWrite, Batch, Log, Role, Strandline, Table};
+use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Role, Strandline, Table};
 
 /// Longer than an eviction takes, so that a write outlasts the failure of a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,22 +66,22 @@ pub async fn append_once(
     placement: &str,
     id: WriteId,
     appends: Vec<(Log, Batch)>,
-) -> Result<Vec<u64>, Failure> {
+) -> Result<Vec<u64>, Error> {
     let metadata = member.metadata();
     let mut write = AtomicWrite::default();
     for (log, batch) in appends {
         write.append(&log, batch);
     }
     let table = member.logs.borrow().receipts(&metadata, placement).cloned();
-    let table = table.filter(is_led).ok_or_else(|| Failure::unavailable("it does not lead the partition"))?;
+    let table = table.filter(is_led).ok_or_else(|| member.not_leader(placement))?;
     let key = id.producer.map(u64::to_be_bytes).concat();
     let row = table.get_async(&key).await?;
     match row.as_deref().and_then(Receipt::decode) {
         Some(receipt) if receipt.sequence > id.sequence => {
-            return Err(Failure::refused("the producer has made a later write"));
+            return Err(invalid("the producer has made a later write"));
         }
         Some(receipt) if receipt.sequence == id.sequence => {
-            confirm(member, placement, &table).await?;
+            confirm(member, placement, &table).await.map_err(Error::in_doubt)?;
             return Ok(receipt.offsets);
         }
         _ => {}
@@ -90,8 +90,10 @@ pub async fn append_once(
     write.put_receipt(&table, &key, &[id.sequence, now_ms()].map(u64::to_be_bytes).concat());
     match member.store.write_async(write).await {
         Ok(appended) => Ok(appended.into_iter().map(|offsets| offsets.start).collect()),
-        Err(error) if error.is_conflict() => Err(Failure::unavailable("an earlier attempt was still in flight")),
-        Err(error) => Err(error.into()),
+        Err(error) if error.kind() == ErrorKind::Conflict => {
+            Err(unavailable("an earlier attempt was still in flight").in_doubt())
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -100,11 +102,11 @@ fn is_led(table: &Table) -> bool {
 }
 
 /// The attempt that wrote a receipt may have failed because it had too few copies.
-async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), Failure> {
+async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), Error> {
     let metadata = member.metadata();
     let copies = metadata.placements.get(placement).map_or(0, |assignment| assignment.in_sync.len());
     if copies < metadata.copies_min {
-        return Err(Failure::unavailable("too few copies are in sync"));
+        return Err(unavailable("too few copies are in sync"));
     }
     let log = table.log();
     log.append_replicated_async(log.batch(), REPLICA_TIMEOUT).await?;

@@ -3,7 +3,7 @@
 use super::host::{Host, Order};
 use super::peers::PING_INTERVAL;
 use super::receipts::now_ms;
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable};
 use crate::metadata::{Command, Metadata, NO_LEADER, RosterEntry, TopicConfig, parse_stored_name};
 use crate::net::protocol::Request;
 use crate::rules::Flaw;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::{LogId, Offset};
-use strandline_embed::Strandline;
+use strandline_embed::{Error, Strandline};
 use tokio::time::{sleep, timeout};
 
 /// Longer than a start and an election take.
@@ -21,7 +21,7 @@ const QUORUM_TIME: Duration = Duration::from_secs(6);
 const INVENTORY_TIME: Duration = Duration::from_secs(10);
 const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 
-pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
+pub async fn inventory(host: &Host) -> Result<Inventory, Error> {
     let metadata = Metadata::clone(&host.metadata());
     let progress = host.member().ok().and_then(|member| member.progress.borrow().clone());
     let mut flaws = progress.unwrap_or_default().flaws;
@@ -44,7 +44,7 @@ pub async fn inventory(host: &Host) -> Result<Inventory, Failure> {
     })
 }
 
-pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Failure> {
+pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Error> {
     let mut topics = BTreeMap::new();
     let groups = store.consumer_groups_async().await?;
     let mut commits = HashMap::<LogId, Vec<u64>>::new();
@@ -82,11 +82,10 @@ pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, Stored
 }
 
 /// Fails if a running member gives none, since its copy might be the best.
-async fn inventories(host: &Host) -> Result<Vec<Inventory>, Failure> {
+async fn inventories(host: &Host) -> Result<Vec<Inventory>, Error> {
     let request = async |name: String| {
         let response = host.peers.link(&name).call(&Request::Inventory, INVENTORY_TIME).await;
-        response
-            .map_err(|failure| Failure::Refused(format!("member {name} runs, but does not say what it has: {failure}")))
+        response.map_err(|error| invalid(format!("member {name} runs, but does not say what it has: {error}")))
     };
     let mut all = try_join_all(host.peers.alive_now().await.into_keys().map(request)).await?;
     all.push(inventory(host).await?);
@@ -114,11 +113,11 @@ fn has_other_quorum(host: &Host) -> bool {
 }
 
 /// Says what would be lost. If that `is_confirmed`, the cluster continues without it.
-pub async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Failure> {
+pub async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Error> {
     let _recovering = host.recovering.lock().await;
     let current = current_metadata(host).await;
     if current.is_none() && has_other_quorum(host) {
-        return Err(Failure::unavailable("it is not part of the majority that is running"));
+        return Err(unavailable("it is not part of the majority that is running"));
     }
     let inventories = inventories(host).await?;
     let loss = match current {
@@ -136,7 +135,7 @@ async fn pass_on_groups(
     metadata: &Metadata,
     inventories: &[Inventory],
     is_confirmed: bool,
-) -> Result<Loss, Failure> {
+) -> Result<Loss, Error> {
     let loss = recovery::assess(metadata, inventories, true);
     if is_confirmed {
         for (placement, group) in &loss.placements {
@@ -149,9 +148,9 @@ async fn pass_on_groups(
     Ok(loss)
 }
 
-fn start_anew(host: &Host, inventories: &[Inventory], is_confirmed: bool) -> Result<Loss, Failure> {
+fn start_anew(host: &Host, inventories: &[Inventory], is_confirmed: bool) -> Result<Loss, Error> {
     if inventories.iter().all(|own| own.cluster.is_none() && own.topics.is_empty()) {
-        return Err(Failure::refused("all running members are empty: start one that has data, or restore a backup"));
+        return Err(invalid("all running members are empty: start one that has data, or restore a backup"));
     }
     let mut metadata = recovery::latest(inventories, host.peers.listed.clone());
     let roster = &mut metadata.roster;

@@ -1,14 +1,13 @@
 //! Finds corrupt copies, and replaces them.
 
 use super::Member;
-use crate::failure::Failure;
 use crate::metadata::Assignment;
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use anyhow::Result;
 use std::collections::HashMap;
 use strandline::LogId;
-use strandline_embed::{Log, Strandline};
+use strandline_embed::{Error, Log, Strandline};
 
 const VERIFY_BYTES: usize = 16 << 20;
 const VERIFY_RECORDS: usize = 100_000;
@@ -35,7 +34,7 @@ fn forget_corruption(store: &Strandline, log: &LogId) -> Result<()> {
 }
 
 /// On the leader: reads a part of a partition, and returns the offset after it, or `None` at the end.
-pub async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> Result<Option<u64>, Failure> {
+pub async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> Result<Option<u64>, Error> {
     let log = member.store.existing_log_async(topic, partition).await?;
     let readable = log.offsets();
     let entries = log.read_async(from.clamp(readable.start, readable.end), VERIFY_RECORDS, VERIFY_BYTES).await?;

@@ -3,7 +3,9 @@
 use super::topic::{GROUPS_MAX, PARTITIONS_MAX, check_policy};
 use super::{Assignment, COPIES_MIN, Change, Command, Group, Metadata, NO_LEADER};
 use super::{Topic, TopicChange, TopicConfig, migrate};
+use crate::error::{invalid, not_found};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_embed::{Error, ErrorKind};
 
 impl Metadata {
     pub fn set_membership(&mut self, mut nodes: BTreeMap<u64, String>, voters: BTreeSet<u64>) {
@@ -17,11 +19,11 @@ impl Metadata {
     }
 
     /// Applies the command of the entry at `self.index`. After an error, nothing has changed.
-    pub fn apply(&mut self, command: Command) -> Result<(), String> {
+    pub fn apply(&mut self, command: Command) -> Result<(), Error> {
         self.apply_avoiding(command, &BTreeSet::new())
     }
 
-    fn apply_avoiding(&mut self, command: Command, down: &BTreeSet<String>) -> Result<(), String> {
+    fn apply_avoiding(&mut self, command: Command, down: &BTreeSet<String>) -> Result<(), Error> {
         let index = self.index;
         match command {
             Command::CreateTopic(name, config) => self.create_topic(name, config, down)?,
@@ -45,7 +47,7 @@ impl Metadata {
             Command::SetHolders { placement, version, holders } => {
                 self.assignment(&placement, version)?;
                 if !holders.iter().all(|holder| self.roster.members.contains_key(holder)) {
-                    return Err("the members have changed".to_owned());
+                    return Err(invalid("the members have changed"));
                 }
                 self.set_holders(&placement, holders);
             }
@@ -74,33 +76,35 @@ impl Metadata {
         self.groups.get_mut(placement).expect("every placement group has holders")
     }
 
-    fn topic_mut(&mut self, name: &str) -> Result<&mut Topic, String> {
-        self.topics.get_mut(name).ok_or_else(|| format!("topic {name} does not exist"))
+    fn topic_mut(&mut self, name: &str) -> Result<&mut Topic, Error> {
+        self.topics.get_mut(name).ok_or_else(|| not_found(format!("topic {name} does not exist")))
     }
 
-    fn assignment(&mut self, placement: &str, version: u64) -> Result<&mut Assignment, String> {
+    fn assignment(&mut self, placement: &str, version: u64) -> Result<&mut Assignment, Error> {
         let current = self.placements.get_mut(placement).filter(|assignment| assignment.version == version);
-        current.ok_or_else(|| "the assignment has changed".to_owned())
+        current.ok_or_else(|| invalid("the assignment has changed"))
     }
 
-    fn check_partitions(&self, added: u32) -> Result<(), String> {
+    fn check_partitions(&self, added: u32) -> Result<(), Error> {
         if self.weights().values().sum::<u32>() + added > PARTITIONS_MAX {
-            return Err(format!("the cluster has at most {PARTITIONS_MAX} partitions"));
+            return Err(Error::new(ErrorKind::Limit, format!("the cluster has at most {PARTITIONS_MAX} partitions")));
         }
         Ok(())
     }
 
-    fn create_topic(&mut self, name: String, config: TopicConfig, down: &BTreeSet<String>) -> Result<(), String> {
+    fn create_topic(&mut self, name: String, config: TopicConfig, down: &BTreeSet<String>) -> Result<(), Error> {
         let wanted = config.copies;
         let new = Topic::new(&name, self.index, config);
         let placement = &new.placement;
         let copies = self.holders(placement).len();
         if self.placements.contains_key(placement) && wanted.is_some_and(|wanted| wanted != copies) {
-            return Err(format!("placement group {placement} has {copies} copies: use set-copies to change that"));
+            return Err(invalid(format!(
+                "placement group {placement} has {copies} copies: use set-copies to change that"
+            )));
         }
         if let Some(old) = self.topics.get(&name) {
             if *old != (Topic { id: old.id, removed_groups: old.removed_groups.clone(), ..new }) {
-                return Err(format!("topic {name} exists with other settings"));
+                return Err(invalid(format!("topic {name} exists with other settings")));
             }
             return Ok(());
         }
@@ -112,7 +116,7 @@ impl Metadata {
         Ok(())
     }
 
-    fn create_group(&mut self, placement: &str, copies: Option<usize>, down: &BTreeSet<String>) -> Result<(), String> {
+    fn create_group(&mut self, placement: &str, copies: Option<usize>, down: &BTreeSet<String>) -> Result<(), Error> {
         if !self.has_roster() {
             return migrate::create_group(self, placement);
         }
@@ -122,7 +126,7 @@ impl Metadata {
         let in_sync = self.nodes_of(&holders);
         let loads = self.loads();
         let rank = |node: &&u64| (down.contains(&self.nodes[node]), loads.led(&self.nodes[node]));
-        let leader = *in_sync.iter().min_by_key(rank).ok_or("no member has joined")?;
+        let leader = *in_sync.iter().min_by_key(rank).ok_or_else(|| invalid("no member has joined"))?;
         self.placements.insert(placement.to_owned(), Assignment::first(self.index, leader, in_sync));
         let group = Group { id: self.index, holders, heir: None };
         self.groups.insert(placement.to_owned(), group);
@@ -149,9 +153,11 @@ impl Metadata {
         names.into_iter().take(copies).cloned().collect()
     }
 
-    fn set_copies(&mut self, placement: &str, copies: usize, down: &BTreeSet<String>) -> Result<(), String> {
-        let current =
-            self.groups.get(placement).ok_or(format!("placement group {placement} does not exist"))?.holders.len();
+    fn set_copies(&mut self, placement: &str, copies: usize, down: &BTreeSet<String>) -> Result<(), Error> {
+        let Some(group) = self.groups.get(placement) else {
+            return Err(not_found(format!("placement group {placement} does not exist")));
+        };
+        let current = group.holders.len();
         self.check_copies(copies)?;
         if copies != current {
             self.set_holders(placement, self.choose_holders(placement, copies, down));
@@ -164,7 +170,7 @@ impl Metadata {
         self.placements.get_mut(placement).expect("it has a group").version = self.index;
     }
 
-    fn change_topic(&mut self, name: &str, change: TopicChange) -> Result<(), String> {
+    fn change_topic(&mut self, name: &str, change: TopicChange) -> Result<(), Error> {
         let mut topic = self.topic_mut(name)?.clone();
         match change {
             TopicChange::Policy(policy) => {
@@ -173,14 +179,14 @@ impl Metadata {
             }
             TopicChange::Partitions(count) => {
                 let Some(added) = count.checked_sub(topic.partitions) else {
-                    return Err("partitions cannot be removed".to_owned());
+                    return Err(invalid("partitions cannot be removed"));
                 };
                 self.check_partitions(added)?;
                 topic.partitions = count;
             }
             TopicChange::Groups(groups) => {
                 if groups.is_empty() || topic.groups.is_empty() {
-                    return Err("only a queue has groups, and it keeps at least one".to_owned());
+                    return Err(invalid("only a queue has groups, and it keeps at least one"));
                 }
                 if topic.removed_groups.len() > GROUPS_MAX {
                     topic.removed_groups.clear();
@@ -202,7 +208,7 @@ impl Metadata {
         }
     }
 
-    fn note_start(&mut self, node: u64) -> Result<(), String> {
+    fn note_start(&mut self, node: u64) -> Result<(), Error> {
         for assignment in self.placements.values_mut().filter(|assignment| assignment.leader == node) {
             assignment.apply(Change::Elect { leader: node, keeps_predecessor: true }, self.index)?;
         }

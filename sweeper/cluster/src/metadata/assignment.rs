@@ -1,8 +1,10 @@
 //! The leader and the in-sync set of a placement group.
 
 use super::TopicSpec;
+use crate::error::invalid;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_embed::Error;
 
 /// The leader of a group that waits for the heir of an accepted loss.
 pub const NO_LEADER: u64 = 0;
@@ -63,11 +65,11 @@ impl Assignment {
         Assignment { version: index, epoch: index, leader, in_sync, is_confirmed: false }
     }
 
-    pub(super) fn apply(&mut self, change: Change, index: u64) -> Result<(), String> {
+    pub(super) fn apply(&mut self, change: Change, index: u64) -> Result<(), Error> {
         match change {
             Change::Elect { leader, keeps_predecessor } => {
                 if !self.in_sync.contains(&leader) {
-                    return Err(format!("node {leader} is not in sync"));
+                    return Err(invalid(format!("node {leader} is not in sync")));
                 }
                 if !keeps_predecessor && leader != self.leader {
                     self.in_sync.remove(&self.leader);

@@ -5,7 +5,7 @@ use super::{Change, Limits, TopicChange, TopicConfig};
 use crate::address::{Address, parse_name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_embed::Policy;
+use strandline_embed::{Error, Policy};
 
 /// Those with a `version` take effect only if the group's assignment still has it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Command {
     }
 
     /// Call it before proposing. It also bounds the size, since an entry that the Raft log rejects stops the node.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Error> {
         match self {
             Command::CreateTopic(name, config) => config.check(name),
             Command::SetLimits(name, limits) => check_name("topic", name).and(limits.check()),
@@ -92,10 +92,8 @@ impl Command {
             }
             Command::ChangeTopic(name, _) | Command::DeleteTopic(name) => check_name("topic", name),
             Command::SetCopies(placement, _) => check_name("placement group", placement),
-            Command::AddMember { name, endpoint } => {
-                format!("{name}={endpoint}").parse::<Address>().map(drop).map_err(|error| error.to_string())
-            }
-            Command::RemoveMember(name) => parse_name(name).map(drop).map_err(|error| error.to_string()),
+            Command::AddMember { name, endpoint } => format!("{name}={endpoint}").parse::<Address>().map(drop),
+            Command::RemoveMember(name) => parse_name(name).map(drop),
             _ => Ok(()),
         }
     }

@@ -13,8 +13,10 @@
 //! After a release, raise the level with the first such change, and add the released fields to the list.
 
 use super::{Command, Metadata};
+use crate::error::invalid;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::Fields;
+use strandline_embed::Error;
 
 /// What this release understands. A member that reports no level has 0.
 pub const LEVEL: u32 = 1;
@@ -70,13 +72,13 @@ impl Metadata {
     }
 
     /// Refuses a `novelty` while the gate is closed.
-    pub fn require_upgrade(&self, novelty: &str) -> Result<(), String> {
+    pub fn require_upgrade(&self, novelty: &str) -> Result<(), Error> {
         if self.is_upgraded() {
             return Ok(());
         }
-        Err(format!(
+        Err(invalid(format!(
             "{novelty} needs this release on every member (unsupported_policy_field): finish the upgrade, by restarting or removing each member that is down or runs the previous release"
-        ))
+        )))
     }
 
     /// The command that opens the gate, if it is closed and `levels` has this level for every member.

@@ -4,10 +4,11 @@
 //! replays them while another starts from a snapshot. [`Command::FirstRoster`](super::Command::FirstRoster) ends them.
 
 use super::{Assignment, Group, Limits, Metadata, TopicConfig};
-use serde::de::Error;
+use crate::error::invalid;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_embed::Policy;
+use strandline_embed::{Error, Policy};
 
 /// A node counted only once it voted.
 pub fn hide_learners(metadata: &Metadata, nodes: &mut BTreeMap<u64, String>, voters: &BTreeSet<u64>) {
@@ -17,9 +18,9 @@ pub fn hide_learners(metadata: &Metadata, nodes: &mut BTreeMap<u64, String>, vot
 }
 
 /// The leader was the node that led the fewest groups.
-pub fn create_group(metadata: &mut Metadata, placement: &str) -> Result<(), String> {
+pub fn create_group(metadata: &mut Metadata, placement: &str) -> Result<(), Error> {
     let load = |node: &&u64| metadata.placements.values().filter(|assignment| assignment.leader == **node).count();
-    let leader = *metadata.nodes.keys().min_by_key(load).ok_or("the cluster has no members")?;
+    let leader = *metadata.nodes.keys().min_by_key(load).ok_or_else(|| invalid("the cluster has no members"))?;
     let assignment = Assignment::first(metadata.index, leader, metadata.voters.clone());
     metadata.placements.insert(placement.to_owned(), assignment);
     Ok(())

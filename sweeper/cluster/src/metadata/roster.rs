@@ -1,8 +1,10 @@
 //! The members of a cluster, and how they change.
 
 use super::{Metadata, migrate};
+use crate::error::{invalid, not_found};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_embed::{Error, ErrorKind};
 
 pub const MEMBERS_MAX: usize = 32;
 /// An acknowledged write is on this many members, if the cluster has them.
@@ -64,23 +66,23 @@ impl Metadata {
         migrate::hold_earlier_groups(self);
     }
 
-    pub(super) fn check_copies(&self, copies: usize) -> Result<(), String> {
+    pub(super) fn check_copies(&self, copies: usize) -> Result<(), Error> {
         let most = self.roster.staying().count();
         if !(self.copies_min..=most).contains(&copies) {
-            return Err(format!("a placement group of this cluster has {} to {most} copies", self.copies_min));
+            return Err(invalid(format!("a placement group of this cluster has {} to {most} copies", self.copies_min)));
         }
         Ok(())
     }
 
     /// Also changes a member's address, or cancels its removal.
-    pub(super) fn add_member(&mut self, name: String, endpoint: String) -> Result<(), String> {
+    pub(super) fn add_member(&mut self, name: String, endpoint: String) -> Result<(), Error> {
         let members = &mut self.roster.members;
         if let Some((other, _)) = members.iter().find(|(other, entry)| **other != name && entry.endpoint == endpoint) {
-            return Err(format!("member {other} has that address"));
+            return Err(invalid(format!("member {other} has that address")));
         }
         let known = members.get(&name);
         if known.is_none() && members.len() >= MEMBERS_MAX {
-            return Err(format!("a cluster has at most {MEMBERS_MAX} members"));
+            return Err(Error::new(ErrorKind::Limit, format!("a cluster has at most {MEMBERS_MAX} members")));
         }
         let has_joined = known.is_some_and(|entry| entry.has_joined);
         members.insert(name.clone(), RosterEntry { endpoint, has_joined, is_leaving: false });
@@ -92,30 +94,33 @@ impl Metadata {
         Ok(())
     }
 
-    pub(super) fn remove_member(&mut self, name: &str) -> Result<(), String> {
+    pub(super) fn remove_member(&mut self, name: &str) -> Result<(), Error> {
         if self.roster.former.contains(name) {
             return Ok(());
         }
         let remaining = self.roster.staying().filter(|other| *other != name).count();
-        let entry = self.roster.members.get_mut(name).ok_or(format!("the cluster has no member {name}"))?;
+        let entry =
+            self.roster.members.get_mut(name).ok_or_else(|| not_found(format!("the cluster has no member {name}")))?;
         if remaining < self.copies_min {
-            return Err(format!("without member {name}, the cluster would have too few members to take writes"));
+            return Err(invalid(format!(
+                "without member {name}, the cluster would have too few members to take writes"
+            )));
         }
         if let Some((placement, group)) = self.groups.iter().find(|(_, group)| group.holders.len() > remaining) {
-            return Err(format!(
+            return Err(invalid(format!(
                 "placement group {placement} has {} copies, and only {remaining} members would remain: add a member, or use set-copies",
                 group.holders.len()
-            ));
+            )));
         }
         entry.is_leaving = true;
         self.roster.version = self.index;
         Ok(())
     }
 
-    pub(super) fn forget_member(&mut self, name: String) -> Result<(), String> {
+    pub(super) fn forget_member(&mut self, name: String) -> Result<(), Error> {
         let holds = self.groups.values().any(|group| group.holders.contains(&name));
         if holds || self.names().contains(&name) || !self.roster.is_leaving(&name) {
-            return Err(format!("member {name} is still in use"));
+            return Err(invalid(format!("member {name} is still in use")));
         }
         self.roster.members.remove(&name);
         self.roster.former.insert(name);

@@ -1,7 +1,7 @@
 //! Tests of the commands, and the metadata that other tests start from.
 
 use super::*;
-use strandline_embed::Policy;
+use strandline_embed::{Error, Policy};
 
 /// The members `a`, `b` and so on have the nodes 1, 2 and so on.
 fn formed(members: u8) -> Metadata {
@@ -19,7 +19,7 @@ pub fn cluster(members: u8) -> Metadata {
 }
 
 /// Also checks that an error changes nothing.
-pub fn apply(metadata: &mut Metadata, command: Command) -> Result<(), String> {
+pub fn apply(metadata: &mut Metadata, command: Command) -> Result<(), Error> {
     metadata.index += 1;
     let before = format!("{metadata:?}");
     let result = command.check().and_then(|()| metadata.apply(command));
@@ -82,7 +82,7 @@ fn invalid_changes_are_refused() {
         (change(TopicChange::Policy(compacted)), "cannot be compacted"),
     ] {
         let error = apply(&mut metadata, command.clone()).expect_err("it is invalid");
-        assert!(error.contains(cause), "{command:?}: {error}");
+        assert!(error.to_string().contains(cause), "{command:?}: {error}");
     }
 }
 

@@ -1,9 +1,10 @@
 //! What describes a topic.
 
+use crate::error::invalid;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
-use strandline_embed::{Bound, Policy};
+use strandline_embed::{Bound, Error, Policy};
 
 pub const PARTITIONS_MAX: u32 = 10_000;
 pub const GROUPS_MAX: usize = 100;
@@ -69,7 +70,7 @@ impl TopicConfig {
         self.placement.as_deref().unwrap_or(name)
     }
 
-    pub(super) fn check(&self, name: &str) -> Result<(), String> {
+    pub(super) fn check(&self, name: &str) -> Result<(), Error> {
         check_name("topic", name)?;
         check_name("placement group", self.placement_or(name))?;
         check_size(self.partitions, &self.groups)?;
@@ -168,28 +169,28 @@ pub fn parse_stored_name(stored: &str) -> Option<(&str, u64)> {
     Some((name, id.parse().ok()?))
 }
 
-pub fn check_name(kind: &str, name: &str) -> Result<(), String> {
+pub fn check_name(kind: &str, name: &str) -> Result<(), Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(format!("the name of a {kind} has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores"))
+    Err(invalid(format!("the name of a {kind} has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores")))
 }
 
-pub fn check_size(partitions: u32, groups: &[String]) -> Result<(), String> {
+pub fn check_size(partitions: u32, groups: &[String]) -> Result<(), Error> {
     if !(1..=PARTITIONS_MAX).contains(&partitions) || groups.len() > GROUPS_MAX {
-        return Err(format!("a topic has 1 to {PARTITIONS_MAX} partitions, and up to {GROUPS_MAX} groups"));
+        return Err(invalid(format!("a topic has 1 to {PARTITIONS_MAX} partitions, and up to {GROUPS_MAX} groups")));
     }
     groups.iter().try_for_each(|group| check_name("consumer group", group))
 }
 
 /// The checks that need no store.
-pub fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), String> {
+pub fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), Error> {
     if is_queue && policy.cleanup.is_some_and(|cleanup| cleanup.compacts()) {
-        return Err("a queue cannot be compacted".to_owned());
+        return Err(invalid("a queue cannot be compacted"));
     }
     if policy.expires_consumed().is_some_and(|expires| expires != is_queue) {
-        return Err("a topic is a queue if it was created with groups, so leave retention.consumed unset".to_owned());
+        return Err(invalid("a topic is a queue if it was created with groups, so leave retention.consumed unset"));
     }
     Limits::of(policy).check()
 }
@@ -220,9 +221,9 @@ impl Limits {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         if self.max_bytes.max(self.backlog_bytes).is_some_and(|bytes| bytes.get() > 1 << 60) {
-            return Err("a size limit is at most 2^60 bytes".to_owned());
+            return Err(invalid("a size limit is at most 2^60 bytes"));
         }
         Ok(())
     }

@@ -1,21 +1,23 @@
 //! Issues certificates, for a team without an authority of its own.
 
 use crate::address::{AUTHORITY, parse_name};
+use crate::error::of_setup;
 use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use strandline_embed::Error;
 
 /// Creates a directory with a new authority, and a certificate and key for each name. The authority's key is not kept.
 ///
 /// # Errors
 ///
 /// The directory exists, or cannot be written.
-pub fn generate_certificates(directory: &Path, names: &[String]) -> Result<()> {
-    std::fs::create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    issue(directory, names, "")
+pub fn generate_certificates(directory: &Path, names: &[String]) -> Result<(), Error> {
+    let created = std::fs::create_dir(directory).with_context(|| format!("cannot create {}", directory.display()));
+    created.and_then(|()| issue(directory, names, "")).map_err(of_setup)
 }
 
 /// Adds certificates to a directory of [`generate_certificates`]. A further authority signs them, so every member and
@@ -24,7 +26,11 @@ pub fn generate_certificates(directory: &Path, names: &[String]) -> Result<()> {
 /// # Errors
 ///
 /// The directory has no `ca.pem`, or has a certificate with one of the names.
-pub fn add_certificates(directory: &Path, names: &[String]) -> Result<()> {
+pub fn add_certificates(directory: &Path, names: &[String]) -> Result<(), Error> {
+    add(directory, names).map_err(of_setup)
+}
+
+fn add(directory: &Path, names: &[String]) -> Result<()> {
     let path = directory.join(format!("{AUTHORITY}.pem"));
     let earlier = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     for name in names {

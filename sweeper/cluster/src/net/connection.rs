@@ -1,18 +1,19 @@
 //! Requests in MessagePack over TLS, one at a time on each connection.
 
-use super::protocol::Request;
+use super::protocol::{Request, decode_response};
 use super::tls::Tls;
 use crate::address::Address;
-use crate::failure::Failure;
+use crate::error::{invalid, unavailable};
 use anyhow::{Context, Result};
 use futures_util::{SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
+use strandline_embed::{Error, ErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
@@ -21,10 +22,10 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// A stream of messages, each after its length in four big-endian bytes.
-pub type Frames<S> = Framed<S, LengthDelimitedCodec>;
+type Stream = Framed<TlsStream<TcpStream>, LengthDelimitedCodec>;
 
-pub fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Frames<S> {
+/// Each message follows its length, which has four big-endian bytes.
+pub fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Framed<S, LengthDelimitedCodec> {
     LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_framed(stream)
 }
 
@@ -32,7 +33,7 @@ pub fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Frames<S> {
 pub struct Connection {
     pub address: Address,
     tls: Tls,
-    stream: Option<Frames<TlsStream<TcpStream>>>,
+    stream: Option<Stream>,
     /// A task of its own, since openraft cancels a call sooner than a handshake may take.
     connecting: Option<JoinHandle<Result<TlsStream<TcpStream>>>>,
 }
@@ -56,7 +57,7 @@ impl Connection {
         self.stream.is_some()
     }
 
-    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Failure> {
+    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
         self.call_with(request, limit).await
     }
 
@@ -65,27 +66,36 @@ impl Connection {
         &mut self,
         request: &Request<impl Serialize>,
         limit: Duration,
-    ) -> Result<T, Failure> {
-        let bytes = rmp_serde::to_vec_named(request).map_err(Failure::refused)?;
+    ) -> Result<T, Error> {
+        let bytes = rmp_serde::to_vec_named(request).map_err(invalid)?;
         if bytes.len() > FRAME_BYTES_MAX {
-            return Err(Failure::Refused(format!("a request has at most {FRAME_BYTES_MAX} bytes")));
+            return Err(Error::new(ErrorKind::TooLarge, format!("a request has at most {FRAME_BYTES_MAX} bytes")));
         }
-        let exchanged = timeout(limit, self.exchange(bytes)).await.context("no response in time");
-        exchanged.flatten().unwrap_or_else(|error| Err(Failure::unavailable(error)))
+        let deadline = Instant::now() + limit;
+        let stream = timeout_at(deadline, self.take_stream()).await.context("cannot connect in time");
+        let stream = stream.flatten().map_err(unavailable)?;
+        let response = timeout_at(deadline, self.exchange(stream, bytes)).await.context("no response in time");
+        response.flatten().map_err(|error| unavailable(error).in_doubt())?
     }
 
-    async fn exchange<T: DeserializeOwned>(&mut self, request: Vec<u8>) -> Result<T> {
-        let mut stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => {
-                let start = || tokio::spawn(connect(self.address.clone(), self.tls.clone()));
-                let connected = self.connecting.get_or_insert_with(start).await;
-                self.connecting = None;
-                frames(connected??)
-            }
-        };
+    async fn take_stream(&mut self) -> Result<Stream> {
+        if let Some(stream) = self.stream.take() {
+            return Ok(stream);
+        }
+        let start = || tokio::spawn(connect(self.address.clone(), self.tls.clone()));
+        let connected = self.connecting.get_or_insert_with(start).await;
+        self.connecting = None;
+        Ok(frames(connected??))
+    }
+
+    /// Keeps the stream only once it has a response.
+    async fn exchange<T: DeserializeOwned>(
+        &mut self,
+        mut stream: Stream,
+        request: Vec<u8>,
+    ) -> Result<Result<T, Error>> {
         stream.send(Bytes::from(request)).await?;
-        let response = rmp_serde::from_slice(&stream.next().await.context("it has closed the connection")??)?;
+        let response = decode_response(&stream.next().await.context("it has closed the connection")??)?;
         self.stream = Some(stream);
         Ok(response)
     }

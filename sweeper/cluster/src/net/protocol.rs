@@ -1,19 +1,20 @@
-//! The requests of clients and members. Each response is a `Result` with a [`Failure`].
+//! The requests of clients and members. Each response is a `Result`, and an error is followed by its [`ErrorReport`].
 //!
 //! Structs are encoded with their field names, so a release ignores the fields that a later one has added.
 
-use crate::failure::Failure;
+use crate::error::{invalid, is_final, unavailable};
 use crate::metadata::{Command, Roster};
 use crate::rules::Flaw;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 use std::io::Cursor;
+use strandline_embed::{Error, ErrorKind, ErrorReport};
 
 // A node's `addr` is its member's name, which the roster turns into an address.
-openraft::declare_raft_types!(pub Types: D = Command, R = Result<(), String>);
+openraft::declare_raft_types!(pub Types: D = Command, R = Result<(), ErrorReport>);
 
 #[derive(Serialize, Deserialize)]
 pub enum Request<T = ()> {
@@ -117,7 +118,59 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("plain data")
 }
 
+/// What an error means for the request. A member or client of the previous level reads only this, and sends no report.
+#[derive(Serialize, Deserialize)]
+enum Outcome {
+    Unavailable(String),
+    Conflict(String),
+    Refused(String),
+}
+
 /// A successful response.
-pub fn reply(value: impl Serialize) -> Result<Vec<u8>, Failure> {
-    rmp_serde::to_vec_named(&Ok::<_, Failure>(value)).map_err(Failure::refused)
+pub fn reply(value: impl Serialize) -> Result<Vec<u8>, Error> {
+    // The request has been carried out.
+    rmp_serde::to_vec_named(&Ok::<_, Outcome>(value)).map_err(|error| invalid(error).in_doubt())
+}
+
+pub fn encode_error(error: &Error) -> Vec<u8> {
+    let outcome = match error.kind() {
+        ErrorKind::Conflict => Outcome::Conflict(error.to_string()),
+        _ if is_final(error) => Outcome::Refused(error.to_string()),
+        _ => Outcome::Unavailable(error.to_string()),
+    };
+    [encode(&Err::<(), _>(outcome)), encode(&ErrorReport::from(error))].concat()
+}
+
+/// The outer error says that the bytes are no response.
+pub fn decode_response<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<Result<T, Error>, rmp_serde::decode::Error> {
+    Ok(Err(match rmp_serde::from_read(&mut bytes)? {
+        Ok(value) => return Ok(Ok(value)),
+        Err(_) if !bytes.is_empty() => rmp_serde::from_slice::<ErrorReport>(bytes)?.into(),
+        Err(Outcome::Unavailable(message)) => unavailable(message).in_doubt(),
+        Err(Outcome::Conflict(message)) => Error::new(ErrorKind::Conflict, message),
+        Err(Outcome::Refused(message)) => invalid(message),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_embed::Leader;
+
+    #[test]
+    fn an_error_is_readable_with_and_without_its_report() {
+        let decode = |bytes: &[u8]| decode_response::<u64>(bytes).expect("a response").expect_err("an error");
+        let leader = Leader::new(7).at("b", "b:1");
+        let sent = Error::new(ErrorKind::NotLeader, "why").with_leader(leader.clone());
+        let error = decode(&encode_error(&sent));
+        assert_eq!((error.kind(), error.leader()), (ErrorKind::NotLeader, Some(&leader)));
+        assert!(!error.may_have_taken_effect() && error.to_string() == sent.to_string());
+
+        let unavailable = b"\x81\xa3Err\x81\xabUnavailable\xa3why";
+        assert!(encode_error(&Error::new(ErrorKind::BacklogFull, "why")).starts_with(unavailable));
+        assert!(decode(unavailable).kind() == ErrorKind::Unavailable && decode(unavailable).may_have_taken_effect());
+        let refused = b"\x81\xa3Err\x81\xa7Refused\xa3why";
+        assert!(encode_error(&Error::new(ErrorKind::Deleted, "why")).starts_with(refused));
+        assert!(decode(refused).kind() == ErrorKind::Invalid && !decode(refused).may_have_taken_effect());
+    }
 }

@@ -1,6 +1,7 @@
 //! Mutual TLS. One certificate authority signs for the cluster, and a member's certificate has the member's name.
 
 use crate::address::AUTHORITY;
+use crate::error::invalid;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -9,6 +10,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use strandline_embed::Error;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The credentials of one member or client. A member reads their files again every few seconds.
@@ -39,8 +41,8 @@ impl Tls {
     /// # Errors
     ///
     /// A file is missing or invalid, or the key is not that of the certificate.
-    pub fn load(directory: &Path, name: &str) -> Result<Tls> {
-        let current = Arc::new(Mutex::new(Credentials::load(directory, name)?));
+    pub fn load(directory: &Path, name: &str) -> Result<Tls, Error> {
+        let current = Arc::new(Mutex::new(Credentials::load(directory, name).map_err(invalid)?));
         Ok(Tls { directory: directory.to_owned(), name: name.to_owned(), current })
     }
 

@@ -1,9 +1,11 @@
 //! What an operator sees of a cluster.
 
 use super::{Flaw, balance, voters};
+use crate::error::{not_found, unavailable};
 use crate::metadata::{Metadata, Roster, TopicConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_embed::Error;
 
 const NAMES_MAX: usize = 10;
 
@@ -274,23 +276,23 @@ impl ClusterStatus {
     ///
     /// # Errors
     ///
-    /// Why the member is still needed.
-    pub fn check_dispensable(&self, name: &str) -> Result<(), String> {
+    /// `Unavailable`, with why the member is still needed, or `NotFound`.
+    pub fn check_dispensable(&self, name: &str) -> Result<(), Error> {
         if !self.members.contains_key(name) {
-            return Err(format!("the cluster has no member {name}"));
+            return Err(not_found(format!("the cluster has no member {name}")));
         }
         let voters = Vec::from_iter(self.members.iter().filter(|(_, member)| member.is_voter));
         let others = voters.iter().filter(|(other, member)| *other != name && member.is_ready).count();
         if !self.has_quorum || 2 * others <= voters.len() {
-            return Err(format!("without member {name}, no majority of the voters would be running"));
+            return Err(unavailable(format!("without member {name}, no majority of the voters would be running")));
         }
         for (placement, group) in &self.placements {
             let others = group.in_sync.iter().filter(|other| *other != name && self.members[*other].is_healthy).count();
             let is_involved = group.in_sync.contains(name) || group.missing.contains(name) || group.leader.is_none();
             if is_involved && others < (group.copies - 1).clamp(1, 2) {
-                return Err(format!(
+                return Err(unavailable(format!(
                     "without member {name}, placement group {placement} would have too few whole copies"
-                ));
+                )));
             }
         }
         Ok(())

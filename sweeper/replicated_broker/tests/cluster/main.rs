@@ -16,7 +16,7 @@ use replicated_broker::{Client, Partition};
 use std::num::NonZeroU64;
 use std::process::{Command, Output};
 use std::time::Duration;
-use strandline_cluster::{Failure, Limits, Tls, TopicSpec, generate_certificates};
+use strandline_cluster::{Error, ErrorKind, Limits, Tls, TopicSpec, generate_certificates};
 use strandline_testkit::{Random, skipped};
 
 const PACE: Pace = Pace { batch: 10, pause: Duration::from_millis(20) };
@@ -25,11 +25,16 @@ fn spec(placement: &str) -> TopicSpec {
     TopicSpec { partitions: 1, placement: placement.to_owned(), groups: Vec::new(), limits: Limits::default() }
 }
 
+/// The kind of a call's error.
+fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {
+    result.err().map(|error| error.kind())
+}
+
 fn partition(topic: &str) -> Partition {
     Partition(topic.to_owned(), 0)
 }
 
-async fn append(client: &mut Client, topic: &str, value: &str) -> Result<Vec<u64>, Failure> {
+async fn append(client: &mut Client, topic: &str, value: &str) -> Result<Vec<u64>, Error> {
     client.write(vec![(partition(topic), vec![value.into()])], None).await
 }
 
@@ -139,7 +144,7 @@ async fn a_member_with_an_empty_disk_serves_nothing_and_one_copy_acknowledges_no
     cluster.start(0);
     cluster.start(1);
     let mut impatient = cluster.client(None, Duration::from_secs(4));
-    assert!(matches!(impatient.read(&partition("t"), None, None, 1).await, Err(Failure::Unavailable(_))));
+    assert_eq!(kind(impatient.read(&partition("t"), None, None, 1).await), Some(ErrorKind::Unavailable));
     cluster.start(2);
     let leader = cluster.leader("p").await;
     let copy = cluster.client(Some(0), WAIT_MAX).read_copy(&partition("t"), None, None, 1_000).await.expect("read");
@@ -147,7 +152,8 @@ async fn a_member_with_an_empty_disk_serves_nothing_and_one_copy_acknowledges_no
     for index in (0..3).filter(|index| *index != leader) {
         cluster.kill(index);
     }
-    assert!(matches!(append(&mut impatient, "t", "alone").await, Err(Failure::Unavailable(_))));
+    let error = append(&mut impatient, "t", "alone").await.expect_err("it has one copy");
+    assert!(error.kind() == ErrorKind::Unavailable && error.may_have_taken_effect(), "{error:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,14 +181,14 @@ async fn a_member_that_was_away_gets_the_deletions_policies_and_new_topics() {
     let mut own = cluster.client(Some(away), WAIT_MAX);
     let copy = own.read_copy(&partition("recreated"), None, None, 10).await.expect("read");
     assert!(!copy.values.is_empty() && copy.values.iter().all(|(_, value)| value[..] == *b"new"));
-    assert!(matches!(append(&mut client, "deleted", "v").await, Err(Failure::Refused(_))));
+    assert_eq!(kind(append(&mut client, "deleted", "v").await), Some(ErrorKind::NotFound));
     let is_removed = async |cluster: &Cluster| {
         let mut entries = std::fs::read_dir(cluster.directory(away).join("data")).expect("listed").flatten();
         !entries.any(|entry| entry.file_name().to_string_lossy().starts_with("deleted"))
     };
     cluster.until("the deleted topic is removed", is_removed).await;
     let refused = append(&mut cluster.client(None, Duration::from_secs(2)), "limited", "v").await;
-    assert!(refused.is_err_and(|failure| failure.to_string().contains("backlog")));
+    assert_eq!(kind(refused), Some(ErrorKind::BacklogFull));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +208,8 @@ async fn bad_requests_and_foreign_certificates_change_nothing() {
         client.write(both, None).await.map(drop),
         append(&mut client, "t", &"x".repeat(2 << 20)).await.map(drop),
     ];
-    assert!(results.iter().all(|result| matches!(result, Err(Failure::Refused(_)))), "{results:?}");
+    use ErrorKind::{Invalid, NotFound, TooLarge};
+    assert_eq!(results.map(kind), [Invalid, Invalid, Invalid, Invalid, NotFound, Invalid, TooLarge].map(Some));
 
     // This client trusts the cluster, but the cluster does not trust it.
     let foreign = cluster.place.path().join("foreign");
@@ -270,7 +277,7 @@ async fn a_restored_member_does_not_lead_on_the_word_of_one_that_was_away() {
         cluster.start(restored);
         cluster.start(away);
         let refused = append(&mut cluster.client(None, Duration::from_secs(6)), "t", "new").await;
-        assert!(matches!(refused, Err(Failure::Unavailable(_))), "{part:?}: {refused:?}");
+        assert_eq!(kind(refused), Some(ErrorKind::Unavailable), "{part:?}");
         cluster.start(leader);
         cluster.settle().await;
         let read = client.read(&partition("t"), None, Some(offset), 1).await.expect("read");

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use strandline_cluster::{Failure, Limits, TopicConfig, TopicSpec};
+use strandline_cluster::{ErrorKind, Limits, TopicConfig, TopicSpec};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -84,7 +84,7 @@ impl Queue {
                     acknowledged = Some(next);
                     self.acknowledge(1);
                 }
-                Err(failure) => assert!(matches!(failure, Failure::Conflict(_)), "{failure}"),
+                Err(error) => assert_eq!(error.kind(), ErrorKind::Conflict, "{error}"),
             }
         }
     }
@@ -101,8 +101,9 @@ impl Queue {
                 }
                 assert_eq!(results.get(*offset as usize), Some(&number(8)), "result {offset} has changed");
             }
-            let committed = client.write(Vec::new(), Some(commit)).await;
-            assert!(matches!(committed, Ok(_) | Err(Failure::Conflict(_))), "{committed:?}");
+            if let Err(error) = client.write(Vec::new(), Some(commit)).await {
+                assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
+            }
         }
     }
 }
