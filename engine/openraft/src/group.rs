@@ -127,15 +127,13 @@ fn write_error<N: NodeId>(error: io::Error) -> StorageError<N> {
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    /// Restores the entries that were purged for a received snapshot which was never saved. A crash could leave a log of
-    /// release 0.1.6 or earlier like that, and openraft then fails to start. For any other log, this does nothing.
-    ///
-    /// Call it before `Raft::new`, with the last log ID that the state machine's `applied_state` returns.
+    /// Does nothing, since [`Groups::open`] restores the entries that were purged for a snapshot which was never saved.
     ///
     /// # Errors
-    /// The store fails, or the entries are gone. In that case the node must rejoin under a new ID.
-    pub async fn recover(&self, applied: Option<LogId<C::NodeId>>) -> io::Result<()> {
-        self.shared.undo_purge(self.number, applied.map(|id| id.index)).await
+    /// None.
+    #[deprecated(note = "remove the call: `Groups::open` does this")]
+    pub async fn recover(&self, _applied: Option<LogId<C::NodeId>>) -> io::Result<()> {
+        Ok(())
     }
 
     async fn read(&self, (from, to): (u64, u64), max_bytes: usize) -> StorageResult<C, Vec<C::Entry>> {

@@ -4,6 +4,7 @@
 use crate::group_index::{GroupIndex, TrimThresholds};
 use crate::note::{Note, RecordContents};
 use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
+use crate::purges::UnconfirmedPurges;
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
 use crate::state::{GroupState, Run};
 use openraft::async_runtime::AsyncOneshotSendExt;
@@ -99,7 +100,8 @@ async fn replay<C: RaftTypeConfig>(
     log: &Log,
     start: Offset,
     thresholds: TrimThresholds,
-) -> io::Result<(GroupIndex<C::NodeId>, Option<TrimMarker>)> {
+) -> io::Result<(GroupIndex<C::NodeId>, Option<TrimMarker>, UnconfirmedPurges)> {
+    let mut purges = UnconfirmedPurges::default();
     let (mut group_index, mut marker) = (GroupIndex::new(start, thresholds), None);
     while group_index.next < log.latest() {
         let read = read_with_retry::<C>(log, group_index.next, READ_BYTES).await.map_err(other)?;
@@ -114,6 +116,7 @@ async fn replay<C: RaftTypeConfig>(
                     marker = Some(TrimMarker(group));
                 }
                 group_index.sizes.add(group_index.next, value.len());
+                purges.observe(&group_index, group, &contents);
                 group_index.apply(group, contents);
             }
         }
@@ -121,7 +124,7 @@ async fn replay<C: RaftTypeConfig>(
             return Err(records_lost(log.id(), read.next));
         }
     }
-    Ok((group_index, marker))
+    Ok((group_index, marker, purges))
 }
 
 impl<C: RaftTypeConfig> SharedLog<C> {
@@ -136,7 +139,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         let info = log.stats().await.map_err(other)?;
         check_not_restored(&info)?;
         let start = info.bounds.start;
-        let (group_index, marker) = replay::<C>(&log, start, thresholds).await?;
+        let (group_index, marker, purges) = replay::<C>(&log, start, thresholds).await?;
         check_start(&info, marker, begins_at)?;
         let inner = Mutex::new(Inner {
             end_at_last_trim: group_index.start(),
@@ -148,6 +151,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         });
         let stored = log.for_stored_records();
         let shared = SharedLog { outbox: Outbox::new(stored.clone()), stored, log, pin, inner };
+        shared.undo_purges(purges).await?;
         // Lets the next open check the start exactly.
         if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
             && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
@@ -169,7 +173,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
         // Nothing new is submitted, so the log's end is final once the appends in flight have completed.
         let _failed = self.log.flush().await;
         let thresholds = self.inner().group_index.thresholds;
-        let (group_index, _) = replay::<C>(&self.log, self.log.earliest(), thresholds).await?;
+        let (group_index, ..) = replay::<C>(&self.log, self.log.earliest(), thresholds).await?;
         let mut inner = self.inner();
         inner.group_index = group_index;
         inner.is_reloaded = true;

@@ -11,7 +11,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, Config, Entry, EntryPayload, LogId, Raft, SnapshotPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -40,8 +39,7 @@ pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn
     let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.join("store")) };
     let store = Arc::new(Store::open_async(config.into()).await?);
     let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
-    let mut machine = Machine::open(&directory.join("snapshots"))?;
-    groups.group(1).recover(machine.applied_state().await?.0).await?;
+    let machine = Machine::open(&directory.join("snapshots"))?;
     let config = Config {
         // Each message must arrive within the heartbeat interval, so batches and snapshot chunks are small.
         heartbeat_interval: 100,

@@ -66,7 +66,6 @@ impl Storage {
         if has_taken_part && !peers.identity.is_fresh() && log.read_vote().await?.is_none() {
             return Ok(None);
         }
-        log.recover(applied).await?;
         let metadata = machine.metadata.subscribe();
         let config = openraft::Config {
             heartbeat_interval: 250,

@@ -113,7 +113,7 @@ async fn a_follower_that_stops_before_or_after_it_saves_a_received_snapshot_star
     }
 }
 
-/// Leaves what release 0.1.6 left after a crash before the save: the entries `0..end`, and a stored purge past them.
+/// Leaves the entries `0..end`, and a stored purge past them as the last write.
 async fn purged_too_far(dir: &Path, end: u64) -> Follower {
     let follower = Follower::open(dir).await;
     let raft = follower.start().await.expect("started");
@@ -122,36 +122,32 @@ async fn purged_too_far(dir: &Path, end: u64) -> Follower {
     }
     raft.shutdown().await.expect("stopped");
     let mut group = follower.groups.group(1);
-    group.purge(id(SNAPSHOT)).await.expect("purged");
-    group.save_vote(&Vote::new_committed(1, 1)).await.expect("stored, and the purge with it");
-    let follower = follower.restart(dir).await;
-    assert_eq!(follower.bounds().await.0, Some(SNAPSHOT));
+    group.save_vote(&Vote::new_committed(1, 1)).await.expect("stored");
+    group.purge(id(SNAPSHOT)).await.expect("deferred");
+    group.purge(id(SNAPSHOT + 9)).await.expect("deferred, and the first one is stored");
     follower
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_was_purged_past_its_snapshot_gets_its_entries_back() {
+async fn a_log_that_was_purged_past_its_snapshot_gets_its_entries_back_when_it_is_opened() {
     for end in [0, 5, SNAPSHOT + 1] {
         let dir = tempfile::tempdir().expect("a directory");
-        let follower = purged_too_far(dir.path(), end).await;
-        assert!(end == 0 || follower.start().await.is_err());
-        follower.groups.group(1).recover(None).await.expect("recovered");
-        let follower = follower.restart(dir.path()).await;
-        follower.groups.group(1).recover(None).await.expect("nothing to do");
-        assert_eq!(follower.bounds().await, (None, end.checked_sub(1)));
+        let mut follower = purged_too_far(dir.path(), end).await;
+        for _ in 0..2 {
+            follower = follower.restart(dir.path()).await;
+            assert_eq!(follower.bounds().await, (None, end.checked_sub(1)));
+        }
         assert_eq!(follower.groups.group(1).read_vote().await.expect("read"), Some(Vote::new_committed(1, 1)));
         assert_catches_up(follower, dir.path()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_cannot_get_all_its_entries_back_needs_a_new_id() {
+async fn a_purge_stays_once_a_later_write_shows_that_its_snapshot_was_saved() {
     let dir = tempfile::tempdir().expect("a directory");
-    let follower = purged_too_far(dir.path(), 5).await;
+    let follower = purged_too_far(dir.path(), 5).await.restart(dir.path()).await;
     let mut group = follower.groups.group(1);
+    group.purge(id(SNAPSHOT)).await.expect("deferred");
     group.blocking_append(entries(SNAPSHOT + 1..SNAPSHOT + 2)).await.expect("appended");
-    let error = group.recover(None).await.expect_err("it has a gap");
-    assert!(error.to_string().contains("new node ID"), "{error}");
-    group.recover(Some(id(SNAPSHOT))).await.expect("the snapshot covers the gap");
-    assert_eq!(follower.bounds().await, (Some(SNAPSHOT), Some(SNAPSHOT + 1)));
+    assert_eq!(follower.restart(dir.path()).await.bounds().await, (Some(SNAPSHOT), Some(SNAPSHOT + 1)));
 }
