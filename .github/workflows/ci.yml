@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       # Changes get the step `run`, which is .ci/run. The weekly run has the checks that take too long for that.
       matrix:
-        step: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["run"]' || '["whole", "semver", "rollback", "mixed", "nodes", "deny", "advisories"]') }}
+        step: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["run"]' || '["whole", "semver", "upgrade", "nodes", "deny", "advisories"]') }}
     name: ${{ matrix.step }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ matrix.step == 'run' && 90 || 240 }}
@@ -36,7 +36,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0 # `semver`, `rollback` and `mixed` build earlier releases.
+          fetch-depth: 0 # `semver` and `upgrade` build the last release.
       # The checkout belongs to the runner's user.
       - run: git config --global --add safe.directory '*'
       # .ci/tools installs MinIO with it.
