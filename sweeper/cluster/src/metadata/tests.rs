@@ -135,7 +135,7 @@ fn the_encoding_keeps_everything() {
     let mut later = early.clone();
     later.set_first_roster(later.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
     later.level = gate::LEVEL;
-    let policy = Policy::default().with_max_age(std::time::Duration::from_millis(1_500));
+    let policy = Policy { max_age_ms: strandline_embed::Bound::Is(1_500), ..Policy::default() };
     for change in [TopicChange::Groups(vec!["new".to_owned()]), TopicChange::Policy(policy)] {
         apply(&mut later, Command::ChangeTopic("jobs".to_owned(), change)).expect("changed");
     }
