@@ -15,7 +15,8 @@ pub struct DrivenShard(mpsc::UnboundedSender<Job>);
 impl DrivenShard {
     /// Opens a store with one log.
     pub fn open(config: Config) -> Result<(Subject, DrivenShard)> {
-        let (root, segment_bytes, mut thread) = (config.root.clone(), config.segment_bytes, None);
+        let segment_bytes = config.segment_bytes;
+        let mut thread = None;
         let store = Store::open_driven(config.into(), |shard| {
             let (sender, mut jobs) = mpsc::unbounded_channel::<Job>();
             thread = Some(DrivenShard(sender));
@@ -27,7 +28,7 @@ impl DrivenShard {
                 driver.run();
             });
         })?;
-        let mut subject = Subject { store: Arc::new(store), root, segment_bytes, logs: Vec::new() };
+        let mut subject = Subject { store: Arc::new(store), segment_bytes, logs: Vec::new() };
         subject.logs = subject.logs_of("bench", 1, segment_bytes)?;
         Ok((subject, thread.context("the store has no shard")?))
     }
