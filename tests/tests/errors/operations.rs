@@ -294,3 +294,42 @@ fn a_snapshot_name_must_be_valid_and_unique() {
     assert_eq!(refused("monday-1.2_x"), Ok(()));
     assert_eq!(refused("monday-1.2_x"), Err(SnapshotError::Taken { name: "monday-1.2_x".to_owned() }));
 }
+
+#[test]
+fn a_missing_or_wrong_master_key_is_a_key_error() {
+    let dir = temp_dir();
+    let with_key = |byte| small(dir.path()).encryption(Arc::new(strandline::encryption::MasterKey::new([byte; 32])));
+    let store = open(with_key(1));
+    append(&log_of(&store, "a"), b"secret");
+    store.close().expect("closed");
+
+    let wrong = Store::open(with_key(2)).map(drop);
+    assert!(matches!(wrong, Err(strandline::OpenError::Key(_))), "{wrong:?}");
+    let store = open(small(dir.path()));
+    let read = log_of(&store, "a").read(Offset(0), 1 << 20).wait().map(drop);
+    assert!(matches!(read, Err(ReadError::Key { .. })), "{read:?}");
+    let rotated = store.rotate_keys("test").map(drop);
+    assert!(matches!(rotated, Err(OperationError::Key(_))), "{rotated:?}");
+}
+
+#[test]
+fn a_full_backlog_reports_its_limit() {
+    let dir = temp_dir();
+    let store = open(small(dir.path()));
+    store.policies().set_global(strandline::Policy::default().with_backlog_max_bytes(100), "test").expect("set");
+    let log = log_of(&store, "a");
+    append(&log, &bytes_of(1, 200));
+    let refused = log.append(one(&log, b"v")).expect("capacity").wait();
+    assert!(matches!(refused, Err(AppendError::BacklogFull { limit: 100, .. })), "{refused:?}");
+    assert_eq!(log.latest(), Offset(1));
+}
+
+#[test]
+fn the_log_of_atomic_writes_refuses_other_appends() {
+    let dir = temp_dir();
+    let store = open(small(dir.path()));
+    let log = log_of(&store, strandline::ATOMIC_TOPIC);
+    store.protect_atomic_writes(|_, _, _| None);
+    let refused = log.append(one(&log, b"v")).expect("capacity").wait();
+    assert!(matches!(refused, Err(AppendError::Internal { .. })), "{refused:?}");
+}

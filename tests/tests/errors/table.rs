@@ -63,6 +63,17 @@ const LIMITS: &str = "engine/disk/tests/real/limits.rs";
 
 /// Variant, file, test. The test names the variant.
 const REACHED: &[(&str, &str, &str)] = &[
+    ("OpenError::Key", OPERATIONS, "a_missing_or_wrong_master_key_is_a_key_error"),
+    ("ReadError::Key", OPERATIONS, "a_missing_or_wrong_master_key_is_a_key_error"),
+    ("OperationError::Key", OPERATIONS, "a_missing_or_wrong_master_key_is_a_key_error"),
+    (
+        "AppendError::Key",
+        "tests/tests/journal/encryption.rs",
+        "appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext",
+    ),
+    ("AppendError::BacklogFull", OPERATIONS, "a_full_backlog_reports_its_limit"),
+    ("AppendError::Internal", OPERATIONS, "the_log_of_atomic_writes_refuses_other_appends"),
+    ("LogError::OtherDrive", "tests/tests/raft/drives.rs", "a_raft_log_is_not_created_again_while_its_drive_is_away"),
     ("OpenError::Config", OPEN, "an_invalid_configuration_is_rejected_before_anything_is_created"),
     ("OpenError::Setup", OPEN, "a_second_opener_is_refused_and_admitted_after_the_first_has_closed"),
     ("OpenError::NotAStore", OPEN, "a_directory_with_other_things_in_it_is_refused_and_left_alone"),
@@ -322,6 +333,9 @@ const REACHED: &[(&str, &str, &str)] = &[
 
 /// Variants that no test can reach on one machine, each with the reason why it exists.
 const NOT_REACHED: &[(&str, &str)] = &[
+    ("AppendError::Replication", "an append must be queued behind a change of the epoch at the moment that it fails"),
+    ("ReadError::Internal", "it needs a node with several drives whose offsets are copied without roles"),
+    ("OperationError::Read", "a read must fail while a lost key file is restored from the bucket"),
     ("OpenError::NeedsUpgrade", "the journals must hold over 1 GiB; the disk's tests reach a lower limit"),
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
 ];

@@ -27,8 +27,9 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
     std::fs::rename(&first, &away).expect("unmounted");
     let node = open();
     let opened = Groups::<Types>::open(node.store(), &Topic::new("raft").expect("a name"), LogOptions::default()).await;
-    let error = opened.map(drop).expect_err("refused").to_string();
-    assert!(error.contains("is on drive 0"), "{error}");
+    let error = opened.map(drop).expect_err("refused");
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    assert!(matches!(cause, Some(strandline::LogError::OtherDrive { drive: 0, .. })), "{error}");
     node.close().expect("closed");
 
     std::fs::rename(&away, &first).expect("mounted");
