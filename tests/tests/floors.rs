@@ -19,8 +19,8 @@ const ENGINE: [&[&str]; 10] = [
 
 /// The layers of the admin crate, lowest first.
 const OPS: [&[&str]; 5] = [
-    &["admin", "advice", "ask", "backups", "metadata", "render", "restoring", "wire"],
-    &["desk"],
+    &["admin", "advice", "backups", "metadata", "render", "request", "restoring", "wire"],
+    &["service"],
     &["dashboard", "http"],
     &["startup"],
     &["cli", "client", "commands", "offline_inventory", "print", "serve", "store_handle", "target"],

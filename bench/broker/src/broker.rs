@@ -16,7 +16,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use strandline::{Config, SharedFieldRule, SharedLayout, Store};
 use strandline_kafka::layout::KafkaLayout;
-use strandline_ops::desk::ConsumerLag;
+use strandline_ops::service::ConsumerLag;
 use strandline_sweeper::node::{Node, NodeError, Rolling, TopicLimits};
 use tokio::sync::Semaphore;
 

@@ -3,9 +3,9 @@
 use crate::{Error, Result, Strandline};
 use std::path::PathBuf;
 use strandline::policy::DefaultRetention;
-use strandline_ops::desk::AdminService;
 use strandline_ops::error::OpsError;
 use strandline_ops::http::AdminServer;
+use strandline_ops::service::AdminService;
 use strandline_ops::settings::{Reloaded, Settings};
 
 /// Where the settings come from.

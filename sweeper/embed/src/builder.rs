@@ -16,8 +16,8 @@ use strandline::policy::DefaultRetention;
 use strandline::{Config, OpenError};
 #[cfg(feature = "ops")]
 use strandline_ops::{
-    desk::AdminService,
     http::{Access, AdminServer},
+    service::AdminService,
     settings::Settings,
 };
 use strandline_sweeper::pins::PinBoard;

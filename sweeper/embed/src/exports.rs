@@ -38,7 +38,7 @@ pub mod kafka {
 pub mod ops {
     /// What a token may do.
     pub mod ask {
-        pub use strandline_ops::ask::Role;
+        pub use strandline_ops::request::Role;
     }
 
     /// The error of reading tokens.

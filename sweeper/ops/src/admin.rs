@@ -1,8 +1,8 @@
 //! The admin socket: HTTP over a Unix socket in the store directory.
 //!
 //! In addition to the API routes it serves `POST /ask`, which takes an
-//! [`AdminRequest`](crate::ask::AdminRequest) as JSON. The response is 200 with the result of
-//! [`AdminService::answer`](crate::desk::AdminService::answer), or an error status with a
+//! [`AdminRequest`](crate::request::AdminRequest) as JSON. The response is 200 with the result of
+//! [`AdminService::answer`](crate::service::AdminService::answer), or an error status with a
 //! [`Refusal`](crate::wire::Refusal). Anyone who can open the socket (mode 0600) is an administrator.
 
 use std::os::fd::AsRawFd;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 pub const SOCKET: &str = "strandline.sock";
 
 /// The route that accepts any admin request.
-pub const ASK_ROUTE: &str = "/ask";
+pub const REQUEST_ROUTE: &str = "/ask";
 
 /// The header that names the caller in the audit log.
 pub const ACTOR_HEADER: &str = "strandline-actor";

@@ -29,16 +29,16 @@ Example:
 /// Inspect and administer a Strandline store, running or offline.
 #[derive(Parser)]
 #[command(name = "strandline", version, after_help = EXITS, arg_required_else_help = true)]
-pub(crate) struct CommandLine {
+pub(crate) struct Cli {
     #[command(flatten)]
-    pub cli: Cli,
+    pub globals: Globals,
     #[command(subcommand)]
     pub command: Command,
 }
 
 /// The options that every command takes.
 #[derive(Clone, Debug, Args)]
-pub struct Cli {
+pub struct Globals {
     /// Store directory.
     #[arg(long, short, global = true, env = "STRANDLINE_ROOT", value_name = "DIR")]
     pub root: Option<PathBuf>,
@@ -163,7 +163,7 @@ pub(crate) enum Command {
     Reattach(Reattach),
 }
 
-impl Cli {
+impl Globals {
     /// Returns the store directory.
     ///
     /// # Errors

@@ -61,7 +61,7 @@ impl Client {
             .uri(path)
             .header("host", "localhost")
             .header("content-type", "application/json")
-            .header(ACTOR_HEADER, crate::desk::actor("cli").replace(char::is_control, "").into_bytes())
+            .header(ACTOR_HEADER, crate::service::actor("cli").replace(char::is_control, "").into_bytes())
             .body(if method == "GET" { String::new() } else { serde_json::to_string(body)? })?;
         let stream = tokio::net::UnixStream::connect(socket_path(&self.root)).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

@@ -1,18 +1,16 @@
 //! Administration for a Strandline store: the `strandline` CLI, the HTTP API and the dashboard.
 //!
-//! Every interface builds an [`ask::AdminRequest`] and executes it with [`desk::AdminService::answer`].
+//! Every interface builds an [`request::AdminRequest`] and executes it with [`service::AdminService::answer`].
 //! Response types are in [`wire`].
 #![forbid(unsafe_code)]
 
 pub mod admin;
 mod advice;
-pub mod ask;
 mod backups;
 mod cli;
 mod client;
 pub mod commands;
 pub mod dashboard;
-pub mod desk;
 pub mod http;
 #[cfg(doctest)]
 mod manual;
@@ -20,8 +18,10 @@ mod metadata;
 mod offline_inventory;
 pub mod print;
 mod render;
+pub mod request;
 mod restoring;
 mod serve;
+pub mod service;
 pub mod startup;
 mod store_handle;
 mod target;
@@ -32,3 +32,8 @@ pub use strandline_kafka as kafka;
 #[doc(inline)]
 pub use strandline_settings::{error, settings, text};
 use strandline_sweeper::topic_text;
+
+/// The path under which applications import the admin service.
+pub mod desk {
+    pub use crate::service::{AdminService, ConsumerLag};
+}

@@ -1,10 +1,10 @@
 //! Reads a store's inventory from its files without locking it, and converts it to wire types.
 
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk::state;
 use crate::error::{BAD_KEY, OpsError};
+use crate::request::AdminRequest;
+use crate::service::state;
 use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
 use crate::wire;
@@ -81,23 +81,23 @@ fn segment_of(segment: &ListedSegment) -> wire::Segment {
 
 /// The state of tiered storage: from the process that serves the store, or else from `listing`.
 pub(crate) fn tiers(
-    cli: &Cli,
+    globals: &Globals,
     listing: Option<&StoreListing>,
     topic: Option<&str>,
 ) -> Result<Option<wire::Tiers>, OpsError> {
-    if listing.is_some_and(|listing| listing.state.remote.claim.is_none()) && Client::find(cli.root()?).is_none() {
+    if listing.is_some_and(|listing| listing.state.remote.claim.is_none()) && Client::find(globals.root()?).is_none() {
         return Ok(None);
     }
     // An older server does not know the request, and has no bucket.
     let query =
         |client| StoreHandle::Socket(client).request(AdminRequest::Tiers { topic: topic.map(str::to_owned) }).ok();
-    if let Some(tiers) = Client::find(cli.root()?).and_then(query) {
+    if let Some(tiers) = Client::find(globals.root()?).and_then(query) {
         return Ok(tiers);
     }
     let Some(StoreListing { state, .. }) = listing.filter(|listing| listing.state.remote.claim.is_some()) else {
         return Ok(None);
     };
-    let defaults = LastRun::read(cli.root()?).map(|last| last.retention).unwrap_or_default();
+    let defaults = LastRun::read(globals.root()?).map(|last| last.retention).unwrap_or_default();
     let status = TierStatus::of(state, &state.policies, defaults);
     Ok(Some(wire::Tiers::new(status, strandline_sweeper::clock::read().wall_ms).with_segments(state, topic)))
 }
@@ -108,14 +108,14 @@ pub(crate) fn has_keys(root: &std::path::Path) -> bool {
 }
 
 /// Opens a view that uses the configured bucket and master key, if any. A plaintext store needs no valid settings.
-pub(crate) fn view_of_records(cli: &Cli) -> Result<View, OpsError> {
-    let settings = match cli.settings() {
+pub(crate) fn view_of_records(globals: &Globals) -> Result<View, OpsError> {
+    let settings = match globals.settings() {
         Err(error) if [crate::settings::BAD_REMOTE, BAD_KEY].contains(&error.code.as_str()) => return Err(error),
         // The invalid settings may name a key, so a missing-key error would be misleading.
-        Err(error) if has_keys(cli.root()?) => return Err(error),
+        Err(error) if has_keys(globals.root()?) => return Err(error),
         settings => settings.ok(),
     };
     let (bucket, keys) = settings.map(|settings| (settings.bucket().cloned(), settings.key_file())).unwrap_or_default();
-    let view = bucket.into_iter().fold(View::open(cli.root()?)?, View::with_bucket);
+    let view = bucket.into_iter().fold(View::open(globals.root()?)?, View::with_bucket);
     Ok(view.decrypting(keys.as_ref().map(|file| file as _))?)
 }

@@ -1,6 +1,6 @@
 //! Text and JSON output.
 
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::text::{escaped, visible};
 use serde::Serialize;
@@ -12,8 +12,8 @@ use std::io::{self, ErrorKind, Write};
 ///
 /// # Errors
 /// Writing to standard output failed. A broken pipe is ignored.
-pub(crate) fn print<T: Serialize + Display>(cli: &Cli, result: &T) -> Result<(), OpsError> {
-    if cli.json { print_json(result) } else { print_text(&crate::text::escaped_lines(&result.to_string())) }
+pub(crate) fn print<T: Serialize + Display>(globals: &Globals, result: &T) -> Result<(), OpsError> {
+    if globals.json { print_json(result) } else { print_text(&crate::text::escaped_lines(&result.to_string())) }
 }
 
 /// Prints a value as one line of JSON.

@@ -1,13 +1,13 @@
 //! `serve`: runs a store with its sweeper, HTTP API and admin socket.
 
 use crate::admin::SOCKET;
-use crate::ask::Role;
-use crate::cli::Cli;
-use crate::desk::AdminService;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::http::AdminServer;
 use crate::http::{Access, Budget, Token};
 use crate::print::{log_to_stderr, print, print_json, print_text};
+use crate::request::Role;
+use crate::service::AdminService;
 use crate::startup::read_protected_tokens;
 use clap::Args;
 use serde_json::json;
@@ -68,15 +68,15 @@ impl Serve {
     ///
     /// # Errors
     /// The configuration or token file is invalid, a listener cannot be bound, or the store fails to open or close.
-    pub fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         if let Some(name) = &self.new_token {
-            return new_token(name, if self.reader { Role::Reader } else { Role::Administrator }, cli.json);
+            return new_token(name, if self.reader { Role::Reader } else { Role::Administrator }, globals.json);
         }
         log_to_stderr(self.log);
-        let root = cli.root()?;
+        let root = globals.root()?;
         let (access, token) = self.access()?;
-        let settings = cli.settings()?;
-        crate::target::refuse_unlisted_root(cli, settings.drives())?;
+        let settings = globals.settings()?;
+        crate::target::refuse_unlisted_root(globals, settings.drives())?;
         crate::startup::report_lock(&settings.config);
         // Bind before opening the store, so that a bad address fails immediately.
         let http = TcpListener::bind(self.listen).map_err(|error| {
@@ -91,14 +91,14 @@ impl Serve {
         let node = node.start(settings.schedule(), Default::default())?;
         let service = AdminService::for_node(&node).with_settings(settings);
         let server = AdminServer::start(service.clone(), Some((http, access))).map_err(no_thread)?;
-        print_address(root, address, token.as_ref(), cli.json)?;
+        print_address(root, address, token.as_ref(), globals.json)?;
         while runtime.block_on(signals.next_is_hangup()) {
             let tokens = self
                 .tokens
                 .iter()
                 .try_for_each(|file| read_protected_tokens(file).map(|access| server.set_tokens(access)));
-            let reloaded = service.reload(|| cli.settings()).and_then(|reloaded| print(cli, &reloaded));
-            [tokens, reloaded].into_iter().filter_map(Result::err).for_each(|error| _ = error.tell(cli.json));
+            let reloaded = service.reload(|| globals.settings()).and_then(|reloaded| print(globals, &reloaded));
+            [tokens, reloaded].into_iter().filter_map(Result::err).for_each(|error| _ = error.tell(globals.json));
         }
         drop((server, service));
         node.close().map(|()| Exit::Well).map_err(|error| failed("close", error.to_string()))

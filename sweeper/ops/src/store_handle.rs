@@ -1,11 +1,11 @@
 //! Connects a command to a store, either through the admin socket or by opening the store temporarily.
 
-use crate::admin::{ASK_ROUTE, SOCKET};
-use crate::ask::{AdminRequest, Effect};
-use crate::cli::Cli;
+use crate::admin::{REQUEST_ROUTE, SOCKET};
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk::{AdminService, actor};
 use crate::error::{Exit, OpsError};
+use crate::request::{AdminRequest, Effect};
+use crate::service::{AdminService, actor};
 use crate::settings::Settings;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -58,37 +58,37 @@ impl StoreHandle {
     ///
     /// # Errors
     /// There is no store, or another process has it open and has no admin socket.
-    pub fn open(cli: &Cli) -> Result<StoreHandle, OpsError> {
-        if let Some(client) = StoreHandle::find_server(cli)? {
+    pub fn open(globals: &Globals) -> Result<StoreHandle, OpsError> {
+        if let Some(client) = StoreHandle::find_server(globals)? {
             return Ok(StoreHandle::Socket(client));
         }
-        StoreHandle::open_files(cli, if would_migrate(cli)? { Mode::DryRun } else { Mode::Write })
+        StoreHandle::open_files(globals, if would_migrate(globals)? { Mode::DryRun } else { Mode::Write })
     }
 
     /// Like [`StoreHandle::open`], but migrates a stopped store of an older format.
-    pub fn open_for_writing(cli: &Cli) -> Result<StoreHandle, OpsError> {
-        match StoreHandle::find_server(cli)? {
+    pub fn open_for_writing(globals: &Globals) -> Result<StoreHandle, OpsError> {
+        match StoreHandle::find_server(globals)? {
             Some(client) => Ok(StoreHandle::Socket(client)),
-            None => StoreHandle::open_files(cli, Mode::Write),
+            None => StoreHandle::open_files(globals, Mode::Write),
         }
     }
 
     /// Connects in the way that `request` needs. An edit that the store refuses does not migrate it.
-    pub fn open_for(cli: &Cli, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
+    pub fn open_for(globals: &Globals, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
         match request.effect() {
-            Effect::Reads => StoreHandle::open(cli),
-            Effect::Edits => StoreHandle::open_for_edit(cli, request),
-            Effect::Writes => StoreHandle::open_for_writing(cli),
+            Effect::Reads => StoreHandle::open(globals),
+            Effect::Edits => StoreHandle::open_for_edit(globals, request),
+            Effect::Writes => StoreHandle::open_for_writing(globals),
         }
     }
 
-    fn open_for_edit(cli: &Cli, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
-        if let Some(client) = StoreHandle::find_server(cli)? {
+    fn open_for_edit(globals: &Globals, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
+        if let Some(client) = StoreHandle::find_server(globals)? {
             return Ok(StoreHandle::Socket(client));
         }
         // Any failure but a refusal is left for the real attempt to report.
-        if would_migrate(cli)?
-            && let Ok(StoreHandle::Local(service)) = StoreHandle::open_files(cli, Mode::DryRun)
+        if would_migrate(globals)?
+            && let Ok(StoreHandle::Local(service)) = StoreHandle::open_files(globals, Mode::DryRun)
         {
             let error = service.execute(request.clone(), &actor("cli")).err();
             StoreHandle::Local(service).close()?;
@@ -96,12 +96,12 @@ impl StoreHandle {
                 return Err(refusal);
             }
         }
-        StoreHandle::open_files(cli, Mode::Write)
+        StoreHandle::open_files(globals, Mode::Write)
     }
 
     /// The server of the store at `--root`, or `None` if the store is stopped.
-    fn find_server(cli: &Cli) -> Result<Option<Client>, OpsError> {
-        let root = cli.root()?;
+    fn find_server(globals: &Globals) -> Result<Option<Client>, OpsError> {
+        let root = globals.root()?;
         if let Some(client) = Client::find(root) {
             return Ok(Some(client));
         }
@@ -112,9 +112,9 @@ impl StoreHandle {
         check_store(root).map(|()| None)
     }
 
-    fn open_files(cli: &Cli, mode: Mode) -> Result<StoreHandle, OpsError> {
-        let root = cli.root()?;
-        StoreHandle::open_stopped(root, &sized_for(cli, offline_settings(cli)?, root), mode)
+    fn open_files(globals: &Globals, mode: Mode) -> Result<StoreHandle, OpsError> {
+        let root = globals.root()?;
+        StoreHandle::open_stopped(root, &sized_for(globals, offline_settings(globals)?, root), mode)
     }
 
     /// Opens a store that this process is restoring.
@@ -167,9 +167,9 @@ impl StoreHandle {
                     matches!(request, AdminRequest::TakeSnapshot { .. } | AdminRequest::SnapshotNode { .. });
                 let is_kept = is_snapshot || !service.store.config().is_dry_run();
                 assert!(is_kept || request.effect() == Effect::Reads, "a dry run would drop {request:?}");
-                crate::desk::json(&service.execute(request, &actor("cli"))?)?
+                crate::service::json(&service.execute(request, &actor("cli"))?)?
             }
-            StoreHandle::Socket(client) => match client.call(&format!("POST {ASK_ROUTE}"), &request) {
+            StoreHandle::Socket(client) => match client.call(&format!("POST {REQUEST_ROUTE}"), &request) {
                 Err(mut error) if error.code == "bad_body" => {
                     error.message += ". If the server runs a different release, use the matching CLI";
                     return Err(error);
@@ -237,11 +237,11 @@ impl StoreHandle {
 }
 
 /// Whether the store at `root`, or another drive of its node, has an older format.
-fn would_migrate(cli: &Cli) -> Result<bool, OpsError> {
-    let root = cli.root()?;
+fn would_migrate(globals: &Globals) -> Result<bool, OpsError> {
+    let root = globals.root()?;
     let mut drives = BTreeSet::from([root.to_owned()]);
     // A drive that has moved is known only to the settings.
-    drives.extend(cli.settings()?.drives().iter().cloned());
+    drives.extend(globals.settings()?.drives().iter().cloned());
     if let Ok(Some(node)) = Discovery::of(root) {
         drives.extend(node.drives().map(|(_, path, _)| path.to_owned()));
     }
@@ -275,28 +275,28 @@ fn another_release(why: impl std::fmt::Display) -> OpsError {
 }
 
 /// The settings for a stopped store, completed from those that its application last ran with.
-pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
-    Ok(with_last_run(cli, cli.settings()?, cli.root()?))
+pub(crate) fn offline_settings(globals: &Globals) -> Result<Settings, OpsError> {
+    Ok(with_last_run(globals, globals.settings()?, globals.root()?))
 }
 
-pub(crate) fn with_last_run(cli: &Cli, settings: Settings, root: &Path) -> Settings {
+pub(crate) fn with_last_run(globals: &Globals, settings: Settings, root: &Path) -> Settings {
     let Some(LastRun { mut retention, segment_max_age_ms, .. }) = LastRun::read(root) else {
         return settings;
     };
     // A configuration file replaces the recorded limits, which may have come from an older version of that file.
-    if cli.config.is_some() {
+    if globals.config.is_some() {
         (retention.max_age_ms, retention.max_bytes, retention.tiering, retention.rules) = Default::default();
     }
     let mut settings = settings.or_retention(retention);
-    if cli.config.is_none() && settings.origin_of("segment_max_age").is_none() {
+    if globals.config.is_none() && settings.origin_of("segment_max_age").is_none() {
         settings.config.segment_max_age = segment_max_age_ms.map(Duration::from_millis);
     }
     settings
 }
 
 /// Without `--config`, the sizes that the application uses are unknown, so those of the files are kept.
-pub(crate) fn sized_for(cli: &Cli, settings: Settings, root: &Path) -> Settings {
-    if cli.config.is_some() { settings } else { settings.with_stored_sizes(root) }
+pub(crate) fn sized_for(globals: &Globals, settings: Settings, root: &Path) -> Settings {
+    if globals.config.is_some() { settings } else { settings.with_stored_sizes(root) }
 }
 
 /// Fails if `root` is not a store. Otherwise opening a mistyped path would create one.

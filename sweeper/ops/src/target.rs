@@ -1,7 +1,7 @@
 //! What `--root` names. It is resolved once for each command, and nothing else is used in its place.
 
 use crate::backups::NodeBackup;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::store_handle::check_store;
@@ -103,8 +103,8 @@ pub(crate) fn present(drives: &[DriveRoot]) -> impl Iterator<Item = &Path> {
 }
 
 impl Target {
-    pub fn resolve(cli: &Cli) -> Result<Target, OpsError> {
-        if let Some(root) = &cli.root {
+    pub fn resolve(globals: &Globals) -> Result<Target, OpsError> {
+        if let Some(root) = &globals.root {
             if check_store(root).is_ok() {
                 if root.join(strandline::layout::RESTORING_FILE).exists() {
                     let message = format!(
@@ -123,16 +123,16 @@ impl Target {
                 return Ok(Target::NodeBackup(Box::new(backup)));
             }
         }
-        Ok(match configured_node(cli) {
+        Ok(match configured_node(globals) {
             Some(node) => Target::Node(node),
-            None => Target::Other(cli.root()?.to_owned()),
+            None => Target::Other(globals.root()?.to_owned()),
         })
     }
 
     /// With `--all-drives`, one drive of a node's backup stands for that whole backup.
-    pub fn covering(cli: &Cli) -> Result<Target, OpsError> {
-        let target = Target::resolve(cli)?;
-        if cli.all_drives
+    pub fn covering(globals: &Globals) -> Result<Target, OpsError> {
+        let target = Target::resolve(globals)?;
+        if globals.all_drives
             && let Some(whole) = target.whole_backup()
         {
             return Ok(whole);
@@ -181,47 +181,49 @@ impl Target {
     }
 
     /// Fails for a node's backup, whose directory has no files of a store.
-    pub fn refuse_node_backup(&self, cli: &Cli) -> Result<(), OpsError> {
+    pub fn refuse_node_backup(&self, globals: &Globals) -> Result<(), OpsError> {
         let Target::NodeBackup(_) = self else { return Ok(()) };
-        let message =
-            format!("{} is a backup of a node: pass one of its directories drive-N with --root", cli.root()?.display());
+        let message = format!(
+            "{} is a backup of a node: pass one of its directories drive-N with --root",
+            globals.root()?.display()
+        );
         Err(OpsError::new(Exit::Usage, "no_store", message))
     }
 
     /// Points `--root` at a drive that serves requests about the whole node: one with a server if the node is running,
     /// and otherwise one that can be opened.
-    pub fn for_node(&self, cli: &Cli) -> Cli {
+    pub fn for_node(&self, globals: &Globals) -> Globals {
         let (named, node) = match self {
             Target::Drive { number, node, .. } => (Some(*number), node),
             Target::Node(node) => (None, node),
-            _ => return cli.clone(),
+            _ => return globals.clone(),
         };
         let usable = node.drives.iter().filter(|drive| drive.require().is_ok());
         match usable.min_by_key(|drive| (matches!(drive.state, State::Stopped), named != Some(drive.number))) {
-            Some(drive) if named != Some(drive.number) => at(cli, &drive.path),
-            _ => cli.clone(),
+            Some(drive) if named != Some(drive.number) => at(globals, &drive.path),
+            _ => globals.clone(),
         }
     }
 }
 
 /// [`Target::for_node`]. If `--root` has a server, it reads no other drive, since one may hang.
-pub(crate) fn for_node(cli: &Cli) -> Result<Cli, OpsError> {
-    if cli.root.as_deref().is_some_and(|root| Discovery::is_drive(root) && Client::find(root).is_some()) {
-        return Ok(cli.clone());
+pub(crate) fn for_node(globals: &Globals) -> Result<Globals, OpsError> {
+    if globals.root.as_deref().is_some_and(|root| Discovery::is_drive(root) && Client::find(root).is_some()) {
+        return Ok(globals.clone());
     }
-    Ok(Target::resolve(cli)?.for_node(cli))
+    Ok(Target::resolve(globals)?.for_node(globals))
 }
 
-pub(crate) fn at(cli: &Cli, root: &Path) -> Cli {
-    Cli { root: Some(root.to_owned()), ..cli.clone() }
+pub(crate) fn at(globals: &Globals, root: &Path) -> Globals {
+    Globals { root: Some(root.to_owned()), ..globals.clone() }
 }
 
 /// Fails if the settings list the drives, and opening the node would make a further one of a mistyped `--root`.
-pub(crate) fn refuse_unlisted_root(cli: &Cli, drives: &[PathBuf]) -> Result<(), OpsError> {
-    let root = cli.root()?;
+pub(crate) fn refuse_unlisted_root(globals: &Globals, drives: &[PathBuf]) -> Result<(), OpsError> {
+    let root = globals.root()?;
     let is_listed = drives.iter().any(|drive| Discovery::resolve(drive) == Discovery::resolve(root));
     let is_meant = if drives.iter().any(|drive| check_store(drive).is_ok()) {
-        Discovery::is_drive(root) || configured_node(cli).is_some()
+        Discovery::is_drive(root) || configured_node(globals).is_some()
     } else {
         // The listed drives are new. They join this store, or a directory that was prepared for one.
         let is_empty =
@@ -240,12 +242,12 @@ pub(crate) fn refuse_unlisted_root(cli: &Cli, drives: &[PathBuf]) -> Result<(), 
 }
 
 /// The drives of the node in the settings, unless `--root` is a path that none of them has or had.
-fn configured_node(cli: &Cli) -> Option<FoundNode> {
-    let settings = cli.settings().ok()?;
+fn configured_node(globals: &Globals) -> Option<FoundNode> {
+    let settings = globals.settings().ok()?;
     let store = settings.drives().iter().find(|path| check_store(path).is_ok())?;
     let node = Discovery::of(store).ok().flatten();
     let recorded = node.iter().flat_map(|node| &node.layout.drives).map(|drive| &drive.path);
-    if let Some(named) = cli.root.as_deref().map(Discovery::resolve)
+    if let Some(named) = globals.root.as_deref().map(Discovery::resolve)
         && !settings.drives().iter().chain(recorded).any(|path| Discovery::resolve(path) == named)
     {
         return None;

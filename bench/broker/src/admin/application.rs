@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline::Topic;
-use strandline_ops::desk::{Application, GroupMember};
 use strandline_ops::error::{Exit, OpsError};
+use strandline_ops::service::{Application, GroupMember};
 use tokio::runtime::Handle;
 
 /// A broker as the [`Application`] of an admin service.

@@ -3,9 +3,9 @@
 use super::wire::{BadFrame, Reader, Writer};
 use serde_json::Value;
 use strandline::policy::FieldValue;
-use strandline_ops::ask::AdminRequest;
-use strandline_ops::desk::AdminService;
 use strandline_ops::error::{Exit, OpsError};
+use strandline_ops::request::AdminRequest;
+use strandline_ops::service::AdminService;
 use strandline_ops::wire::{Applied, Policies, TopicPolicy};
 
 /// The keys that identify the requests.

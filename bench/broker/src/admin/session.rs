@@ -8,10 +8,10 @@ use crate::net::transport::Transport;
 use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline_ops::ask::Role;
-use strandline_ops::desk::AdminService;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_ops::http::{Access, Holder};
+use strandline_ops::request::Role;
+use strandline_ops::service::AdminService;
 use tokio::sync::Semaphore;
 use tokio::sync::watch;
 

@@ -10,9 +10,9 @@ use strandline_broker::admin;
 use strandline_broker::admin::wire::{Reader, Writer};
 use strandline_broker::net::Listener;
 use strandline_broker::runtime::LocalRuntime;
-use strandline_ops::ask::Role;
-use strandline_ops::desk::AdminService;
 use strandline_ops::http::{Access, Budget, Token};
+use strandline_ops::request::Role;
+use strandline_ops::service::AdminService;
 use strandline_sweeper::schedule::Schedule;
 use tempfile::TempDir;
 

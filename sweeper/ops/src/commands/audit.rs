@@ -1,6 +1,6 @@
 //! `audit`: prints the audit log. It reads the files, so the store may be running.
 
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::target::{Target, present};
@@ -69,11 +69,11 @@ impl Records {
 
 impl Audit {
     /// Prints the trail of the whole node, or with `all_drives` that of each drive in turn.
-    pub(super) fn run(&self, cli: &Cli, target: &Target) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals, target: &Target) -> Result<Exit, OpsError> {
         let drives = target.drives().unwrap_or_default();
         let mut all = Vec::from_iter(present(&drives).map(|root| (root, Records::read(root))));
         if all.is_empty() {
-            all.push((cli.root()?, Records::read(cli.root()?)));
+            all.push((globals.root()?, Records::read(globals.root()?)));
         }
         let readable = || all.iter().flat_map(|(_, records)| records);
         let mut inherited = BTreeSet::from_iter(readable().flat_map(|records| records.copies.clone()));
@@ -98,9 +98,13 @@ impl Audit {
                     Err(error) => exit = Err(error.clone()),
                 }
             }
-            self.print(&lines, cli.json).and(exit)
+            self.print(&lines, globals.json).and(exit)
         };
-        if cli.all_drives { super::scope::on_all(cli, target, |cli| print(cli.root.as_deref())) } else { print(None) }
+        if globals.all_drives {
+            super::scope::on_all(globals, target, |globals| print(globals.root.as_deref()))
+        } else {
+            print(None)
+        }
     }
 
     fn print(&self, lines: &[Line], as_json: bool) -> Result<(), OpsError> {

@@ -3,13 +3,13 @@
 use super::key_usage;
 use super::scope;
 use super::verify_segments::{ScanReport, verify_segments};
-use crate::ask::AdminRequest;
 use crate::backups::{Copier, Destination, Pruned, Source, part_name, remove, snapshots};
-use crate::cli::Cli;
-use crate::desk::OnDrive;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::restoring::sync;
+use crate::service::OnDrive;
 use crate::store_handle::{StoreHandle, check_store};
 use crate::target::{self, DriveRoot, Target};
 use crate::text::read_duration;
@@ -133,36 +133,37 @@ impl Backup {
         OpsError::new(Exit::Failed, "not_backed_up", message)
     }
 
-    pub(super) fn run(&self, cli: &Cli, target: &Target) -> Result<Exit, OpsError> {
-        let cli = &if cli.all_drives { target.for_node(cli) } else { cli.clone() };
-        check_store(cli.root()?)?;
-        let drives = if cli.all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
-        let node = cli.all_drives.then(|| scope::layout(cli)).flatten().and_then(|node| node.layout.first_store());
+    pub(super) fn run(&self, globals: &Globals, target: &Target) -> Result<Exit, OpsError> {
+        let globals = &if globals.all_drives { target.for_node(globals) } else { globals.clone() };
+        check_store(globals.root()?)?;
+        let drives = if globals.all_drives { target.drives()? } else { target.drives().unwrap_or_default() };
+        let node =
+            globals.all_drives.then(|| scope::layout(globals)).flatten().and_then(|node| node.layout.first_store());
         if let Some(keep) = self.keep.filter(|_| self.prune_only) {
-            if !cli.all_drives {
+            if !globals.all_drives {
                 scope::note_one_drive(target, scope::USE_ALL_DRIVES);
             }
-            return self.prune(cli, node, keep.get());
+            return self.prune(globals, node, keep.get());
         }
         // From now on the age grows on every drive, even on one that is never backed up.
         for root in target::present(&drives).filter(|root| backups::last_ms(root).is_none()) {
             _ = backups::record(root, clock::read().wall_ms);
         }
         if node.is_some() {
-            return self.run_on_all(cli, target, &drives);
+            return self.run_on_all(globals, target, &drives);
         }
-        self.run_on_one(cli).inspect(|_| scope::note_one_drive(target, scope::USE_ALL_DRIVES))
+        self.run_on_one(globals).inspect(|_| scope::note_one_drive(target, scope::USE_ALL_DRIVES))
     }
 
     /// Deletes old backups of the `node` with this ID, or else of the store at `--root`.
-    fn prune(&self, cli: &Cli, node: Option<u128>, keep: usize) -> Result<Exit, OpsError> {
-        let root = cli.root()?;
+    fn prune(&self, globals: &Globals, node: Option<u128>, keep: usize) -> Result<Exit, OpsError> {
+        let root = globals.root()?;
         self.destination.metadata().map_err(|error| self.failed(error))?;
         let destination = self.lock(&[root])?;
         // Unlike after a backup, none of those that stay has just been verified.
         let is_intact = |backup: &Path| {
-            let verify = |part: &DriveRoot| verify_segments(cli, part.require()?, &[], None, None);
-            let parts = match Target::resolve(&target::at(cli, backup)) {
+            let verify = |part: &DriveRoot| verify_segments(globals, part.require()?, &[], None, None);
+            let parts = match Target::resolve(&target::at(globals, backup)) {
                 Ok(Target::NodeBackup(node)) if !node.damage.is_empty() => return false,
                 target => target.and_then(|target| target.drives()),
             };
@@ -173,7 +174,7 @@ impl Backup {
             .and_then(|()| destination.prune(id.map(|id| (id, node.is_some())), keep, is_intact));
         let pruned = pruned.map_err(|error| self.failed(error))?;
         let done = format!("deleted {}", count(pruned.pruned.len() as u64, "backup"));
-        print(cli, &PruneReport { done: Done { done, unaudited: None }, pruned }).map(|()| Exit::Well)
+        print(globals, &PruneReport { done: Done { done, unaudited: None }, pruned }).map(|()| Exit::Well)
     }
 
     /// Retries while a process that is starting or stopping has the store.
@@ -200,31 +201,32 @@ impl Backup {
         }
     }
 
-    fn run_on_one(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let root = cli.root()?;
-        let run = self.begin(cli, vec![root])?;
-        let taken = run.take_snapshots(self.connect(|| StoreHandle::open(cli)), |handle, name| {
+    fn run_on_one(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        let root = globals.root()?;
+        let run = self.begin(globals, vec![root])?;
+        let taken = run.take_snapshots(self.connect(|| StoreHandle::open(globals)), |handle, name| {
             handle.request::<SnapshotTaken>(AdminRequest::TakeSnapshot { name })
         });
-        let report = run.finish(taken.and_then(|taken| run.copy(cli, &run.source(root)?, "", &taken)))?;
+        let report = run.finish(taken.and_then(|taken| run.copy(globals, &run.source(root)?, "", &taken)))?;
         let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(RequiredSegments::of);
-        print(cli, &WithRemote { report: &report, remote })?;
+        print(globals, &WithRemote { report: &report, remote })?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
 
     /// Backs up every drive into a directory each, with the same assignment of partitions to drives. An offline drive
     /// leaves the backup incomplete.
-    fn run_on_all(&self, cli: &Cli, target: &Target, drives: &[DriveRoot]) -> Result<Exit, OpsError> {
-        let run = self.begin(cli, target::present(drives).collect())?;
-        let taken = run.take_snapshots(self.connect(|| StoreHandle::open(&target.for_node(cli))), |handle, name| {
-            handle.request(AdminRequest::SnapshotNode { name })
-        });
-        let report = run.finish(taken.and_then(|taken| run.copy_all(cli, drives, taken)))?;
-        print(cli, &report)?;
+    fn run_on_all(&self, globals: &Globals, target: &Target, drives: &[DriveRoot]) -> Result<Exit, OpsError> {
+        let run = self.begin(globals, target::present(drives).collect())?;
+        let taken = run
+            .take_snapshots(self.connect(|| StoreHandle::open(&target.for_node(globals))), |handle, name| {
+                handle.request(AdminRequest::SnapshotNode { name })
+            });
+        let report = run.finish(taken.and_then(|taken| run.copy_all(globals, drives, taken)))?;
+        print(globals, &report)?;
         Ok(if report.is_complete { Exit::Well } else { Exit::Found })
     }
 
-    fn begin<'a>(&'a self, cli: &Cli, roots: Vec<&'a Path>) -> Result<Run<'a>, OpsError> {
+    fn begin<'a>(&'a self, globals: &Globals, roots: Vec<&'a Path>) -> Result<Run<'a>, OpsError> {
         let failed = |error| self.failed(error);
         let started_ms = clock::read().wall_ms;
         let destination = self.lock(&roots)?;
@@ -234,7 +236,7 @@ impl Backup {
         let space = rustix::fs::fstatvfs(&destination.lock).map_err(|error| failed(error.into()))?;
         let shares_space = roots.iter().any(|root| root.metadata().is_ok_and(|root| root.dev() == device));
         let reserve =
-            shares_space.then(|| space_to_leave(cli, space.f_blocks.saturating_mul(space.f_frsize))).transpose()?;
+            shares_space.then(|| space_to_leave(globals, space.f_blocks.saturating_mul(space.f_frsize))).transpose()?;
         let _announced = roots.iter().map(|root| backups::announce(root)).collect::<Result<_, _>>().map_err(failed)?;
         let snapshot = format!("{}{id}", backups::SNAPSHOT_PREFIX);
         let run = Run { options: self, roots, destination, snapshot, reserve, started_ms, _announced };
@@ -265,8 +267,8 @@ impl Backup {
 }
 
 /// The free space that a store needs on a file system of this size: at least its soft watermark.
-fn space_to_leave(cli: &Cli, total_bytes: u64) -> Result<u64, OpsError> {
-    let config = cli.settings()?.options().check().map_err(strandline::OpenError::from)?;
+fn space_to_leave(globals: &Globals, total_bytes: u64) -> Result<u64, OpsError> {
+    let config = globals.settings()?.options().check().map_err(strandline::OpenError::from)?;
     let marks = strandline::WatermarkConfig::of(&config).marks(total_bytes);
     Ok(marks.soft.max(marks.hard).max(config.segment_bytes.min(total_bytes / 16)))
 }
@@ -321,7 +323,7 @@ impl Run<'_> {
 
     fn copy_all(
         &self,
-        cli: &Cli,
+        globals: &Globals,
         drives: &[DriveRoot],
         taken: Vec<OnDrive<SnapshotTaken>>,
     ) -> Result<BackupReport, OpsError> {
@@ -341,7 +343,7 @@ impl Run<'_> {
         }
         let mut parts = Vec::new();
         for (number, root, source, taken) in sources {
-            let report = self.copy(&target::at(cli, root), &source, &part_name(number), &taken)?;
+            let report = self.copy(&target::at(globals, root), &source, &part_name(number), &taken)?;
             all.is_complete &= report.is_complete;
             all.segments += report.segments;
             all.copied_bytes += report.copied_bytes;
@@ -363,31 +365,37 @@ impl Run<'_> {
     }
 
     /// Copies and verifies one drive's snapshot. `part` is its directory within the backup, or empty.
-    fn copy(&self, cli: &Cli, source: &Source, part: &str, taken: &SnapshotTaken) -> Result<BackupReport, OpsError> {
+    fn copy(
+        &self,
+        globals: &Globals,
+        source: &Source,
+        part: &str,
+        taken: &SnapshotTaken,
+    ) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let path: PathBuf = self.destination.partial().join(part).components().collect();
         let listed = crate::metadata::read(&source.path)?.logs.into_iter().flat_map(|log| log.segments);
         let listed = Vec::from_iter(listed.filter(|segment| segment.location != Location::Remote));
-        let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !cli.json);
+        let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !globals.json);
         copier.mirror(&listed, self.destination.latest(part).map_err(failed)?.as_deref()).map_err(failed)?;
-        let mut found = verify_segments(cli, &path, &[], None, None)?;
+        let mut found = verify_segments(globals, &path, &[], None, None)?;
         // The damage may be in a file of an earlier run.
         if !found.damage.is_empty() && copier.shared_bytes > 0 {
             let is_damaged = |name: &str| found.damage.iter().any(|damage| damage.segment == name);
             for segment in listed.iter().filter(|segment| is_damaged(directory_name(&segment.id).as_str())) {
                 copier.copy_again(segment).map_err(failed)?;
             }
-            found = verify_segments(cli, &path, &[], None, None)?;
+            found = verify_segments(globals, &path, &[], None, None)?;
         }
         let corrupt = self.destination.find_corrupt(part, &copier.unshared).map_err(failed)?;
-        let mut problems = key_usage::problems(cli, &path, &[]).unwrap_or_default();
+        let mut problems = key_usage::problems(globals, &path, &[]).unwrap_or_default();
         problems.retain(|problem| !found.keys.contains(problem));
         let ScanReport { segments, damage, manifest, keys, .. } = &found;
         problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
         // An index is rebuilt from the records.
         let is_complete = problems.len() == damage.iter().filter(|damage| damage.kind == DamageKind::Index).count();
-        strandline_sweeper::last_run::LastRun::copy(cli.root()?, &path);
+        strandline_sweeper::last_run::LastRun::copy(globals.root()?, &path);
         let Copier { copied_bytes, shared_bytes, .. } = copier;
         let segments = *segments;
         Ok(BackupReport {

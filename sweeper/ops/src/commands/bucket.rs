@@ -1,7 +1,7 @@
 //! `move-bucket`, and the checks of a bucket that other commands report.
 
 use super::restore::bucket_of;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::store_handle::StoreHandle;
@@ -28,9 +28,9 @@ pub(super) fn refusal(error: impl Into<TierError>) -> OpsError {
     }
 }
 
-pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
-    let bucket = bucket_of(&cli.settings()?, "move-bucket")?;
-    let handle = StoreHandle::open_for_writing(cli)?;
+pub(super) fn move_bucket(globals: &Globals) -> Result<Exit, OpsError> {
+    let bucket = bucket_of(&globals.settings()?, "move-bucket")?;
+    let handle = StoreHandle::open_for_writing(globals)?;
     let StoreHandle::Local(service) = &handle else {
         return Err(OpsError::new(Exit::Refused, "running", "the store is running: stop it first"));
     };
@@ -38,7 +38,7 @@ pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
     let url = escaped(bucket.url());
     let done =
         format!("the store now owns {url}, and uploads {segments} again when it runs. The old prefix is unchanged");
-    print(cli, &Done { done, unaudited: None })?;
+    print(globals, &Done { done, unaudited: None })?;
     handle.close().map(|()| Exit::Well)
 }
 
@@ -68,7 +68,7 @@ pub(super) fn problems(bucket: &dyn Bucket, root: &Path, topics: &[String]) -> R
     let mut damaged = BTreeSet::new();
     for (segment, record) in view.read()?.state.records().filter(|(_, record)| record.tier.location == Location::Both) {
         let is_wanted =
-            topics.is_empty() || topics.iter().any(|name| crate::desk::canonical(name) == show(&segment.log.topic));
+            topics.is_empty() || topics.iter().any(|name| crate::service::canonical(name) == show(&segment.log.topic));
         if is_wanted && !tiering::is_copy_intact(bucket, record).map_err(TierError::from)? {
             damaged.insert(record.uid);
         }

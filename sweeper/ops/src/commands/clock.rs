@@ -1,9 +1,9 @@
 //! `clock`: confirms the wall clock after a jump.
 
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::Done;
 use clap::Subcommand;
 
@@ -16,8 +16,8 @@ pub enum Clock {
 }
 
 impl Clock {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
         let Clock::Confirm = self;
-        run_request::<Done>(cli, AdminRequest::ConfirmClock {}).map(|_| Exit::Well)
+        run_request::<Done>(globals, AdminRequest::ConfirmClock {}).map(|_| Exit::Well)
     }
 }

@@ -1,6 +1,6 @@
 //! `config`: validates and prints settings.
 
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
@@ -36,17 +36,17 @@ impl fmt::Display for SettingList {
 }
 
 impl ConfigCommand {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let running = cli.root.as_deref().filter(|_| matches!(self, ConfigCommand::Show)).and_then(Client::find);
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        let running = globals.root.as_deref().filter(|_| matches!(self, ConfigCommand::Show)).and_then(Client::find);
         let mut all = SettingList(match running {
             Some(client) => client.call("GET /config", &())?,
-            None => cli.settings()?.shown(),
+            None => globals.settings()?.shown(),
         });
         if matches!(self, ConfigCommand::Check) {
             // Show only the overridden settings.
             all.0.retain(|shown| shown.origin != "default");
         }
-        print(cli, &all)?;
+        print(globals, &all)?;
         Ok(Exit::Well)
     }
 }

@@ -1,9 +1,9 @@
 //! `orphans confirm`: lets the running sweeper past its circuit breaker.
 
 use crate::client::Client;
-use crate::desk::UnconfirmedOrphans;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
+use crate::service::UnconfirmedOrphans;
 use crate::text::escaped;
 use crate::wire::Done;
 use clap::Args;

@@ -1,9 +1,9 @@
 //! `debug-bundle`: writes what a bug report needs to one file. It never reads records, keys, tokens or credentials.
 
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::store_handle::{StoreHandle, check_store, offline_settings};
 use crate::wire::Done;
 use clap::Args;
@@ -25,12 +25,12 @@ fn section(result: Result<Value, OpsError>) -> Value {
     result.unwrap_or_else(|error| json!(error.refusal()))
 }
 
-fn collect(cli: &Cli) -> Value {
+fn collect(globals: &Globals) -> Value {
     let listing = || {
-        let view = View::open(cli.root()?)?;
+        let view = View::open(globals.root()?)?;
         Ok(json!(crate::offline_inventory::topics(&view, &view.read()?)?))
     };
-    let handle = StoreHandle::open(cli);
+    let handle = StoreHandle::open(globals);
     let request = |request| handle.as_ref().map_err(OpsError::clone)?.request(request);
     let mut bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
@@ -48,27 +48,27 @@ fn collect(cli: &Cli) -> Value {
         }
         bundle["metrics"] = section(client.text("GET /metrics", &()).map(|text| text.lines().collect()));
     } else {
-        bundle["config"] = section(offline_settings(cli).map(|settings| json!(settings.shown())));
+        bundle["config"] = section(offline_settings(globals).map(|settings| json!(settings.shown())));
     }
     bundle
 }
 
 impl DebugBundle {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        check_store(cli.root()?)?;
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        check_store(globals.root()?)?;
         // Its error may quote a line of the settings file, which must not go into the bundle.
-        if crate::client::Client::find(cli.root()?).is_none() {
-            cli.settings()?;
+        if crate::client::Client::find(globals.root()?).is_none() {
+            globals.settings()?;
         }
         let path = self.file.display();
         let failed = |exit, error| OpsError::new(exit, "not_written", format!("cannot write {path}: {error}"));
-        let text = format!("{:#}\n", collect(cli));
+        let text = format!("{:#}\n", collect(globals));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
         if let Err(error) = file.map_err(|error| failed(Exit::Refused, error))?.write_all(text.as_bytes()) {
             let _ = std::fs::remove_file(&self.file);
             return Err(failed(Exit::Failed, error));
         }
         let done = format!("wrote {path}: it has the names of topics, groups and paths, but no records or secrets");
-        print(cli, &Done { done, unaudited: None }).map(|()| Exit::Well)
+        print(globals, &Done { done, unaudited: None }).map(|()| Exit::Well)
     }
 }

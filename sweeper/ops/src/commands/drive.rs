@@ -1,9 +1,9 @@
 //! `drive`: lists and changes the drives.
 
-use crate::ask::{AdminRequest, DriveChange};
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
+use crate::request::{AdminRequest, DriveChange};
 use crate::store_handle::StoreHandle;
 use crate::text::{bytes, escaped};
 use strandline_sweeper::node::DriveInfo;
@@ -18,10 +18,10 @@ pub(crate) enum DriveCommand {
 }
 
 impl DriveCommand {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
         let DriveCommand::Change(mut change) = self else {
-            let handle = StoreHandle::open(cli)?;
-            let exit = list(cli, &handle.request::<Vec<DriveInfo>>(AdminRequest::Drives {})?)?;
+            let handle = StoreHandle::open(globals)?;
+            let exit = list(globals, &handle.request::<Vec<DriveInfo>>(AdminRequest::Drives {})?)?;
             return handle.close().map(|()| exit);
         };
         if let DriveChange::Retire { drive, discard: true, yes } = change {
@@ -34,11 +34,11 @@ impl DriveCommand {
             *path = std::path::absolute(&path)
                 .map_err(|error| OpsError::new(Exit::Usage, "bad_usage", error.to_string()))?;
         }
-        super::topic::perform(cli, AdminRequest::ChangeDrive { change })
+        super::topic::perform(globals, AdminRequest::ChangeDrive { change })
     }
 }
 
-fn list(cli: &Cli, drives: &[DriveInfo]) -> Result<Exit, OpsError> {
+fn list(globals: &Globals, drives: &[DriveInfo]) -> Result<Exit, OpsError> {
     let row = |drive: &DriveInfo| {
         let [free, size] = [drive.free_bytes, drive.total_bytes]
             .map(|size| if drive.total_bytes > 0 { bytes(size) } else { "-".to_owned() });
@@ -62,7 +62,7 @@ fn list(cli: &Cli, drives: &[DriveInfo]) -> Result<Exit, OpsError> {
         text.extend(remote_url.iter().map(|url| format!("drive {number} uploads to {}\n", escaped(url))));
         text.extend(cause.iter().map(|cause| format!("drive {number} is offline: {}\n", escaped(cause))));
     }
-    if cli.json { print_json(&serde_json::json!({ "drives": drives })) } else { print_text(&text) }?;
+    if globals.json { print_json(&serde_json::json!({ "drives": drives })) } else { print_text(&text) }?;
     Ok(if drives.iter().any(|drive| drive.cause.is_some() || drive.missing_partitions > 0) {
         Exit::Found
     } else {

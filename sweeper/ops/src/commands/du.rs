@@ -1,12 +1,12 @@
 //! `du`: reports disk usage.
 
 use super::key_usage;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::offline_inventory::per_segment;
 use crate::print::{print, titled};
+use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::text::{bytes, duration};
 use crate::topic_text::show;
@@ -69,9 +69,9 @@ struct Usage {
 }
 
 impl Du {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let root = cli.root()?;
-        let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        let root = globals.root()?;
+        let bucket = globals.settings().ok().and_then(|settings| settings.bucket().cloned());
         let view = bucket.into_iter().fold(View::open(root)?, View::with_bucket);
         let listing = view.read()?;
         let mut usage = Usage { keys: key_usage::measure(root, &view, &listing)?, ..usage(root, &view, &listing)? };
@@ -79,10 +79,10 @@ impl Du {
             usage.pending_removal_age_ms = pending_age_ms(root);
         }
         print(
-            cli,
+            globals,
             &crate::wire::WithRemote {
                 report: &usage,
-                remote: crate::offline_inventory::tiers(cli, Some(&listing), None)?,
+                remote: crate::offline_inventory::tiers(globals, Some(&listing), None)?,
             },
         )?;
         Ok(if usage.unreadable.is_empty() { Exit::Well } else { Exit::Found })

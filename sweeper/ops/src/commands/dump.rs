@@ -1,10 +1,10 @@
 //! `dump`: prints a log's stored batches and records.
 
-use crate::cli::Cli;
-use crate::desk::{self, no_such_topic, segment};
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::render::{Forms, lines};
+use crate::service::{self, no_such_topic, segment};
 use crate::text::any_count;
 use clap::Args;
 use serde_json::{Value, json};
@@ -65,11 +65,11 @@ impl Output {
 }
 
 impl Dump {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let view = crate::offline_inventory::view_of_records(cli)?;
-        let mut output = Output { as_json: cli.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        let view = crate::offline_inventory::view_of_records(globals)?;
+        let mut output = Output { as_json: globals.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
         if self.follow {
-            super::follow::run(self, cli, view, &mut output)?;
+            super::follow::run(self, globals, view, &mut output)?;
         } else {
             let (segments, start) = self.segments(&view)?;
             self.print(&view, &segments, self.from.max(start.0), &mut output)?;
@@ -129,7 +129,7 @@ impl Dump {
 
     /// The topic's logs, or only that of partition `range`. Empty if there is no such topic.
     pub(super) fn logs(&self, all: &[ListedLog], range: Option<u32>) -> Result<Vec<ListedLog>, OpsError> {
-        let topic = desk::topic(&self.what).ok();
+        let topic = service::topic(&self.what).ok();
         let of_topic = || all.iter().filter(|log| Some(&log.id.topic) == topic.as_ref());
         let logs: Vec<_> =
             of_topic().filter(|log| range.is_none_or(|range| log.id.range.get() == range)).cloned().collect();

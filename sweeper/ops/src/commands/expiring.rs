@@ -1,7 +1,7 @@
 //! What a restored store's retention will delete as soon as it starts, and the hold that prevents that.
 
-use crate::desk::{AdminService, actor};
 use crate::error::OpsError;
+use crate::service::{AdminService, actor};
 use crate::text::{bytes, count, duration};
 use crate::topic_text::show;
 use serde::Serialize;
@@ -32,8 +32,8 @@ pub(super) struct Expiring {
 }
 
 /// Prints a note if retention is on hold, because a hold hides the limits that will apply after it.
-pub(super) fn note_hold(cli: &crate::cli::Cli) {
-    let listing = cli.root().ok().and_then(|root| crate::metadata::read(root).ok());
+pub(super) fn note_hold(globals: &crate::cli::Globals) {
+    let listing = globals.root().ok().and_then(|root| crate::metadata::read(root).ok());
     if listing.is_some_and(|listing| listing.state.policies.definitions.contains_key(RETENTION_HOLD)) {
         eprintln!(
             "note: retention is on hold. `strandline policy list` shows the limits that apply once the hold ends."

@@ -1,10 +1,10 @@
 //! `explain`: reports the retention decision for each segment.
 
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
-use crate::desk::segment;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
+use crate::service::segment;
 use crate::store_handle::StoreHandle;
 use crate::topic_text::show;
 use crate::wire::{Explained, Topics};
@@ -19,12 +19,12 @@ pub struct Explain {
 }
 
 impl Explain {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let handle = StoreHandle::open(cli)?;
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        let handle = StoreHandle::open(globals)?;
         let explained = self.explain(&handle)?;
-        explained.iter().try_for_each(|log| print(cli, log))?;
+        explained.iter().try_for_each(|log| print(globals, log))?;
         handle.close()?;
-        super::expiring::note_hold(cli);
+        super::expiring::note_hold(globals);
         let is_well = explained.iter().all(|log| log.warnings.is_empty());
         Ok(if is_well { Exit::Well } else { Exit::Found })
     }
@@ -32,7 +32,7 @@ impl Explain {
     fn explain(&self, handle: &StoreHandle) -> Result<Vec<Explained>, OpsError> {
         let topics: Topics = handle.request(AdminRequest::Topics {})?;
         // A topic may have the same name as a segment directory. The topic takes precedence.
-        if let Some(topic) = topics.topics.iter().find(|topic| topic.topic == crate::desk::canonical(&self.what)) {
+        if let Some(topic) = topics.topics.iter().find(|topic| topic.topic == crate::service::canonical(&self.what)) {
             let request = |range| handle.request(AdminRequest::Explain { topic: topic.topic.clone(), range });
             return topic.ranges.iter().map(|log| request(log.range)).collect();
         }

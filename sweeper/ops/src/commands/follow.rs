@@ -1,12 +1,12 @@
 //! `dump --follow`: polls the running store through its admin socket, or else its files.
 
 use super::dump::{Dump, Output};
-use crate::ask::{AdminRequest, ReadRecords};
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk::{RecordsRead, no_such_topic};
 use crate::error::OpsError;
 use crate::offline_inventory::view_of_records;
+use crate::request::{AdminRequest, ReadRecords};
+use crate::service::{RecordsRead, no_such_topic};
 use crate::store_handle::StoreHandle;
 use crate::target::{Target, at};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -20,12 +20,12 @@ const SOCKET_INTERVAL: Duration = Duration::from_millis(200);
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the record limit is reached, standard output is closed or the topic is deleted.
-pub(super) fn run(dump: &Dump, cli: &Cli, view: View, output: &mut Output) -> Result<(), OpsError> {
-    let root = cli.root()?;
+pub(super) fn run(dump: &Dump, globals: &Globals, view: View, output: &mut Output) -> Result<(), OpsError> {
+    let root = globals.root()?;
     let mut views = vec![view];
     logs(dump, &views)?;
     if dump.range.is_none() {
-        views.extend(other_drives(cli)?);
+        views.extend(other_drives(globals)?);
     }
     let (mut next, mut from) = (BTreeMap::new(), (!dump.from_end).then_some(dump.from));
     let mut followed = None;
@@ -75,12 +75,12 @@ pub(super) fn run(dump: &Dump, cli: &Cli, view: View, output: &mut Output) -> Re
 }
 
 /// The files of the node's other drives.
-fn other_drives(cli: &Cli) -> Result<Vec<View>, OpsError> {
+fn other_drives(globals: &Globals) -> Result<Vec<View>, OpsError> {
     let mut views = Vec::new();
-    if let Target::Drive { number, node } = Target::resolve(cli)? {
+    if let Target::Drive { number, node } = Target::resolve(globals)? {
         for drive in node.drives.iter().filter(|drive| drive.number != number) {
             match drive.require() {
-                Ok(path) => views.push(view_of_records(&at(cli, path))?),
+                Ok(path) => views.push(view_of_records(&at(globals, path))?),
                 Err(error) => eprintln!("warning: {error}"),
             }
         }

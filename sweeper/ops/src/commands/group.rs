@@ -1,12 +1,12 @@
 //! `group`: lists the consumer groups of a running broker and resets their offsets.
 
 use super::prompt;
-use crate::ask::{AdminRequest, Reset};
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk::{ConsumerLag, Group, OffsetsReset, no_such_group};
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
+use crate::request::{AdminRequest, Reset};
+use crate::service::{ConsumerLag, Group, OffsetsReset, no_such_group};
 use crate::store_handle::{StoreHandle, check_store};
 use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
@@ -56,23 +56,23 @@ pub(crate) enum GroupCommand {
 }
 
 impl GroupCommand {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        check_store(cli.root()?)?;
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        check_store(globals.root()?)?;
         let stopped = || OpsError::new(Exit::Refused, "not_running", "consumer groups need a running broker: start it");
-        let client = Client::find(cli.root()?).ok_or_else(stopped)?;
+        let client = Client::find(globals.root()?).ok_or_else(stopped)?;
         match self {
-            GroupCommand::List { group: None } => list(cli, &client),
-            GroupCommand::List { group: Some(group) } => list_one(cli, &client, &name(&group)?),
+            GroupCommand::List { group: None } => list(globals, &client),
+            GroupCommand::List { group: Some(group) } => list_one(globals, &client, &name(&group)?),
             GroupCommand::Delete { group, topic: Some(topic), yes } => {
                 prompt::require(
                     yes,
                     &format!("This permanently deletes the offsets of group {group} in topic {topic}."),
                 )?;
-                super::topic::perform(cli, AdminRequest::DeleteOffsets { group: name(&group)?, topic }).map(drop)
+                super::topic::perform(globals, AdminRequest::DeleteOffsets { group: name(&group)?, topic }).map(drop)
             }
             GroupCommand::Delete { group, topic: None, yes } => {
                 prompt::require(yes, &format!("This permanently deletes the committed offsets of group {group}."))?;
-                super::topic::perform(cli, AdminRequest::DeleteGroup { group: name(&group)? }).map(drop)
+                super::topic::perform(globals, AdminRequest::DeleteGroup { group: name(&group)? }).map(drop)
             }
             GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
                 let (handle, reset) =
@@ -91,7 +91,11 @@ impl GroupCommand {
                 let action = if dry_run { "would reset" } else { "reset" };
                 let unaudited =
                     done.unaudited.iter().map(|why| format!("warning: not yet recorded in the audit log: {why}\n"));
-                output(cli, &done, &format!("{action} the offsets:\n{}{}", moves(&done), unaudited.collect::<String>()))
+                output(
+                    globals,
+                    &done,
+                    &format!("{action} the offsets:\n{}{}", moves(&done), unaudited.collect::<String>()),
+                )
             }
         }
         .map(|()| Exit::Well)
@@ -105,15 +109,15 @@ fn name(text: &str) -> Result<String, OpsError> {
     name.map_err(|why| OpsError::new(Exit::Usage, "bad_group", format!("group {why}")))
 }
 
-fn list(cli: &Cli, client: &Client) -> Result<(), OpsError> {
+fn list(globals: &Globals, client: &Client) -> Result<(), OpsError> {
     let groups: Vec<Group> = client.call("GET /groups", &())?;
     let row = |Group { group, members, partitions, lag }: &Group| {
         [show_bytes(group.as_bytes()), or_dash(*members), partitions.to_string(), lag.to_string()]
     };
-    output(cli, &groups, &titled(["GROUP", "MEMBERS", "PARTITIONS", "LAG"], groups.iter().map(row)))
+    output(globals, &groups, &titled(["GROUP", "MEMBERS", "PARTITIONS", "LAG"], groups.iter().map(row)))
 }
 
-fn list_one(cli: &Cli, client: &Client, group: &str) -> Result<(), OpsError> {
+fn list_one(globals: &Globals, client: &Client, group: &str) -> Result<(), OpsError> {
     if !client.call::<Vec<Group>>("GET /groups", &())?.iter().any(|known| known.group == group) {
         return Err(no_such_group(group));
     }
@@ -128,7 +132,7 @@ fn list_one(cli: &Cli, client: &Client, group: &str) -> Result<(), OpsError> {
             lag.lag.to_string(),
         ]
     };
-    output(cli, &lags, &titled(["TOPIC", "PARTITION", "COMMITTED", "LAG"], lags.iter().map(row)))
+    output(globals, &lags, &titled(["TOPIC", "PARTITION", "COMMITTED", "LAG"], lags.iter().map(row)))
 }
 
 fn moves(reset: &OffsetsReset) -> String {
@@ -141,6 +145,6 @@ fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or("-".to_owned(), |number| number.to_string())
 }
 
-fn output(cli: &Cli, json: &impl Serialize, text: &str) -> Result<(), OpsError> {
-    if cli.json { print_json(json) } else { print_text(text) }
+fn output(globals: &Globals, json: &impl Serialize, text: &str) -> Result<(), OpsError> {
+    if globals.json { print_json(json) } else { print_text(text) }
 }

@@ -1,9 +1,9 @@
 //! `key`: generates and rotates master keys.
 
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{BAD_KEY, Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::wire::Done;
 use clap::Subcommand;
@@ -29,7 +29,7 @@ pub(crate) enum KeyCommand {
 }
 
 impl KeyCommand {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         let done = match self {
             KeyCommand::Generate { file } => {
                 let (id, file) = (KeyFile::new(file).generate()?, file.display());
@@ -38,18 +38,18 @@ impl KeyCommand {
                     unaudited: None,
                 }
             }
-            KeyCommand::Rotate { no_generate } => rotate(&crate::target::for_node(cli)?, !no_generate)?,
+            KeyCommand::Rotate { no_generate } => rotate(&crate::target::for_node(globals)?, !no_generate)?,
         };
-        print(cli, &done).map(|()| Exit::Well)
+        print(globals, &done).map(|()| Exit::Well)
     }
 }
 
-fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
+fn rotate(globals: &Globals, generates: bool) -> Result<Done, OpsError> {
     let unset = KeyError::new("set encryption.key_file, with --config or STRANDLINE_ENCRYPTION_KEY_FILE");
-    let file = cli.settings()?.key_file().ok_or(unset)?;
+    let file = globals.settings()?.key_file().ok_or(unset)?;
     // Check that the file decrypts the store before changing it.
-    View::open(cli.root()?)?.decrypting(Some(&file))?;
-    let handle = StoreHandle::open_for_writing(cli)?;
+    View::open(globals.root()?)?.decrypting(Some(&file))?;
+    let handle = StoreHandle::open_for_writing(globals)?;
     let rotate = |note: &str| {
         let (master, done): (String, Done) = handle.request(AdminRequest::RotateKeys {})?;
         let is_ours = file.master_keys()?.first().is_some_and(|first| first.id().to_string() == master);

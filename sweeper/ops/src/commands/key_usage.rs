@@ -1,7 +1,7 @@
 //! Measures the bytes encrypted under each key, for `du` and verification. This needs no master key, and reads only a
 //! few batches of each log.
 
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::offline_inventory::has_keys;
 use crate::print::titled;
 use crate::text::bytes;
@@ -41,14 +41,14 @@ pub(super) fn measure(root: &Path, view: &View, listing: &StoreListing) -> Resul
 }
 
 /// Describes damaged key files, and missing keys that `topics` need. An empty `topics` means all.
-pub(super) fn problems(cli: &Cli, root: &Path, topics: &[String]) -> Result<Vec<String>, ViewError> {
-    if !has_keys(root) && !cli.settings().is_ok_and(|settings| settings.key_file().is_some()) {
+pub(super) fn problems(globals: &Globals, root: &Path, topics: &[String]) -> Result<Vec<String>, ViewError> {
+    if !has_keys(root) && !globals.settings().is_ok_and(|settings| settings.key_file().is_some()) {
         return Ok(Vec::new());
     }
     let view = &View::open(root)?;
     let (mut logs, ListedKeys { keys: before, damage, .. }) = (view.read()?.logs, view.keys()?);
     logs.retain(|log| {
-        topics.is_empty() || topics.iter().any(|name| crate::desk::canonical(name) == show(&log.id.topic))
+        topics.is_empty() || topics.iter().any(|name| crate::service::canonical(name) == show(&log.id.topic))
     });
     let mut rows = measure_logs(view, &logs, &before);
     rows.retain(|row| row.master_key.is_none() && ![PLAINTEXT, UNKNOWN].contains(&row.key.as_str()));

@@ -1,12 +1,12 @@
 //! `ls`: the topics of a store, or the segments of one topic.
 
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
 use crate::offline_inventory;
 use crate::print::{print, table};
+use crate::request::AdminRequest;
+use crate::service::no_such_topic;
 use crate::text::{bytes, count, instant};
 use crate::wire::{Segment, Tiers, Topic, Topics, WithRemote};
 use clap::Args;
@@ -22,10 +22,11 @@ pub struct Ls {
 }
 
 impl Ls {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let root = cli.root()?;
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        let root = globals.root()?;
         let mut listing = None;
-        let node = super::scope::layout(cli).map(|_| crate::store_handle::StoreHandle::open(cli)).transpose()?;
+        let node =
+            super::scope::layout(globals).map(|_| crate::store_handle::StoreHandle::open(globals)).transpose()?;
         let mut all: Topics = match Client::find(root) {
             // Only the server knows which logs have failed.
             Some(client) => crate::store_handle::StoreHandle::Socket(client).request(AdminRequest::Topics {})?,
@@ -35,20 +36,20 @@ impl Ls {
                 offline_inventory::topics(&view, listing.insert(view.read()?))?
             }
         };
-        let topic = self.topic.as_deref().map(crate::desk::canonical);
+        let topic = self.topic.as_deref().map(crate::service::canonical);
         let tiers = match node {
             Some(handle) => handle.request(AdminRequest::Tiers { topic: Some(topic.unwrap_or_default()) })?,
-            None => offline_inventory::tiers(cli, listing.as_ref(), topic.as_deref())?,
+            None => offline_inventory::tiers(globals, listing.as_ref(), topic.as_deref())?,
         };
         let remote = tiers.as_ref();
         let Some(name) = &self.topic else {
-            print(cli, &WithRemote { report: ByTopic(&all, remote), remote })?;
+            print(globals, &WithRemote { report: ByTopic(&all, remote), remote })?;
             return Ok(exit_code(&all.topics));
         };
-        let shown = crate::desk::canonical(name);
+        let shown = crate::service::canonical(name);
         all.topics.retain(|topic| topic.topic == shown);
         let topic = all.topics.first().ok_or_else(|| no_such_topic(name))?;
-        print(cli, &WithRemote { report: OneTopic(topic, remote), remote })?;
+        print(globals, &WithRemote { report: OneTopic(topic, remote), remote })?;
         Ok(exit_code(std::slice::from_ref(topic)))
     }
 }

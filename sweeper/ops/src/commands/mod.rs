@@ -39,10 +39,10 @@ pub(crate) mod upgrade;
 pub(crate) mod verify;
 mod verify_segments;
 
-use crate::ask::AdminRequest;
-use crate::cli::{Cli, Command, CommandLine};
+use crate::cli::{Cli, Command, Globals};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::target::Target;
 use clap::{CommandFactory, FromArgMatches};
@@ -54,7 +54,7 @@ use std::fmt::Display;
 /// The syntax of the command line.
 #[must_use]
 pub fn syntax() -> clap::Command {
-    CommandLine::command()
+    Cli::command()
 }
 
 /// Runs a command line, whose first argument is the program's name, and prints its result or its error. Unlike
@@ -81,62 +81,65 @@ pub fn main(arguments: &[std::ffi::OsString]) -> Exit {
 /// # Errors
 /// The command was rejected or failed; the [`OpsError`] carries the exit code.
 pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
-    let CommandLine { cli, command } = CommandLine::from_arg_matches(matches).map_err(bad_usage)?;
-    scope::dispatch(&cli, &command, |cli| run_at_root(cli, &command))
+    let Cli { globals, command } = Cli::from_arg_matches(matches).map_err(bad_usage)?;
+    scope::dispatch(&globals, &command, |globals| run_at_root(globals, &command))
 }
 
 fn bad_usage(error: clap::Error) -> OpsError {
     OpsError::new(Exit::Usage, "bad_usage", error.to_string().trim_end())
 }
 
-fn run_at_root(cli: &Cli, command: &Command) -> Result<Exit, OpsError> {
+fn run_at_root(globals: &Globals, command: &Command) -> Result<Exit, OpsError> {
     match command {
-        Command::Ls(ls) => ls.run(cli),
-        Command::Du(du) => du.run(cli),
-        Command::Doctor(doctor) => doctor.run(cli),
-        Command::Verify(verify) => verify.run(cli),
-        Command::Repair(repair) => repair.run(cli),
-        Command::Dump(dump) => dump.run(cli),
-        Command::Explain(explain) => explain.run(cli),
-        Command::Policy(policy) => policy.run(cli),
-        Command::Sweep(sweep) => sweep.run(cli),
-        Command::Compact(compact) => compact.run(cli),
-        Command::Orphans(orphans) => orphans.run(cli),
-        Command::Snapshot(SnapshotCommand::Take { name }) if cli.all_drives => snapshot::take_all(cli, name),
-        Command::Snapshot(snapshot) => snapshot.run(cli),
-        Command::Restore(restore) => restore.run(cli),
-        Command::Config(config) => config.run(cli),
-        Command::Trim(trim) => trim.run(cli),
-        Command::Restamp(restamp) => restamp.run(cli),
-        Command::Clock(clock) => clock.run(cli),
-        Command::Upgrade(upgrade) => upgrade.run(cli),
-        Command::Serve(serve) => serve.run(cli),
+        Command::Ls(ls) => ls.run(globals),
+        Command::Du(du) => du.run(globals),
+        Command::Doctor(doctor) => doctor.run(globals),
+        Command::Verify(verify) => verify.run(globals),
+        Command::Repair(repair) => repair.run(globals),
+        Command::Dump(dump) => dump.run(globals),
+        Command::Explain(explain) => explain.run(globals),
+        Command::Policy(policy) => policy.run(globals),
+        Command::Sweep(sweep) => sweep.run(globals),
+        Command::Compact(compact) => compact.run(globals),
+        Command::Orphans(orphans) => orphans.run(globals),
+        Command::Snapshot(SnapshotCommand::Take { name }) if globals.all_drives => snapshot::take_all(globals, name),
+        Command::Snapshot(snapshot) => snapshot.run(globals),
+        Command::Restore(restore) => restore.run(globals),
+        Command::Config(config) => config.run(globals),
+        Command::Trim(trim) => trim.run(globals),
+        Command::Restamp(restamp) => restamp.run(globals),
+        Command::Clock(clock) => clock.run(globals),
+        Command::Upgrade(upgrade) => upgrade.run(globals),
+        Command::Serve(serve) => serve.run(globals),
         Command::Completions(completions) => completions.run(),
         Command::Man(man) => man.run(),
-        Command::Backup(backup) => backup.run(cli, &Target::resolve(cli)?),
-        Command::DebugBundle(bundle) => bundle.run(cli),
-        Command::Drive(drive) => drive.clone().run(cli),
-        Command::Topic(topic) => topic.clone().run(cli),
-        Command::Seal(seal) => seal.clone().run(cli),
-        Command::Group(group) => group.clone().run(cli),
-        Command::Replication(replication) => replication.clone().run(cli),
-        Command::Key(key) => key.run(cli),
-        Command::MoveBucket => bucket::move_bucket(cli),
-        Command::Audit(audit) => audit.run(cli, &Target::covering(cli)?),
-        Command::Reattach(reattach) => reattach.run(cli.root()?, cli.json),
+        Command::Backup(backup) => backup.run(globals, &Target::resolve(globals)?),
+        Command::DebugBundle(bundle) => bundle.run(globals),
+        Command::Drive(drive) => drive.clone().run(globals),
+        Command::Topic(topic) => topic.clone().run(globals),
+        Command::Seal(seal) => seal.clone().run(globals),
+        Command::Group(group) => group.clone().run(globals),
+        Command::Replication(replication) => replication.clone().run(globals),
+        Command::Key(key) => key.run(globals),
+        Command::MoveBucket => bucket::move_bucket(globals),
+        Command::Audit(audit) => audit.run(globals, &Target::covering(globals)?),
+        Command::Reattach(reattach) => reattach.run(globals.root()?, globals.json),
     }
 }
 
 /// Sends one request to the store and prints the response.
-fn run_request<T: Serialize + DeserializeOwned + Display>(cli: &Cli, request: AdminRequest) -> Result<T, OpsError> {
-    let handle = StoreHandle::open_for(cli, &request)?;
+fn run_request<T: Serialize + DeserializeOwned + Display>(
+    globals: &Globals,
+    request: AdminRequest,
+) -> Result<T, OpsError> {
+    let handle = StoreHandle::open_for(globals, &request)?;
     let frees = matches!(
         request,
         AdminRequest::Sweep { dry_run: false } | AdminRequest::Compact { dry_run: false } | AdminRequest::Trim { .. }
     );
     let response = handle.request(request)?;
     // Print before closing: the response is valid even if closing fails.
-    print(cli, &response)?;
+    print(globals, &response)?;
     if frees {
         handle.wait_for_removal();
     }

@@ -2,9 +2,9 @@
 
 use super::confirm::Confirm;
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::{Done, Orphans};
 use clap::Subcommand;
 
@@ -32,12 +32,14 @@ pub enum OrphansCommand {
 }
 
 impl OrphansCommand {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         match self.clone() {
-            OrphansCommand::List => run_request::<Orphans>(cli, AdminRequest::Orphans {}).map(drop),
-            OrphansCommand::Restore { uid } => run_request::<Done>(cli, AdminRequest::RestoreOrphan { uid }).map(drop),
-            OrphansCommand::Drop { uid } => run_request::<Done>(cli, AdminRequest::DropOrphan { uid }).map(drop),
-            OrphansCommand::Confirm(confirm) => confirm.run(cli.root()?, cli.json).map(drop),
+            OrphansCommand::List => run_request::<Orphans>(globals, AdminRequest::Orphans {}).map(drop),
+            OrphansCommand::Restore { uid } => {
+                run_request::<Done>(globals, AdminRequest::RestoreOrphan { uid }).map(drop)
+            }
+            OrphansCommand::Drop { uid } => run_request::<Done>(globals, AdminRequest::DropOrphan { uid }).map(drop),
+            OrphansCommand::Confirm(confirm) => confirm.run(globals.root()?, globals.json).map(drop),
         }?;
         Ok(Exit::Well)
     }

@@ -1,9 +1,9 @@
 //! `sweep` and `compact`: manual passes. Both delete data, so they require `--dry-run` or `--once`.
 
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::{Compacted, SweepReport};
 use clap::Args;
 
@@ -33,15 +33,15 @@ struct PassMode {
 }
 
 impl Sweep {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let SweepReport { swept, .. } = run_request(cli, AdminRequest::Sweep { dry_run: !self.mode.once })?;
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        let SweepReport { swept, .. } = run_request(globals, AdminRequest::Sweep { dry_run: !self.mode.once })?;
         Ok(if swept.failures.is_empty() { Exit::Well } else { Exit::Found })
     }
 }
 
 impl Compact {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let compacted: Compacted = run_request(cli, AdminRequest::Compact { dry_run: !self.mode.once })?;
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        let compacted: Compacted = run_request(globals, AdminRequest::Compact { dry_run: !self.mode.once })?;
         Ok(if compacted.logs.iter().any(|log| log.failed) { Exit::Found } else { Exit::Well })
     }
 }

@@ -1,12 +1,12 @@
 //! `policy`: manages policies and bindings.
 
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
-use crate::desk;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
+use crate::request::AdminRequest;
+use crate::service;
 use crate::store_handle::{StoreHandle, offline_settings};
 use crate::text::{read_bytes, read_duration};
 use crate::wire::{Done, Policies, PolicyPreview, TopicPolicy, field_text};
@@ -128,35 +128,35 @@ struct FieldArgs {
 }
 
 impl PolicyCommand {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         match self.clone() {
             PolicyCommand::Define(Define { name, fields: args }) => {
-                confirm_clearing(cli, &args, Some(&name))?;
-                run_request::<Done>(cli, AdminRequest::DefinePolicy { name, fields: fields(&args)? }).map(drop)
+                confirm_clearing(globals, &args, Some(&name))?;
+                run_request::<Done>(globals, AdminRequest::DefinePolicy { name, fields: fields(&args)? }).map(drop)
             }
-            PolicyCommand::Global(GlobalArgs { show: true, .. }) => match list(cli)?.global {
-                global if cli.json => print_json(&serde_json::json!({ "fields": global })),
+            PolicyCommand::Global(GlobalArgs { show: true, .. }) => match list(globals)?.global {
+                global if globals.json => print_json(&serde_json::json!({ "fields": global })),
                 global if global == Fields::new() => print_text("no global values are set: the defaults apply\n"),
                 global => print_text(&field_lines(&global)),
             },
             PolicyCommand::Global(GlobalArgs { fields: args, .. }) => {
-                confirm_clearing(cli, &args, None)?;
-                run_request::<Done>(cli, AdminRequest::SetGlobal { fields: fields(&args)? }).map(drop)
+                confirm_clearing(globals, &args, None)?;
+                run_request::<Done>(globals, AdminRequest::SetGlobal { fields: fields(&args)? }).map(drop)
             }
             PolicyCommand::Delete { name, force } => {
-                run_request::<Done>(cli, AdminRequest::DeletePolicy { name, force }).map(drop)
+                run_request::<Done>(globals, AdminRequest::DeletePolicy { name, force }).map(drop)
             }
-            PolicyCommand::List => print(cli, &list(cli)?),
-            PolicyCommand::Get { topic } => get(cli, topic).map(|()| super::expiring::note_hold(cli)),
+            PolicyCommand::List => print(globals, &list(globals)?),
+            PolicyCommand::Get { topic } => get(globals, topic).map(|()| super::expiring::note_hold(globals)),
             PolicyCommand::Preview { topic, policy } => {
-                run_request::<PolicyPreview>(cli, AdminRequest::PreviewPolicy { topic, policy })
-                    .map(|_| super::expiring::note_hold(cli))
+                run_request::<PolicyPreview>(globals, AdminRequest::PreviewPolicy { topic, policy })
+                    .map(|_| super::expiring::note_hold(globals))
             }
             PolicyCommand::Bind { topic, policy, force } => {
-                run_request::<Done>(cli, AdminRequest::BindPolicy { topic, policy, force }).map(drop)
+                run_request::<Done>(globals, AdminRequest::BindPolicy { topic, policy, force }).map(drop)
             }
             PolicyCommand::Unbind { topic, force } => {
-                run_request::<Done>(cli, AdminRequest::UnbindPolicy { topic, force }).map(drop)
+                run_request::<Done>(globals, AdminRequest::UnbindPolicy { topic, force }).map(drop)
             }
         }?;
         Ok(Exit::Well)
@@ -164,11 +164,11 @@ impl PolicyCommand {
 }
 
 /// Asks an interactive user before clearing every field of `policy`, or all global values.
-fn confirm_clearing(cli: &Cli, args: &FieldArgs, policy: Option<&str>) -> Result<(), OpsError> {
+fn confirm_clearing(globals: &Globals, args: &FieldArgs, policy: Option<&str>) -> Result<(), OpsError> {
     if args.yes || !args.set.is_empty() || !args.off.is_empty() || !io::stdin().is_terminal() {
         return Ok(());
     }
-    let mut all = list(cli)?;
+    let mut all = list(globals)?;
     let (what, current) = match policy {
         Some(name) => (format!("all fields of policy {name}"), all.policies.remove(name).unwrap_or_default().fields),
         None => ("all global values (use --show to view them)".to_owned(), all.global),
@@ -187,29 +187,31 @@ fn field_lines(fields: &Fields) -> String {
 }
 
 /// Reads the policies from the server, or from the files without locking them.
-fn list(cli: &Cli) -> Result<Policies, OpsError> {
-    let root = cli.root()?;
+fn list(globals: &Globals) -> Result<Policies, OpsError> {
+    let root = globals.root()?;
     match Client::find(root) {
         Some(client) => StoreHandle::Socket(client).request(AdminRequest::Policies {}),
-        None if super::scope::layout(cli).is_some() => StoreHandle::open(cli)?.request(AdminRequest::Policies {}),
-        None => Ok(desk::policies_to_wire(&View::open(root)?.read()?.state.policies)),
+        None if super::scope::layout(globals).is_some() => {
+            StoreHandle::open(globals)?.request(AdminRequest::Policies {})
+        }
+        None => Ok(service::policies_to_wire(&View::open(root)?.read()?.state.policies)),
     }
 }
 
-fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
-    let root = cli.root()?;
-    if Client::find(root).is_some() || super::scope::layout(cli).is_some() {
-        return run_request::<TopicPolicy>(cli, AdminRequest::TopicPolicy { topic: text }).map(drop);
+fn get(globals: &Globals, text: String) -> Result<(), OpsError> {
+    let root = globals.root()?;
+    if Client::find(root).is_some() || super::scope::layout(globals).is_some() {
+        return run_request::<TopicPolicy>(globals, AdminRequest::TopicPolicy { topic: text }).map(drop);
     }
-    let (topic, settings, listing) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);
+    let (topic, settings, listing) = (service::topic(&text)?, offline_settings(globals)?, View::open(root)?.read()?);
     let policies = &listing.state.policies;
     if !policies.bindings.contains_key(&topic) && !listing.logs.iter().any(|log| log.id.topic == topic) {
-        return Err(desk::no_such_topic(&text));
+        return Err(service::no_such_topic(&text));
     }
     let rolled_ms = settings.config.segment_max_age.map(|age| age.as_millis() as u64);
     print(
-        cli,
-        &desk::of_topic(policies, &topic, rolled_ms, &settings.schedule(), (settings.retention(), Some(&settings))),
+        globals,
+        &service::of_topic(policies, &topic, rolled_ms, &settings.schedule(), (settings.retention(), Some(&settings))),
     )
 }
 

@@ -3,11 +3,11 @@
 use super::key_usage;
 use super::repair_from::{self, Copies};
 use super::verify_segments::{ScanReport, verify_segments};
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::metadata::is_about_journal;
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::text::count;
 use crate::wire::{Damage, DamageKind, Refusal, Repaired};
@@ -88,15 +88,15 @@ struct Plan {
 }
 
 impl Repair {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         if self.mode.apply {
-            crate::store_handle::check_store(cli.root()?)?;
+            crate::store_handle::check_store(globals.root()?)?;
         }
-        let (found, from_backup) = self.find_damage(cli)?;
-        let mut plan = plan(found, &crate::metadata::read(cli.root()?)?.state);
+        let (found, from_backup) = self.find_damage(globals)?;
+        let mut plan = plan(found, &crate::metadata::read(globals.root()?)?.state);
         (plan.applied, plan.from_backup) = (self.mode.apply && !from_backup.is_empty(), from_backup);
-        let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
-        let lost_keys = bucket.map(|bucket| super::bucket::lost_keys(&*bucket, cli.root()?));
+        let bucket = globals.settings().ok().and_then(|settings| settings.bucket().cloned());
+        let lost_keys = bucket.map(|bucket| super::bucket::lost_keys(&*bucket, globals.root()?));
         // Local repairs go on without the bucket.
         let lost_keys = lost_keys.and_then(|keys| keys.inspect_err(|error| eprintln!("warning: {error}")).ok());
         plan.keys.extend(lost_keys.iter().flatten().cloned());
@@ -107,24 +107,24 @@ impl Repair {
             planned.refused = Some(OpsError::new(Exit::Refused, "no_snapshot", why).refusal());
         }
         if self.mode.apply && !plan.is_empty() {
-            plan.apply(cli, lost_keys.is_some())?;
-            plan.keys = key_usage::problems(cli, cli.root()?, &self.topics)?;
+            plan.apply(globals, lost_keys.is_some())?;
+            plan.keys = key_usage::problems(globals, globals.root()?, &self.topics)?;
         }
-        print(cli, &plan)?;
+        print(globals, &plan)?;
         Ok(if plan.has_remaining_problems() { Exit::Found } else { Exit::Well })
     }
 
     /// Finds the damage. Also returns the damaged segments that the backup has intact, and with `--apply` copies them.
-    fn find_damage(&self, cli: &Cli) -> Result<(ScanReport, Vec<String>), OpsError> {
-        let root = cli.root()?;
+    fn find_damage(&self, globals: &Globals) -> Result<(ScanReport, Vec<String>), OpsError> {
+        let root = globals.root()?;
         let _lock = (self.from.is_some() && self.mode.apply).then(|| repair_from::lock(root)).transpose()?;
-        let mut found = verify_segments(cli, root, &self.topics, self.jobs, None)?;
+        let mut found = verify_segments(globals, root, &self.topics, self.jobs, None)?;
         let Some(backup) = &self.from else { return Ok((found, Vec::new())) };
         let copies = Copies::find(root, backup, &found.damage.iter().map(|damage| &*damage.segment).collect())?;
         let names = copies.names();
         if self.mode.apply && !names.is_empty() {
             copies.apply(root)?;
-            return Ok((verify_segments(cli, root, &self.topics, self.jobs, None)?, names));
+            return Ok((verify_segments(globals, root, &self.topics, self.jobs, None)?, names));
         }
         found.damage.retain(|damage| !names.contains(&damage.segment));
         Ok((found, names))
@@ -163,8 +163,8 @@ impl Plan {
 
     /// Requests the repairs one at a time. The store verifies each segment again, since only it knows about concurrent
     /// changes.
-    fn apply(&mut self, cli: &Cli, has_bucket: bool) -> Result<(), OpsError> {
-        let handle = StoreHandle::open_for_writing(cli)?;
+    fn apply(&mut self, globals: &Globals, has_bucket: bool) -> Result<(), OpsError> {
+        let handle = StoreHandle::open_for_writing(globals)?;
         if has_bucket && !self.keys.is_empty() {
             self.keys_restored = handle.request(AdminRequest::RestoreKeys {})?;
         }

@@ -1,10 +1,10 @@
 //! `replication`: shows roles and lag, resets a replica, and accepts the loss of records.
 
 use super::prompt;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text, titled};
+use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::text::escaped;
 use strandline_sweeper::node::{ReplicaStatus, ReplicationStatus};
@@ -35,9 +35,9 @@ pub(crate) struct Target {
 }
 
 impl ReplicationCommand {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
         let request = match self {
-            ReplicationCommand::List => return list(cli),
+            ReplicationCommand::List => return list(globals),
             ReplicationCommand::Reset(Target { topic, partition, yes }) => {
                 prompt::require(
                     yes,
@@ -50,19 +50,19 @@ impl ReplicationCommand {
                 AdminRequest::AcceptLoss { topic, partition }
             }
         };
-        super::topic::perform(cli, request)
+        super::topic::perform(globals, request)
     }
 }
 
-fn list(cli: &Cli) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open(cli)?;
+fn list(globals: &Globals) -> Result<Exit, OpsError> {
+    let handle = StoreHandle::open(globals)?;
     let all: Vec<ReplicationStatus> = handle.request(AdminRequest::Replication {})?;
     handle.close()?;
     let mut text = titled(["TOPIC", "PARTITION", "ROLE", "EPOCH", "WATERMARK", "END", "REPLICAS"], all.iter().map(row));
     for ReplicationStatus { topic, partition, cause, .. } in &all {
         text.extend(cause.iter().map(|cause| format!("{topic}-r{partition}: {}\n", escaped(cause))));
     }
-    if cli.json { print_json(&all) } else { print_text(&text) }?;
+    if globals.json { print_json(&all) } else { print_text(&text) }?;
     Ok(if all.iter().any(|status| status.in_conflict || status.stalled || status.damaged) {
         Exit::Found
     } else {

@@ -1,9 +1,9 @@
 //! `restamp`: corrects a future seal time, which would delay expiry.
 
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::Done;
 use clap::Args;
 
@@ -15,7 +15,7 @@ pub struct Restamp {
 }
 
 impl Restamp {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        run_request::<Done>(cli, AdminRequest::Restamp { segment: self.segment.clone() }).map(|_| Exit::Well)
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        run_request::<Done>(globals, AdminRequest::Restamp { segment: self.segment.clone() }).map(|_| Exit::Well)
     }
 }

@@ -4,7 +4,7 @@ use super::bucket::refusal;
 use super::expiring::Expiring;
 use super::restore_node::NodeSource;
 use super::verify_segments::{ScanReport, verify_segments};
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::restoring::{Restored, restore};
@@ -92,8 +92,8 @@ fn with_own_prefix(settings: Settings, snapshot: &Path) -> Settings {
 }
 
 /// The drives that the layout in the node's bucket lists.
-pub(super) fn drives_in_bucket(cli: &Cli) -> Result<Vec<DriveRecord>, OpsError> {
-    Ok(download(&cli.settings()?.with_prefix(""))?.map(|saved| saved.0.drives).unwrap_or_default())
+pub(super) fn drives_in_bucket(globals: &Globals) -> Result<Vec<DriveRecord>, OpsError> {
+    Ok(download(&globals.settings()?.with_prefix(""))?.map(|saved| saved.0.drives).unwrap_or_default())
 }
 
 pub(super) fn download(settings: &Settings) -> Result<Option<SavedLayout>, OpsError> {
@@ -106,26 +106,26 @@ pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Buc
 }
 
 impl Restore {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        if let Some(source) = NodeSource::find(self, cli)? {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        if let Some(source) = NodeSource::find(self, globals)? {
             let damage = source.damage.clone();
-            return Ok(super::scope::report_damage(&damage, source.restore(self, cli)?));
+            return Ok(super::scope::report_damage(&damage, source.restore(self, globals)?));
         }
         let part = Part { options: self, source: &self.snapshot, to: &self.to[0], all_logs: None };
-        let checked = part.check(cli)?;
+        let checked = part.check(globals)?;
         let report = crate::restoring::while_marked(&self.to, || {
-            let mut report = part.restore(cli, &checked, |_| Ok(()))?;
-            report.not_restored.extend(super::restore_node::other_drives(&part, cli));
+            let mut report = part.restore(globals, &checked, |_| Ok(()))?;
+            report.not_restored.extend(super::restore_node::other_drives(&part, globals));
             Ok(report)
         })?;
-        report.print(cli)
+        report.print(globals)
     }
 }
 
 impl RestoreReport {
-    pub fn print(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        print(cli, self)?;
-        self.hint.filter(|_| !cli.json).inspect(|hint| eprintln!("{hint}"));
+    pub fn print(&self, globals: &Globals) -> Result<Exit, OpsError> {
+        print(globals, self)?;
+        self.hint.filter(|_| !globals.json).inspect(|hint| eprintln!("{hint}"));
         Ok(if self.is_whole { Exit::Well } else { Exit::Found })
     }
 }
@@ -140,16 +140,16 @@ pub(super) struct Checked {
 
 impl Part<'_> {
     /// Checks the keys, and that a takeover would succeed.
-    pub fn check(&self, cli: &Cli) -> Result<Checked, OpsError> {
+    pub fn check(&self, globals: &Globals) -> Result<Checked, OpsError> {
         let from = match self.source.contains('/') {
             true => Path::new(self.source).to_owned(),
-            false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
+            false => globals.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
         };
         if self.source.contains("://") {
-            let settings = cli.settings()?.with("remote.url", self.source)?;
+            let settings = globals.settings()?.with("remote.url", self.source)?;
             return Ok(Checked { settings, from, erased_term: None });
         }
-        let settings = with_own_prefix(cli.settings()?, &from);
+        let settings = with_own_prefix(globals.settings()?, &from);
         if let Some(file) = settings.key_file()
             && let Ok(view) = View::open(&from)
         {
@@ -162,7 +162,7 @@ impl Part<'_> {
             // Copying reports a snapshot that cannot be read.
             if let Ok(snapshot) = crate::metadata::read(&from) {
                 let is_retired = |drive: &DriveRecord| drive.is_retired && drive.store == snapshot.store.0;
-                if let Some(retired) = drives_in_bucket(cli)?.into_iter().find(is_retired)
+                if let Some(retired) = drives_in_bucket(globals)?.into_iter().find(is_retired)
                     && tiering::is_erased(&*bucket, &snapshot.state).map_err(refusal)?
                 {
                     erased_term = Some(retired.bucket_term);
@@ -178,15 +178,15 @@ impl Part<'_> {
     /// `complete` can add to the store before it is first opened.
     pub fn restore(
         &self,
-        cli: &Cli,
+        globals: &Globals,
         checked: &Checked,
         complete: impl FnOnce(&Settings) -> Result<(), OpsError>,
     ) -> Result<RestoreReport, OpsError> {
         let Checked { settings, from, .. } = checked;
         let is_url = self.source.contains("://");
-        let report = if is_url { self.restore_catalog(settings)? } else { self.restore_snapshot(cli, from)? };
+        let report = if is_url { self.restore_catalog(settings)? } else { self.restore_snapshot(globals, from)? };
         complete(settings)?;
-        let expiring = self.open_once(cli, checked)?;
+        let expiring = self.open_once(globals, checked)?;
         let listing = View::open(self.to)?.read()?;
         let report = Restored { segments: listing.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
         let remote = RequiredSegments::of(&listing);
@@ -207,13 +207,13 @@ impl Part<'_> {
     }
 
     /// Opening proves that the store works, and rewrites a damaged manifest copy.
-    fn open_once(&self, cli: &Cli, checked: &Checked) -> Result<Expiring, OpsError> {
+    fn open_once(&self, globals: &Globals, checked: &Checked) -> Result<Expiring, OpsError> {
         let Checked { settings, from, erased_term } = checked;
         let store = from.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent);
         LastRun::copy(store.unwrap_or(from), self.to);
-        let knows_defaults = cli.config.is_some() || LastRun::read(self.to).is_some();
-        let settings = with_last_run(cli, settings.clone(), self.to);
-        let handle = StoreHandle::open_restoring(self.to, &sized_for(cli, settings, self.to))?;
+        let knows_defaults = globals.config.is_some() || LastRun::read(self.to).is_some();
+        let settings = with_last_run(globals, settings.clone(), self.to);
+        let handle = StoreHandle::open_restoring(self.to, &sized_for(globals, settings, self.to))?;
         let StoreHandle::Local(service) = &handle else { unreachable!("it was opened here") };
         if self.options.take_over && !self.source.contains("://") {
             match erased_term {
@@ -234,10 +234,10 @@ impl Part<'_> {
         Ok(Restored { root: self.to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
     }
 
-    fn restore_snapshot(&self, cli: &Cli, from: &Path) -> Result<Restored, OpsError> {
+    fn restore_snapshot(&self, globals: &Globals, from: &Path) -> Result<Restored, OpsError> {
         let mut restored = restore(from, self.to)?;
         // Verify the copy rather than the source, and do so before recovery can change it.
-        let ScanReport { damage, mut keys, .. } = verify_segments(cli, self.to, &[], None, None)?;
+        let ScanReport { damage, mut keys, .. } = verify_segments(globals, self.to, &[], None, None)?;
         keys.retain(|problem| !restored.manifest.contains(problem));
         restored.manifest.extend(keys);
         restored.damage = damage;

@@ -3,11 +3,11 @@
 use super::bucket::refusal;
 use super::restore::{Part, Restore, bucket_of, download, drives_in_bucket};
 use crate::backups::{NodeBackup, latest_layout, remove};
-use crate::cli::Cli;
-use crate::desk::OnDrive;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
 use crate::restoring::{is_unused, restore, while_marked};
+use crate::service::OnDrive;
 use crate::settings::Settings;
 use crate::store_handle::{StoreHandle, sized_for};
 use crate::target::{Target, for_node};
@@ -39,8 +39,8 @@ fn usage(message: String) -> OpsError {
     OpsError::new(Exit::Usage, "bad_usage", message)
 }
 
-fn layout_at(cli: &Cli, url: &str) -> Result<Option<SavedLayout>, OpsError> {
-    download(&cli.settings()?.with("remote.url", url)?)
+fn layout_at(globals: &Globals, url: &str) -> Result<Option<SavedLayout>, OpsError> {
+    download(&globals.settings()?.with("remote.url", url)?)
 }
 
 /// The URL of the node that a drive's URL belongs to.
@@ -52,17 +52,17 @@ fn node_url(url: &str) -> &str {
 
 /// Describes the missing drives if the restored store is one drive of several. Also saves the drive layout (the
 /// assignment of partitions to drives) from the bucket.
-pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
+pub(super) fn other_drives(part: &Part<'_>, globals: &Globals) -> Option<String> {
     let store = Store::id_at(part.to).ok()??.0;
     let remedy = "Restore all with one --to for each, or give this one to `strandline drive add`";
     if part.source.contains("://") {
-        match layout_at(cli, node_url(part.source)).ok()?.filter(|saved| saved.0.find(store).is_some()) {
+        match layout_at(globals, node_url(part.source)).ok()?.filter(|saved| saved.0.find(store).is_some()) {
             Some(saved) => {
                 _ = saved.write(part.to).inspect_err(|error| eprintln!("warning: cannot keep the layout: {error}"))
             }
             None => {
                 let bucket =
-                    bucket_of(&cli.settings().and_then(|all| all.with("remote.url", part.source)).ok()?, "restore")
+                    bucket_of(&globals.settings().and_then(|all| all.with("remote.url", part.source)).ok()?, "restore")
                         .ok()?;
                 let message =
                     format!("the node's other drives, which are below {}/drives", part.source.trim_end_matches('/'));
@@ -75,7 +75,7 @@ pub(super) fn other_drives(part: &Part<'_>, cli: &Cli) -> Option<String> {
 
 impl NodeSource {
     /// `None` if one store is to be restored as it is.
-    pub fn find(options: &Restore, cli: &Cli) -> Result<Option<NodeSource>, OpsError> {
+    pub fn find(options: &Restore, globals: &Globals) -> Result<Option<NodeSource>, OpsError> {
         let source = &options.snapshot;
 
         let is_directory = source.contains('/') && !source.contains("://");
@@ -89,7 +89,7 @@ impl NodeSource {
         let mut directories = BTreeMap::new();
         let mut parts = BTreeMap::new();
         let layout = if source.contains("://") {
-            let saved = layout_at(cli, source)?;
+            let saved = layout_at(globals, source)?;
             let url = |drive: &DriveRecord| {
                 format!("{}/{}", source.trim_end_matches('/'), drive.prefix).trim_end_matches('/').to_owned()
             };
@@ -99,7 +99,7 @@ impl NodeSource {
             directories.extend(backup.iter().flat_map(NodeBackup::parts));
             backup.map(|backup| (backup.layout, backup.damage))
         } else {
-            let found = Discovery::of(for_node(cli)?.root()?)?;
+            let found = Discovery::of(for_node(globals)?.root()?)?;
             let drives = found.iter().flat_map(Discovery::drives);
             directories.extend(drives.map(|(number, root, _)| (number, root.join(SNAPSHOTS_DIRECTORY).join(source))));
             let taken = Vec::from_iter(directories.values().filter(|directory| directory.exists()).cloned());
@@ -116,7 +116,7 @@ impl NodeSource {
         Ok(Some(NodeSource { layout, parts, damage }))
     }
 
-    pub fn restore(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
+    pub fn restore(self, options: &Restore, globals: &Globals) -> Result<Exit, OpsError> {
         let needed = if options.drive.is_some() { 1 } else { self.parts.len() };
         let targets = Vec::from_iter(options.to.iter().map(|to| Discovery::resolve(to)));
         for (index, one) in targets.iter().enumerate() {
@@ -146,31 +146,31 @@ impl NodeSource {
             return Err(OpsError::new(Exit::Refused, "taken", format!("--to {}: {advice}", to.display())));
         }
         while_marked(&options.to, || match options.drive {
-            Some(number) => self.restore_drive(options, cli, number),
-            None => self.restore_all(options, cli),
+            Some(number) => self.restore_drive(options, globals, number),
+            None => self.restore_all(options, globals),
         })
     }
 
-    fn restore_all(self, options: &Restore, cli: &Cli) -> Result<Exit, OpsError> {
+    fn restore_all(self, options: &Restore, globals: &Globals) -> Result<Exit, OpsError> {
         // A takeover fences the running node, so none begins unless all can.
         let is_url = options.snapshot.contains("://");
         if is_url {
-            self.check_prefixes(options, cli)?;
+            self.check_prefixes(options, globals)?;
         }
         let all_logs = (options.take_over && !is_url).then(|| self.all_logs());
         let all_logs = all_logs.as_ref();
-        let left = all_logs.map_or(Ok(Vec::new()), |logs| self.check_later_drives(options, cli, logs))?;
+        let left = all_logs.map_or(Ok(Vec::new()), |logs| self.check_later_drives(options, globals, logs))?;
         let targets = self.parts.values().zip(&options.to);
         let parts = Vec::from_iter(targets.map(|(source, to)| Part { options, source, to, all_logs }));
-        let checked = parts.iter().map(|part| part.check(cli)).collect::<Result<Vec<_>, _>>()?;
+        let checked = parts.iter().map(|part| part.check(globals)).collect::<Result<Vec<_>, _>>()?;
         let mut drives = Vec::new();
 
         for ((number, part), checked) in self.parts.keys().zip(&parts).zip(&checked) {
             let to = part.to;
-            let report = part.restore(cli, checked, |_| Ok(()))?;
-            if !cli.json {
+            let report = part.restore(globals, checked, |_| Ok(()))?;
+            if !globals.json {
                 print_text(&format!("== drive {number}: {}\n", escaped(&to.to_string_lossy())))?;
-                report.print(cli)?;
+                report.print(globals)?;
             }
             drives.push(OnDrive::new(*number, to, Ok(report)));
         }
@@ -182,7 +182,7 @@ impl NodeSource {
         for url in left {
             eprintln!("warning: {} belongs to a drive that was added after the backup; delete it", escaped(&url));
         }
-        match cli.json {
+        match globals.json {
             true => print_json(&serde_json::json!({ "drives": drives, "missing_drives": absent })),
             false => absent
                 .iter()
@@ -193,10 +193,10 @@ impl NodeSource {
     }
 
     /// Checks that each drive's prefix in the bucket holds that drive, and can be restored.
-    fn check_prefixes(&self, options: &Restore, cli: &Cli) -> Result<(), OpsError> {
+    fn check_prefixes(&self, options: &Restore, globals: &Globals) -> Result<(), OpsError> {
         for ((number, url), to) in self.parts.iter().zip(&options.to) {
             let check = || {
-                let settings = cli.settings()?.with("remote.url", url)?;
+                let settings = globals.settings()?.with("remote.url", url)?;
                 let store = tiering::check_restore(settings.options().configure(|config| config.root.clone_from(to)))?;
                 let other = || OpsError::new(Exit::Failed, "remote", format!("{url} holds another store, {store}"));
                 (store.0 == self.layout.0.drives[*number].store).then_some(()).ok_or_else(other)
@@ -222,10 +222,10 @@ impl NodeSource {
 
     /// Checks that the drives which were added after the backup have uploaded no records that it lacks. Returns their
     /// URLs, which the restored node does not use.
-    fn check_later_drives(&self, options: &Restore, cli: &Cli, logs: &State) -> Result<Vec<String>, OpsError> {
+    fn check_later_drives(&self, options: &Restore, globals: &Globals, logs: &State) -> Result<Vec<String>, OpsError> {
         let mut urls = Vec::new();
-        for drive in drives_in_bucket(cli)? {
-            let bucket = bucket_of(&cli.settings()?.with_prefix(&drive.prefix), "--take-over")?;
+        for drive in drives_in_bucket(globals)? {
+            let bucket = bucket_of(&globals.settings()?.with_prefix(&drive.prefix), "--take-over")?;
             let is_later = !drive.is_retired && self.layout.0.find(drive.store).is_none();
             if is_later && !tiering::is_erased(&*bucket, &State::default()).map_err(refusal)? {
                 let kept = Some(logs).filter(|_| !options.discard_newer);
@@ -237,17 +237,18 @@ impl NodeSource {
     }
 
     /// Restores one drive. The node at `--root`, if any, records which partitions have moved to it since the backup.
-    fn restore_drive(&self, options: &Restore, cli: &Cli, number: usize) -> Result<Exit, OpsError> {
+    fn restore_drive(&self, options: &Restore, globals: &Globals, number: usize) -> Result<Exit, OpsError> {
         let saved = &self.layout.0;
         // Beside a configured node, a path that was never one of its drives is a mistake.
-        if let Ok(Target::Other(root)) = Target::resolve(cli)
-            && cli.settings()?.drives().iter().any(|drive| crate::store_handle::check_store(drive).is_ok())
+        if let Ok(Target::Other(root)) = Target::resolve(globals)
+            && globals.settings()?.drives().iter().any(|drive| crate::store_handle::check_store(drive).is_ok())
             && saved.drives.iter().all(|drive| drive.path != Discovery::resolve(&root))
             && root != options.to[0]
         {
             crate::store_handle::check_store(&root)?;
         }
-        let running = for_node(cli).ok().and_then(|cli| super::scope::layout(&cli)).map(|found| found.layout);
+        let running =
+            for_node(globals).ok().and_then(|globals| super::scope::layout(&globals)).map(|found| found.layout);
         let current = running.as_ref().filter(|current| current.first_store() == saved.first_store()).unwrap_or(saved);
         let record = current.active().find(|(own, _)| *own == number).map(|(_, record)| record);
         let record =
@@ -255,13 +256,18 @@ impl NodeSource {
         let own = saved.find(record.store).and_then(|own| self.parts.get(&own));
         let moved = self.moved_to(current, number);
         let to = &options.to[0];
-        let has_bucket = options.snapshot.contains("://") || cli.settings()?.remote_url().is_some();
-        let import =
-            |settings: &Settings| moved.iter().try_for_each(|(source, logs)| import(cli, settings, source, to, logs));
+        let has_bucket = options.snapshot.contains("://") || globals.settings()?.remote_url().is_some();
+        let import = |settings: &Settings| {
+            moved.iter().try_for_each(|(source, logs)| import(globals, settings, source, to, logs))
+        };
         if let Some(source) = own {
             let part = Part { options, source, to, all_logs: None };
             let mut report =
-                part.restore(cli, &part.check(cli)?, |settings| if has_bucket { Ok(()) } else { import(settings) })?;
+                part.restore(
+                    globals,
+                    &part.check(globals)?,
+                    |settings| if has_bucket { Ok(()) } else { import(settings) },
+                )?;
             if !matches!(SavedLayout::read(to), Ok(Some(_))) {
                 // A bucket's drive brings none. Without one, a node that starts here would not know what it lacks.
                 self.layout.write(to).map_err(NodeError::from)?;
@@ -274,18 +280,18 @@ impl NodeSource {
                 let moved = "any partitions that have moved to this drive since: name a drive of the node with --root";
                 report.not_restored.push(moved.to_owned());
             }
-            return report.print(cli);
+            return report.print(globals);
         }
         if moved.is_empty() || has_bucket {
             let message = format!("{} has nothing that can be restored to drive {number}", options.snapshot);
             return Err(OpsError::new(Exit::Refused, "no_snapshot", message));
         }
-        let settings = cli.settings()?;
+        let settings = globals.settings()?;
         create_empty(settings.options().configure(|config| config.root.clone_from(to)), record.store)?;
         import(&settings)?;
-        let handle = StoreHandle::open_restoring(to, &sized_for(cli, settings, to))?;
+        let handle = StoreHandle::open_restoring(to, &sized_for(globals, settings, to))?;
         if options.hold_retention {
-            handle.request::<Done>(crate::ask::AdminRequest::DefinePolicy {
+            handle.request::<Done>(crate::request::AdminRequest::DefinePolicy {
                 name: strandline::policy::RETENTION_HOLD.to_owned(),
                 fields: Default::default(),
             })?;
@@ -293,7 +299,7 @@ impl NodeSource {
         handle.note_restored(Path::new(&options.snapshot))?;
         let partitions = count(moved.values().map(Vec::len).sum::<usize>() as u64, "partition");
         print(
-            cli,
+            globals,
             &Done { done: format!("restored {partitions} of drive {number} to {}", to.display()), unaudited: None },
         )?;
         handle.close().map(|()| Exit::Well)
@@ -315,9 +321,9 @@ impl NodeSource {
 }
 
 /// Copies partitions from another drive's snapshot into the store at `to`.
-fn import(cli: &Cli, settings: &Settings, source: &str, to: &Path, logs: &[LogId]) -> Result<(), OpsError> {
+fn import(globals: &Globals, settings: &Settings, source: &str, to: &Path, logs: &[LogId]) -> Result<(), OpsError> {
     let donor = to.join(DONOR_DIRECTORY);
-    let open = |root: &Path| StoreHandle::open_restoring(root, &sized_for(cli, settings.clone(), root));
+    let open = |root: &Path| StoreHandle::open_restoring(root, &sized_for(globals, settings.clone(), root));
     let copy = || {
         let target = open(to)?;
         let source = restore(Path::new(source), &donor).and_then(|_| open(&donor))?;

@@ -1,11 +1,11 @@
 //! `snapshot`: takes and lists snapshots.
 
 use super::key_usage;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
-use crate::desk::OnDrive;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError, exit_of};
 use crate::print::{print, print_json, print_text, titled};
+use crate::request::AdminRequest;
+use crate::service::OnDrive;
 use crate::store_handle::{StoreHandle, check_store};
 use crate::text::{bytes, escaped, escaped_lines, instant};
 use crate::wire::{RequiredSegments, SnapshotTaken, WithRemote};
@@ -64,27 +64,27 @@ struct ListedSnapshot {
 struct SnapshotList(Vec<ListedSnapshot>);
 
 impl SnapshotCommand {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         match self {
             SnapshotCommand::Take { name } => {
-                let handle = StoreHandle::open_for_writing(cli)?;
+                let handle = StoreHandle::open_for_writing(globals)?;
                 let snapshot: SnapshotTaken = handle.request(AdminRequest::TakeSnapshot { name: name.clone() })?;
                 // A client of the admin socket may have no access to the files.
-                let path = cli.root()?.join(&snapshot.path);
+                let path = globals.root()?.join(&snapshot.path);
                 let listing = strandline::view::View::open(&path).and_then(|view| view.read());
-                let taken = Taken { snapshot, keys: key_usage::problems(cli, &path, &[]).unwrap_or_default() };
+                let taken = Taken { snapshot, keys: key_usage::problems(globals, &path, &[]).unwrap_or_default() };
                 print(
-                    cli,
+                    globals,
                     &WithRemote { report: &taken, remote: listing.ok().as_ref().and_then(RequiredSegments::of) },
                 )?;
                 handle.close()?;
                 Ok(if taken.snapshot.is_complete() && taken.keys.is_empty() { Exit::Well } else { Exit::Found })
             }
             SnapshotCommand::List => {
-                let root = cli.root()?;
+                let root = globals.root()?;
                 check_store(root)?;
                 let all = list(root)?;
-                print(cli, &all)?;
+                print(globals, &all)?;
                 Ok(if all.0.iter().all(|one| one.damage.is_empty()) { Exit::Well } else { Exit::Found })
             }
         }
@@ -92,8 +92,8 @@ impl SnapshotCommand {
 }
 
 /// Takes a snapshot of every drive, with the same topics in all.
-pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open_for_writing(cli)?;
+pub(super) fn take_all(globals: &Globals, name: &str) -> Result<Exit, OpsError> {
+    let handle = StoreHandle::open_for_writing(globals)?;
     let drives: Vec<OnDrive<SnapshotTaken>> = handle.request(AdminRequest::SnapshotNode { name: name.to_owned() })?;
     let describe = |drive: &OnDrive<SnapshotTaken>| {
         let outcome = drive
@@ -103,7 +103,7 @@ pub(super) fn take_all(cli: &Cli, name: &str) -> Result<Exit, OpsError> {
             .chain(drive.error.iter().map(|error| format!("{}\n", error.message)));
         format!("== drive {}: {}\n{}", drive.number, drive.path, String::from_iter(outcome))
     };
-    match cli.json {
+    match globals.json {
         true => print_json(&serde_json::json!({ "drives": drives })),
         false => print_text(&escaped_lines(&String::from_iter(drives.iter().map(describe)))),
     }?;

@@ -1,11 +1,11 @@
 //! `topic` and `seal`: create and delete topics, and seal a log.
 
 use super::prompt;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
-use crate::desk;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
+use crate::service;
 use crate::store_handle::StoreHandle;
 use crate::text::{any_count, bytes, count};
 use crate::topic_text::show;
@@ -68,7 +68,7 @@ pub(crate) struct Seal {
 }
 
 impl TopicCommand {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
         let request = match self {
             TopicCommand::Create { topic, partitions, policy } => {
                 AdminRequest::CreateTopic { topic, partitions, policy }
@@ -79,30 +79,30 @@ impl TopicCommand {
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {
-                    prompt::require(false, &describe_loss(cli, &topic)?)?;
+                    prompt::require(false, &describe_loss(globals, &topic)?)?;
                 }
                 AdminRequest::DeleteTopic { topic }
             }
         };
-        perform(cli, request)
+        perform(globals, request)
     }
 }
 
 impl Seal {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        perform(cli, AdminRequest::Seal { topic: self.topic, range: self.range })
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        perform(globals, AdminRequest::Seal { topic: self.topic, range: self.range })
     }
 }
 
 /// Describes what deleting the topic would lose. Closes the store again, so that it is not locked while the user
 /// decides.
-fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
-    let (shown, handle) = (show(&desk::topic(name)?), StoreHandle::open(cli)?);
+fn describe_loss(globals: &Globals, name: &str) -> Result<String, OpsError> {
+    let (shown, handle) = (show(&service::topic(name)?), StoreHandle::open(globals)?);
     let Topics { topics } = handle.request(AdminRequest::Topics {})?;
     handle.close()?;
-    let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
+    let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| service::no_such_topic(name))?;
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
-    let key = if crate::offline_inventory::has_keys(cli.root()?) {
+    let key = if crate::offline_inventory::has_keys(globals.root()?) {
         " Its key is destroyed, in the store's snapshots too."
     } else {
         ""
@@ -115,9 +115,9 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}{more}.{key}"))
 }
 
-pub(super) fn perform(cli: &Cli, request: AdminRequest) -> Result<Exit, OpsError> {
-    let handle = StoreHandle::open_for(cli, &request)?;
-    print(cli, &handle.request::<Done>(request)?)?;
+pub(super) fn perform(globals: &Globals, request: AdminRequest) -> Result<Exit, OpsError> {
+    let handle = StoreHandle::open_for(globals, &request)?;
+    print(globals, &handle.request::<Done>(request)?)?;
     handle.wait_for_removal();
     handle.close().map(|()| Exit::Well)
 }

@@ -1,10 +1,10 @@
 //! `trim`: deletes the oldest records of a log.
 
 use super::{prompt, run_request};
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
-use crate::desk;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
+use crate::service;
 use crate::wire::Done;
 use clap::Args;
 use std::io::{IsTerminal, stdin};
@@ -28,21 +28,21 @@ pub struct Trim {
 }
 
 impl Trim {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         let Trim { topic, range, before, yes } = self.clone();
-        let range = range.map_or_else(|| check_single_partition(cli, &topic).map(|()| 0), Ok)?;
-        if !yes && stdin().is_terminal() && is_compact_only(cli, &topic)? {
+        let range = range.map_or_else(|| check_single_partition(globals, &topic).map(|()| 0), Ok)?;
+        if !yes && stdin().is_terminal() && is_compact_only(globals, &topic)? {
             prompt::confirm("This topic is compacted, so its oldest records may hold the latest value of their keys.")?;
         }
-        run_request::<Done>(cli, AdminRequest::Trim { topic, range, before }).map(|_| Exit::Well)
+        run_request::<Done>(globals, AdminRequest::Trim { topic, range, before }).map(|_| Exit::Well)
     }
 }
 
 /// Fails if the topic has several partitions, because an offset is meaningful in only one.
-fn check_single_partition(cli: &Cli, name: &str) -> Result<(), OpsError> {
-    let topic = desk::topic(name)?;
-    let partitions = View::open(cli.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();
-    let partitions = super::scope::layout(cli).map_or(partitions, |found| found.paths_of(&topic).len());
+fn check_single_partition(globals: &Globals, name: &str) -> Result<(), OpsError> {
+    let topic = service::topic(name)?;
+    let partitions = View::open(globals.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();
+    let partitions = super::scope::layout(globals).map_or(partitions, |found| found.paths_of(&topic).len());
     if partitions > 1 {
         let message = format!("topic {name} has {partitions} partitions: choose one with --partition");
         return Err(OpsError::new(Exit::Usage, "bad_range", message));
@@ -50,7 +50,7 @@ fn check_single_partition(cli: &Cli, name: &str) -> Result<(), OpsError> {
     Ok(())
 }
 
-fn is_compact_only(cli: &Cli, topic: &str) -> Result<bool, OpsError> {
-    let policies = View::open(cli.root()?)?.read()?.state.policies;
-    Ok(policies.cleanup(&desk::topic(topic)?) == Cleanup::Compact)
+fn is_compact_only(globals: &Globals, topic: &str) -> Result<bool, OpsError> {
+    let policies = View::open(globals.root()?)?.read()?.state.policies;
+    Ok(policies.cleanup(&service::topic(topic)?) == Cleanup::Compact)
 }

@@ -1,9 +1,9 @@
 //! `upgrade`: migrates a stopped store to the current format, by opening it for writing.
 
 use super::run_request;
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::Done;
 use clap::Args;
 
@@ -16,7 +16,7 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        run_request::<Done>(cli, AdminRequest::Finalize {}).map(|_| Exit::Well)
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        run_request::<Done>(globals, AdminRequest::Finalize {}).map(|_| Exit::Well)
     }
 }

@@ -1,7 +1,7 @@
 //! `verify`: checks segments, journals and the manifest for corruption.
 
 use super::verify_segments::{ScanReport, verify_segments};
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::text::{bytes, count, duration};
@@ -35,12 +35,12 @@ struct Verified {
 }
 
 impl Verify {
-    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         let began = Instant::now();
-        let bucket = self.remote.then(|| super::restore::bucket_of(&cli.settings()?, "--remote")).transpose()?;
-        let found = verify_segments(cli, cli.root()?, &self.topics, self.jobs, bucket.as_ref())?;
+        let bucket = self.remote.then(|| super::restore::bucket_of(&globals.settings()?, "--remote")).transpose()?;
+        let found = verify_segments(globals, globals.root()?, &self.topics, self.jobs, bucket.as_ref())?;
         let exit = if found.is_intact() { Exit::Well } else { Exit::Found };
-        print(cli, &Verified { found, took_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX) })?;
+        print(globals, &Verified { found, took_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX) })?;
         Ok(exit)
     }
 }

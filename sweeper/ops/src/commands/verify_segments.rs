@@ -1,10 +1,10 @@
 //! Verifies segments in parallel without locking the store.
 
 use super::key_usage;
-use crate::cli::Cli;
-use crate::desk::no_such_topic;
+use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::offline_inventory::per_segment;
+use crate::service::no_such_topic;
 use crate::topic_text::show;
 use crate::wire::{Damage, DamageKind};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -56,14 +56,14 @@ impl ScanReport {
 
 /// Verifies the given topics under `root`, or all topics if none are given. Remote segments need `bucket`.
 pub(super) fn verify_segments(
-    cli: &Cli,
+    globals: &Globals,
     root: &Path,
     topics: &[String],
     jobs: Option<usize>,
     bucket: Option<&Arc<dyn Bucket>>,
 ) -> Result<ScanReport, OpsError> {
     let listing = crate::metadata::read(root)?;
-    let topics: Vec<String> = topics.iter().map(|name| crate::desk::canonical(name)).collect();
+    let topics: Vec<String> = topics.iter().map(|name| crate::service::canonical(name)).collect();
     if let Some(name) = topics.iter().find(|name| !listing.logs.iter().any(|log| show(&log.id.topic) == **name)) {
         return Err(no_such_topic(name));
     }
@@ -71,11 +71,11 @@ pub(super) fn verify_segments(
     let logs = logs.filter(|log| topics.is_empty() || topics.contains(&show(&log.id.topic)));
     let (segments, skipped): (Vec<_>, Vec<_>) =
         logs.flat_map(|log| log.segments).partition(|segment| bucket.is_some() || segment.location != Location::Remote);
-    let bar = if cli.json { ProgressBar::hidden() } else { bar(&segments) };
+    let bar = if globals.json { ProgressBar::hidden() } else { bar(&segments) };
     let mut found = verify_all((root, bucket), &segments, job_count(jobs)?, &bar)?;
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
-    let keys = key_usage::problems(cli, root, &topics)?;
+    let keys = key_usage::problems(globals, root, &topics)?;
     let others = listing.damage.into_iter().filter(|line| !keys.contains(line));
     let (journal, manifest) = others.partition(|line| crate::metadata::is_about_journal(line));
     let bucket =

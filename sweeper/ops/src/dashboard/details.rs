@@ -1,7 +1,7 @@
 //! Data for the dashboard's topic and group pages.
 
-use crate::desk::{AdminService, ConsumerLag, Group, GroupMember, no_such_group};
 use crate::error::OpsError;
+use crate::service::{AdminService, ConsumerLag, Group, GroupMember, no_such_group};
 use crate::wire;
 use serde::Serialize;
 
@@ -69,7 +69,7 @@ pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, Ops
 }
 
 fn queue(service: &AdminService, name: &str) -> Result<Option<Queue>, OpsError> {
-    let topic = crate::desk::topic(name)?;
+    let topic = crate::service::topic(name)?;
     let node = service.node();
     let policies = node.policies()?;
     if !policies.is_queue(&topic) {

@@ -4,9 +4,9 @@ use super::alerts::{self, Alert, Circumstances};
 use super::governor::Governor;
 use super::horizon::Horizon;
 use super::passes::{self, WorkerStatus};
-use crate::desk::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::http::ResponseCache;
+use crate::service::AdminService;
 use crate::topic_text;
 use crate::wire::Orphan;
 use axum::body::Bytes;
@@ -64,8 +64,8 @@ struct OverviewResponse<'a> {
     orphans_in_all: usize,
     trash_bytes: u64,
     topics: Vec<TopicSummary>,
-    consumers: Vec<crate::desk::ConsumerLag>,
-    groups: Vec<crate::desk::Group>,
+    consumers: Vec<crate::service::ConsumerLag>,
+    groups: Vec<crate::service::Group>,
     groups_in_all: usize,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
     replication: Vec<ReplicationStatus>,

@@ -1,6 +1,6 @@
 //! Status of the sweeper's workers.
 
-use crate::desk::AdminService;
+use crate::service::AdminService;
 use serde::Serialize;
 use std::fmt::Display;
 use strandline_sweeper::worker::{Pass, Worker};

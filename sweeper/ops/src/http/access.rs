@@ -1,7 +1,7 @@
 //! Bearer tokens and their roles. Only hashes are stored, so neither the token file nor process memory reveals a token.
 
 use super::budget::{Budget, TokenBucket};
-use crate::ask::Role;
+use crate::request::Role;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rustix::rand::{GetRandomFlags, getrandom};

@@ -5,9 +5,9 @@ use super::guard::{self, Caller};
 use super::refusal::{HttpError, json};
 use super::routes;
 use super::scrape::Scrape;
-use crate::ask::{AdminRequest, Effect};
 use crate::dashboard::{Overview, page};
-use crate::desk::AdminService;
+use crate::request::{AdminRequest, Effect};
+use crate::service::AdminService;
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -99,7 +99,7 @@ impl HttpApi {
                 Some(service.node().home()).filter(|drive| request.covers_one_drive() && drive.can_go_offline());
             (
                 drive.map(Drive::number),
-                service.execute(request, &caller.actor).and_then(|done| crate::desk::json(&done)),
+                service.execute(request, &caller.actor).and_then(|done| crate::service::json(&done)),
             )
         };
         let (drive, result) = self.run_blocking(execute).await?;

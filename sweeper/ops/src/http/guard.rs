@@ -3,7 +3,7 @@
 use super::access::{Tokens, role_name};
 use super::refusal::HttpError;
 use crate::admin::ACTOR_HEADER;
-use crate::ask::Role;
+use crate::request::Role;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;

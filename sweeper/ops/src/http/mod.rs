@@ -1,13 +1,13 @@
 //! The HTTP admin API. Start an [`AdminServer`], or mount an [`HttpApi`] in your own server.
 //!
 //! This module handles authentication, rate limits and request parsing. Routes build an
-//! [`AdminRequest`](crate::ask::AdminRequest), which the [`AdminService`](crate::desk::AdminService) executes.
+//! [`AdminRequest`](crate::request::AdminRequest), which the [`AdminService`](crate::service::AdminService) executes.
 //!
 //! ```no_run
 //! # use std::sync::Arc;
 //! # use strandline::Store;
 //! # use strandline_sweeper::schedule::{Schedule, Sweeper};
-//! use strandline_ops::desk::AdminService;
+//! use strandline_ops::service::AdminService;
 //! use strandline_ops::http::{Access, Budget, HttpApi, bind_socket, listen};
 //!
 //! # async fn mounted(

@@ -6,9 +6,9 @@ use super::parts::{
     DryRun, Force, NoParams, Params, PartitionParam, PathName, PolicyParam, TrimParams, json_body, query,
 };
 use super::refusal::{HttpError, json, typed};
-use crate::ask::{AdminRequest, Role};
 use crate::dashboard::details;
-use crate::desk::Browse;
+use crate::request::{AdminRequest, Role};
+use crate::service::Browse;
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
 use axum::http::request::Parts;
@@ -133,7 +133,7 @@ pub(super) fn all() -> Router<HttpApi> {
 
 /// The CLI's route, served only on the admin socket.
 pub(super) fn socket_only() -> Router<HttpApi> {
-    Router::new().route(crate::admin::ASK_ROUTE, post(any_request))
+    Router::new().route(crate::admin::REQUEST_ROUTE, post(any_request))
 }
 
 #[derive(Deserialize)]

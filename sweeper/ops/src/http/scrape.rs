@@ -1,8 +1,8 @@
 //! Renders metrics in Prometheus text format. It uses its own recorder, so the application's is unaffected.
 
 use super::ResponseCache;
-use crate::desk::AdminService;
-use crate::desk::ConsumerLag;
+use crate::service::AdminService;
+use crate::service::ConsumerLag;
 use crate::topic_text::read_bytes;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};

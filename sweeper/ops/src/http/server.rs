@@ -2,7 +2,7 @@
 
 use super::{Access, HttpApi, bind_socket, listen};
 use crate::admin::SOCKET;
-use crate::desk::AdminService;
+use crate::service::AdminService;
 use std::collections::HashMap;
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{Evidence, Fields, ObservedDirectory, PolicyName, Record, Store, Topic};
 use strandline_embed::{Policy, Strandline};
-use strandline_ops::ask::Role;
-use strandline_ops::desk::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_ops::error::OpsError;
 use strandline_ops::http::{Access, Budget, HttpApi, Token};
+use strandline_ops::request::Role;
+use strandline_ops::service::{AdminService, Application, ConsumerLag, GroupMember};
 use strandline_sweeper::schedule::Schedule;
 use strandline_testkit::mounted::Mounted;
 

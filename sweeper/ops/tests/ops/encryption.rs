@@ -255,7 +255,7 @@ fn rotation_and_deletion_reach_snapshots_and_two_restores_share_no_nonce() {
     let engine = Arc::new(store.open());
     ["kept", "deleted"].iter().for_each(|topic| append(&log(&engine, topic), 0..3, Codec::None));
     engine.snapshot("monday", "test").expect("a snapshot");
-    let service = strandline_ops::desk::AdminService::new(engine.clone(), None, Default::default());
+    let service = strandline_ops::service::AdminService::new(engine.clone(), None, Default::default());
     let server = strandline_ops::http::AdminServer::start(service, None).expect("a server");
     let (old, segment) =
         (fs::read_to_string(&store.key).expect("a key"), fs::read(store.root.join("kept-r0-s0/data.0")).ok());

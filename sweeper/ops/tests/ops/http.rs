@@ -3,8 +3,8 @@
 use crate::server::{HttpResponse, TestServer, get, http_request, log_of};
 use std::time::{Duration, Instant};
 use strandline::Record;
-use strandline_ops::ask::Role;
 use strandline_ops::http::{Access, Budget, Token};
+use strandline_ops::request::Role;
 use strandline_testkit::{child, seccomp};
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use strandline::Store;
-use strandline_ops::ask::{AdminRequest, Role};
+use strandline_ops::request::{AdminRequest, Role};
 use strandline_ops::settings::Settings;
 
 /// One admin request, as each interface expresses it.

@@ -6,7 +6,7 @@ use crate::server::{TestServer, get, log_of};
 use strandline::{Cleanup, Record, Store};
 use strandline_embed::Policy;
 use strandline_ops::dashboard::Overview;
-use strandline_ops::desk::AdminService;
+use strandline_ops::service::AdminService;
 use strandline_sweeper::node::{NewPolicy, Node};
 use strandline_sweeper::schedule::Schedule;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline::Store;
 use strandline_ops::dashboard::Overview;
-use strandline_ops::desk::AdminService;
+use strandline_ops::service::AdminService;
 use strandline_ops::settings::Settings;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::schedule::Sweeper;

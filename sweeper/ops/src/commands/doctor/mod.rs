@@ -3,11 +3,11 @@
 use super::key_usage;
 use crate::advice::flushes::Flushes;
 use crate::advice::{self, Advice};
-use crate::ask::AdminRequest;
-use crate::cli::Cli;
+use crate::cli::Globals;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
+use crate::request::AdminRequest;
 use crate::store_handle::{StoreHandle, check_store};
 use clap::Args;
 use serde::Serialize;
@@ -51,11 +51,11 @@ struct DoctorReport {
 }
 
 impl Doctor {
-    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let root = cli.root()?;
+    pub(super) fn run(self, globals: &Globals) -> Result<Exit, OpsError> {
+        let root = globals.root()?;
         let (probed, is_store) = (probe(root), check_store(root).is_ok());
         let seen_by = if Client::find(root).is_some() { SeenBy::Server } else { SeenBy::Command };
-        let (of_store, mut warnings) = match is_store.then(|| query_store(cli)) {
+        let (of_store, mut warnings) = match is_store.then(|| query_store(globals)) {
             Some(Ok((capabilities, warnings))) => (capabilities, warnings),
             Some(Err(error)) => (None, vec![format!("cannot check the store: {error}")]),
             None => (None, Vec::new()),
@@ -78,20 +78,20 @@ impl Doctor {
         advice.extend(advice::for_host(&capabilities));
         let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
         let listing = View::open(root).and_then(|view| view.read()).ok();
-        warnings.extend(check_bucket(cli, listing.as_ref()));
-        let mut keys = key_usage::problems(cli, root, &[]).unwrap_or_default();
+        warnings.extend(check_bucket(globals, listing.as_ref()));
+        let mut keys = key_usage::problems(globals, root, &[]).unwrap_or_default();
         keys.retain(|problem| !warnings.iter().any(|warning| warning.contains(problem)));
         warnings.extend(keys);
-        let remote = crate::offline_inventory::tiers(cli, listing.as_ref(), None)?;
+        let remote = crate::offline_inventory::tiers(globals, listing.as_ref(), None)?;
         let report = DoctorReport { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
-        print(cli, &report)?;
+        print(globals, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
     }
 }
 
 /// Tries the configured bucket with this command's credentials. It writes nothing.
-fn check_bucket(cli: &Cli, listing: Option<&StoreListing>) -> Option<String> {
-    let problem = match cli.settings() {
+fn check_bucket(globals: &Globals, listing: Option<&StoreListing>) -> Option<String> {
+    let problem = match globals.settings() {
         Ok(settings) => strandline_sweeper::tiering::check(&**settings.bucket()?, listing).err()?.message,
         Err(error) => (error.code == crate::settings::BAD_REMOTE).then_some(error.message)?,
     };
@@ -108,8 +108,8 @@ fn probe(root: &Path) -> Result<(Capabilities, Flushes), OpsError> {
 }
 
 /// The store's capabilities, unless another release serves it, and its warnings.
-fn query_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
-    let handle = StoreHandle::open(cli)?;
+fn query_store(globals: &Globals) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
+    let handle = StoreHandle::open(globals)?;
     let mut warnings: Vec<String> = handle.request(AdminRequest::Warnings {})?;
     let capabilities = handle.request(AdminRequest::Capabilities {}).ok();
     warnings.extend(handle.close().err().map(|error| error.message));

@@ -2,11 +2,11 @@
 
 mod application;
 mod consumers;
+mod dispatch;
 mod drives;
 mod groups;
 mod inventory;
 mod log;
-mod operation;
 mod orphan_breaker;
 mod orphans;
 mod passes;
@@ -27,8 +27,8 @@ pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub(crate) use policies::{of_topic, policies_to_wire};
 pub(crate) use records::{Browse, RecordsRead};
 
-use crate::ask::AdminRequest;
 use crate::error::{Exit, OpsError};
+use crate::request::AdminRequest;
 use crate::wire::Done;
 use serde::Serialize;
 use serde_json::Value;

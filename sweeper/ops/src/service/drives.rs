@@ -1,8 +1,8 @@
 //! Handles drive requests, and selects the drive that serves each other request.
 
 use super::{AdminService, done};
-use crate::ask::{AdminRequest, DriveChange};
 use crate::error::OpsError;
+use crate::request::{AdminRequest, DriveChange};
 use crate::text::count;
 use crate::wire::{Done, Refusal, SnapshotTaken};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! Lists consumer groups and resets their offsets.
 
 use super::{AdminService, ConsumerLag, topic};
-use crate::ask::Reset;
 use crate::error::{Exit, OpsError};
+use crate::request::Reset;
 use crate::topic_text::show;
 use crate::wire::Done;
 use jiff::civil;

@@ -48,7 +48,8 @@ impl AdminService {
         let event = |reloaded: Option<&Reloaded>| AuditEvent::ConfigurationReloaded {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };
-        let Audited { done, unaudited } = self.serving().store.audited(&crate::desk::actor("sighup"), apply, event)?;
+        let Audited { done, unaudited } =
+            self.serving().store.audited(&crate::service::actor("sighup"), apply, event)?;
         if let Some(error) = unaudited {
             tracing::warn!(%error, "cannot record the configuration reload in the audit log");
         }

@@ -1,9 +1,9 @@
 //! Reads records for `dump --follow` and the dashboard. Recent ones come from the tail cache.
 
 use super::AdminService;
-use crate::ask::ReadRecords;
 use crate::error::{Exit, OpsError};
 use crate::render::Forms;
+use crate::request::ReadRecords;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Passes each admin request to its handler.
 
 use super::{AdminService, OffsetsReset, OnDrive, RecordsRead};
-use crate::ask::AdminRequest;
 use crate::error::OpsError;
+use crate::request::AdminRequest;
 use crate::wire;
 use serde::Serialize;
 use strandline::{Audited, Rotated};
