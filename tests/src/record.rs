@@ -96,7 +96,7 @@ impl Run {
     #[must_use]
     pub fn ended(tier: &str, (from, to): (u64, u64), host: Host) -> Run {
         Run {
-            date: humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string(),
+            date: format!("{:.0}", jiff::Timestamp::now()),
             tier: tier.to_owned(),
             from,
             to,

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::SystemTime;
 
 /// Background load, in cores, above which results get a warning.
 const BACKGROUND_CORES_MAX: f64 = 0.1;
@@ -36,7 +35,7 @@ impl Host {
     /// Probes the machine for a run in `directory`, an absolute path.
     pub fn probe(directory: &Path) -> Host {
         Host {
-            date: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
+            date: format!("{:.0}", jiff::Timestamp::now()),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             cpu: proc_field("/proc/cpuinfo", "model name").unwrap_or_else(unknown),
             cores: std::thread::available_parallelism().map_or(0, usize::from),

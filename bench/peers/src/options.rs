@@ -7,7 +7,7 @@ use crate::smooth_drive::Speed;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_count::count_within;
+use strandline_settings::text::count_within;
 
 /// Compares durable appends on Strandline and other embeddable engines, in alternating rounds on the same disk.
 ///

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline::{Bound, Policy};
 use strandline_settings::settings::Settings;
-use strandline_settings::text::count_within;
+use strandline_settings::text::{count_within, time_with_units};
 
 /// An upper bound on the framing bytes of one record in a batch.
 const RECORD_OVERHEAD_BYTES: u64 = 32;
@@ -56,7 +56,7 @@ fn size(text: &str) -> Result<u64> {
 }
 
 fn target(text: &str) -> Result<Duration> {
-    let target = humantime::parse_duration(text)?;
+    let target = time_with_units(text).context("expected a time such as 10ms")?;
     ensure!(!target.is_zero(), "it must be more than 0");
     Ok(target)
 }
@@ -65,10 +65,7 @@ fn retention(text: &str) -> Result<Policy> {
     if text.ends_with(['B', 'b']) {
         return Ok(Policy { max_bytes: Bound::Is(size(text)?), ..Policy::default() });
     }
-    let age = humantime::parse_duration(text)
-        .ok()
-        .filter(|_| !text.ends_with('M'))
-        .context("expected an age such as 30s, or a size such as 256MiB")?;
+    let age = time_with_units(text).context("expected an age such as 30s, or a size such as 256MiB")?;
     Ok(Policy { max_age_ms: Bound::Is(age.as_millis().try_into()?), ..Policy::default() })
 }
 

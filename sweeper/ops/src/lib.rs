@@ -28,8 +28,6 @@ mod target;
 pub mod wire;
 
 #[doc(inline)]
-pub use strandline_kafka as kafka;
-#[doc(inline)]
 pub use strandline_settings::{error, settings, text};
 use strandline_sweeper::topic_text;
 

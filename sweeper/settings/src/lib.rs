@@ -4,6 +4,7 @@
 //! without compiling the CLI and the HTTP server.
 #![forbid(unsafe_code)]
 
+mod counts;
 pub mod error;
 pub mod files;
 pub mod settings;

@@ -2,9 +2,9 @@
 //!
 //! Ambiguous input such as `10G` (decimal or binary?) is rejected, because a wrong guess could delete data.
 
+pub use crate::counts::{any_count, count_within, read_count};
 use jiff::{Timestamp, tz::Offset};
 use std::time::Duration;
-pub use strandline_count::{any_count, count_within, read_count};
 pub use strandline_sweeper::count;
 pub use strandline_sweeper::units::{bytes, duration};
 

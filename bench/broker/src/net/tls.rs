@@ -2,12 +2,9 @@
 
 use crate::secrets::{self, SecretError};
 use rustls::ServerConfig;
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::UnixTime;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::ParsedCertificate;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_ops::startup::{decode_text, read_small};
@@ -56,22 +53,14 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// When a certificate expires, in Unix milliseconds. Verifying it far in the future gives an error with that time.
+/// When a certificate expires, in Unix milliseconds.
 fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let parsed = ParsedCertificate::try_from(certificate).ok()?;
-    let verify_at =
-        |time| verify_server_cert_signed_by_trust_anchor(&parsed, &rustls::RootCertStore::empty(), &[], time, &[]);
-    if let Err(rustls::Error::InvalidCertificate(error @ rustls::CertificateError::NotValidYetContext { .. })) =
-        verify_at(UnixTime::now())
-    {
-        tracing::warn!("clients will reject the TLS certificate: {error}");
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let validity = parsed.validity();
+    if x509_parser::time::ASN1Time::now() < validity.not_before {
+        tracing::warn!("clients will reject the TLS certificate: it is not valid before {}", validity.not_before);
     }
-    match verify_at(UnixTime::since_unix_epoch(std::time::Duration::MAX)) {
-        Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(not_after.as_secs() * 1_000)
-        }
-        _ => None,
-    }
+    u64::try_from(validity.not_after.timestamp() * 1_000).ok()
 }
 
 /// Loads a certificate chain and its key. Also returns when the leaf or its issuer expires, in Unix milliseconds:

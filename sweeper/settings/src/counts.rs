@@ -1,5 +1,4 @@
-//! Parses counts such as `20k`. A crate of its own, because some benchmarks do not depend on the store.
-#![forbid(unsafe_code)]
+//! Parses counts such as `20k`.
 
 /// Parses a count such as `20000`, `20,000`, `20_000`, `20k` or `1.5M`.
 ///
