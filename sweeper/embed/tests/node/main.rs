@@ -4,7 +4,6 @@
 #[expect(dead_code, reason = "shared with the tests of the CLI")]
 #[path = "../../../ops/tests/ops/common.rs"]
 mod common;
-#[expect(dead_code, reason = "shared with the tests of the CLI")]
 #[path = "../../../ops/tests/ops/host.rs"]
 mod host;
 mod program;
