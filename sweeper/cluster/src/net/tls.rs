@@ -4,12 +4,11 @@ use crate::address::AUTHORITY;
 use crate::error::invalid;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use strandline_embed::Error;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -79,16 +78,9 @@ impl Tls {
     }
 }
 
-/// Verifying a certificate far in the future gives an error with its last valid time.
 fn expiry_ms(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let parsed = ParsedCertificate::try_from(certificate).ok()?;
-    let never = UnixTime::since_unix_epoch(Duration::MAX);
-    match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], never, &[]) {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(not_after.as_secs() * 1_000)
-        }
-        _ => None,
-    }
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    u64::try_from(parsed.validity().not_after.timestamp() * 1_000).ok()
 }
 
 impl Credentials {
