@@ -1,6 +1,7 @@
 //! The shape of the metadata in snapshots, backups and messages.
 //!
-//! Release 0.1.6 wrote it without a [`Layout`], and 0.1.7 without a level. A new field needs a default.
+//! Release 0.1.6 wrote it without a [`Layout`], and 0.1.7 without a level. Since 0.1.6 wrote no field names, the
+//! fields keep their order. A new one comes last, and needs a default.
 
 use super::{Assignment, Group, Metadata, Roster, Topic, TopicSpec};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ pub struct Encoded {
     pub topics: BTreeMap<String, TopicHead>,
     pub placements: BTreeMap<String, Assignment>,
     /// `None` before the first roster.
+    #[serde(default)]
     pub layout: Option<Layout>,
     #[serde(default)]
     level: u32,
