@@ -26,6 +26,20 @@ const OPS: [&[&str]; 5] = [
     &["cli", "client", "commands", "offline_inventory", "print", "serve", "store_handle", "target"],
 ];
 
+/// The layers of the cluster, lowest first.
+const CLUSTER: [&[&str]; 10] = [
+    &["error"],
+    &["address"],
+    &["metadata"],
+    &["rules"],
+    &["net"],
+    &["client", "member"],
+    &["cli", "cluster"],
+    &["service"],
+    &["server"],
+    &["builder"],
+];
+
 type Names = &'static [&'static str];
 
 /// Components, lowest layer first. Those in the same layer may not import each other.
@@ -276,6 +290,16 @@ fn the_engine_imports_downward_only() {
 #[test]
 fn the_admin_crate_imports_downward_only() {
     check_layers("sweeper/ops/src", &OPS);
+}
+
+#[test]
+fn the_cluster_imports_downward_only_and_decides_without_io() {
+    check_layers("sweeper/cluster/src", &CLUSTER);
+    assert_eq!(cycle(imports("sweeper/cluster/src").keys()), None);
+    for source in ["sweeper/cluster/src/metadata", "sweeper/cluster/src/rules"].into_iter().flat_map(sources) {
+        let code = source.code();
+        assert_eq!(NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word)), None, "{}", source.path);
+    }
 }
 
 #[test]
