@@ -9,6 +9,7 @@ mod queue;
 mod ratio;
 mod rules;
 mod setters;
+mod stored;
 mod tiering;
 
 pub use cleanup::Cleanup;
@@ -45,8 +46,33 @@ pub enum Bound {
     Is(u64),
 }
 
+/// A policy field that turns something on or off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Switch {
+    /// Use the global value.
+    #[default]
+    Inherit,
+    /// Set to null, which has the effect of `Is(false)`.
+    Off,
+    /// Use this value.
+    Is(bool),
+}
+
+impl Switch {
+    /// Whether it is on. `None` inherits.
+    #[must_use]
+    pub fn is_on(self) -> Option<bool> {
+        match self {
+            Switch::Inherit => None,
+            Switch::Off => Some(false),
+            Switch::Is(is_on) => Some(is_on),
+        }
+    }
+}
+
 /// Retention and compaction settings. Unset fields inherit the global values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "stored::Serialized", into = "stored::Serialized")]
 pub struct Policy {
     /// A segment expires this many milliseconds after it is sealed.
     pub max_age_ms: Bound,
@@ -64,8 +90,19 @@ pub struct Policy {
     pub max_compaction_lag_ms: Bound,
     /// Milliseconds to keep a tombstone after a pass first finds it in the compacted part. `Off` keeps it forever.
     pub delete_retention_ms: Bound,
-    /// Application-defined fields, which the store does not interpret, and the [`TIERING_FIELDS`]. `None` means
-    /// disabled.
+    /// Whether sealed segments are uploaded to the store's bucket.
+    pub remote: Switch,
+    /// See [`Tiering::local_max_age_ms`].
+    pub local_max_age_ms: Bound,
+    /// See [`Tiering::local_max_bytes`].
+    pub local_max_bytes: Bound,
+    /// How the age and size limits are applied; `None` inherits.
+    pub rules: Option<RetentionRules>,
+    /// Whether records expire once every consumer group of their topic has committed past them.
+    pub expires_consumed: Switch,
+    /// Appends are refused while a partition has about this many readable bytes.
+    pub backlog_max_bytes: Bound,
+    /// Application-defined fields, which the store does not interpret. `None` means disabled.
     pub host: BTreeMap<String, Option<String>>,
 }
 

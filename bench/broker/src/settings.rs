@@ -268,7 +268,9 @@ pub(crate) fn describe(
     // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
     let (stored, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
     // Kafka has no such configs, so they are listed only where they are set.
-    let is_set = |field: &str| stored.fields.host.contains_key(field) || stored.global.host.contains_key(field);
+    let is_set = |field: &str| {
+        stored.fields.text_fields().contains_key(field) || stored.global.text_fields().contains_key(field)
+    };
     SETTINGS
         .iter()
         .filter(|(_, field, _)| ![CONSUMED_FIELD, BACKLOG_FIELD].contains(field) || is_set(field))

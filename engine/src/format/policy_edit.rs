@@ -134,7 +134,8 @@ impl PolicyEdit {
 
 #[expect(clippy::arithmetic_side_effects, reason = "a policy is bounded")]
 fn policy_bytes(policy: &Policy) -> usize {
-    let host = policy.host.iter().map(|(name, value)| 2 + name.len() + 1 + 2 + value.as_ref().map_or(0, String::len));
+    let texts = policy.text_fields();
+    let host = texts.iter().map(|(name, value)| 2 + name.len() + 1 + 2 + value.as_ref().map_or(0, String::len));
     let compaction = if policy.speaks_of_compaction() { COMPACTION_BYTES } else { 0 };
     3 * BOUND_BYTES + compaction + 2 + host.sum::<usize>()
 }
@@ -168,8 +169,9 @@ fn write_policy(writer: &mut Writer<'_>, policy: &Policy) {
         write_bounds(writer, [policy.min_cleanable_dirty_ratio, policy.min_compaction_lag_ms]);
         write_bounds(writer, [policy.max_compaction_lag_ms, policy.delete_retention_ms]);
     }
-    writer.u16(policy.host.len() as u16);
-    for (name, value) in &policy.host {
+    let texts = policy.text_fields();
+    writer.u16(texts.len() as u16);
+    for (name, value) in &texts {
         write_short(writer, name.as_bytes());
         writer.u8(u8::from(value.is_some()));
         write_short(writer, value.as_deref().unwrap_or_default().as_bytes());
@@ -245,13 +247,15 @@ fn read_policy(fields: &mut Reader<'_>, speaks_of_compaction: bool) -> Result<Po
     if usize::from(count) > STORED_FIELDS_MAX {
         return Err(EditError::Field("host fields"));
     }
+    let mut last = String::new();
     for _ in 0..count {
         let (name, value) = read_host_field(fields)?;
         // Names must be sorted and unique, so that each policy has exactly one encoding.
-        if policy.host.last_key_value().is_some_and(|(last, _)| *last >= name) {
+        if last >= name {
             return Err(EditError::Field("host fields"));
         }
-        policy.host.insert(name, value);
+        last.clone_from(&name);
+        policy.set_text_field(name, value);
     }
     Ok(policy)
 }

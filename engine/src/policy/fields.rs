@@ -30,7 +30,7 @@ const MIN_LAG_MS: &str = "min_compaction_lag_ms";
 const MAX_LAG_MS: &str = "max_compaction_lag_ms";
 const DELETE_RETENTION_MS: &str = "delete_retention_ms";
 
-/// The built-in fields that are members of [`Policy`].
+/// The built-in fields whose names an application cannot declare.
 const OWN: [&str; 8] =
     [MAX_AGE_MS, MAX_BYTES, SEGMENT_MAX_AGE_MS, CLEANUP, DIRTY_RATIO, MIN_LAG_MS, MAX_LAG_MS, DELETE_RETENTION_MS];
 
@@ -230,12 +230,12 @@ impl Fields {
                 return Err(FieldError::Duplicate { field: field(), value: shown(&value.to_string()) });
             }
             match own {
-                None => drop(policy.host.insert(name.clone(), text(name, value)?)),
+                None => policy.set_text_field(name.clone(), text(name, value)?),
                 Some(CLEANUP) => policy.cleanup = Some(cleanup(name, value)?),
                 Some(DIRTY_RATIO) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
-                Some(RULES_FIELD) => drop(policy.host.insert(name.clone(), rules::parse(value)?)),
+                Some(RULES_FIELD) => policy.set_text_field(name.clone(), rules::parse(value)?),
                 Some(own) if is_own_field(own) => *bound_of(&mut policy, own) = bound(name, value)?,
-                Some(_) => drop(policy.host.insert(name.clone(), tiering::parse(name, value)?)),
+                Some(_) => policy.set_text_field(name.clone(), tiering::parse(name, value)?),
             }
         }
         check_constraints(policy)
@@ -245,9 +245,9 @@ impl Fields {
 /// Checks the constraints that remain once each field is well-formed.
 fn check_constraints(policy: Policy) -> Result<Policy, FieldError> {
     policy.check_tiering(None)?;
-    let later =
-        [RULES_FIELD, CONSUMED_FIELD, BACKLOG_FIELD].into_iter().find_map(|name| policy.host.get_key_value(name));
-    if policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()
+    let texts = policy.text_fields();
+    let later = [RULES_FIELD, CONSUMED_FIELD, BACKLOG_FIELD].into_iter().find_map(|name| texts.get_key_value(name));
+    if texts.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()
         && let Some((field, value)) = later
     {
         let reason = "the policy has too many fields to be stored: remove one".to_owned();
@@ -352,9 +352,8 @@ impl From<&Policy> for Fields {
             (DELETE_RETENTION_MS, number(policy.delete_retention_ms)),
         ];
         let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let host = policy.host.iter().map(|(name, value)| {
-            (name.clone(), value.as_ref().map_or(FieldValue::Off, |text| FieldValue::Text(text.clone())))
-        });
+        let host =
+            policy.text_fields().into_iter().map(|(name, text)| (name, text.map_or(FieldValue::Off, FieldValue::Text)));
         Fields(own.chain(host).collect())
     }
 }
@@ -616,35 +615,36 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn a_policy_is_the_same_after_a_trip_over_the_wire(
-            numbers in prop::array::uniform6(prop_oneof![Just(Bound::Inherit), Just(Bound::Off), any::<u64>().prop_map(Bound::Is)]),
-            cleanup in prop::option::of(prop::sample::select(Cleanup::ALL.to_vec())),
-            ratio in prop::option::of(0..=RATIO_MAX),
-            host in prop::option::of(prop::option::of("[^\u{0}]{1,60}")),
-        ) {
-            let [max_age_ms, max_bytes, mut segment_max_age_ms, lag, delete_retention_ms, other] = numbers;
-            let (min_compaction_lag_ms, max_compaction_lag_ms) = match (lag, other) {
-                (Bound::Is(one), Bound::Is(other)) => (Bound::Is(one.min(other)), Bound::Is(one.max(other))),
-                lags => lags,
-            };
-            if let Bound::Is(age) = &mut segment_max_age_ms {
-                *age = (*age).max(SEGMENT_MAX_AGE_MS_MIN);
+            #[test]
+            fn a_policy_is_the_same_after_a_trip_over_the_wire(
+                numbers in prop::array::uniform6(prop_oneof![Just(Bound::Inherit), Just(Bound::Off), any::<u64>().prop_map(Bound::Is)]),
+                cleanup in prop::option::of(prop::sample::select(Cleanup::ALL.to_vec())),
+                ratio in prop::option::of(0..=RATIO_MAX),
+                host in prop::option::of(prop::option::of("[^\u{0}]{1,60}")),
+            ) {
+                let [max_age_ms, max_bytes, mut segment_max_age_ms, lag, delete_retention_ms, other] = numbers;
+                let (min_compaction_lag_ms, max_compaction_lag_ms) = match (lag, other) {
+                    (Bound::Is(one), Bound::Is(other)) => (Bound::Is(one.min(other)), Bound::Is(one.max(other))),
+                    lags => lags,
+                };
+                if let Bound::Is(age) = &mut segment_max_age_ms {
+                    *age = (*age).max(SEGMENT_MAX_AGE_MS_MIN);
+                }
+                let host = host.map(|value| ("spread_by".to_owned(), value)).into_iter().collect();
+                let policy = Policy {
+                    max_age_ms,
+                    max_bytes,
+                    segment_max_age_ms,
+                    cleanup,
+                    min_cleanable_dirty_ratio: ratio.map_or(Bound::Inherit, Bound::Is),
+                    min_compaction_lag_ms,
+                    max_compaction_lag_ms,
+                    delete_retention_ms,
+                    host,
+    ..Policy::default()
+                };
+                let json = serde_json::to_string(&Fields::from(&policy)).expect("json");
+                prop_assert_eq!(parse(&json), Ok(policy), "{}", json);
             }
-            let host = host.map(|value| ("spread_by".to_owned(), value)).into_iter().collect();
-            let policy = Policy {
-                max_age_ms,
-                max_bytes,
-                segment_max_age_ms,
-                cleanup,
-                min_cleanable_dirty_ratio: ratio.map_or(Bound::Inherit, Bound::Is),
-                min_compaction_lag_ms,
-                max_compaction_lag_ms,
-                delete_retention_ms,
-                host,
-            };
-            let json = serde_json::to_string(&Fields::from(&policy)).expect("json");
-            prop_assert_eq!(parse(&json), Ok(policy), "{}", json);
         }
-    }
 }

@@ -1,4 +1,4 @@
-//! The policy field `retention.rules`, kept as text in [`Policy::host`].
+//! The policy field `retention.rules`.
 
 use super::{DefaultRetention, FieldError, FieldValue, Policies, Policy};
 use crate::id::Topic;
@@ -55,13 +55,13 @@ impl Policy {
     /// The policy's rules. `None` inherits.
     #[must_use]
     pub fn rules(&self) -> Option<RetentionRules> {
-        RetentionRules::from_name(self.host.get(RULES_FIELD)?.as_ref()?)
+        self.rules
     }
 
     /// Sets how the age and size limits are applied.
     #[must_use]
     pub fn with_rules(mut self, rules: RetentionRules) -> Policy {
-        self.host.insert(RULES_FIELD.to_owned(), Some(rules.name().to_owned()));
+        self.rules = Some(rules);
         self
     }
 }

@@ -1,13 +1,13 @@
-//! The policy fields of tiered storage. [`Policy`] cannot grow, so they are kept as text in [`Policy::host`].
+//! The policy fields of tiered storage.
 
 use super::CONSUMED_FIELD;
-use super::{Bound, Cleanup, DefaultRetention, FieldError, FieldValue, Policies, Policy};
+use super::{Bound, Cleanup, DefaultRetention, FieldError, FieldValue, Policies, Policy, Switch};
 use crate::id::Topic;
 use std::time::Duration;
 
-const ENABLED: &str = "remote.enabled";
-const LOCAL_MAX_AGE_MS: &str = "remote.local_max_age_ms";
-const LOCAL_MAX_BYTES: &str = "remote.local_max_bytes";
+pub(super) const ENABLED: &str = "remote.enabled";
+pub(super) const LOCAL_MAX_AGE_MS: &str = "remote.local_max_age_ms";
+pub(super) const LOCAL_MAX_BYTES: &str = "remote.local_max_bytes";
 
 /// The field names of the on/off switch, the local age limit and the local size limit.
 pub const TIERING_FIELDS: [&str; 3] = [ENABLED, LOCAL_MAX_AGE_MS, LOCAL_MAX_BYTES];
@@ -34,64 +34,49 @@ impl Policy {
     /// Whether the policy turns tiered storage on or off. `None` inherits.
     #[must_use]
     pub fn remote(&self) -> Option<bool> {
-        self.host.get(ENABLED).map(|value| value.as_deref() == Some("true"))
+        self.remote.is_on()
     }
 
     /// The policy's [`Tiering::local_max_age_ms`].
     #[must_use]
     pub fn local_max_age_ms(&self) -> Bound {
-        self.bound(LOCAL_MAX_AGE_MS)
+        self.local_max_age_ms
     }
 
     /// The policy's [`Tiering::local_max_bytes`].
     #[must_use]
     pub fn local_max_bytes(&self) -> Bound {
-        self.bound(LOCAL_MAX_BYTES)
+        self.local_max_bytes
     }
 
     /// Turns tiered storage on or off.
     #[must_use]
     pub fn with_remote(self, is_enabled: bool) -> Policy {
-        self.with_text(ENABLED, is_enabled)
+        Policy { remote: Switch::Is(is_enabled), ..self }
     }
 
     /// Sets [`Tiering::local_max_age_ms`].
     #[must_use]
     pub fn with_local_max_age(self, age: Duration) -> Policy {
-        self.with_text(LOCAL_MAX_AGE_MS, age.as_millis().try_into().unwrap_or(u64::MAX))
+        Policy { local_max_age_ms: Bound::Is(age.as_millis().try_into().unwrap_or(u64::MAX)), ..self }
     }
 
     /// Sets [`Tiering::local_max_bytes`].
     #[must_use]
     pub fn with_local_max_bytes(self, bytes: u64) -> Policy {
-        self.with_text(LOCAL_MAX_BYTES, bytes)
+        Policy { local_max_bytes: Bound::Is(bytes), ..self }
     }
 
     /// Turns [`Tiering::local_max_age_ms`] off, even if the store has a default.
     #[must_use]
     pub fn without_local_max_age(self) -> Policy {
-        self.without(LOCAL_MAX_AGE_MS)
+        Policy { local_max_age_ms: Bound::Off, ..self }
     }
 
     /// Turns [`Tiering::local_max_bytes`] off, even if the store has a default.
     #[must_use]
     pub fn without_local_max_bytes(self) -> Policy {
-        self.without(LOCAL_MAX_BYTES)
-    }
-
-    pub(super) fn without(mut self, field: &str) -> Policy {
-        self.host.insert(field.to_owned(), None);
-        self
-    }
-
-    pub(super) fn with_text(mut self, field: &str, value: impl ToString) -> Policy {
-        self.host.insert(field.to_owned(), Some(value.to_string()));
-        self
-    }
-
-    pub(super) fn bound(&self, field: &str) -> Bound {
-        let parse = |text: &Option<String>| text.as_ref().and_then(|text| text.parse().ok());
-        self.host.get(field).map_or(Bound::Inherit, |text| parse(text).map_or(Bound::Off, Bound::Is))
+        Policy { local_max_bytes: Bound::Off, ..self }
     }
 
     /// Refuses to turn tiered storage on together with compaction, whether the policy sets compaction itself or it is
@@ -151,15 +136,15 @@ impl Policies {
         let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));
         let (layers, defaults) = (|| own.into_iter().chain([&self.global]), defaults.tiering);
         let limit =
-            |field, default| match layers().map(|layer| layer.bound(field)).find(|bound| *bound != Bound::Inherit) {
+            |field: fn(&Policy) -> Bound, default| match layers().map(field).find(|bound| *bound != Bound::Inherit) {
                 Some(Bound::Is(limit)) => Some(limit),
                 Some(_) => None,
                 None => default,
             };
         Tiering {
             is_enabled: self.uploads(topic, defaults) && !self.cleanup(topic).compacts(),
-            local_max_age_ms: limit(LOCAL_MAX_AGE_MS, defaults.local_max_age_ms),
-            local_max_bytes: limit(LOCAL_MAX_BYTES, defaults.local_max_bytes),
+            local_max_age_ms: limit(Policy::local_max_age_ms, defaults.local_max_age_ms),
+            local_max_bytes: limit(Policy::local_max_bytes, defaults.local_max_bytes),
         }
     }
 

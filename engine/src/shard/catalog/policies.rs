@@ -279,7 +279,7 @@ impl<D: Disk> PolicyWorker<D> {
 /// Validates fields against the store's and the application's rules.
 pub(crate) fn policy_of(config: &CheckedConfig, fields: &Fields) -> Result<Policy, PolicyError> {
     let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: FIELD_LEVEL })?;
-    for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
+    for (field, value) in policy.text_fields().iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
         if let Some(rule) = config.field_rule.as_ref().filter(|_| config.host_fields.contains(field)) {
             let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };
             (rule.0)(field, value).map_err(refused)?;

@@ -220,7 +220,12 @@ pub(super) fn fields(effective: &Effective) -> Vec<Field> {
 fn application_fields(stored: &TopicPolicy) -> Vec<Field> {
     let mut fields = std::collections::BTreeMap::new();
     for (layer, origin) in [(&stored.global, "global"), (&stored.fields, "policy")] {
-        fields.extend(layer.host.iter().map(|(name, value)| (name, Field::text(name, value.as_ref(), origin))));
+        fields.extend(
+            layer
+                .text_fields()
+                .into_iter()
+                .map(|(name, value)| (name.clone(), Field::text(&name, value.as_ref(), origin))),
+        );
     }
     fields.into_values().collect()
 }

@@ -65,8 +65,9 @@ pub(super) fn fields(all: &Policies, topic: &Topic, defaults: DefaultRetention) 
         tiering.local_max_bytes.map(Applied::Number),
     ];
     let field = |(name, value): (&str, _)| {
-        let layer =
-            [(&own, "policy"), (&all.global, "global")].into_iter().find(|(layer, _)| layer.host.contains_key(name));
+        let layer = [(&own, "policy"), (&all.global, "global")]
+            .into_iter()
+            .find(|(layer, _)| layer.text_fields().contains_key(name));
         Field { field: name.to_owned(), value, origin: layer.map_or("configuration", |(_, origin)| origin).to_owned() }
     };
     TIERING_FIELDS.into_iter().zip(values).map(field).collect()
