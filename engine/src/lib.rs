@@ -73,7 +73,7 @@ pub use log::shared::Bounds;
 pub use log::{Level, Receipt};
 pub use manifest::FORMAT;
 pub use pending::{Pending, Unfinished};
-pub use policy::{Bound, Cleanup, Fields, Gate, Policies, Policy, PolicyName, TopicPolicy};
+pub use policy::{Bound, Cleanup, Fields, Policies, Policy, PolicyName, TopicPolicy};
 pub use removal::reclaim::evidence::{Evidence, FileHeader};
 pub use removal::reclaim::release::is_name_reused;
 pub use removal::space::pressure::{Marks, Pressure, Stage, WatermarkConfig};

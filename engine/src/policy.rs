@@ -17,14 +17,12 @@ pub use enforcement::DefaultRetention;
 pub(crate) use enforcement::Enforcement;
 pub use fields::{
     FieldError, FieldValue, Fields, HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, HOST_VALUE_BYTES_MAX,
-    SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
+    SEGMENT_MAX_AGE_MS_MIN, is_own_field,
 };
 pub(crate) use internal::has_internal_name;
 pub use internal::{DELETION_MARKER, GROUP_MARKER, LOST_OFFSETS};
 pub use named::{
-    BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, FORMAT_4_LEVEL, FORMAT_5_LEVEL,
-    FORMAT_6_LEVEL, FORMAT_7_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies,
-    PolicyName, PolicyNameError, RETENTION_HOLD, TopicPolicy,
+    Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, RETENTION_HOLD, TopicPolicy,
 };
 pub use queue::{BACKLOG_FIELD, CONSUMED_FIELD};
 pub use ratio::{RATIO_MAX, Ratio};

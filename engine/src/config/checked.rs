@@ -5,7 +5,6 @@ use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
 use crate::id::Offset;
-use crate::policy::Levels;
 use crate::policy::{HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, is_own_field};
 use std::time::Duration;
 use strandline_disk::{BLOCK, HostClock};
@@ -376,15 +375,6 @@ impl CheckedConfig {
     #[must_use]
     pub fn is_dry_run(&self) -> bool {
         self.is_dry_run
-    }
-
-    /// The feature levels of a store that is created.
-    pub(crate) fn new_levels(&self) -> Levels {
-        #[cfg(feature = "simulation")]
-        if let Some(fields) = self.new_level {
-            return Levels { fields, ..Levels::CURRENT };
-        }
-        Levels::CURRENT
     }
 
     /// Once this many logs await write-back, a shard may move small backlogs from memory to its spill file. With

@@ -313,9 +313,6 @@ pub struct Config {
     /// Makes a shard switch to the next route after this many appends.
     #[cfg(feature = "simulation")]
     pub route_changes: Option<u64>,
-    /// The feature level at which a store is created.
-    #[cfg(feature = "simulation")]
-    pub new_level: Option<u32>,
     /// An injected defect, used to check that tests detect it.
     #[cfg(feature = "simulation")]
     pub sabotage: Option<Sabotage>,
@@ -402,8 +399,6 @@ impl<P: Into<PathBuf>> From<P> for Config {
             spill_from: None,
             #[cfg(feature = "simulation")]
             route_changes: None,
-            #[cfg(feature = "simulation")]
-            new_level: None,
             #[cfg(feature = "simulation")]
             sabotage: None,
             #[cfg(feature = "simulation")]

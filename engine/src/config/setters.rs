@@ -130,12 +130,6 @@ impl Config {
     pub fn change_route_every(self, appends: Option<u64>) -> Config {
         Config { route_changes: appends, ..self }
     }
-
-    /// Sets [`new_level`](field@Config::new_level).
-    #[must_use]
-    pub fn create_at_level(self, level: u32) -> Config {
-        Config { new_level: Some(level), ..self }
-    }
 }
 
 #[cfg(test)]

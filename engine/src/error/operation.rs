@@ -81,16 +81,6 @@ pub enum OperationError {
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
-    /// The operation needs a finalized upgrade, because older releases cannot read its result.
-    #[error(
-        "log {log}: cannot store {what} while an older release can still open the store: run `strandline upgrade --finalize`"
-    )]
-    NotFinalized {
-        /// The log.
-        log: LogId,
-        /// The data that could not be stored.
-        what: &'static str,
-    },
     /// Data that the operation needs is corrupt.
     #[error("segment {segment} is damaged at {position}: nothing was changed")]
     Damaged {
@@ -221,7 +211,6 @@ impl OperationError {
             OperationError::NotSealed { .. } => "not_sealed",
             OperationError::SealTimeNotAhead { .. } => "seal_time_not_ahead",
             OperationError::ClockHeld { .. } => "clock_held",
-            OperationError::NotFinalized { .. } => "not_finalized",
             OperationError::Damaged { .. } => "damaged",
             OperationError::Known { .. } => "known",
             OperationError::Foreign { .. } => "foreign",

@@ -76,7 +76,7 @@ async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, Op
     prepare_root(disk, config).await?;
     let store = StoreId::checksummed(disk.random());
     let mut state = State::of_a_new_store();
-    std::sync::Arc::make_mut(&mut state.policies).levels = config.new_levels();
+    std::sync::Arc::make_mut(&mut state.policies).levels = crate::policy::Levels::CURRENT;
     make(disk, &disk.root(), layout::FORMAT_FILE, store, (&state, config.manifest_bytes)).await?;
     Ok(store)
 }

@@ -44,15 +44,6 @@ pub fn is_own_field(name: &str) -> bool {
     OWN.contains(&name)
 }
 
-/// The set of fields that a store accepts in policies.
-#[derive(Clone, Copy, Debug)]
-pub struct Vocabulary<'a> {
-    /// The names of application-defined fields.
-    pub host_fields: &'a [String],
-    /// The store's feature level for fields.
-    pub level: u32,
-}
-
 /// An unvalidated field value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldValue {
@@ -216,14 +207,14 @@ impl Fields {
     ///
     /// # Errors
     /// [`FieldError`] for the first invalid field.
-    pub fn policy(&self, vocabulary: Vocabulary<'_>) -> Result<Policy, FieldError> {
+    pub fn policy(&self, host_fields: &[String]) -> Result<Policy, FieldError> {
         let mut policy = Policy::default();
         for (index, (name, value)) in self.0.iter().enumerate() {
-            let is_host = vocabulary.host_fields.contains(name);
+            let is_host = host_fields.contains(name);
             let own = own_fields().find(|own| own == name && (!is_host || is_own_field(own)));
             let field = || shown(name);
             if own.is_none() && !is_host {
-                let known = known(vocabulary);
+                let known = known(host_fields);
                 return Err(FieldError::Unknown { field: field(), value: shown(&value.to_string()), known });
             }
             if self.0.iter().take(index).any(|(earlier, _)| earlier == name) {
@@ -323,8 +314,8 @@ pub(super) fn shown(text: &str) -> String {
 }
 
 /// Lists the accepted field names, for an error message.
-fn known(vocabulary: Vocabulary<'_>) -> String {
-    own_fields().chain(vocabulary.host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
+fn known(host_fields: &[String]) -> String {
+    own_fields().chain(host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
 }
 
 impl From<Policy> for Fields {
@@ -479,13 +470,12 @@ impl<'de> Visitor<'de> for ValueVisitor {
 
 #[cfg(test)]
 mod tests {
-    use super::super::FIELD_LEVEL;
     use super::*;
     use proptest::prelude::*;
 
     fn parse(json: &str) -> Result<Policy, FieldError> {
         let fields: Fields = serde_json::from_str(json).expect("a map");
-        fields.policy(Vocabulary { host_fields: &["spread_by".to_owned()], level: FIELD_LEVEL })
+        fields.policy(&["spread_by".to_owned()])
     }
 
     #[test]
@@ -593,8 +583,8 @@ mod tests {
             assert!(refused.to_string().contains("min_cleanable_dirty_ratio = "), "{refused}");
         }
         let past_the_whole = Policy { min_cleanable_dirty_ratio: Bound::Is(1_001), ..Policy::default() };
-        let vocabulary = Vocabulary { host_fields: &[], level: FIELD_LEVEL };
-        let refused = Fields::from(past_the_whole).policy(vocabulary).expect_err("filled by hand");
+        let host_fields: &[String] = &[];
+        let refused = Fields::from(past_the_whole).policy(host_fields).expect_err("filled by hand");
         assert!(refused.to_string().contains("= 1.001 is not a valid ratio"), "{refused}");
     }
 

@@ -14,34 +14,6 @@ pub const POLICY_NAME_BYTES_MAX: usize = 255;
 /// The maximum number of policies in a store, plus one for each topic that the store has bound to a policy.
 pub const POLICIES_MAX: usize = 1_024;
 
-/// The lowest field level that supports policies.
-pub const DEFINITION_LEVEL: u32 = 1;
-
-/// The lowest field level that supports compaction and repair.
-pub const COMPACTION_LEVEL: u32 = 2;
-/// The lowest field level of format 2, which has a journal.
-pub const JOURNAL_LEVEL: u32 = 3;
-/// The lowest field level of format 3, which has tiered storage.
-pub const FORMAT_3_LEVEL: u32 = 4;
-/// The lowest field level of format 4, which has the policy field `retention.rules`.
-pub const FORMAT_4_LEVEL: u32 = 5;
-/// The lowest field level of format 5, in which changes are appended to the drive layout (the assignment of partitions
-/// to drives).
-#[doc(hidden)]
-pub const FORMAT_5_LEVEL: u32 = 6;
-/// The lowest field level of format 6, in which replicas store their partition's ID and the links between the parts of
-/// atomic writes.
-#[doc(hidden)]
-pub const FORMAT_6_LEVEL: u32 = 7;
-/// The lowest field level of format 7, in which a queue's consumer groups need no offset rows.
-#[doc(hidden)]
-pub const FORMAT_7_LEVEL: u32 = 8;
-/// This release's field level.
-pub const FIELD_LEVEL: u32 = 9;
-
-/// This release's binding level.
-pub const BINDING_LEVEL: u32 = 1;
-
 /// While a policy of this name is defined, nothing expires by age or size.
 pub const RETENTION_HOLD: &str = "strandline:hold";
 
@@ -130,17 +102,7 @@ pub struct Levels {
 
 impl Levels {
     /// The levels of a store created by this release.
-    pub const CURRENT: Levels = Levels { fields: FIELD_LEVEL, bindings: BINDING_LEVEL };
-}
-
-/// The features that finalizing an upgrade enables. Older releases cannot open the store afterwards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Gate {
-    /// Policies may be defined, with every field of this release.
-    Definitions,
-    /// Topics may be bound to them as well.
-    Bindings,
+    pub const CURRENT: Levels = Levels { fields: 9, bindings: 1 };
 }
 
 /// A consistent snapshot of a store's policies and bindings.

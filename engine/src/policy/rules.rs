@@ -67,14 +67,6 @@ impl Policy {
 }
 
 impl Policies {
-    /// Whether a policy sets `retention.rules` although releases that ignore the field can still open the store. One
-    /// release accepted the field at format 3.
-    #[must_use]
-    pub fn has_unprotected_rules(&self) -> bool {
-        self.levels.fields == super::FORMAT_3_LEVEL
-            && self.definitions.values().chain([&self.global]).any(|policy| policy.rules().is_some())
-    }
-
     /// A topic's rules: from its policy, else the global values, else `defaults`. An undefined policy inherits nothing.
     #[must_use]
     pub fn rules(&self, topic: &Topic, defaults: DefaultRetention) -> RetentionRules {

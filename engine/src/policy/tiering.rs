@@ -173,10 +173,10 @@ impl Policies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{FIELD_LEVEL, Fields, PolicyName, Vocabulary};
+    use crate::policy::{Fields, PolicyName};
 
     fn policy(json: &str) -> Result<Policy, FieldError> {
-        serde_json::from_str::<Fields>(json).expect("JSON").policy(Vocabulary { host_fields: &[], level: FIELD_LEVEL })
+        serde_json::from_str::<Fields>(json).expect("JSON").policy(&[])
     }
 
     #[test]
@@ -192,7 +192,7 @@ mod tests {
             (r#"{"cleanup": "compact"}"#, false, Some(7)),
         ] {
             let own = policy(json).expect("valid");
-            assert_eq!(Fields::from(&own).policy(Vocabulary { host_fields: &[], level: FIELD_LEVEL }), Ok(own.clone()));
+            assert_eq!(Fields::from(&own).policy(&[]), Ok(own.clone()));
             policies.definitions.insert(name.clone(), own);
             let expected = Tiering { is_enabled, local_max_bytes, local_max_age_ms: None };
             assert_eq!(policies.tiering(&topic, DefaultRetention::default()), expected, "{json}");

@@ -6,7 +6,7 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::pending::{Pending, pair};
 use crate::policy::DefaultRetention;
-use crate::policy::{Fields, Gate, Policies, TopicPolicy};
+use crate::policy::{Fields, Policies, TopicPolicy};
 use crate::shard::policy_of;
 use crate::shard::protocol::{Changed, Class, Command, PolicyAnswer, PolicyChange, PolicyRequest, Refused};
 use std::sync::Arc;
@@ -91,14 +91,6 @@ impl PolicyAdmin<'_> {
     /// [`PolicyError::Field`], [`PolicyError::Manifest`].
     pub fn set_global(&self, fields: impl Into<Fields>, actor: &str) -> PolicyAnswer {
         self.change(PolicyChange::SetGlobal { fields: fields.into() }, actor).wait()
-    }
-
-    /// Irreversibly finalizes an upgrade: older releases can no longer open the store. New stores start finalized.
-    ///
-    /// # Errors
-    /// [`PolicyError::Manifest`].
-    pub fn finalize(&self, gate: Gate, actor: &str) -> PolicyAnswer {
-        self.change(PolicyChange::Finalize { gate }, actor).wait()
     }
 
     /// Submits a change without waiting. Changes apply in submission order.

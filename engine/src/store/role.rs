@@ -24,11 +24,6 @@ impl Log {
         self.fence_limit().and_then(StoredRole::from_fence)
     }
 
-    /// Always true.
-    pub fn has_format_6(&self) -> bool {
-        true
-    }
-
     /// What is known about the origin of the log's records.
     pub fn provenance(&self) -> Provenance {
         self.shared.replica.with(|replica| replica.provenance())

@@ -35,7 +35,6 @@ impl Model {
             PolicyChange::Bind { topic, name } => drop(self.bound.insert(text(topic), name.clone())),
             PolicyChange::Unbind { topic } => drop(self.bound.remove(&text(topic))),
             PolicyChange::SetGlobal { fields } => self.global = Some(age_of(fields)),
-            PolicyChange::Finalize { .. } => {}
         }
         Ok(())
     }

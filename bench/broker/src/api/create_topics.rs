@@ -14,7 +14,6 @@ use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline::policy::Vocabulary;
 use strandline::{Fields, Topic};
 use strandline_sweeper::node::own_policy;
 
@@ -72,8 +71,8 @@ fn create(
 
 /// The configs that a topic with these fields will have.
 fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<CreatableTopicConfigs>> {
-    let (store, level) = (broker.store(), broker.store().policies().stored().levels.fields);
-    let policy = fields.policy(Vocabulary { host_fields: &store.config().host_fields, level }).ok()?;
+    let store = broker.store();
+    let policy = fields.policy(&store.config().host_fields).ok()?;
     let own = broker.node.settings_with(topic, policy);
     let config = |entry: settings::ConfigEntry| {
         CreatableTopicConfigs::default()

@@ -11,7 +11,7 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::outlined::boxed;
 use crate::pending::pair;
-use crate::policy::{Cleanup, FIELD_LEVEL, FieldError, Fields, GROUP_MARKER, Policies, Policy, PolicyName, Vocabulary};
+use crate::policy::{Cleanup, FieldError, Fields, GROUP_MARKER, Policies, Policy, PolicyName};
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{AuditRequest, Changed, Class, Command, PolicyChange, PolicyRequest};
 use futures_util::future::join_all;
@@ -152,7 +152,6 @@ impl<D: Disk> PolicyWorker<D> {
                 now.definitions.values().try_for_each(|defined| defined.check_tiering(policy.cleanup))?;
                 PolicyEdit::Global { policy }
             }
-            PolicyChange::Finalize { .. } => return Ok(()),
         };
         self.submit(edit).await
     }
@@ -278,7 +277,7 @@ impl<D: Disk> PolicyWorker<D> {
 
 /// Validates fields against the store's and the application's rules.
 pub(crate) fn policy_of(config: &CheckedConfig, fields: &Fields) -> Result<Policy, PolicyError> {
-    let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: FIELD_LEVEL })?;
+    let policy = fields.policy(&config.host_fields)?;
     for (field, value) in policy.text_fields().iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
         if let Some(rule) = config.field_rule.as_ref().filter(|_| config.host_fields.contains(field)) {
             let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };
@@ -311,7 +310,7 @@ fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange)
         PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => {
             now.is_internal(topic).then(|| topic.clone())
         }
-        PolicyChange::SetGlobal { .. } | PolicyChange::Finalize { .. } => None,
+        PolicyChange::SetGlobal { .. } => None,
     };
     topic.map_or(Ok(()), |topic| Err(PolicyError::HostKeepsBindings { topic }))
 }
@@ -346,7 +345,6 @@ fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) 
         PolicyChange::SetGlobal { fields } => {
             AuditRecord { event: "global_policy_set", fields: Some(fields.clone()), ..base }
         }
-        PolicyChange::Finalize { .. } => AuditRecord { event: "upgrade_finalized", ..base },
     }
 }
 

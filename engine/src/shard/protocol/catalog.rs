@@ -7,7 +7,7 @@ use crate::id::{Generation, LogId, SegmentId, StoreId, Topic, Uid};
 use crate::manifest::ManifestError;
 use crate::manifest::state::LogRecord;
 use crate::pending::Answer;
-use crate::policy::{Fields, Gate};
+use crate::policy::Fields;
 use crate::removal::reclaim::evidence::Evidence;
 use std::collections::BTreeMap;
 use strandline_disk::{DiskError, Name};
@@ -126,11 +126,6 @@ pub enum PolicyChange {
     SetGlobal {
         /// The complete set of fields.
         fields: Fields,
-    },
-    /// Finalize an upgrade.
-    Finalize {
-        /// The features to enable.
-        gate: Gate,
     },
 }
 

@@ -8,7 +8,6 @@ use crate::replication::{LONG, SHORT, assign, catch_up, poll, replicating};
 use crate::replication_rules::Pair;
 use std::pin::pin;
 use strandline::Offset;
-use strandline::policy::FORMAT_4_LEVEL;
 use strandline_embed::{AtomicWrite, Consumer, Error, ErrorKind, Log, Policy, Record, Strandline};
 
 fn open(host: &Host, partitions: u32) -> (Strandline, Vec<Log>) {
@@ -39,27 +38,25 @@ fn output(log: &Log, value: &str) -> AtomicWrite {
 
 #[test]
 fn it_resumes_after_a_restart_at_its_last_commit_in_any_format() {
-    for level in [FORMAT_4_LEVEL, strandline::policy::FIELD_LEVEL] {
-        let host = Host::new();
-        let builder = Strandline::builder(host.path("a")).config_file(host.path("config.toml"));
-        drop(builder.options(move |options| options.create_at_level(level)).open().expect("created"));
-        let (node, logs) = open(&host, 2);
-        fill(&logs[0]);
-        logs[1].append("only").expect("stored");
-        let mut consumer = node.consumer("g", "t").expect("opened");
-        assert_eq!(drain(&mut consumer).len(), 7);
-        consumer.commit().expect("committed");
-        logs[1].append("uncommitted").expect("stored");
-        assert_eq!(drain(&mut consumer), [(1, 1)]);
-        consumer.rewind();
-        assert_eq!(drain(&mut consumer), [(1, 1)]);
-        node.close().expect("closed");
-        assert_eq!(consumer.recv().expect_err("closed").kind(), ErrorKind::Closed);
+    let host = Host::new();
+    let builder = Strandline::builder(host.path("a")).config_file(host.path("config.toml"));
+    drop(builder.open().expect("created"));
+    let (node, logs) = open(&host, 2);
+    fill(&logs[0]);
+    logs[1].append("only").expect("stored");
+    let mut consumer = node.consumer("g", "t").expect("opened");
+    assert_eq!(drain(&mut consumer).len(), 7);
+    consumer.commit().expect("committed");
+    logs[1].append("uncommitted").expect("stored");
+    assert_eq!(drain(&mut consumer), [(1, 1)]);
+    consumer.rewind();
+    assert_eq!(drain(&mut consumer), [(1, 1)]);
+    node.close().expect("closed");
+    assert_eq!(consumer.recv().expect_err("closed").kind(), ErrorKind::Closed);
 
-        let (node, logs) = open(&host, 2);
-        assert_eq!(drain(&mut node.consumer("g", "t").expect("opened")), [(1, 1)]);
-        assert_eq!(drain(&mut logs[0].consumer("g").expect("opened")), []);
-    }
+    let (node, logs) = open(&host, 2);
+    assert_eq!(drain(&mut node.consumer("g", "t").expect("opened")), [(1, 1)]);
+    assert_eq!(drain(&mut logs[0].consumer("g").expect("opened")), []);
 }
 
 #[test]

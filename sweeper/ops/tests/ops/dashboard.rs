@@ -190,7 +190,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     assert_eq!(
         *week,
         fields(r#"{"retention.max_age_ms": null, "retention.segment_max_age_ms": 7200000}"#)
-            .policy(strandline::policy::Vocabulary { host_fields: &[], level: 2 })
+            .policy(&[])
             .expect("a policy")
     );
     let expected = |error: &String| error.contains("400 (Bad Request)") || error.contains("401 (Unauthorized)");

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::outlined;
 use strandline::pending::block_on;
-use strandline::policy::{FieldError, Vocabulary};
+use strandline::policy::FieldError;
 use strandline::{
     Changed, Fields, LogError, LogId, LogOptions, Policy, PolicyChange, PolicyError, PolicyName, Stage, Topic,
 };
@@ -282,7 +282,7 @@ impl Session<'_> {
 
     fn parse(&self, fields: &Fields) -> std::result::Result<Policy, FieldError> {
         let host_fields = &self.drives()[0].store.config().host_fields.clone();
-        fields.policy(Vocabulary { host_fields, level: strandline::policy::FIELD_LEVEL })
+        fields.policy(host_fields)
     }
 
     /// Finds a drive that lacks the space to compact its evicted data after `edits`. All that hold some must be online.

@@ -2,7 +2,7 @@
 
 use super::{cut, frame};
 use strandline::format::manifest::{Edit, PolicyEdit};
-use strandline::policy::{FIELD_LEVEL, Fields, POLICY_NAME_BYTES_MAX, Policy, PolicyName, Vocabulary};
+use strandline::policy::{Fields, POLICY_NAME_BYTES_MAX, Policy, PolicyName};
 
 /// The edit kinds that concern policies.
 const KINDS: [u8; 8] = [18, 19, 20, 21, 22, 23, 28, 29];
@@ -21,20 +21,16 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-fn vocabulary(host_fields: &[String]) -> Vocabulary<'_> {
-    Vocabulary { host_fields, level: FIELD_LEVEL }
-}
-
 /// Checks that an accepted document survives a JSON round trip, and can be stored.
 fn document(fields: &Fields) {
     let host_fields = ["spread_by".to_owned(), "a".to_owned()];
-    let policy = match fields.policy(vocabulary(&host_fields)) {
+    let policy = match fields.policy(&host_fields) {
         Ok(policy) => policy,
         Err(error) => return assert!(error.to_string().len() < 2_000, "a refusal stays short"),
     };
     let json = serde_json::to_vec(&Fields::from(&policy)).expect("plain fields");
     let again: Fields = serde_json::from_slice(&json).expect("what was written");
-    assert_eq!(again.policy(vocabulary(&host_fields)).as_ref(), Ok(&policy));
+    assert_eq!(again.policy(&host_fields).as_ref(), Ok(&policy));
     check_stored(policy);
 }
 
@@ -52,7 +48,7 @@ fn edit(kind: u8, fields: &[u8]) {
         if let PolicyEdit::Defined { policy, .. } | PolicyEdit::Global { policy } = edit {
             // A policy that decodes from disk must also be valid in a request.
             let host_fields: Vec<String> = policy.host.keys().cloned().collect();
-            assert_eq!(Fields::from(&policy).policy(vocabulary(&host_fields)).as_ref(), Ok(&policy));
+            assert_eq!(Fields::from(&policy).policy(&host_fields).as_ref(), Ok(&policy));
         }
     }
 }
