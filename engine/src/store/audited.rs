@@ -152,24 +152,12 @@ impl Store {
         _ = self.audit_all(vec![AuditRecord { event, actor, reason, ..AuditRecord::default() }]);
     }
 
-    /// Runs `act` on behalf of `actor` and audits the outcome. `event` describes the action, given its result if any.
+    /// Runs `act` on behalf of `actor` and audits the outcome. `describe` completes the record, given the result if
+    /// any; see [`AuditEvent::record`].
     ///
     /// # Errors
     /// The error from `act`. If the store is overloaded or closed, fails without running `act`.
     pub fn audited<T, E: Refusal>(
-        &self,
-        actor: &str,
-        act: impl FnOnce() -> Result<T, E>,
-        event: impl FnOnce(Option<&T>) -> AuditEvent,
-    ) -> Result<Audited<T>, E> {
-        self.audited_as(actor, act, |done, base| record(&event(done), base))
-    }
-
-    /// Like [`Store::audited`], for events that [`AuditEvent`] lacks. `describe` completes the record.
-    ///
-    /// # Errors
-    /// As [`Store::audited`].
-    pub fn audited_as<T, E: Refusal>(
         &self,
         actor: &str,
         act: impl FnOnce() -> Result<T, E>,
@@ -221,52 +209,56 @@ impl Store {
     }
 }
 
-fn record(event: &AuditEvent, base: AuditRecord) -> AuditRecord {
-    let uid = |uid: &Uid| Some(uid.to_string());
-    match event {
-        AuditEvent::LogTrimmed { log, before } => AuditRecord {
-            event: "log_trimmed",
-            topic: Some(audit::text(&topic_text(&log.topic))),
-            range: Some(log.range.get()),
-            before: Some(before.0),
-            ..base
-        },
-        AuditEvent::ClockConfirmed => AuditRecord { event: "clock_confirmed", ..base },
-        AuditEvent::OrphanRestored { uid: of } => AuditRecord { event: "orphan_restored", uid: uid(of), ..base },
-        AuditEvent::OrphanDropped { uid: of } => AuditRecord { event: "orphan_dropped", uid: uid(of), ..base },
-        AuditEvent::SegmentRepaired { segment, aside } => AuditRecord {
-            event: "segment_repaired",
-            segment: Some(audit::text(layout::directory_name(segment).as_str())),
-            aside: aside.clone(),
-            ..base
-        },
-        AuditEvent::SnapshotTaken { name } => {
-            AuditRecord { event: "snapshot_taken", snapshot: Some(audit::text(name)), ..base }
-        }
-        AuditEvent::SealRestamped { segment, sealed_at_ms } => AuditRecord {
-            event: "seal_restamped",
-            segment: Some(audit::text(layout::directory_name(segment).as_str())),
-            sealed_at_before_ms: sealed_at_ms.map(|(before_ms, _)| before_ms),
-            sealed_at_ms: sealed_at_ms.map(|(_, now_ms)| now_ms),
-            ..base
-        },
-        AuditEvent::StoreSwept { expired } => AuditRecord {
-            event: "store_swept",
-            segments: expired.map(|(segments, _)| segments),
-            bytes: expired.map(|(_, bytes)| bytes),
-            ..base
-        },
-        AuditEvent::StoreCompacted { compacted } => AuditRecord {
-            event: "store_compacted",
-            logs: compacted.map(|(logs, _)| logs),
-            bytes: compacted.map(|(_, bytes)| bytes),
-            ..base
-        },
-        AuditEvent::StoreRestored { from } => {
-            AuditRecord { event: "store_restored", snapshot: Some(audit::text(from)), ..base }
-        }
-        AuditEvent::ConfigurationReloaded { settings } => {
-            AuditRecord { event: "configuration_reloaded", settings: settings.clone(), ..base }
+impl AuditEvent {
+    /// Completes `base` as the record of this event.
+    #[must_use]
+    pub fn record(&self, base: AuditRecord) -> AuditRecord {
+        let uid = |uid: &Uid| Some(uid.to_string());
+        match self {
+            AuditEvent::LogTrimmed { log, before } => AuditRecord {
+                event: "log_trimmed",
+                topic: Some(audit::text(&topic_text(&log.topic))),
+                range: Some(log.range.get()),
+                before: Some(before.0),
+                ..base
+            },
+            AuditEvent::ClockConfirmed => AuditRecord { event: "clock_confirmed", ..base },
+            AuditEvent::OrphanRestored { uid: of } => AuditRecord { event: "orphan_restored", uid: uid(of), ..base },
+            AuditEvent::OrphanDropped { uid: of } => AuditRecord { event: "orphan_dropped", uid: uid(of), ..base },
+            AuditEvent::SegmentRepaired { segment, aside } => AuditRecord {
+                event: "segment_repaired",
+                segment: Some(audit::text(layout::directory_name(segment).as_str())),
+                aside: aside.clone(),
+                ..base
+            },
+            AuditEvent::SnapshotTaken { name } => {
+                AuditRecord { event: "snapshot_taken", snapshot: Some(audit::text(name)), ..base }
+            }
+            AuditEvent::SealRestamped { segment, sealed_at_ms } => AuditRecord {
+                event: "seal_restamped",
+                segment: Some(audit::text(layout::directory_name(segment).as_str())),
+                sealed_at_before_ms: sealed_at_ms.map(|(before_ms, _)| before_ms),
+                sealed_at_ms: sealed_at_ms.map(|(_, now_ms)| now_ms),
+                ..base
+            },
+            AuditEvent::StoreSwept { expired } => AuditRecord {
+                event: "store_swept",
+                segments: expired.map(|(segments, _)| segments),
+                bytes: expired.map(|(_, bytes)| bytes),
+                ..base
+            },
+            AuditEvent::StoreCompacted { compacted } => AuditRecord {
+                event: "store_compacted",
+                logs: compacted.map(|(logs, _)| logs),
+                bytes: compacted.map(|(_, bytes)| bytes),
+                ..base
+            },
+            AuditEvent::StoreRestored { from } => {
+                AuditRecord { event: "store_restored", snapshot: Some(audit::text(from)), ..base }
+            }
+            AuditEvent::ConfigurationReloaded { settings } => {
+                AuditRecord { event: "configuration_reloaded", settings: settings.clone(), ..base }
+            }
         }
     }
 }

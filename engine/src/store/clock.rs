@@ -54,7 +54,8 @@ impl Store {
             segment: segment.clone(),
             sealed_at_ms: done.map(|done| (done.before_ms, done.sealed_at_ms)),
         };
-        let Audited { done, unaudited } = self.audited(actor, || self.restamp(segment), event)?;
+        let Audited { done, unaudited } =
+            self.audited(actor, || self.restamp(segment), |done, base| event(done).record(base))?;
         Ok(Restamped { unaudited, ..done })
     }
 

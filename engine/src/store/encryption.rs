@@ -178,7 +178,7 @@ impl Store {
                 provider.and_then(|provider| self.reopen_state.keyring.set_masters(provider.master_keys()?))?;
             Ok(Rotated { master, keys: change_keys(self.manifest_queue(), KeyChange::Rewrap).wait()? })
         };
-        self.audited_as(actor, rotate, |rotated, record| {
+        self.audited(actor, rotate, |rotated, record| {
             let reason = rotated.map(|rotated| format!("master key {}", rotated.master)).or(record.reason);
             AuditRecord { event: "key_rotated", reason, ..record }
         })

@@ -211,7 +211,7 @@ impl Store {
             }
         }
         let name = Some(audit::text(&crate::shard::topic_text(topic)));
-        self.audited_as(
+        self.audited(
             "node",
             || self.delete_topic(topic),
             |_, base| AuditRecord { event: "topic_deleted", topic: name, ..base },

@@ -33,7 +33,7 @@ impl Store {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
         let event =
             |done: Option<&Repaired>| AuditEvent::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
-        self.audited(actor, || self.repair(segment, published), event)
+        self.audited(actor, || self.repair(segment, published), |done, base| event(done).record(base))
     }
 
     /// For a rewritten segment that is not uploaded yet: the earlier uploads, pending deletion, that may have its

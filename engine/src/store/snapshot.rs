@@ -100,7 +100,11 @@ impl Store {
         draft: Result<SnapshotDraft, SnapshotError>,
         actor: &str,
     ) -> Result<Audited<Snapshot>, SnapshotError> {
-        self.audited(actor, || self.write_snapshot(draft?), |_| AuditEvent::SnapshotTaken { name: name.to_owned() })
+        self.audited(
+            actor,
+            || self.write_snapshot(draft?),
+            |_, base| AuditEvent::SnapshotTaken { name: name.to_owned() }.record(base),
+        )
     }
 
     fn write_snapshot(&self, draft: SnapshotDraft) -> Result<Snapshot, SnapshotError> {

@@ -190,7 +190,11 @@ impl StoreHandle {
             eprintln!("warning: consumer offsets are not restored yet: {}", crate::text::escaped(&error.to_string()));
         }
         let event = |_: Option<&()>| AuditEvent::StoreRestored { from: from.to_string_lossy().into_owned() };
-        let Audited { unaudited, .. } = service.store.audited(&actor("cli"), || Ok::<(), OperationError>(()), event)?;
+        let Audited { unaudited, .. } = service.store.audited(
+            &actor("cli"),
+            || Ok::<(), OperationError>(()),
+            |done, base| event(done).record(base),
+        )?;
         let failed = |error: DiskError| {
             let message = format!("the store was restored, but its audit log cannot be written: {error}");
             OpsError::new(Exit::Failed, "unaudited", message)

@@ -59,7 +59,7 @@ pub(super) fn audit_creation(
     create: impl FnOnce() -> Result<()>,
 ) -> Result<Audited<()>> {
     let event = if is_new { "topic_created" } else { "partitions_created" };
-    store.audited_as(actor, create, |_, base| AuditRecord {
+    store.audited(actor, create, |_, base| AuditRecord {
         logs: Some(partitions.into()),
         ..audit_event(event, topic, base)
     })

@@ -76,7 +76,7 @@ impl AdminService {
             to: Some(audit::text(&reset.to)),
             ..audit_event("group_offsets_reset", &topic, base)
         };
-        let Audited { done: partitions, unaudited } = self.store.audited_as(actor, apply, record)?;
+        let Audited { done: partitions, unaudited } = self.store.audited(actor, apply, record)?;
         Ok(OffsetsReset { dry_run: false, partitions, unaudited: unaudited.map(|error| error.to_string()) })
     }
 
@@ -91,7 +91,7 @@ impl AdminService {
         };
         let record =
             |_: Option<&()>, base| AuditRecord { event: "group_deleted", group: Some(audit::text(group)), ..base };
-        let Audited { unaudited, .. } = self.store.audited_as(actor, delete, record)?;
+        let Audited { unaudited, .. } = self.store.audited(actor, delete, record)?;
         Ok(super::done(format!("group {group:?} is deleted"), unaudited))
     }
 
@@ -114,7 +114,7 @@ impl AdminService {
             group: Some(audit::text(group)),
             ..audit_event("group_offsets_deleted", &topic, base)
         };
-        let Audited { unaudited, .. } = self.store.audited_as(actor, delete, record)?;
+        let Audited { unaudited, .. } = self.store.audited(actor, delete, record)?;
         Ok(super::done(format!("the offsets of group {group:?} in topic {name} are deleted"), unaudited))
     }
 

@@ -72,7 +72,8 @@ impl AdminService {
             Ok(drive.store().keep_sure_time(now_ms)?)
         };
         let confirm = || self.node().on_each_drive(confirm_one).into_iter().collect::<Result<(), _>>();
-        let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| AuditEvent::ClockConfirmed)?;
+        let Audited { unaudited, .. } =
+            self.store.audited(actor, confirm, |_, base| AuditEvent::ClockConfirmed.record(base))?;
         Ok(done(format!("clock confirmed at {}: age-based expiry resumes", instant(now_ms)), unaudited))
     }
 

@@ -22,15 +22,18 @@ impl AdminService {
         let uid = uid(text)?;
         let restore = || self.store.restore_orphan(uid);
         let Audited { done: name, unaudited } =
-            self.store.audited(actor, restore, |_| AuditEvent::OrphanRestored { uid })?;
+            self.store.audited(actor, restore, |_, base| AuditEvent::OrphanRestored { uid }.record(base))?;
         let message = format!("restored {name}; later orphan sweeps will flag it again if it is still unreferenced");
         Ok(done(message, unaudited))
     }
 
     pub(super) fn drop_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
         let uid = uid(text)?;
-        let Audited { done: kept, unaudited } =
-            self.store.audited(actor, || self.delete_orphan(uid), |_| AuditEvent::OrphanDropped { uid })?;
+        let Audited { done: kept, unaudited } = self.store.audited(
+            actor,
+            || self.delete_orphan(uid),
+            |_, base| AuditEvent::OrphanDropped { uid }.record(base),
+        )?;
         match kept {
             None => Ok(done(format!("orphan {uid} permanently deleted"), unaudited)),
             Some(why) => {

@@ -189,7 +189,7 @@ impl AdminService {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
             return Err(OpsError::new(crate::error::Exit::Failed, "drive_offline", message));
         }
-        self.store.audited(actor, pass, event)
+        self.store.audited(actor, pass, |done, base| event(done).record(base))
     }
 
     pub(super) fn explain(&self, topic: &str, range: u32) -> Result<Explained, OpsError> {

@@ -49,7 +49,9 @@ impl AdminService {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };
         let Audited { done, unaudited } =
-            self.serving().store.audited(&crate::service::actor("sighup"), apply, event)?;
+            self.serving()
+                .store
+                .audited(&crate::service::actor("sighup"), apply, |done, base| event(done).record(base))?;
         if let Some(error) = unaudited {
             tracing::warn!(%error, "cannot record the configuration reload in the audit log");
         }

@@ -30,7 +30,7 @@ impl AdminService {
                         policy.map_or(Ok(()), |policy| self.store.policies().bind(&topic, policy, actor).map(drop));
                     bound.or_else(|error| application.delete_topic(&topic, actor).and(Err(error.into())))
                 };
-                self.store.audited_as(actor, create, |_, base| AuditRecord {
+                self.store.audited(actor, create, |_, base| AuditRecord {
                     logs: Some(partitions.into()),
                     ..audit_event("topic_created", &topic, base)
                 })?
@@ -48,7 +48,7 @@ impl AdminService {
                     let deleted = self.node().check_deletion(&topic)?;
                     application.delete_topic(&topic, actor).map(|()| deleted)
                 };
-                self.store.audited_as(actor, delete, |deleted, base| {
+                self.store.audited(actor, delete, |deleted, base| {
                     let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
                     AuditRecord { logs, bytes, ..audit_event("topic_deleted", &topic, base) }
                 })?
@@ -97,7 +97,7 @@ impl AdminService {
             segment: sealed.and_then(segment),
             ..audit_event("log_sealed", &id.topic, base)
         };
-        let Audited { done: sealed, unaudited } = self.store.audited_as(actor, seal, record)?;
+        let Audited { done: sealed, unaudited } = self.store.audited(actor, seal, record)?;
         let message = match segment(&sealed) {
             Some(segment) => {
                 format!("segment {segment} is sealed at offset {}; the next append starts a new one", sealed.end)

@@ -115,7 +115,7 @@ impl Node {
             self.check_replicable(log)?;
             change()
         };
-        self.lead().store().audited_as(actor, run, |_, base| AuditRecord {
+        self.lead().store().audited(actor, run, |_, base| AuditRecord {
             range: Some(log.id().range.get()),
             ..audit_event(event, &log.id().topic, base)
         })

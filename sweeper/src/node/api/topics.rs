@@ -318,7 +318,7 @@ impl Node {
             }
             checked
         };
-        self.lead().store().audited_as(actor, delete, |deleted, base| {
+        self.lead().store().audited(actor, delete, |deleted, base| {
             let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
             AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
         })
@@ -345,7 +345,7 @@ impl Node {
             self.check_trim_to(log, before)?;
             Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?)
         };
-        self.lead().store().audited_as(actor, trim, |_, base| AuditRecord {
+        self.lead().store().audited(actor, trim, |_, base| AuditRecord {
             is_routine,
             range: Some(log.id().range.get()),
             before: Some(before.0),

@@ -88,7 +88,7 @@ impl Controller {
         // Afterwards, since the change may close any drive.
         let record =
             |base: AuditRecord| AuditRecord { event, reason: base.reason.or(Some(audit::text(subject))), ..base };
-        self.lead(home).store.audited_as(actor, || result, |_, base| record(base))
+        self.lead(home).store.audited(actor, || result, |_, base| record(base))
     }
 
     /// Checks a directory, and creates a store in it if it has none.

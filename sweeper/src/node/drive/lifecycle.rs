@@ -308,7 +308,7 @@ impl Exclusive<'_> {
     /// Removes a topic with the node as the actor, and audits that.
     pub fn discard(&self, topic: &Topic) -> Result<()> {
         let remove = || self.remove(topic, ACTOR);
-        self.store.audited_as(ACTOR, remove, |_, base| audit_event("topic_deleted", topic, base)).map(drop)
+        self.store.audited(ACTOR, remove, |_, base| audit_event("topic_deleted", topic, base)).map(drop)
     }
 
     /// Deletes a topic's logs, keys and own policy.
