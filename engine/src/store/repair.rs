@@ -15,16 +15,12 @@ impl Store {
     /// `erase_within` deletes it. Damaged records of an uploaded segment are taken from the bucket, which must be
     /// reachable. Audited under `actor`.
     ///
+    /// For a rewritten segment, `published` is the upload from before the rewrite, if the bucket's catalog lists it.
+    ///
     /// # Errors
     /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::Latched`],
     /// [`OperationError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
-    pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, OperationError> {
-        self.repair_segment_from(segment, None, actor)
-    }
-
-    /// Like [`Store::repair_segment`], for a rewritten segment. `published` is the upload from before the rewrite, if
-    /// the bucket's catalog still lists it.
-    pub fn repair_segment_from(
+    pub fn repair_segment(
         &self,
         segment: &SegmentId,
         published: Option<Objects>,

@@ -115,7 +115,7 @@ pub fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
 }
 
 fn repair(store: &Store, segment: &SegmentId) -> Fallible<()> {
-    let lost = store.repair_segment(segment, "test")?.done.rot.into_iter().find(|rot| rot.from < rot.to);
+    let lost = store.repair_segment(segment, None, "test")?.done.rot.into_iter().find(|rot| rot.from < rot.to);
     lost.map_or(Ok(()), |rot| Err(format!("a repair lost {rot:?}").into()))
 }
 

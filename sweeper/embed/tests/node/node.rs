@@ -160,7 +160,7 @@ fn a_stuck_consumer_is_a_problem_until_the_repair() {
     assert!(stuck().is_none() && log(&store).records(0).any(|record| record.is_err()));
     assert!(stuck().expect("listed").message.contains("strandline repair"));
     assert!(dir.run(&["doctor"]).out.contains("Consumers of t-r0 are stuck at offset 0"));
-    store.with(|store, _| store.repair_segment(&segment, "test").map(drop)).expect("open").expect("repaired");
+    store.with(|store, _| store.repair_segment(&segment, None, "test").map(drop)).expect("open").expect("repaired");
     until(|| stuck().is_none());
 }
 

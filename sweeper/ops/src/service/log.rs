@@ -47,7 +47,7 @@ impl AdminService {
         let segment = segment(name)?;
         let store = if self.is_pinned_to_drive { self.store.clone() } else { self.on_drive_of(&segment.log)?.store };
         let published = strandline_sweeper::tiering::published_predecessor(&store, &segment);
-        let Audited { done, unaudited } = store.repair_segment_from(&segment, published, actor)?;
+        let Audited { done, unaudited } = store.repair_segment(&segment, published, actor)?;
         // While other segments of the offsets are corrupt, this fails, and they stay unknown.
         _ = self.node().hold_queues();
         Ok(Repaired::new(name, done, unaudited.map(|error| error.to_string())))

@@ -86,7 +86,7 @@ impl Application {
                 .and_then(|()| file.sync_all())
                 .expect("the drive works");
             let repaired = store
-                .repair_segment(&id, "operator")
+                .repair_segment(&id, None, "operator")
                 .map(|repaired| Vec::from_iter(repaired.done.rot.iter().map(|lost| lost.from.0..lost.to.0)));
             // A pass may have removed the segment meanwhile.
             _ = self.report(format_args!("repair_segment({id})"), repaired.map_err(Into::into));

@@ -194,7 +194,7 @@ fn lose_offsets(store: &Store) -> Option<()> {
     let path = directory.join(data_file_name(first.generation).as_str());
     let file = std::fs::File::options().write(true).open(path).ok()?;
     file.write_all_at(&[7; 128], 4_096).and_then(|()| file.sync_all()).ok()?;
-    store.repair_segment(&segment, "operator").ok().map(drop)
+    store.repair_segment(&segment, None, "operator").ok().map(drop)
 }
 
 /// After offsets were lost, a queue keeps its records until the operator deletes the group that stands in for them.

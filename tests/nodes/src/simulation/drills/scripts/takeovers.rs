@@ -169,7 +169,7 @@ fn last_copy(random: &mut Random) {
     trio.lead(&[1]);
     let segment = SegmentId { log: trio.log.id(&trio.nodes[0]), seq: Seq::default() };
     let is_repaired =
-        trio.nodes[0].call(move |store| store.with(|own, _| own.repair_segment(&segment, "operator").is_ok()));
+        trio.nodes[0].call(move |store| store.with(|own, _| own.repair_segment(&segment, None, "operator").is_ok()));
     require(is_repaired, Rule::UnexpectedError, "a corrupt segment is repaired");
     sleep(Duration::from_secs(2));
     let appended = trio.nodes[0].try_call(|store| NAME.log(store)?.append("no"));
