@@ -3,9 +3,10 @@
 //! An application builds this crate with its own profile, usually in 16 codegen units, so only the source can keep that
 //! build short. The standard forms add 5 to 20 KB of machine code for each type or closure that they are used with.
 
+use antidote::Mutex;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::cmp::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use strandline_disk::host::note_thread_shortage;
 
@@ -30,7 +31,7 @@ pub fn spawn(name: &str, run: Box<dyn FnOnce() + Send>) -> std::io::Result<JoinH
 /// Starts a detached thread that passes `input` to `run`. Returns the input if no thread can be started.
 pub fn try_spawn<T: Send + 'static>(name: &str, input: T, run: impl FnOnce(T) + Send + 'static) -> Result<(), T> {
     let slot = Arc::new(Mutex::new(Some(input)));
-    let take = |slot: &Mutex<Option<T>>| slot.lock().ok().and_then(|mut input| input.take()).expect("taken once");
+    let take = |slot: &Mutex<Option<T>>| slot.lock().take().expect("taken once");
     let shared = slot.clone();
     match spawn(name, Box::new(move || run(take(&shared)))) {
         Ok(_) => Ok(()),

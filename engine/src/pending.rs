@@ -282,7 +282,7 @@ impl<T> std::fmt::Debug for Pending<T> {
 pub struct Unfinished<A, B> {
     pending: Pending<A>,
     /// A result that needed no request. The mutex is never locked, and only makes this `Sync`.
-    ready: Option<std::sync::Mutex<A>>,
+    ready: Option<antidote::Mutex<A>>,
     finish: Finish<A, B>,
 }
 
@@ -313,12 +313,12 @@ impl<A, B> Unfinished<A, B> {
     }
 
     /// A result that is known already, and so needs no channel.
-    pub(crate) fn ready(answer: A, finish: fn(A) -> B) -> Unfinished<A, B> {
-        Unfinished { ready: Some(answer.into()), ..Unfinished::new(Pending(Source::Taken), finish) }
+    pub(crate) fn ready(reply: A, finish: fn(A) -> B) -> Unfinished<A, B> {
+        Unfinished { ready: Some(antidote::Mutex::new(reply)), ..Unfinished::new(Pending(Source::Taken), finish) }
     }
 
     fn take_ready(&mut self) -> Option<B> {
-        let answer = self.ready.take()?.into_inner().ok()?;
+        let answer = self.ready.take()?.into_inner();
         Some(self.finish.apply(answer))
     }
 
@@ -382,7 +382,7 @@ struct Callback<T> {
 impl<T> Callback<T> {
     fn run_if_ready(&self) {
         let ready = {
-            let mut guard = self.pending.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut guard = self.pending.lock();
             let value = guard.as_mut().and_then(|(pending, _)| pending.try_take());
             value.and_then(|value| guard.take().map(|(_, f)| (value, f)))
         };

@@ -11,10 +11,11 @@ pub(crate) use real::*;
 
 #[cfg(not(any(loom, shuttle)))]
 mod real {
+    pub(crate) use antidote::Mutex;
     pub(crate) use crossbeam_queue::ArrayQueue;
     pub(crate) use futures_util::task::AtomicWaker;
+    pub(crate) use std::sync::Arc;
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
-    pub(crate) use std::sync::{Arc, Mutex};
     pub(crate) use std::thread::{Thread, current, park};
     pub(crate) use std::thread_local;
 
@@ -63,9 +64,22 @@ mod modelled {
     use std::sync::atomic::Ordering;
     use std::task::Waker;
 
+    pub(crate) use checker::sync::Arc;
     pub(crate) use checker::sync::atomic::{AtomicBool, AtomicU64};
-    pub(crate) use checker::sync::{Arc, Mutex};
     pub(crate) use checker::thread_local;
+
+    #[derive(Debug, Default)]
+    pub(crate) struct Mutex<T>(checker::sync::Mutex<T>);
+
+    impl<T> Mutex<T> {
+        pub(crate) fn new(value: T) -> Mutex<T> {
+            Mutex(checker::sync::Mutex::new(value))
+        }
+
+        pub(crate) fn lock(&self) -> checker::sync::MutexGuard<'_, T> {
+            self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        }
+    }
 
     // This is std's thread-local, because all threads of a model run on one OS thread.
     std::thread_local! {
@@ -103,7 +117,7 @@ mod modelled {
 
     pub(crate) fn park() {
         let Thread(parking) = current();
-        let mut is_woken = parking.is_woken.lock().expect("no panic while it is held");
+        let mut is_woken = parking.is_woken.lock();
         while !std::mem::take(&mut *is_woken) {
             is_woken = parking.changed.wait(is_woken).expect("no panic while it is held");
         }
@@ -111,7 +125,7 @@ mod modelled {
 
     impl Thread {
         pub(crate) fn unpark(&self) {
-            *self.0.is_woken.lock().expect("no panic while it is held") = true;
+            *self.0.is_woken.lock() = true;
             self.0.changed.notify_one();
         }
     }
@@ -128,18 +142,18 @@ mod modelled {
         }
 
         pub(crate) fn count(&self) -> u32 {
-            *self.count.lock().expect("no panic while it is held")
+            *self.count.lock()
         }
 
         pub(crate) fn sleep(&self, seen: u32) {
-            let mut count = self.count.lock().expect("no panic while it is held");
+            let mut count = self.count.lock();
             while *count == seen {
                 count = self.changed.wait(count).expect("no panic while it is held");
             }
         }
 
         pub(crate) fn notify_all(&self) {
-            *self.count.lock().expect("no panic while it is held") += 1;
+            *self.count.lock() += 1;
             self.changed.notify_all();
         }
     }
@@ -156,7 +170,7 @@ mod modelled {
         }
 
         pub(crate) fn push(&self, item: T) -> Result<(), T> {
-            let mut items = self.items.lock().expect("no panic while it is held");
+            let mut items = self.items.lock();
             if items.len() == self.capacity {
                 return Err(item);
             }
@@ -165,11 +179,11 @@ mod modelled {
         }
 
         pub(crate) fn pop(&self) -> Option<T> {
-            self.items.lock().expect("no panic while it is held").pop_front()
+            self.items.lock().pop_front()
         }
 
         pub(crate) fn len(&self) -> usize {
-            self.items.lock().expect("no panic while it is held").len()
+            self.items.lock().len()
         }
 
         pub(crate) fn is_empty(&self) -> bool {

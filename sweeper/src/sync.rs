@@ -1,4 +1,4 @@
-//! Locks that survive a panic of another thread.
+//! Ignores the poisoning of the few locks that a `Condvar` waits on with a condition, which `antidote` lacks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

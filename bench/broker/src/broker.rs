@@ -9,11 +9,11 @@ use crate::settings;
 use crate::topics::Topics;
 use crate::users::Users;
 use crate::{produce_rules, producer_state};
+use antidote::Mutex;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, PoisonError};
 use strandline::{Config, SharedFieldRule, SharedLayout, Store};
 use strandline_kafka::layout::KafkaLayout;
 use strandline_ops::service::ConsumerLag;
@@ -284,13 +284,13 @@ impl Broker {
 
     /// Replaces the users for new connections, if the broker was started with any.
     pub fn set_users(&self, users: Arc<Users>) {
-        if let Some(current) = &mut *self.users.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(current) = &mut *self.users.lock() {
             *current = users;
         }
     }
 
     pub(crate) fn users(&self) -> Option<Arc<Users>> {
-        self.users.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.users.lock().clone()
     }
 
     /// The lag of every committed offset.

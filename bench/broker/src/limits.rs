@@ -1,7 +1,7 @@
 //! Resource limits for clients.
 
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Limits on connections, memory, time and topics.
@@ -92,7 +92,7 @@ impl Default for GroupLimits {
 /// Logs that a client has hit the limit that `setting` controls, at most every ten seconds per setting.
 pub(crate) fn report(setting: &'static str, what: impl std::fmt::Display) {
     static REPORTED: Mutex<BTreeMap<&str, Instant>> = Mutex::new(BTreeMap::new());
-    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reported = REPORTED.lock();
     if reported.get(setting).is_none_or(|last| last.elapsed() >= Duration::from_secs(10)) {
         reported.insert(setting, Instant::now());
         drop(reported);

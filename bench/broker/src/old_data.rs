@@ -2,8 +2,8 @@
 //! While producers are active, old data is sent in small pieces at a rate that all consumers share. Each consumer
 //! still gets at least twice the produce rate, or it might never catch up.
 
+use antidote::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use strandline::StoredBatch;
 use strandline_sweeper::clock;
@@ -69,7 +69,7 @@ impl OldData {
     }
 
     fn produced(&self, now_us: u64, bytes: u64) -> u64 {
-        self.produced.lock().unwrap_or_else(PoisonError::into_inner).note(now_us / 1_000_000, bytes)
+        self.produced.lock().note(now_us / 1_000_000, bytes)
     }
 
     /// The maximum size of a read that may return old data, or `None` if there is no limit now.

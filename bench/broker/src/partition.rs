@@ -1,9 +1,9 @@
 //! A partition: its log and its idempotent producers.
 
 use crate::producers::{AppendResult, BatchId, Producers};
+use antidote::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline::{AppendError, Appending, Log, Offset, ReadError, Receipt};
 use strandline_kafka::BatchHeader;
 
@@ -57,7 +57,7 @@ pub(crate) struct SharedSequencer(std::sync::Arc<Mutex<Sequencer>>);
 impl SharedSequencer {
     /// Locks it, and applies the append results that have arrived.
     pub fn lock(&self) -> MutexGuard<'_, Sequencer> {
-        let mut sequencer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequencer = self.0.lock();
         sequencer.collect_results();
         sequencer
     }

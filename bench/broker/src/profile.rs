@@ -3,13 +3,14 @@
 
 use crate::frame::Frame;
 use crate::shape;
+use antidote::{Mutex, MutexGuard};
 use bytes::Buf;
 use kafka_protocol::messages::ApiKey;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The first version of ApiVersions that names the client's software.
@@ -55,7 +56,7 @@ pub(crate) struct Applications {
 
 impl Applications {
     fn connections(&self) -> MutexGuard<'_, HashMap<(Application, Role), usize>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()
     }
 }
 

@@ -4,10 +4,11 @@ use crate::internal;
 use crate::partition::Partition;
 use crate::partition::SharedSequencer;
 use crate::produce_rules::ProduceRules;
+use antidote::{Mutex, RwLock};
 use rpds::RedBlackTreeMapSync;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::{Log, Topic};
 use strandline_sweeper::node::{Catalog, Node, NodeError, TopicEntry};
@@ -68,7 +69,7 @@ pub(crate) struct Listing {
     pub topics: RedBlackTreeMapSync<String, Arc<ServedTopic>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Topics {
     listing: RwLock<Arc<Listing>>,
     refreshing: Mutex<()>,
@@ -76,9 +77,15 @@ pub(crate) struct Topics {
     deleted: Mutex<VecDeque<DeletedTopic>>,
 }
 
+impl Default for Topics {
+    fn default() -> Topics {
+        Topics { listing: RwLock::new(Arc::default()), refreshing: Default::default(), deleted: Default::default() }
+    }
+}
+
 impl Topics {
     pub fn listing(&self) -> Arc<Listing> {
-        self.listing.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.listing.read().clone()
     }
 
     pub fn get(&self, name: &str) -> Option<Arc<ServedTopic>> {
@@ -89,8 +96,8 @@ impl Topics {
         self.listing().catalog.name_of(id.as_u128())?.as_readable().map(str::to_owned)
     }
 
-    fn deleted(&self) -> std::sync::MutexGuard<'_, VecDeque<DeletedTopic>> {
-        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deleted(&self) -> antidote::MutexGuard<'_, VecDeque<DeletedTopic>> {
+        self.deleted.lock()
     }
 
     pub fn name_of_deleted(&self, id: Uuid) -> Option<String> {
@@ -152,7 +159,7 @@ impl Topics {
                 None => _ = next.topics.remove_mut(name),
             }
         }
-        *self.listing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        *self.listing.write() = Arc::new(next);
         Ok(())
     }
 }

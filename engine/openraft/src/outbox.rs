@@ -4,13 +4,14 @@
 use crate::note::RecordContents;
 use crate::shared::{Encoded, encoded, other};
 use crate::state::Run;
+use antidote::{Mutex, MutexGuard};
 use openraft::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::pending::block_on;
@@ -96,7 +97,7 @@ impl<N: NodeId> Outbox<N> {
     }
 
     fn state(&self) -> MutexGuard<'_, OutboxState<N>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Submits a batch, or returns it for a retry. `Ok(true)` means that the caller must call [`Outbox::poll`].

@@ -3,8 +3,9 @@
 //! A policy protects the topic while the log is closed, and a pin overrides any policy while it is open. Neither stops
 //! an explicit trim, so each of our own trims is preceded by a [`TrimMarker`].
 
+use antidote::Mutex;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::pending::unblock;
 use strandline::{Bound, Cleanup, Log, LogInfo, Offset, OperationError, Pin, Policy, PolicyChange, Store, Topic};
@@ -66,7 +67,7 @@ impl LogPin {
     }
 
     fn renew(&self) {
-        let mut held = self.pin.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.pin.lock();
         *held = loop {
             let start = self.log.earliest();
             match self.log.pin(start) {

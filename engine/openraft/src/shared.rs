@@ -7,6 +7,7 @@ use crate::outbox::{Callback, Outbox, REOPENING_MAX, REOPENING_POLL, Write};
 use crate::purges::UnconfirmedPurges;
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
 use crate::state::{GroupState, Run};
+use antidote::{Mutex, MutexGuard};
 use openraft::async_runtime::AsyncOneshotSendExt;
 use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
@@ -14,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::batch::BatchError;
 use strandline::{Batch, Level, Log, Offset, OperationError, ReadAnswer, ReadError, Record};
@@ -162,7 +163,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
     }
 
     pub(crate) fn inner(&self) -> MutexGuard<'_, Inner<C::NodeId>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// After a failed append, drops records that were submitted but not stored. Call it before reporting any state.

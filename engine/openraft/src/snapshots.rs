@@ -1,11 +1,12 @@
 //! Stores the latest snapshot of a group's state machine in an atomically replaced file.
 
+use antidote::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"strsnap1";
 
@@ -56,7 +57,7 @@ impl Snapshots {
     /// # Errors
     /// Any file system error. A partial write never replaces the previous snapshot.
     pub fn keep(&self, index: u64, meta: &impl Serialize, data: &[u8]) -> io::Result<()> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock();
         // A corrupt snapshot is always replaced.
         if self.parts().is_ok_and(|last| last.is_some_and(|(last, ..)| last > index)) {
             return Ok(());

@@ -3,13 +3,14 @@
 use crate::Remote;
 use crate::directory::{Directory, version_of};
 use crate::errors::{explain, location};
+use antidote::RwLock;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, PutMode, UpdateVersion};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
 use tokio::runtime::Runtime;
@@ -78,7 +79,7 @@ impl ObjectBucket {
         let client = Arc::new(Client {
             url: url.to_owned(),
             settings,
-            target: Arc::new(target).into(),
+            target: RwLock::new(Arc::new(target)),
             deadline_factor: 1.into(),
             runtime: runtime.handle().clone(),
         });
@@ -88,7 +89,7 @@ impl ObjectBucket {
 
 impl Client {
     fn target(&self) -> Arc<Target> {
-        self.target.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.target.read().clone()
     }
 
     fn spawn<T: Send + 'static>(&self, work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Request<T> {
@@ -203,7 +204,7 @@ impl Bucket for ObjectBucket {
     fn reload(&self) -> Result<(), RemoteError> {
         if self.client.target().directory.is_none() {
             let target = Arc::new(self.client.settings.target()?);
-            *self.client.target.write().unwrap_or_else(PoisonError::into_inner) = target;
+            *self.client.target.write() = target;
         }
         Ok(())
     }

@@ -3,10 +3,11 @@
 use super::{Key, KeyError, KeyId, MasterKey};
 use crate::format::key::{KeyRecord, WrappedKey};
 use crate::id::Topic;
+use antidote::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const HARD_LINKED_MAX: usize = 100;
 
@@ -33,7 +34,7 @@ impl StoredKey {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Keyring {
     /// Whether there is any key. Appends and reads on unencrypted stores check only this.
     is_active: AtomicBool,
@@ -43,6 +44,18 @@ pub struct Keyring {
     pub topics: Arc<super::topic_gate::TopicGate>,
     /// The pool of buffers for decrypted payloads.
     pub(super) memory: std::sync::OnceLock<crate::batch::ReadMemory>,
+}
+
+impl Default for Keyring {
+    fn default() -> Keyring {
+        Keyring {
+            is_active: AtomicBool::new(false),
+            keys: RwLock::new(Keys::default()),
+            files: Default::default(),
+            topics: Arc::default(),
+            memory: Default::default(),
+        }
+    }
 }
 
 // Log handles reach the keyring, and are unwind safe. `files` guards no data.
@@ -68,11 +81,11 @@ fn unwrap(masters: &[Arc<Key>], wrapped: &WrappedKey) -> Option<Arc<Key>> {
 
 impl Keyring {
     fn read(&self) -> RwLockReadGuard<'_, Keys> {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner)
+        self.keys.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Keys> {
-        self.keys.write().unwrap_or_else(PoisonError::into_inner)
+        self.keys.write()
     }
 
     #[inline]

@@ -2,9 +2,10 @@
 
 use crate::id::Topic;
 use crate::pending::{Answer, Unanswered, pair};
+use antidote::{Mutex, MutexGuard};
 use event_listener::Event;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Action {
@@ -57,7 +58,7 @@ impl TopicGate {
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

@@ -6,8 +6,8 @@ use super::rescue::RescueWriter;
 use super::scan::FrameScanner;
 use crate::id::{LogId, StoreId, Uid};
 use crate::manifest::state::State;
+use antidote::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, OperationKind};
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ struct Files {
 
 impl Retained {
     fn lock(&self) -> MutexGuard<'_, Files> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn set(&self, names: Vec<Name>, needed: impl Iterator<Item = Uid>, state: &State) {

@@ -8,8 +8,8 @@ use crate::pending::{Pending, Poller, Slots, WaitQueues};
 use crate::sync::{AtomicU64, Mutex};
 use std::collections::VecDeque;
 use std::ops::DerefMut;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::{Arc, PoisonError};
 use std::task::Waker;
 
 const SLOTS: u64 = if cfg!(any(loom, shuttle)) { 2 } else { 64 };
@@ -64,7 +64,7 @@ pub struct Block {
 
 impl Block {
     fn slow_path(&self) -> impl DerefMut<Target = SlowPath> {
-        self.slow_path.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slow_path.lock()
     }
 
     fn is_published(&self, slot: u8) -> bool {

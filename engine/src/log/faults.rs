@@ -4,8 +4,9 @@ use super::SharedLog;
 use crate::error::{AppendError, ReadError};
 use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Observer;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use strandline_disk::{DiskError, Errno};
 
 /// The most failed reads that a shard remembers.
@@ -30,15 +31,11 @@ pub struct Faults {
     unverified: Mutex<BTreeMap<LogId, (Weak<SharedLog>, Offset)>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Faults {
     /// Forgets the failures of writes, before a recovery.
     pub fn clear(&self) {
-        lock(&self.appends).clear();
-        lock(&self.logs).clear();
+        self.appends.lock().clear();
+        self.logs.lock().clear();
     }
     /// Remembers the error, unless it is the caller's fault or disk pressure already reports it.
     #[cold]
@@ -56,13 +53,13 @@ impl Faults {
                 | Exhausted { .. }
         ) {
             let failed = FailedAppend { log: log.clone(), end: log.bounds().written_end, error: error.clone() };
-            lock(&self.appends).insert(log.id.clone(), failed);
+            self.appends.lock().insert(log.id.clone(), failed);
         }
     }
 
     /// The last error of each log that has stored nothing since.
     pub fn appends(&self) -> Vec<AppendError> {
-        let mut appends = lock(&self.appends);
+        let mut appends = self.appends.lock();
         appends.retain(|_, failed| failed.log.is_open() && failed.log.bounds().written_end <= failed.end);
         appends.values().map(|failed| failed.error.clone()).collect()
     }
@@ -71,45 +68,45 @@ impl Faults {
     #[cold]
     pub fn set_failure(&self, log: &Arc<SharedLog>, cause: Option<&DiskError>) {
         match cause {
-            Some(cause) => lock(&self.logs).insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
-            None => lock(&self.logs).remove(&log.id),
+            Some(cause) => self.logs.lock().insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
+            None => self.logs.lock().remove(&log.id),
         };
     }
 
     /// The logs that reject appends, whether or not one was tried.
     pub fn logs(&self) -> Vec<(LogId, DiskError)> {
-        let mut logs = lock(&self.logs);
+        let mut logs = self.logs.lock();
         logs.retain(|_, (log, _)| log.upgrade().is_some_and(|log| log.is_open()));
         logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
     }
 
     pub fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {
-        lock(&self.unverified).insert(log.id.clone(), (Arc::downgrade(log), end));
+        self.unverified.lock().insert(log.id.clone(), (Arc::downgrade(log), end));
     }
 
     /// The replicas that still have records which could not be compared with their leader's.
     pub fn unverified(&self) -> Vec<LogId> {
-        let mut logs = lock(&self.unverified);
+        let mut logs = self.unverified.lock();
         logs.retain(|_, (log, end)| log.upgrade().is_some_and(|log| log.is_open() && log.bounds().start < *end));
         logs.keys().cloned().collect()
     }
 
     pub fn forget_unverified(&self, log: &LogId) {
-        lock(&self.unverified).remove(log);
+        self.unverified.lock().remove(log);
     }
 
     /// The last failed read of each segment.
     pub fn reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
-        lock(&self.reads).clone()
+        self.reads.lock().clone()
     }
 
     pub fn forget_read(&self, segment: &SegmentId) {
-        lock(&self.reads).remove(segment);
+        self.reads.lock().remove(segment);
     }
 
     #[cold]
     pub fn note_corruption(&self, segment: &SegmentId, end: Offset) {
-        let mut corruptions = lock(&self.corruptions);
+        let mut corruptions = self.corruptions.lock();
         if corruptions.len() >= READS_MAX {
             corruptions.pop_first();
         }
@@ -118,11 +115,11 @@ impl Faults {
     }
 
     pub fn corruptions(&self) -> BTreeMap<SegmentId, Offset> {
-        lock(&self.corruptions).clone()
+        self.corruptions.lock().clone()
     }
 
     pub fn forget_corruption(&self, segment: &SegmentId) {
-        lock(&self.corruptions).remove(segment);
+        self.corruptions.lock().remove(segment);
         self.forget_read(segment);
     }
 }
@@ -140,7 +137,7 @@ impl<T> Observer<Result<T, ReadError>> for Faults {
                 }
                 _ => {}
             }
-            let mut reads = lock(&self.reads);
+            let mut reads = self.reads.lock();
             if reads.len() < READS_MAX || reads.contains_key(segment) {
                 reads.insert(segment.clone(), (Offset(offset), error.clone()));
             }

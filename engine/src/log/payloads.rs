@@ -1,8 +1,8 @@
 //! A shard's pool of payload buffers. Producers and the shard move them in bulk, so a batch costs no synchronization of
 //! its own.
 
+use antidote::{Mutex, MutexGuard};
 use std::cell::RefCell;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::prefetch::prefetch_for_write;
 
 /// Larger buffers are not kept.
@@ -44,7 +44,7 @@ impl PayloadPool {
     }
 
     fn free(&self) -> MutexGuard<'_, Free> {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner)
+        self.free.lock()
     }
 
     /// A buffer with stale contents, or a new one.

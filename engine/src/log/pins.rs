@@ -1,8 +1,8 @@
 //! The offsets that the application has pinned in a log.
 
 use crate::id::Offset;
+use antidote::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The pins of one log, shared between callers and the shard. The append path never takes the lock.
 #[derive(Debug, Default)]
@@ -41,6 +41,6 @@ impl Pins {
     }
 
     fn lock(&self) -> MutexGuard<'_, PinTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::sync::Mutex;
 use std::ops::DerefMut;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub struct ReadySet(Mutex<State>);
 
 impl ReadySet {
     fn lock(&self) -> impl DerefMut<Target = State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Empties the set, and registers the task that the next change wakes.

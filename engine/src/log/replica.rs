@@ -2,8 +2,8 @@
 
 use crate::id::Offset;
 use crate::manifest::replica::ReplicaRecord;
+use antidote::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 #[derive(Debug, Default)]
 #[repr(C)]
@@ -30,7 +30,7 @@ impl Replica {
     }
 
     pub fn with<T>(&self, access: impl FnOnce(&mut ReplicaRecord) -> T) -> T {
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut record = self.record.lock();
         let result = access(&mut record);
         self.epoch.store(record.latest_epoch(), Ordering::Release);
         self.watermark.store(record.high_watermark.map_or(0, |offset| offset.0.saturating_add(1)), Ordering::Release);

@@ -39,7 +39,7 @@ pub struct SharedLog {
     pub replica: super::replica::Replica,
     pub id: LogId,
     /// The sequence number and new end offset of each truncation, unless a later one went at least as low. Both ascend.
-    cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
+    cut_offsets: antidote::Mutex<Vec<(u64, Offset)>>,
     refusals: AtomicU64,
     pub access: super::access::Access,
     pub pins: Pins,
@@ -103,7 +103,7 @@ impl SharedLog {
     /// Records a truncation. Call it after publishing the new bounds and before the next append, or a reader with the
     /// old bounds could see non-durable records at the truncated offsets.
     pub fn note_cut(&self, end: Offset) {
-        let mut offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut offsets = self.cut_offsets.lock();
         offsets.retain(|(_, earlier)| *earlier < end);
         offsets.push((self.cuts.fetch_add(1, Ordering::AcqRel), end));
     }
@@ -117,7 +117,7 @@ impl SharedLog {
     /// The lowest offset that the log was truncated to since [`SharedLog::cuts`] returned `seen`.
     #[must_use]
     pub fn lowest_cut_since(&self, seen: u64) -> Option<Offset> {
-        let offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let offsets = self.cut_offsets.lock();
         offsets.iter().find(|(number, _)| *number >= seen).map(|(_, end)| *end)
     }
 

@@ -6,9 +6,9 @@
 use super::page::{Page, PageRead};
 use crate::batch::StoredBatch;
 use crate::id::Offset;
+use antidote::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Default)]
 struct Pages {
@@ -51,7 +51,7 @@ impl std::fmt::Debug for TailCache {
 impl TailCache {
     #[inline]
     fn lock(&self) -> MutexGuard<'_, Pages> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn push(&self, page: Page) {

@@ -1,8 +1,8 @@
 //! How far each segment has been searched for records without a timestamp, which no index describes.
 
 use crate::id::Offset;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Search {
@@ -19,14 +19,14 @@ pub struct Searches(Mutex<BTreeMap<Offset, Search>>);
 
 impl Searches {
     pub fn resume(&self, base: Offset, cuts: u64) -> Search {
-        let searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let searches = self.0.lock();
         let saved = searches.get(&base).copied().filter(|search| search.cuts == cuts);
         saved.unwrap_or(Search { cuts, next: base, found_ms: None })
     }
 
     /// Also forgets what lies below the log's `start`.
     pub fn save(&self, base: Offset, search: Search, start: Offset) {
-        let mut searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut searches = self.0.lock();
         while searches.first_key_value().is_some_and(|(_, oldest)| oldest.next <= start) {
             searches.pop_first();
         }

@@ -5,8 +5,8 @@ use super::ready_set::Member;
 use crate::sync::{AtomicBool, Mutex};
 use smallvec::SmallVec;
 use std::ops::DerefMut;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::task::Waker;
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub struct Waiters {
 
 impl Waiters {
     fn lock(&self) -> impl DerefMut<Target = Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     /// Adds a waiter or replaces a `previous` one. Check the log again before waiting.

@@ -1,9 +1,9 @@
 //! The topics that have changed lately, so that a reader's work does not grow with those that have not.
 
 use crate::id::Topic;
+use antidote::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 const KEPT_MAX: usize = 4_096;
 
@@ -17,7 +17,7 @@ pub struct TopicChanges {
 impl TopicChanges {
     /// Records a change of one topic, or with `None` of all.
     pub fn note(&self, topic: Option<&Topic>) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if recent.len() == KEPT_MAX {
             recent.pop_front();
         }
@@ -31,7 +31,7 @@ impl TopicChanges {
 
     /// The topics that have changed since [`TopicChanges::count`] returned `seen`, or `None` if any may have.
     pub fn since(&self, seen: u64) -> Option<BTreeSet<Topic>> {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.lock();
         let first = recent.len().checked_sub(self.count().checked_sub(seen)? as usize)?;
         recent.range(first..).cloned().collect()
     }

@@ -5,11 +5,12 @@ use super::changes::TopicChanges;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
 use crate::policy::{POLICIES_MAX, Policies, PolicyName, RETENTION_HOLD};
+use antidote::{Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// How many old snapshots are kept for reuse. A caller may hold one across several edits.
 const RETIRED_MAX: usize = 3;
@@ -88,11 +89,11 @@ impl PublishedPolicies {
     }
 
     fn history(&self) -> MutexGuard<'_, VecDeque<(usize, Vec<Key>)>> {
-        self.0.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.history.lock()
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.0.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.index.lock()
     }
 }
 

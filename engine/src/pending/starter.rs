@@ -2,8 +2,8 @@
 //! waiting, so each store keeps one for it from the start.
 
 use crate::outlined::{spawn, try_spawn};
+use antidote::{Mutex, MutexGuard};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 use strandline_disk::host::since_thread_shortage;
@@ -75,7 +75,7 @@ impl Drop for Starter {
 }
 
 fn starters() -> MutexGuard<'static, Vec<Registered>> {
-    STARTERS.lock().unwrap_or_else(PoisonError::into_inner)
+    STARTERS.lock()
 }
 
 /// Starts a detached thread, now or as soon as the limit on threads allows. It blocks only if the process is at that

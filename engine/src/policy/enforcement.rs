@@ -3,8 +3,9 @@
 use super::{Bound, Cleanup, Policies, Policy};
 use crate::id::Topic;
 
+use antidote::{Mutex, MutexGuard};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The time that an application gets to start its sweeper.
@@ -88,7 +89,7 @@ impl Policies {
 
 impl Enforcement {
     pub fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
-        self.defaults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.defaults.lock()
     }
 
     /// Whether some policy needs a sweeper, and none is running.

@@ -19,8 +19,8 @@ pub use plan::{Candidate, Flush, Plan, WRITE_ONCE_FROM};
 pub use policy::WINDOW_NS;
 
 use crate::config::WriteRoute;
+use antidote::{Mutex, MutexGuard};
 use policy::{Policy, decide};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Drives read about twice as fast as they write.
 const READ_WEIGHT: f64 = 0.5;
@@ -132,7 +132,7 @@ pub struct Routing(Mutex<State>);
 
 impl Routing {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the number under which a shard reports.

@@ -1,11 +1,11 @@
 //! Starts pieces of background I/O in a gap: the idle window from the end of a commit until its producers append again.
 
+use antidote::{Mutex, MutexGuard};
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{Disk, transfer};
 
@@ -59,6 +59,6 @@ impl Gaps {
     }
 
     fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 }

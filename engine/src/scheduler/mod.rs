@@ -20,6 +20,7 @@ pub(crate) mod window;
 pub mod write_back;
 
 use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
+use antidote::{Mutex, MutexGuard};
 use appends::Appends;
 use backlog::{Backlog, Backlogs, Work};
 use budget::Budget;
@@ -31,8 +32,8 @@ use need::{CATCH_UP_FACTOR, Deadline, Need};
 use observer::{Arrival, Observer};
 use std::cell::Cell;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{Disk, transfer};
 use timeline::Timeline;
@@ -454,7 +455,7 @@ impl Scheduler {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

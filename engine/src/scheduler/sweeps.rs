@@ -1,8 +1,9 @@
 //! Asks a sweeper for passes when appends have made work for it, or need space.
 
 use crate::id::LogId;
+use antidote::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// The sealed bytes that are worth a pass.
 const PASS_BYTES: u64 = 32 << 20;
@@ -155,7 +156,7 @@ impl Sweeps {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,7 +3,8 @@
 use crate::format::batch::BatchHeader;
 use crate::format::record::StoredRecord;
 use crate::id::{Offset, SegmentId};
-use std::sync::{Arc, Mutex};
+use antidote::Mutex;
+use std::sync::Arc;
 
 /// A compaction filter. It sees batches in offset order, excluding durable markers, and decides which records to keep.
 ///

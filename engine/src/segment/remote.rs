@@ -9,13 +9,14 @@ use crate::batch::ReadMemory;
 use crate::format::object::{OWNER_KEY, Objects};
 use crate::id::Uid;
 use crate::remote::{Bucket, RemoteError, RemoteErrorKind};
+use antidote::Mutex;
 use event_listener::Event;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, Shared, ready, select};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use strandline_disk::{BLOCK, DiskError, Errno, OperationKind, Position};
 
 /// No chunk crosses a multiple of this, which divides the size of a part.
@@ -112,13 +113,9 @@ pub struct FetchPermit<'a>(&'a RemoteCache, usize);
 
 impl Drop for FetchPermit<'_> {
     fn drop(&mut self) {
-        lock(&self.0.chunks).readers -= self.1;
+        self.0.chunks.lock().readers -= self.1;
         self.0.reader_left.notify(1);
     }
-}
-
-fn lock(chunks: &Mutex<Chunks>) -> MutexGuard<'_, Chunks> {
-    chunks.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl RemoteCache {
@@ -143,12 +140,12 @@ impl RemoteCache {
 
     /// Whether a reader is waiting for a download.
     pub fn is_downloading(&self) -> bool {
-        lock(&self.chunks).map.values().any(|chunk| !chunk.is_ahead && chunk.download.peek().is_none())
+        self.chunks.lock().map.values().any(|chunk| !chunk.is_ahead && chunk.download.peek().is_none())
     }
 
     /// Fails all reads, so that closing does not wait for the bucket.
     pub fn close(&self) {
-        let mut chunks = lock(&self.chunks);
+        let mut chunks = self.chunks.lock();
         (chunks.open, chunks.map) = Default::default();
     }
 
@@ -156,11 +153,11 @@ impl RemoteCache {
     /// wait out a timeout for every few reads.
     pub async fn turn(&self, bytes: usize) -> Result<FetchPermit<'_>, DiskError> {
         let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
-        let seen = lock(&self.chunks).outages.0;
+        let seen = self.chunks.lock().outages.0;
         loop {
             let left = self.reader_left.listen();
             {
-                let mut chunks = lock(&self.chunks);
+                let mut chunks = self.chunks.lock();
                 if let Some(error) = chunks.outages.1.clone().filter(|_| chunks.outages.0 != seen) {
                     drop((chunks, left));
                     self.reader_left.notify(usize::MAX);
@@ -223,7 +220,7 @@ impl RemoteCache {
             };
             let error = DiskError::new(OperationKind::Read, key, errno).with_note(message);
             if let Some(chunks) = chunks.upgrade().filter(|_| errno == Errno::AGAIN) {
-                let outages = &mut lock(&chunks).outages;
+                let outages = &mut chunks.lock().outages;
                 *outages = (outages.0 + 1, Some(error.clone()));
             }
             Err(error)
@@ -279,7 +276,7 @@ impl RemoteFile {
         if at.0 >= self.objects.size() {
             return (at.plus(CHUNK_BYTES), ready(Ok(Arc::new(Extent::owned(at, Vec::new().into())))).boxed_local());
         }
-        let cached = lock(&self.cache.chunks).find(self.objects.uid, at).map(|(_, chunk)| {
+        let cached = self.cache.chunks.lock().find(self.objects.uid, at).map(|(_, chunk)| {
             chunk.used_ns = now_ns;
             (chunk.end, chunk.download.clone())
         });
@@ -289,7 +286,7 @@ impl RemoteFile {
         {
             return (end, download.boxed_local());
         }
-        let mut chunks = lock(&self.cache.chunks);
+        let mut chunks = self.cache.chunks.lock();
         if let Some((start, _)) = chunks.find(self.objects.uid, at) {
             chunks.map.remove(&(self.objects.uid, start));
         }
@@ -305,14 +302,14 @@ impl RemoteFile {
         let start = if end > index_at { index_at } else { Position(0) };
         // Durable markers may follow the last batch.
         let is_last = end.plus(2 * BLOCK) >= index_at;
-        for (_, chunk) in lock(&self.cache.chunks).map.range_mut((uid, start)..(uid, end)) {
+        for (_, chunk) in self.cache.chunks.lock().map.range_mut((uid, start)..(uid, end)) {
             chunk.is_ahead &= chunk.end > end && !is_last;
         }
     }
 
     /// Starts downloading `range` in requests of `chunk_bytes`. Returns false if there was not space for all of it.
     pub fn prefetch(&self, range: Range<Position>, chunk_bytes: usize, now_ns: u64) -> bool {
-        let mut chunks = lock(&self.cache.chunks);
+        let mut chunks = self.cache.chunks.lock();
         let mut at = range.start;
         while at < range.end.min(Position(self.objects.size())) {
             if let Some((_, chunk)) = chunks.find(self.objects.uid, at) {
@@ -332,7 +329,7 @@ impl RemoteFile {
 
     /// Drops its chunks from the cache, since the objects may have been replaced.
     pub fn invalidate(&self) {
-        lock(&self.cache.chunks).map.retain(|(uid, _), _| *uid != self.objects.uid);
+        self.cache.chunks.lock().map.retain(|(uid, _), _| *uid != self.objects.uid);
     }
 
     fn insert(&self, chunks: &mut Chunks, span: Range<Position>, is_ahead: bool, used_ns: u64) -> Download {

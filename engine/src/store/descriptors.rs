@@ -5,9 +5,9 @@
 
 use crate::config::{CheckedConfig, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN};
 use crate::error::OpenError;
+use antidote::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::host::{grow_descriptor_table, open_files};
 
 /// The application keeps a quarter of the limit, within these bounds, so that the store cannot starve it.
@@ -80,7 +80,7 @@ impl Account {
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<(PathBuf, u64)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn reserve(&'static self, config: &CheckedConfig, limit: Option<u64>) -> Result<DescriptorBudget, OpenError> {

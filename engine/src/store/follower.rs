@@ -8,10 +8,11 @@ use crate::log::footprint::Footprint;
 use crate::log::waiters::{Waiter, WaiterKey};
 use crate::pending::{block_on, block_until};
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
+use antidote::Mutex;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -255,7 +256,7 @@ impl Follower {
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<ReadAnswer> {
         loop {
-            let read = if let Some(reading) = self.stream.reading.get_mut().unwrap_or_else(PoisonError::into_inner) {
+            let read = if let Some(reading) = self.stream.reading.get_mut() {
                 let (advanced, read) = ready!(reading.as_mut().poll(context));
                 *self = advanced;
                 Some(read?)

@@ -112,7 +112,7 @@ pub(super) type Assign<'a> = Option<&'a mut dyn FnMut(ShardStarter)>;
 pub(super) struct ShardThread {
     exited: Arc<OnceLock<()>>,
     /// `None` if the application runs the shard, or once the thread is joined.
-    own: std::sync::Mutex<Option<JoinHandle<()>>>,
+    own: antidote::Mutex<Option<JoinHandle<()>>>,
 }
 
 impl ShardThread {
@@ -126,7 +126,8 @@ impl ShardThread {
 
     fn join(&self) {
         self.exited.wait();
-        let _ = self.own.lock().ok().and_then(|mut own| own.take()).map(JoinHandle::join);
+        let thread = self.own.lock().take();
+        let _ = thread.map(JoinHandle::join);
     }
 }
 
@@ -143,7 +144,7 @@ fn spawn(
     let (exited, starter) = (exit.0.clone(), ShardStarter { index, open, exit });
     if let Some(assign) = assign {
         assign(starter);
-        return Ok((ready_rx, ShardThread { exited, own: None.into() }));
+        return Ok((ready_rx, ShardThread { exited, own: antidote::Mutex::new(None) }));
     }
     let run = Box::new(move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| starter.run_alone())) {
@@ -154,7 +155,7 @@ fn spawn(
     let thread = outlined::spawn(&format!("strandline-{index}"), run);
     Ok((
         ready_rx,
-        ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() },
+        ShardThread { exited, own: antidote::Mutex::new(Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?)) },
     ))
 }
 

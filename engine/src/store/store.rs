@@ -21,9 +21,10 @@ use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
 use crate::shard::{CommonState, OpenReport, ReopenState};
+use antidote::{Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 use strandline_disk::host::{Backend, RootLock, RootReader, check_file_size, memory_limit};
 use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, OperationKind};
 
@@ -266,11 +267,11 @@ impl Store {
     }
 
     pub(super) fn session(&self) -> MutexGuard<'_, Option<Session>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        self.session.lock()
     }
 
     pub(super) fn take_descriptors(&self) -> Option<DescriptorReservation> {
-        self.descriptors.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.descriptors.lock().take()
     }
 
     fn first_open(&self) -> &(Capabilities, OpenReport) {

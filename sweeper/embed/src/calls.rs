@@ -2,10 +2,11 @@
 //! polls it again, which may be never.
 
 use crate::{Error, Result};
+use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 type Cancel = Box<dyn FnOnce() + Send>;
@@ -27,12 +28,8 @@ struct Registration<'a>(&'a Calls, u64);
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let _cancel = lock(&self.0.running).remove(&self.1);
+        let _cancel = self.0.running.lock().remove(&self.1);
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Calls {
@@ -42,15 +39,15 @@ impl Calls {
         let (registration, cancelled) = (Registration(self, self.next.fetch_add(1, Ordering::Relaxed)), call.clone());
         let cancel = move || {
             let waker = {
-                let mut call = lock(&cancelled);
+                let mut call = cancelled.lock();
                 call.future = None;
                 call.waker.clone()
             };
             waker.wake();
         };
-        lock(&self.running).insert(registration.1, Box::new(cancel));
+        self.running.lock().insert(registration.1, Box::new(cancel));
         std::future::poll_fn(|context| {
-            let mut call = lock(&call);
+            let mut call = call.lock();
             call.waker.clone_from(context.waker());
             call.future.as_mut().map_or(Poll::Ready(Err(Error::Closed)), |future| future.as_mut().poll(context))
         })
@@ -59,13 +56,13 @@ impl Calls {
 
     /// Drops the future of every running call.
     pub fn cancel(&self) {
-        let running = std::mem::take(&mut *lock(&self.running));
+        let running = std::mem::take(&mut *self.running.lock());
         running.into_values().for_each(|cancel| cancel());
     }
 }
 
 impl std::fmt::Debug for Calls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Calls({} running)", lock(&self.running).len())
+        write!(f, "Calls({} running)", self.running.lock().len())
     }
 }

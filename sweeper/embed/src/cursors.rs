@@ -1,9 +1,9 @@
 //! Tracks how far the readers of a log handle have read. An offset commit uses this to detect that those records were
 //! truncated since, which the log's bounds do not show once it has grown back.
 
-use crate::calls::lock;
+use antidote::Mutex;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 /// The last read of one reader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct Cursor {
 impl Cursor {
     /// Notes that the reader has covered the offsets from `from` to the end of `read`.
     pub fn set(&self, log: &strandline::Log, from: u64, read: Read) {
-        *lock(&self.last) = read;
+        *self.last.lock() = read;
         self.all.note_read(log, from, read);
     }
 }
@@ -79,7 +79,7 @@ pub(crate) struct Cursors(Arc<Mutex<Readers>>);
 impl Cursors {
     pub fn add(&self) -> Cursor {
         let cursor = Cursor { last: Arc::default(), all: self.clone() };
-        let open = &mut lock(&self.0).open;
+        let open = &mut self.0.lock().open;
         if open.len() == open.capacity() {
             open.retain(|other| other.strong_count() > 0);
         }
@@ -89,7 +89,7 @@ impl Cursors {
 
     /// Notes a read from `from`.
     pub fn note_read(&self, log: &strandline::Log, from: u64, read: Read) {
-        let progress = &mut lock(&self.0).progress;
+        let progress = &mut self.0.lock().progress;
         progress.note_reread(log, from, read);
         // Its caller has not noticed the truncation, and goes on.
         if let Some(stale) = progress.stale.as_mut().filter(|stale| from <= stale.end) {
@@ -104,10 +104,10 @@ impl Cursors {
         if log.cuts() == 0 {
             return offset;
         }
-        let Readers { open, progress } = &mut *lock(&self.0);
+        let Readers { open, progress } = &mut *self.0.lock();
         progress.note_truncations(log);
         let stale = progress.stale.iter().filter(|stale| offset <= stale.end).map(|stale| stale.start);
-        let reads = open.iter().filter_map(Weak::upgrade).map(|read| *lock(&read));
+        let reads = open.iter().filter_map(Weak::upgrade).map(|read| *read.lock());
         reads.filter(|read| offset <= read.end).filter_map(|read| read.cut(log)).chain(stale).fold(offset, u64::min)
     }
 }

@@ -7,8 +7,9 @@ use strandline_sweeper::node::Node;
 use crate::monitoring::Exporters;
 use crate::root::Claim;
 use crate::{Error, Leader, Result};
+use antidote::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::Store;
 use strandline::pending::{spawn_when_possible, unblock};
@@ -70,7 +71,7 @@ struct State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.get_mut();
         // Stopping the services waits for the shards, so it must not run on one.
         if let Some((_, services)) = open.take_if(|(_, services)| services.is_on_shard_thread()) {
             spawn_when_possible("strandline-close", Box::new(|| drop(services)));
@@ -169,7 +170,7 @@ impl Strandline {
     }
 
     pub(crate) fn addresses(&self) -> MutexGuard<'_, HashMap<u64, Leader>> {
-        crate::calls::lock(&self.0.addresses)
+        self.0.addresses.lock()
     }
 
     fn take(&self) -> Result<Arc<Services>> {
@@ -177,6 +178,6 @@ impl Strandline {
     }
 
     fn state(&self) -> MutexGuard<'_, Open> {
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.open.lock()
     }
 }

@@ -1,7 +1,8 @@
 //! Exports metrics.
 
 use crate::{Result, Strandline};
-use std::sync::{Arc, Mutex, PoisonError};
+use antidote::Mutex;
+use std::sync::Arc;
 use strandline_sweeper::node::Problem;
 use strandline_sweeper::series::{EVERY, Publisher, Pulse};
 
@@ -19,7 +20,7 @@ fn with_exporter<E, T>(
     start: fn(Arc<Pulse>) -> E,
     call: impl FnOnce(&mut E) -> T,
 ) -> Result<T> {
-    Ok(call(match &mut *slot.lock().unwrap_or_else(PoisonError::into_inner) {
+    Ok(call(match &mut *slot.lock() {
         Some(exporter) => exporter,
         empty => empty.insert(start(Arc::new(node.pulse(EVERY, || None)?))),
     }))

@@ -1,10 +1,10 @@
 //! Creates a store's directory and detects a second open in this process.
 
 use crate::{Error, Result};
+use antidote::Mutex;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
 /// The device and inode of each claimed directory.
 static CLAIMED: Mutex<BTreeSet<(u64, u64)>> = Mutex::new(BTreeSet::new());
@@ -32,9 +32,7 @@ impl Root {
     /// Fails if this process has claimed the directory already.
     pub fn claim(self) -> Result<Claim> {
         match self.identity {
-            Some(identity) if !CLAIMED.lock().unwrap_or_else(PoisonError::into_inner).insert(identity) => {
-                Err(Error::AlreadyOpen { path: self.path })
-            }
+            Some(identity) if !CLAIMED.lock().insert(identity) => Err(Error::AlreadyOpen { path: self.path }),
             identity => Ok(Claim(identity)),
         }
     }
@@ -47,7 +45,7 @@ pub(crate) struct Claim(Option<(u64, u64)>);
 impl Drop for Claim {
     fn drop(&mut self) {
         if let Some(identity) = &self.0 {
-            CLAIMED.lock().unwrap_or_else(PoisonError::into_inner).remove(identity);
+            CLAIMED.lock().remove(identity);
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use super::error;
 use crate::internal::OFFSETS_TOPIC;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::{Log, Offset, ReadBatches, ReadError, ReadOptions, Rows, Stamp};
 
 const READ: ReadOptions = ReadOptions { bytes: 1 << 20, past_durable: false };
@@ -59,7 +59,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     fn has_reached(&self, end: Offset) -> bool {
-        let view = lock(&self.view);
+        let view = self.view.lock();
         self.log.is_open()
             && self.log.is_end_known()
             && self.is_valid(&view)
@@ -73,9 +73,9 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         }
         let end = self.readable_end();
         while !self.has_reached(end) {
-            let before = lock(&self.view).position;
+            let before = self.view.lock().position;
             let (step, is_own) = {
-                let mut running = lock(&self.step);
+                let mut running = self.step.lock();
                 match running.as_ref().and_then(WeakShared::upgrade) {
                     Some(step) => (step, false),
                     None => {
@@ -87,7 +87,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
             };
             step.await?;
             // The high watermark can lie inside a batch.
-            if is_own && self.has_reached(before) && lock(&self.view).position == before {
+            if is_own && self.has_reached(before) && self.view.lock().position == before {
                 break;
             }
         }
@@ -102,13 +102,13 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     async fn advance(self: Arc<Self>) -> Result<(), ReadError> {
         let result = self.read().await;
-        *lock(&self.step) = None;
+        *self.step.lock() = None;
         result
     }
 
     async fn read(&self) -> Result<(), ReadError> {
         let stamp = self.log.stamp();
-        let from = Some(lock(&self.view)).filter(|view| self.is_valid(view)).map(|view| view.position);
+        let from = Some(self.view.lock()).filter(|view| self.is_valid(view)).map(|view| view.position);
         let Some(from) = from else { return self.reload().await };
         match self.log.read_when_room(from, READ).await {
             Ok(read) if self.apply(&read, stamp) => Ok(()),
@@ -119,7 +119,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     /// Applies the records. Returns false if compaction has left a gap in the offsets, which may have held a tombstone.
     fn apply(&self, read: &ReadBatches, stamp: Stamp) -> bool {
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         view.stamp = Some(stamp);
         view.end = view.end.max(read.batches.last().map_or(Offset(0), |batch| batch.end()));
         for record in read.batches.iter().flat_map(|batch| batch.records().map_while(Result::ok)) {
@@ -157,7 +157,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
                 continue;
             }
             let end = end.max(self.readable_end());
-            *lock(&self.view) = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
+            *self.view.lock() = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
             return Ok(());
         }
     }

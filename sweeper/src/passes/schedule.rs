@@ -17,7 +17,8 @@ use crate::passes::runtime::worker::{Every, Supervised, Worker};
 use crate::passes::scrub::{RoundRequest, ScrubLimits, ScrubSweep};
 use crate::passes::tiering::{SharedStatus, TierLimits, TierStatus, TierSweep};
 use crate::passes::triggers::Triggers;
-use std::sync::{Arc, Mutex, PoisonError};
+use antidote::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::policy::PolicyName;
@@ -188,7 +189,7 @@ impl Sweeper {
     pub fn count_pass(&self, done: &crate::passes::retention::report::Report) {
         if !done.dry_run {
             self.retention.edit_counts(|counts| counts.note(done));
-            crate::sync::lock(&self.retention_status).note(done, true);
+            self.retention_status.lock().note(done, true);
         }
     }
 
@@ -201,14 +202,14 @@ impl Sweeper {
         let now = self.clock.look(self.store.now().into());
         if let Ok(done) = crate::passes::retention::pass::delete_from(&self.store, logs, &self.pins, now, &limits) {
             self.retention.edit_counts(|counts| counts.note(&done));
-            crate::sync::lock(&self.retention_status).note(&done, false);
+            self.retention_status.lock().note(&done, false);
         }
     }
 
     /// The current schedule.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
-        *self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.schedule.lock()
     }
 
     /// Replaces the schedule and runs a pass on every worker.
@@ -228,7 +229,7 @@ impl Sweeper {
             (false, true) => next.orphans.limits.review.mode = Mode::Report,
             (false, false) => {}
         }
-        *self.schedule.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.schedule.lock() = next;
         self.retention.reschedule(next.retention);
         self.tiering().iter().for_each(|worker| worker.reschedule(next.tiering()));
         self.orphans.iter().for_each(|worker| worker.reschedule(next.orphans));

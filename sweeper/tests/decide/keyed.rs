@@ -154,8 +154,8 @@ impl CleanerStorage for KeyedLog {
     fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
         let true = self.step() else { return Ok(None) };
         let Some(at) = self.position(&[segment]) else { return Ok(None) };
-        let (segment, mut filter) = (&self.segments[at], filter.lock().expect("whole"));
-        let mut sifted = Sifted::default();
+        let (segment, mut filter) = (&self.segments[at], filter.lock());
+        let mut sifted = FilterCounts::default();
         for batch in segment.batches.iter().filter(|batch| batch.header.end > from) {
             filter_batch(batch, &mut *filter, &mut sifted);
             if segment.is_damaged {
@@ -174,7 +174,7 @@ impl CleanerStorage for KeyedLog {
         if self.is_full && segments.len() > 1 {
             return Err(DiskError::new(OperationKind::Allocate, "data.1", Errno::NOSPC).into());
         }
-        let mut filter = filter.lock().expect("whole");
+        let mut filter = filter.lock();
         // Scan once to detect changes and again to write. The store may then merge fewer segments than requested.
         let (sifted, left) = filter_segments(&self.segments[at..at + segments.len()], &mut *filter)?;
         let all = self.segments[at..at + segments.len()].iter().flat_map(|one| &one.batches);

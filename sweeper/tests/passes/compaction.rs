@@ -2,8 +2,9 @@
 
 use super::common::*;
 use super::scrub::flip;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::policy::{Bound, Policy, PolicyName};

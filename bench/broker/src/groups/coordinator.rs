@@ -6,11 +6,12 @@ use super::member::{JoinRequest, JoinResult, MemberIdentity, SyncResult};
 use super::saved::{self, Saved};
 use crate::errors;
 use crate::limits::{self, GroupLimits};
+use antidote::{Mutex, MutexGuard};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::Log;
 use strandline_sweeper::clock;
@@ -58,7 +59,7 @@ struct GroupTable {
 }
 
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+    of.lock()
 }
 
 impl Groups {

@@ -3,9 +3,9 @@
 //! Only the client knows its `auto.offset.reset`, and a Fetch names no group. So this uses the first fetch of that
 //! partition on a connection with the member's client ID.
 
+use antidote::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use strandline::{Log, LogId, Offset};
 use strandline_sweeper::node::Node;
 
@@ -30,7 +30,7 @@ impl Starts {
     ) {
         let logs = super::assignment::partitions(assignment).filter(exists);
         let logs = Vec::from_iter(logs.filter(|log| node.committed(group, log).is_none()));
-        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut awaited = self.awaited.lock();
         if awaited.len() >= CLIENTS_MAX {
             awaited.clear();
         }
@@ -45,7 +45,7 @@ impl Starts {
         if !self.has_any.load(Ordering::Acquire) {
             return;
         }
-        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut awaited = self.awaited.lock();
         let Some(own) = awaited.get_mut(client) else { return };
         own.remove(log.id()).iter().flatten().for_each(|group| node.set_start(group, log, offset.0));
         if own.is_empty() {

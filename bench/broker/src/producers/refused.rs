@@ -2,10 +2,10 @@
 //! accepts any sequence number from an unknown producer, so without this the next batch would overtake the retry.
 
 use super::BatchId;
+use antidote::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 const ENTRIES_MAX: usize = 10_000;
 
@@ -28,7 +28,7 @@ fn precedes(one: BatchId, other: BatchId) -> bool {
 
 impl RefusedBatches {
     pub(crate) fn add(&self, partition: impl Hash, batch: BatchId) {
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first.lock();
         if first.len() >= ENTRIES_MAX {
             first.pop_first(); // Producer IDs rise with time.
         }
@@ -44,7 +44,7 @@ impl RefusedBatches {
         if !self.has_any.load(Ordering::Acquire) {
             return None;
         }
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first.lock();
         let refused = first.remove(&key(batch, partition));
         self.has_any.store(!first.is_empty(), Ordering::Release);
         refused.filter(|refused| precedes(*refused, batch))

@@ -1,11 +1,12 @@
 //! The baseline on blocking system calls. It uses the caller's thread at depth 1, and a thread pool otherwise.
 
 use super::transfer::{Completion, Kind, Transfer};
+use antidote::Mutex;
 use rustix::fd::OwnedFd;
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 const THREADS_MAX: usize = 16;
@@ -29,7 +30,8 @@ impl Threads {
         let spawn = |_| {
             let (files, pending, done) = (files.clone(), pending.clone(), done.clone());
             std::thread::Builder::new().name("baseline-io".into()).spawn(move || {
-                while let Some(transfer) = pending.lock().ok().and_then(|pending| pending.recv().ok()) {
+                let next = || pending.lock().recv().ok();
+                while let Some(transfer) = next() {
                     let _ = done.send(perform(&files, &transfer));
                 }
             })

@@ -3,9 +3,9 @@
 
 use super::limits::memlock_bytes;
 use crate::memory::Memory;
+use antidote::Mutex;
 use io_uring::IoUring;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Enough for about 450 rings of the default size.
@@ -34,7 +34,7 @@ pub(crate) fn limit_for(bytes: u64) -> u64 {
 pub(crate) unsafe fn register_buffers(io: &IoUring, buffers: &[libc::iovec]) -> io::Result<()> {
     // Concurrent calls would each lock a reserve.
     static REGISTERING: Mutex<()> = Mutex::new(());
-    let _registering = REGISTERING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _registering = REGISTERING.lock();
     let _reserve = match memlock_bytes().map(reserve_bytes) {
         None | Some(0) => None,
         Some(bytes) => Some(Reserve::lock(bytes as usize)?),

@@ -2,10 +2,10 @@
 
 use super::call::Reply;
 use crate::slot::Token;
+use antidote::{Mutex, MutexGuard};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The result of one call.
 pub(super) type Completion = (Token, Result<Reply, Errno>);
@@ -68,6 +68,6 @@ impl CompletionQueue {
 
     fn locked(&self) -> MutexGuard<'_, QueueState> {
         // No critical section can panic and leave the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -4,7 +4,8 @@ use super::thread_pool::ThreadPool;
 use crate::error::DiskError;
 use crate::host::lane::{SYNCS_MAX, TRANSFERS_MAX, Workers};
 use crate::host::{DiskOptions, RootLock};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use antidote::Mutex;
+use std::sync::{Arc, Weak};
 
 static OF_SHARDS: Mutex<Vec<(Weak<RootLock>, Weak<Pools>)>> = Mutex::new(Vec::new());
 
@@ -35,7 +36,7 @@ impl Pools {
     }
 
     fn of_shards(lock: &Arc<RootLock>) -> Result<Arc<Pools>, DiskError> {
-        let mut all = OF_SHARDS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = OF_SHARDS.lock();
         all.retain(|(_, pools)| pools.strong_count() > 0);
         let mut own = all.iter().filter(|(root, _)| root.as_ptr() == Arc::as_ptr(lock));
         if let Some(pools) = own.find_map(|(_, pools)| pools.upgrade()) {

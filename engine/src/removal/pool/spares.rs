@@ -5,10 +5,10 @@
 
 use crate::id::Uid;
 use crate::outlined;
+use antidote::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The pool of a store, shared by its shards.
@@ -225,7 +225,7 @@ impl Spares {
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

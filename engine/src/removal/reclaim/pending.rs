@@ -5,9 +5,10 @@ use super::trash::{Orphan, Removed};
 use crate::format::manifest::ReleaseReason;
 use crate::id::{Generation, SegmentId, Uid};
 use crate::manifest::state::ReleasedRecord;
+use antidote::{Mutex, MutexGuard};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Files = Vec<(Uid, Generation, ReleaseReason)>;
 
@@ -87,7 +88,7 @@ impl PendingRemovals {
     }
 
     fn pending(&self) -> MutexGuard<'_, HashMap<SegmentId, Files>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }
 

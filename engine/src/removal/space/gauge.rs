@@ -2,8 +2,8 @@
 
 use super::pressure::{Pressure, Stage};
 use crate::claimant::Claimant;
+use antidote::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use strandline_disk::Disk;
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Gauge {
     /// The latest sample.
     #[must_use]
     pub fn read(&self) -> Pressure {
-        *self.sample.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.sample.lock()
     }
 
     /// Lets a segment allocate the bytes that `choose` takes, given those above the hard threshold. The sample is up to a
@@ -75,7 +75,7 @@ impl Gauge {
 
     /// Publishes a sample.
     pub fn publish(&self, sample: Pressure) {
-        *self.sample.lock().unwrap_or_else(PoisonError::into_inner) = sample;
+        *self.sample.lock() = sample;
         self.stage.store(sample.stage as u8, Ordering::Relaxed);
     }
 

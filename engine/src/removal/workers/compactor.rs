@@ -17,7 +17,7 @@ use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
-use crate::segment::filter::{CompactionFilter, Merge, SharedFilter, Sifted};
+use crate::segment::filter::{FilterCounts, Merge, SharedFilter};
 use crate::segment::group::Group;
 use crate::segment::pacer::{JobPacer, Pace};
 use crate::segment::reader::{SegmentError, SegmentReader};
@@ -28,8 +28,8 @@ use crate::segment::writer::SegmentWriter;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, OperationKind, files, transfer};
 
@@ -149,7 +149,7 @@ impl<D: Disk> Compactor<D> {
         filter: &SharedFilter,
         stops: &Arc<AtomicBool>,
     ) -> Result<Compacted, Interrupted> {
-        lock(filter).restart();
+        filter.lock().restart();
         match wanted {
             CompactionTask::Sift(targets, from) => {
                 let pass = Pass { from, ..Pass::new(filter, stops) };
@@ -169,7 +169,7 @@ impl<D: Disk> Compactor<D> {
                 if !changes {
                     return Ok(Compacted::Sifted(sifted));
                 }
-                lock(filter).restart();
+                filter.lock().restart();
                 self.rewrite(&group, Pass::new(filter, stops)).await
             }
         }
@@ -241,10 +241,10 @@ impl<D: Disk> Compactor<D> {
                     Some(_) => Filtered::Whole(header),
                     None => match opened {
                         Some((decrypted, key)) => {
-                            filter_batch(&mut *lock(pass.filter), &decrypted, &plain, layout, sifted)
+                            filter_batch(&mut *pass.filter.lock(), &decrypted, &plain, layout, sifted)
                                 .encrypted(&header, key)
                         }
-                        None => filter_batch(&mut *lock(pass.filter), &header, payload, layout, sifted),
+                        None => filter_batch(&mut *pass.filter.lock(), &header, payload, layout, sifted),
                     },
                 }));
                 let filtered = filtered.map_err(|_| panicked(&target.segment, header.first))?;
@@ -252,7 +252,7 @@ impl<D: Disk> Compactor<D> {
                     Some(output) => write(output, &header, payload, filtered).await?,
                     None if pass.stops_at_change && filtered != Filtered::Whole(header) => return Ok(true),
                     None if pass.erase_below.is_some() => return Ok(false),
-                    None if !pass.stops_at_change && lock(pass.filter).is_full() => {
+                    None if !pass.stops_at_change && pass.filter.lock().is_full() => {
                         pass.sifted.ended_at = Some(header.end);
                         return Ok(true);
                     }
@@ -430,8 +430,4 @@ async fn write<D: Disk>(
 
 fn panicked(segment: &SegmentId, offset: Offset) -> Interrupted {
     Interrupted::Failed(OperationError::SievePanicked { segment: segment.clone(), offset })
-}
-
-fn lock(filter: &SharedFilter) -> MutexGuard<'_, dyn CompactionFilter> {
-    filter.lock().unwrap_or_else(PoisonError::into_inner)
 }

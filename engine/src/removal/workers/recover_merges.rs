@@ -12,8 +12,9 @@ use crate::pending::pair;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::segment::group::INPUTS_MAX;
+use antidote::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
 /// its possible inputs. If the application refuses, the file stays, and the next open tries again.
@@ -58,7 +59,7 @@ fn reregister(host: &SharedHost, services: &Arc<StoreServices>, release: FileRel
         let (left, release, services, segment) = (left.clone(), release.clone(), services.clone(), segment.clone());
         pending.on_ready(move |answer| match answer {
             Ok(()) if left.fetch_sub(1, Ordering::AcqRel) == 1 => {
-                let release = release.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let release = release.lock().take();
                 services.inbox.put(release.map(|release| Outgoing::new(release, &services.pending)));
             }
             Ok(()) => {}

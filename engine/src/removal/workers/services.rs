@@ -37,7 +37,7 @@ pub struct StoreServices {
     pub gauge: Gauge,
     /// When the idle removal thread must be polled again. It does not use a disk timer for this, since a long one could
     /// not be cancelled.
-    wake_ns: std::sync::Mutex<Option<u64>>,
+    wake_ns: antidote::Mutex<Option<u64>>,
     pub(crate) progress: Arc<Progress>,
     pub scrubbed: ScrubTotals,
 }
@@ -82,8 +82,8 @@ impl StoreServices {
         self.inbox.nudge();
     }
 
-    pub(crate) fn wake_ns(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
-        self.wake_ns.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    pub(crate) fn wake_ns(&self) -> antidote::MutexGuard<'_, Option<u64>> {
+        self.wake_ns.lock()
     }
 
     /// Closes all queues.

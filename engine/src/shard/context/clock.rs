@@ -1,9 +1,9 @@
 //! Detects wall clock jumps against the boot clock. During a [`Hold`], nothing rolls or expires by age.
 
 use crate::manifest::state::State;
+use antidote::{Mutex, MutexGuard};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::Now;
 
 /// The allowed drift between wall time and the boot clock's projection of it, in milliseconds.
@@ -176,7 +176,7 @@ impl StoreClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClockAnchor> {
-        self.anchor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.anchor.lock()
     }
 }
 

@@ -11,9 +11,10 @@ use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash::CachedInspection;
 use crate::removal::workers::services::StoreServices;
+use antidote::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_disk::DiskError;
 
 #[derive(Debug, Default)]
@@ -55,7 +56,7 @@ pub struct OrphanSet(Mutex<HashMap<Uid, Option<CachedInspection>>>);
 
 impl OrphanSet {
     fn uids(&self) -> MutexGuard<'_, HashMap<Uid, Option<CachedInspection>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds an orphan; `cached` saves a later inspection. Returns false if it was already present.
@@ -82,7 +83,7 @@ pub struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut claimed = self.common.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = self.common.claimed.lock();
         // Claims never overlap.
         for segment in &self.segments {
             claimed.remove(segment);
@@ -118,13 +119,13 @@ impl CommonState {
     }
 
     pub(crate) fn replayed(&self) -> MutexGuard<'_, Replayed> {
-        self.replayed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replayed.lock()
     }
 
     /// Claims directories, since one being created looks orphaned until the manifest lists it. Fails with the segment
     /// that is already claimed.
     pub fn claim(self: &Arc<CommonState>, segments: Vec<SegmentId>) -> Result<Claim, SegmentId> {
-        let mut claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = self.claimed.lock();
         if let Some(taken) = segments.iter().find(|segment| claimed.contains(segment)) {
             return Err(taken.clone());
         }
@@ -146,7 +147,7 @@ impl CommonState {
 
     /// Segments being created or deleted.
     pub fn claimed(&self) -> Vec<SegmentId> {
-        self.claimed.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.claimed.lock().iter().cloned().collect()
     }
 
     /// Counts a new log, or returns false at the limit.
@@ -180,7 +181,7 @@ pub struct Failures {
 impl Failures {
     /// Records a failed flush. Returns the caller's new `seen` count, which advances only if it was current.
     pub fn note(&self, source: &DiskError, seen: u64) -> u64 {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(source.clone());
+        *self.last.lock() = Some(source.clone());
         let before = self.count.fetch_add(1, Ordering::AcqRel);
         if before == seen { before + 1 } else { seen }
     }
@@ -195,7 +196,7 @@ impl Failures {
         if count == seen {
             return None;
         }
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = self.last.lock().clone();
         last.map(|source| (count, source))
     }
 }
@@ -212,10 +213,10 @@ impl ScrubRound {
 
     #[must_use]
     pub fn cursor(&self) -> Option<ScrubCursor> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub fn note(&self, cursor: ScrubCursor) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(cursor);
+        *self.0.lock() = Some(cursor);
     }
 }

@@ -1,8 +1,8 @@
 //! Segments whose local file and bucket copy the next tiering pass should check against each other.
 
 use crate::id::SegmentId;
+use antidote::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Default)]
 pub struct Suspects(Mutex<BTreeSet<SegmentId>>);
@@ -21,6 +21,6 @@ impl Suspects {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<SegmentId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

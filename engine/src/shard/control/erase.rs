@@ -16,7 +16,8 @@ use crate::shard::core::Core;
 use crate::shard::protocol::{Class, Command, LogNumber, Operation, OperationResult};
 use crate::shard::segments::Segments;
 use crate::shard::segments::release::schedule_erasure;
-use std::sync::{Arc, Mutex};
+use antidote::Mutex;
+use std::sync::Arc;
 use strandline_disk::Disk;
 
 /// A log, and the offset below which it is now erased.

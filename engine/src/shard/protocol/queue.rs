@@ -16,8 +16,8 @@ use crate::sync::{self, AtomicBool, Mutex};
 use event_listener::{Event, EventListener, IntoNotification};
 use std::collections::VecDeque;
 use std::ops::DerefMut;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 use strandline_disk::Doorbell;
 use strandline_disk::prefetch::prefetch_for_write;
@@ -83,7 +83,7 @@ pub struct Queue {
     inbox: Padded<Mutex<Inbox>>,
     /// Whether the inbox has commands. It changes only under the lock.
     has_commands: Padded<AtomicBool>,
-    doorbell: std::sync::RwLock<Doorbell>,
+    doorbell: antidote::RwLock<Doorbell>,
     closed: AtomicBool,
     suspension: suspension::Suspension,
     limit: usize,
@@ -242,7 +242,7 @@ impl Queue {
                 is_gone: false,
             })),
             has_commands: Padded(AtomicBool::new(false)),
-            doorbell: doorbell.into(),
+            doorbell: antidote::RwLock::new(doorbell),
             suspension: Default::default(),
             closed: AtomicBool::new(false),
             limit: config.outstanding_max,
@@ -262,7 +262,7 @@ impl Queue {
 
     #[inline]
     fn inbox(&self) -> impl DerefMut<Target = Inbox> {
-        self.inbox.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.0.lock()
     }
 
     /// Changes the inbox, and wakes the shard if that gave it its first command.
@@ -274,7 +274,7 @@ impl Queue {
         if was_empty && !inbox.commands.is_empty() {
             self.has_commands.0.store(true, Ordering::Release);
             drop(inbox);
-            self.doorbell.read().unwrap_or_else(PoisonError::into_inner).ring();
+            self.doorbell.read().ring();
         }
         result
     }

@@ -6,6 +6,7 @@
 
 use crate::metadata::Roster;
 use crate::net::protocol::{Ping, Verdict};
+use antidote::{Mutex, MutexGuard};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FILE: &str = "identity";
 /// The directories of the Raft state, beside the file.
@@ -172,7 +172,7 @@ impl Identity {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn node(&self) -> u64 {

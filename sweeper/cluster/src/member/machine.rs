@@ -3,12 +3,13 @@
 use super::unblock;
 use crate::metadata::Metadata;
 use crate::net::protocol::{Types, encode};
+use antidote::Mutex;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use openraft::{Membership, StorageError, StorageIOError, StoredMembership};
 use std::io::{self, Cursor};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use strandline_embed::ErrorReport;
 use strandline_openraft::Snapshots;
 use tokio::sync::watch;
@@ -50,7 +51,7 @@ impl SnapshotFile {
     ) -> io::Result<T> {
         let shared = self.0.clone();
         unblock(move || {
-            let snapshots = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let snapshots = shared.lock();
             call(snapshots.as_ref().ok_or_else(|| io::Error::other("the node has stopped"))?)
         })
         .await
@@ -66,7 +67,7 @@ impl SnapshotFile {
 
     pub async fn close(&self) {
         let shared = self.0.clone();
-        unblock(move || *shared.lock().unwrap_or_else(PoisonError::into_inner) = None).await;
+        unblock(move || *shared.lock() = None).await;
     }
 }
 

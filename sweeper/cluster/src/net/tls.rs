@@ -2,13 +2,14 @@
 
 use crate::address::AUTHORITY;
 use crate::error::invalid;
+use antidote::{Mutex, MutexGuard};
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use strandline_embed::Error;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -46,7 +47,7 @@ impl Tls {
     }
 
     fn current(&self) -> MutexGuard<'_, Credentials> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     pub(crate) fn name(&self) -> &str {

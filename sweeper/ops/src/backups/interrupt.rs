@@ -1,10 +1,10 @@
 //! Removes a backup's snapshots when a signal ends it. They would keep deleted data on the store's disk.
 
+use antidote::{Mutex, MutexGuard};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Bounds the cleanup, because the store's drive may hang.
@@ -14,7 +14,7 @@ static SNAPSHOTS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Locks the list of snapshots to remove. Signal handling waits for this lock, and then holds it until exit.
 pub(crate) fn snapshots() -> MutexGuard<'static, Vec<PathBuf>> {
-    SNAPSHOTS.lock().unwrap_or_else(PoisonError::into_inner)
+    SNAPSHOTS.lock()
 }
 
 /// Further signals are ignored, since `timeout` sends two.

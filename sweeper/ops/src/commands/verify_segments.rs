@@ -7,11 +7,12 @@ use crate::offline_inventory::per_segment;
 use crate::service::no_such_topic;
 use crate::topic_text::show;
 use crate::wire::{Damage, DamageKind};
+use antidote::Mutex;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::available_parallelism;
 use strandline::is_missing;
 use strandline::layout::directory_name;
@@ -115,7 +116,7 @@ fn verify_all(
         let view = bucket.cloned().into_iter().fold(View::open(root)?, View::with_bucket);
         while let Some(segment) = segments.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = verify_one(&view, segment, bar)?;
-            let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = all.lock();
             all.add(found);
         }
         Ok(())
@@ -130,7 +131,7 @@ fn verify_all(
             |_| OpsError::new(Exit::Failed, "broke_down", "a verification thread panicked: please report this bug");
         threads.into_iter().try_for_each(|thread| thread.join().map_err(broke)?)
     })?;
-    Ok(all.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(all.into_inner())
 }
 
 fn verify_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<ScanReport, OpsError> {

@@ -2,12 +2,13 @@
 
 use super::budget::{Budget, TokenBucket};
 use crate::request::Role;
+use antidote::{Mutex, RwLock};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rustix::rand::{GetRandomFlags, getrandom};
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
 
@@ -71,7 +72,7 @@ impl Holder {
     /// # Errors
     /// The limit is exceeded; the error is the time until the next request is allowed.
     pub fn charge(&self, now: Instant) -> Result<(), Duration> {
-        self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(now)
+        self.bucket.lock().take(now)
     }
 }
 
@@ -167,7 +168,7 @@ impl Tokens {
 
     /// Replaces the tokens. A token that stays keeps its rate limit state.
     pub(super) fn replace(&self, mut access: Access) {
-        let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.write();
         for holder in &mut access.0 {
             if let Some(before) = current.0.iter().find(|before| before.hash == holder.hash) {
                 holder.bucket = before.bucket.clone();
@@ -177,7 +178,7 @@ impl Tokens {
     }
 
     pub(super) fn holder_of(&self, token: &str) -> Option<Holder> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).holder_of(token).cloned()
+        self.0.read().holder_of(token).cloned()
     }
 }
 

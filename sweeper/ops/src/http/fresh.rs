@@ -1,7 +1,7 @@
 //! A short-lived response cache, so that many clients cause only one query of the store.
 
+use antidote::{Mutex, MutexGuard};
 use axum::body::Bytes;
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 /// Caches the latest response of one route.
@@ -28,10 +28,9 @@ impl ResponseCache {
             return Ok(response.clone());
         }
         let _refreshing = match (self.refreshing.try_lock(), last) {
-            (Err(TryLockError::WouldBlock), Some((_, response))) => return Ok(response),
-            (Err(TryLockError::WouldBlock), None) => self.refreshing.lock().unwrap_or_else(PoisonError::into_inner),
+            (Err(_), Some((_, response))) => return Ok(response),
+            (Err(_), None) => self.refreshing.lock(),
             (Ok(guard), _) => guard,
-            (Err(TryLockError::Poisoned(poisoned)), _) => poisoned.into_inner(),
         };
         let response = refresh()?;
         *self.last() = Some((Instant::now(), response.clone()));
@@ -44,7 +43,7 @@ impl ResponseCache {
     }
 
     fn last(&self) -> MutexGuard<'_, Option<(Instant, Bytes)>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Connections are capped because the server shares its file descriptor limit with the store.
 
+use antidote::Mutex;
 use axum::Router;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -10,7 +11,7 @@ use hyper_util::service::TowerToHyperService;
 use std::future::Future;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
@@ -151,7 +152,7 @@ impl Eviction {
     }
 
     async fn wait_for_turn(&self, state: State) {
-        let last_silent = || self.last_silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_silent = || self.last_silent.lock();
         if state == State::New {
             let is_flooded = last_silent().is_some_and(|at| at.elapsed() < GRACE);
             tokio::time::sleep(if is_flooded { FLOOD_GRACE } else { GRACE }).await;

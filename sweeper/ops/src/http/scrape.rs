@@ -4,12 +4,13 @@ use super::ResponseCache;
 use crate::service::AdminService;
 use crate::service::ConsumerLag;
 use crate::topic_text::read_bytes;
+use antidote::Mutex;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag};
 
@@ -48,7 +49,7 @@ impl Scrape {
     #[must_use]
     pub fn read(&self, service: &AdminService) -> Bytes {
         let Ok(text) = self.cache.read(|| {
-            let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut publisher = self.publisher.lock();
             metrics::with_local_recorder(&self.recorder, || {
                 service.node().publish_drives(&mut publisher);
                 let lags =

@@ -1,8 +1,9 @@
 //! Consumer lag, from the node or the application.
 
 use super::AdminService;
+use antidote::Mutex;
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use strandline_sweeper::node::GroupOffset;
 
 /// How far a consumer group is behind in one partition.
@@ -74,7 +75,7 @@ impl AdminService {
     /// The largest lag first.
     pub(crate) fn consumers(&self) -> Vec<ConsumerLag> {
         let mut lags = match &self.consumers {
-            Some(source) => source.0.lock().unwrap_or_else(PoisonError::into_inner)(),
+            Some(source) => source.0.lock()(),
             None => self.lags_of_node(),
         };
         lags.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.group.cmp(&other.group)));

@@ -30,9 +30,10 @@ pub(crate) use records::{Browse, RecordsRead};
 use crate::error::{Exit, OpsError};
 use crate::request::AdminRequest;
 use crate::wire::Done;
+use antidote::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::Value;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::{DiskError, Store, Topic};
 use strandline_sweeper::node::{Node, TopicEntry};
@@ -105,11 +106,10 @@ impl AdminService {
     /// Takes the preview lock, or fails with `busy`.
     fn lock_preview(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
         match self.node.preview_lock().try_lock() {
-            Err(TryLockError::WouldBlock) => {
+            Err(_) => {
                 let message = "another policy preview or compaction dry run is in progress: retry when it finishes";
                 Err(OpsError::new(Exit::Refused, "busy", message))
             }
-            Err(TryLockError::Poisoned(held)) => Ok(held.into_inner()),
             Ok(held) => Ok(held),
         }
     }

@@ -3,7 +3,7 @@
 use super::AdminService;
 use crate::error::{Exit, OpsError};
 use crate::settings::{BAD_REMOTE, ChangedSetting, Reloaded, Settings};
-use std::sync::{MutexGuard, PoisonError};
+use antidote::MutexGuard;
 use strandline::{AuditEvent, Audited};
 
 impl AdminService {
@@ -15,7 +15,7 @@ impl AdminService {
     }
 
     pub(crate) fn settings(&self) -> MutexGuard<'_, Option<Settings>> {
-        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.settings.lock()
     }
 
     /// The settings in effect, including limits that the engine chose or lowered at open.

@@ -3,7 +3,6 @@
 use super::Node;
 use crate::node::problem::Problem;
 use crate::passes::series;
-use crate::sync::lock;
 
 /// A cluster, as one of its members sees it.
 #[derive(Clone, Debug, Default)]
@@ -25,16 +24,16 @@ pub struct ClusterState {
 impl Node {
     /// Sets what the node's health and metrics report about its cluster.
     pub fn set_cluster_state(&self, state: Option<ClusterState>) {
-        *lock(&self.common.cluster) = state;
+        *self.common.cluster.lock() = state;
     }
 
     pub(super) fn cluster_problems(&self) -> Vec<Problem> {
-        let state = lock(&self.common.cluster).clone().unwrap_or_default();
+        let state = self.common.cluster.lock().clone().unwrap_or_default();
         Vec::from_iter(state.problems.into_iter().map(|(code, message)| Problem { code, message }))
     }
 
     pub(super) fn publish_cluster(&self) {
-        let Some(state) = lock(&self.common.cluster).clone() else { return };
+        let Some(state) = self.common.cluster.lock().clone() else { return };
         series::CLUSTER_QUORUM.set(state.has_quorum.into(), &[]);
         series::CLUSTER_MEMBERS.set(state.members, &[]);
         series::CLUSTER_MEMBERS_DOWN.set(state.members_down, &[]);

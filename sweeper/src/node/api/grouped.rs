@@ -7,9 +7,9 @@ use super::{Deleted, Node};
 use crate::internal::has_internal_name;
 use crate::node::controller::Session;
 use crate::node::topic::{NewPolicy, NewTopic, OldTopic, audit_event};
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use strandline::audit::AuditRecord;
 use strandline::{Audited, Topic};
 
@@ -38,13 +38,13 @@ impl<T> Default for Queue<T> {
 impl<T> Queue<T> {
     fn push(&self, request: T) -> Arc<T> {
         let request = Arc::new(request);
-        lock(&self.waiting).push_back(Arc::downgrade(&request));
+        self.waiting.lock().push_back(Arc::downgrade(&request));
         request
     }
 
     /// Takes the oldest requests.
     fn take(&self) -> Vec<Arc<T>> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let count = waiting.len().min(TOPICS_MAX);
         waiting.drain(..count).filter_map(|request| request.upgrade()).collect()
     }
@@ -135,8 +135,8 @@ impl Node {
         run: fn(&Node, Session<'_>, &[Arc<T>]) -> usize,
     ) -> Option<Audited<R>> {
         while outcome(own).get().is_none() {
-            let _leader = lock(&queue.leader);
-            if outcome(own).get().is_some() || lock(&queue.waiting).is_empty() {
+            let _leader = queue.leader.lock();
+            if outcome(own).get().is_some() || queue.waiting.lock().is_empty() {
                 break;
             }
             // Requests gather while this waits.
@@ -147,7 +147,7 @@ impl Node {
                 outcome(request).get_or_init(|| None);
             }
             for request in group[examined..].iter().rev() {
-                lock(&queue.waiting).push_front(Arc::downgrade(request));
+                queue.waiting.lock().push_front(Arc::downgrade(request));
             }
         }
         outcome(own).get()?.clone()

@@ -7,7 +7,6 @@ use crate::node::drive::Drive;
 use crate::node::problem::{Problem, Problems};
 use crate::passes::decide::LogExplained;
 use crate::passes::schedule::Schedule;
-use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use strandline::LogInfo;
@@ -36,7 +35,7 @@ impl Node {
 
     fn role_problems(&self) -> Vec<Problem> {
         let mut all = Problems::default();
-        all.add("roles_missing", lock(&self.common.unassigned).iter().map(|names| {
+        all.add("roles_missing", self.common.unassigned.lock().iter().map(|names| {
             format!("These partitions have not been given their roles again, so they neither take writes nor replicate: {names}. Call become_leader or become_replica, or check that the node can reach its cluster.")
         }));
         all.0
@@ -44,11 +43,11 @@ impl Node {
 
     /// Sets when the broker's TLS certificate expires, in Unix milliseconds. That is a problem from two weeks before.
     pub fn set_certificate_expiry(&self, at_ms: u64) {
-        *lock(&self.common.certificate_expiry_ms) = Some(at_ms);
+        *self.common.certificate_expiry_ms.lock() = Some(at_ms);
     }
 
     fn certificate_problems(&self) -> Vec<Problem> {
-        let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) else { return Vec::new() };
+        let Some(at_ms) = *self.common.certificate_expiry_ms.lock() else { return Vec::new() };
         let (code, what) = match at_ms.saturating_sub(self.store().now().wall_ms).div_ceil(DAY_MS) {
             0 => ("certificate_expired", "has expired, so clients cannot connect".to_owned()),
             days @ 1..=14 => ("certificate_expiring", format!("expires within {}", crate::count::count(days, "day"))),
@@ -145,7 +144,7 @@ impl Monitor {
         } else if now - *self.unassigned_since.get_or_insert(now) < UNASSIGNED_MAX {
             names = None;
         }
-        *lock(&self.node.common.unassigned) = names;
+        *self.node.common.unassigned.lock() = names;
     }
 }
 

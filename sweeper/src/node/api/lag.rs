@@ -5,7 +5,6 @@ use crate::count::count;
 use crate::node::problem::{listed, name};
 use crate::node::{clock, members};
 use crate::passes::series;
-use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use strandline::outlined;
@@ -45,7 +44,7 @@ impl Node {
         let start = log.earliest().0;
         let Some(offset) = u64::try_from(offset).ok().filter(|offset| *offset < start) else { return };
         let key = (group.to_owned(), log.id().clone());
-        let mut expired = lock(&self.common.expired);
+        let mut expired = self.common.expired.lock();
         let known = expired.recent.remove(&key).filter(|loss| loss.log.is_open());
         let (before, counted_to) = known.map_or((0, 0), |loss| (loss.offsets, loss.counted_to));
         let more = start.saturating_sub(offset.max(counted_to));
@@ -68,7 +67,7 @@ impl Node {
         let is_known =
             drive.has_offsets() && !drive.has_lost_offsets() && drive.committed(LOST_OFFSETS, log.id()).is_none();
         let begun =
-            lock(&self.common.expired).starts.get(&(group.to_owned(), log.id().clone())).map(|start| start.offset);
+            self.common.expired.lock().starts.get(&(group.to_owned(), log.id().clone())).map(|start| start.offset);
         (is_known && log.check_leader().is_ok()).then(|| joined_at.max(begun.unwrap_or(0)))
     }
 
@@ -109,7 +108,7 @@ impl Node {
         }
         self.uncommitted(&offsets);
         let assigned = self.topics_without_commits();
-        let Expired { recent, starts, .. } = &mut *lock(&self.common.expired);
+        let Expired { recent, starts, .. } = &mut *self.common.expired.lock();
         let exists =
             |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
         recent.retain(|(group, _), loss| loss.log.is_open() && clock::since(loss.seen) < WARNING_TIME && exists(group));
@@ -118,7 +117,7 @@ impl Node {
 
     /// Sets the topics that a group's members read, so that it has a lag and holds queues before its first commit.
     pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
-        let assigned = &mut lock(&self.controller.assigned);
+        let assigned = &mut self.controller.assigned.lock();
         if topics.is_empty() {
             assigned.remove(group)
         } else {
@@ -129,7 +128,7 @@ impl Node {
     /// For each group, the topics that its consumers read or that it is registered in.
     fn topics_without_commits(&self) -> BTreeMap<String, BTreeSet<Topic>> {
         let mut all = self.registered_topics();
-        for (group, topics) in &*lock(&self.controller.assigned) {
+        for (group, topics) in &*self.controller.assigned.lock() {
             all.entry(group.clone()).or_default().extend(topics.iter().cloned());
         }
         all
@@ -152,17 +151,17 @@ impl Node {
     /// Whether a member of a group reads a topic.
     #[must_use]
     pub fn is_assigned(&self, group: &str, topic: &Topic) -> bool {
-        lock(&self.controller.assigned).get(group).is_some_and(|topics| topics.contains(topic))
+        self.controller.assigned.lock().get(group).is_some_and(|topics| topics.contains(topic))
     }
 
     pub(super) fn forget_expired(&self, group: &str, topic: &Topic) {
-        lock(&self.common.expired).recent.retain(|(other, log), _| other != group || log.topic != *topic);
+        self.common.expired.lock().recent.retain(|(other, log), _| other != group || log.topic != *topic);
     }
 
     /// Notes where a group has begun to read. Until it commits, it has skipped the records before that on purpose.
     pub fn set_start(&self, group: &str, log: &Log, offset: u64) {
         let start = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
-        lock(&self.common.expired).starts.insert((group.to_owned(), log.id().clone()), start);
+        self.common.expired.lock().starts.insert((group.to_owned(), log.id().clone()), start);
     }
 
     /// For the topics that each group reads, the non-empty partitions in which it has not committed. The offset is
@@ -177,15 +176,18 @@ impl Node {
         for (group, topic) in topics {
             let logs = catalog.get(topic).into_iter().flat_map(|entry| entry.partitions.values());
             let start = |log: &Log| {
-                let known = lock(&self.common.expired).starts.get(&(group.clone(), log.id().clone())).cloned();
+                let known = self.common.expired.lock().starts.get(&(group.clone(), log.id().clone())).cloned();
                 let known = known.filter(|known| known.log.is_same(log)).map_or(0, |known| known.offset);
                 GroupOffset { group: group.clone(), log: log.clone(), offset: known.max(log.earliest().0) }
             };
             all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
         }
-        let before = std::mem::replace(&mut lock(&self.common.expired).uncommitted, all.clone());
+        let before = std::mem::replace(&mut self.common.expired.lock().uncommitted, all.clone());
         for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
-            let start = lock(&self.common.expired)
+            let start = self
+                .common
+                .expired
+                .lock()
                 .starts
                 .get(&(of.group.clone(), of.log.id().clone()))
                 .map(|start| start.offset);
@@ -208,11 +210,11 @@ impl Node {
     /// Sends the node's other metrics to the current recorder.
     pub fn publish_metrics(&self) {
         self.count_all_expired();
-        series::EXPIRED_UNREAD.set(lock(&self.common.expired).total, &[]);
+        series::EXPIRED_UNREAD.set(self.common.expired.lock().total, &[]);
         self.publish_replication();
         self.publish_cluster();
         self.publish_queues();
-        if let Some(at_ms) = *lock(&self.common.certificate_expiry_ms) {
+        if let Some(at_ms) = *self.common.certificate_expiry_ms.lock() {
             series::CERTIFICATE_LEFT.set(at_ms.saturating_sub(self.store().now().wall_ms) / 1_000, &[]);
         }
         series::GROUPS.set(self.groups().len() as u64, &[]);
@@ -224,7 +226,7 @@ impl Node {
         let describe = |((group, log), loss): (&(String, LogId), &Loss)| {
             format!("{group:?} ({} of {})", count(loss.offsets, "offset"), name(log))
         };
-        let overtaken = listed(lock(&self.common.expired).recent.iter().map(describe)).map(|groups| {
+        let overtaken = listed(self.common.expired.lock().recent.iter().map(describe)).map(|groups| {
             format!("Records were deleted before these groups read them: {groups}. Lengthen the retention. If a group has left the topic, run `strandline group delete GROUP --topic TOPIC`.")
         });
         let limit = self.groups_max();

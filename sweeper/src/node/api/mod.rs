@@ -33,10 +33,10 @@ use super::drive::Drive;
 use super::error::Result;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::{Schedule, Sweeper};
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use strandline::pending::Pool;
 use strandline::{LogId, Options, Store};
 
@@ -117,7 +117,7 @@ impl Node {
         let node = Node::new(controller::attach(store));
         let Some(sweeper) = sweeper else { return node };
         node.home.set_sweeper(&sweeper);
-        let running = lock(&node.common.running).upgrade();
+        let running = node.common.running.lock().upgrade();
         Node { sweeper: Some(sweeper), running, ..node }
     }
 
@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn run(mut self, sweeping: Sweeping) -> Result<Node> {
-        let mut known = lock(&self.common.running);
+        let mut known = self.common.running.lock();
         self.running = known.upgrade();
         if self.running.is_none() {
             let running = Arc::new(Running {

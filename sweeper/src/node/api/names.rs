@@ -1,9 +1,9 @@
 //! Orders calls on one topic name. A change goes on after its future is dropped, and a later call must not overtake it.
 
 use super::Node;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use strandline::Topic;
 
@@ -19,7 +19,7 @@ pub struct NameGuard {
 
 impl Drop for NameGuard {
     fn drop(&mut self) {
-        let waiting = lock(&self.names).remove(&self.topic);
+        let waiting = self.names.lock().remove(&self.topic);
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 }
@@ -30,7 +30,7 @@ impl Node {
         let names = self.common.names.clone();
         let topic = topic.clone();
         std::future::poll_fn(move |context| {
-            let mut locked = lock(&names);
+            let mut locked = names.lock();
             if let Some(waiting) = locked.get_mut(&topic) {
                 waiting.push(context.waker().clone());
                 return Poll::Pending;

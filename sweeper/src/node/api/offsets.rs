@@ -7,7 +7,6 @@ use crate::node::members;
 use crate::node::replication::{is_reserved_group, next_version_rows};
 use crate::node::rows::{RawRows, Row};
 use crate::node::topic::{check_leader, check_undeleted};
-use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::outlined;
@@ -103,7 +102,7 @@ impl Node {
     }
 
     pub(super) fn groups_max(&self) -> usize {
-        lock(&self.common.limits).groups.unwrap_or(GROUPS_MAX)
+        self.common.limits.lock().groups.unwrap_or(GROUPS_MAX)
     }
 
     /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
@@ -223,7 +222,7 @@ impl Node {
             return;
         }
         let reported = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
-        let mut all = lock(&self.common.reported);
+        let mut all = self.common.reported.lock();
         if all.insert((group.to_owned(), log.id().clone()), reported).is_none() && all.len().is_power_of_two() {
             all.retain(|_, offset| !offset.log.is_deleted());
         }
@@ -231,14 +230,14 @@ impl Node {
 
     /// Forgets the offsets that were reported for a group. Does not block.
     pub fn forget_reported(&self, group: &str) {
-        lock(&self.common.reported).retain(|(other, _), _| other != group);
+        self.common.reported.lock().retain(|(other, _), _| other != group);
     }
 
     /// All committed and reported offsets, ordered by group and log. Does not block.
     #[must_use]
     pub fn group_offsets(&self) -> Vec<GroupOffset> {
-        lock(&self.common.reported).retain(|_, offset| offset.log.is_open());
-        let mut all = lock(&self.common.reported).clone();
+        self.common.reported.lock().retain(|_, offset| offset.log.is_open());
+        let mut all = self.common.reported.lock().clone();
         for group in self.groups() {
             for (log, committed) in self.committed_by(&group) {
                 let Ok(offset) = committed.offset.try_into() else { continue };

@@ -9,9 +9,9 @@ use crate::passes::compaction::compact::CompactLimits;
 use crate::passes::inputs::clock::SharedClock;
 use crate::passes::inputs::logs::Skip;
 use crate::passes::preview::Preview;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::format::manifest::PolicyEdit;
 use strandline::{Cleanup, Fields, Policy, PolicyError, PolicyName, Store, Topic};
 
@@ -66,7 +66,7 @@ impl Node {
             drives.insert(drive.number, drive);
         }
 
-        let _alone = lock(self.preview_lock());
+        let _alone = self.preview_lock().lock();
         let mut total = PolicyPreview::default();
         for drive in drives.values() {
             check_download_space(&drive.store, topic, &policy)?;

@@ -5,11 +5,11 @@ use crate::node::error::{Reason, Result};
 use crate::node::materialized::Materialized;
 use crate::node::rows::{RawRows, batch_of, compacted};
 use crate::node::topic::{NewPolicy, no_such_topic};
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use strandline::pending::{Pending, pair};
 use strandline::{
     AppendError, Batch, Cleanup, Log, Offset, OperationError, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic,
@@ -88,7 +88,7 @@ impl Node {
         let log =
             self.ensure(&mut session, topic, 1, &policy, &[], actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
         let table = {
-            let mut tables = lock(&self.common.tables.0);
+            let mut tables = self.common.tables.0.lock();
             if tables.len() == tables.capacity() {
                 tables.retain(|_, table| table.strong_count() > 0);
             }
@@ -104,7 +104,7 @@ impl Node {
 
     /// Whether a [`Table`] of this topic is in use.
     pub(super) fn has_table(&self, topic: &Topic) -> bool {
-        lock(&self.common.tables.0).get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
+        self.common.tables.0.lock().get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
     }
 }
 
@@ -120,7 +120,7 @@ enum Attempt {
 impl Table {
     /// The value of a key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.get(key).cloned())
+        self.0.catch_up().await.map(|()| self.0.view.lock().rows.values.get(key).cloned())
     }
 
     /// The log that holds its rows.
@@ -133,7 +133,7 @@ impl Table {
     pub async fn latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.0.catch_up().await?;
         let (mut value, mut next) = {
-            let view = lock(&self.0.view);
+            let view = self.0.view.lock();
             (view.rows.values.get(key).cloned(), view.position)
         };
         while next < self.0.log.latest() {
@@ -149,13 +149,13 @@ impl Table {
 
     /// A copy of all rows.
     pub async fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-        self.0.catch_up().await.map(|()| lock(&self.0.view).rows.values.clone())
+        self.0.catch_up().await.map(|()| self.0.view.lock().rows.values.clone())
     }
 
     /// A copy of the rows whose keys are within the bounds.
     pub async fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         self.0.catch_up().await?;
-        let view = lock(&self.0.view);
+        let view = self.0.view.lock();
         // A map panics on bounds that are in the wrong order.
         let from = view.rows.values.range::<[u8], _>((start, Bound::Unbounded));
         let rows = from.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(start, end), key.as_slice()));
@@ -176,7 +176,7 @@ impl Table {
         let log = &self.0.log;
         let mut released = None;
         loop {
-            if expected.is_some() || lock(&self.0.view).rows.unapplied.len() >= UNAPPLIED_MAX {
+            if expected.is_some() || self.0.view.lock().rows.unapplied.len() >= UNAPPLIED_MAX {
                 self.0.catch_up().await?;
             }
             let batch = batch_of(log, &[(key.to_vec(), value.map(<[u8]>::to_vec))])?;
@@ -212,7 +212,7 @@ impl Table {
     /// A conditional write may follow the table's own pending writes of other keys. Any other new record fails it.
     fn attempt(&self, key: &[u8], expected: Option<Option<&[u8]>>, batch: Batch) -> Attempt {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        let mut view = lock(&self.0.view);
+        let mut view = self.0.view.lock();
         let position = view.position;
         let log = &self.0.log;
         let (refusals, stamp) = (log.refusals(), log.stamp());
@@ -244,7 +244,7 @@ impl Table {
         // This runs even if the caller is cancelled.
         appending.on_ready(move |result| {
             if let Some(table) = table.upgrade() {
-                lock(&table.view).rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
+                table.view.lock().rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
             }
             answer.give(result);
         });

@@ -7,7 +7,6 @@ use crate::node::catalog::{Catalog, TopicEntry};
 use crate::node::controller::Session;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::node::topic::{NewPolicy, NewTopic, OldTopic, audit_creation, audit_event, check_leader, no_such_topic};
-use crate::sync::lock;
 use crate::topic_text::show;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +43,7 @@ pub struct Deleted {
 impl Node {
     /// Sets the limits for every front end of this store.
     pub fn set_limits(&self, limits: TopicLimits) {
-        *lock(&self.common.limits) = limits;
+        *self.common.limits.lock() = limits;
     }
 
     /// Rises whenever a topic or a policy changes. Cheap, and does not block.
@@ -105,7 +104,7 @@ impl Node {
 
     /// Makes the checks of [`Node::create_topic`], and changes nothing.
     pub fn check_new_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy) -> Result<()> {
-        let limits = *lock(&self.common.limits);
+        let limits = *self.common.limits.lock();
         let name = show(topic);
         if topic.as_bytes().is_empty() {
             return Err(Reason::BadTopic.because("the topic name is empty"));
@@ -139,7 +138,7 @@ impl Node {
 
     /// How many more partitions the limits allow.
     pub(super) fn partitions_left(&self) -> usize {
-        let limits = *lock(&self.common.limits);
+        let limits = *self.common.limits.lock();
         // A broker creates these with its first group.
         let is_missing =
             |name: &&'static str| limits.kafka_names && !self.stored_policies().is_internal(&internal::topic(name));
@@ -149,7 +148,7 @@ impl Node {
 
     /// How many more topics the limit allows, up to `wanted`.
     pub(super) fn topics_left(&self, wanted: usize) -> Result<usize> {
-        let limit = lock(&self.common.limits).topics.unwrap_or(usize::MAX);
+        let limit = self.common.limits.lock().topics.unwrap_or(usize::MAX);
         // There are at least as many logs as topics.
         if self.controller.log_count() + wanted <= limit {
             return Ok(wanted);
@@ -159,7 +158,7 @@ impl Node {
     }
 
     fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
-        let limits = *lock(&self.common.limits);
+        let limits = *self.common.limits.lock();
         let left = self.partitions_left();
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
@@ -242,7 +241,7 @@ impl Node {
         }
         let existing = session.partitions(topic)?;
         audit_creation(&self.lead().store, existing.is_empty(), topic, partitions, actor, || {
-            if existing.is_empty() && lock(&self.common.limits).topics.is_some() {
+            if existing.is_empty() && self.common.limits.lock().topics.is_some() {
                 self.check_new_topic(topic, partitions, policy)?;
             }
             self.check_policy(topic, policy)?;

@@ -4,11 +4,10 @@
 use super::record::{self, Record, RoundId, StoredPart};
 use super::votes::Vote;
 use crate::internal::{self, ATOMIC_TOPIC};
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard};
 use strandline::Stage;
 use strandline::pending::block_on;
 use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, RangeNumber, ReadError, Store};
@@ -113,17 +112,17 @@ impl std::fmt::Debug for IntentLog {
 impl IntentLog {
     /// Whether its topic exists.
     pub fn is_open(&self) -> bool {
-        lock(&self.log).as_ref().is_some_and(Log::is_open)
+        self.log.lock().as_ref().is_some_and(Log::is_open)
     }
 
     /// Sets the underlying log, once its topic exists.
     pub fn set_log(&self, log: &Log) {
-        *lock(&self.log) = Some(log.clone());
+        *self.log.lock() = Some(log.clone());
     }
 
     /// Why some of the drive's logs reject appends, or why a round is still unfinished. Does not block.
     pub fn problem(&self) -> Option<String> {
-        lock(&self.problem).clone()
+        self.problem.lock().clone()
     }
 
     /// Whether one of the drive's logs lacks its part of a write. Waits for a running round.
@@ -132,12 +131,12 @@ impl IntentLog {
     }
 
     pub(super) fn set_problem(&self, problem: Option<String>) {
-        *lock(&self.problem) = problem;
+        *self.problem.lock() = problem;
     }
 
     /// Locks the state. Returns `None` before [`IntentLog::load`] has succeeded.
     pub(super) fn state(&self) -> Option<MutexGuard<'_, State>> {
-        self.is_loaded.load(SeqCst).then(|| lock(&self.state))
+        self.is_loaded.load(SeqCst).then(|| self.state.lock())
     }
 
     /// Finds the unfinished rounds and blocks their logs, unless that was done. Call it before the store takes appends.
@@ -162,13 +161,13 @@ impl IntentLog {
         state.blocked = state.reserved().cloned().collect();
         state.blocked.iter().for_each(Log::block_for_atomic_write);
         let is_settled = state.is_settled();
-        *lock(&self.state) = state;
+        *self.state.lock() = state;
         self.is_loaded.store(true, SeqCst);
         Ok(!is_settled)
     }
 
     fn log(&self) -> Result<Log, AppendError> {
-        lock(&self.log).clone().ok_or(AppendError::ShardGone)
+        self.log.lock().clone().ok_or(AppendError::ShardGone)
     }
 
     /// Starts to append records. Nothing else may be in flight.

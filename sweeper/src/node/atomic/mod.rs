@@ -16,10 +16,10 @@ pub use intents::IntentLog;
 
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Batch, Log, LogId, Offset, Store};
 
@@ -122,7 +122,7 @@ pub struct Tracker(Mutex<HashSet<LogId>>);
 impl Tracker {
     /// Returns the logs so far, and starts over. Call it while the writes are paused.
     pub fn take(&self) -> HashSet<LogId> {
-        std::mem::take(&mut lock(&self.0))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -152,7 +152,7 @@ impl Coordinator {
 
     /// Completes or abandons the interrupted rounds that can be decided now, and leaves the rest to the thread.
     pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
-        let running = lock(&self.shared.running);
+        let running = self.shared.running.lock();
         let is_settled = settle::settle(&drives);
         drop(running);
         if is_settled { Ok(()) } else { self.recover_soon(drives) }
@@ -161,7 +161,7 @@ impl Coordinator {
     /// Waits for the running round, and recovers the interrupted ones that can be decided. No round starts until the
     /// guard is dropped.
     pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, ()> {
-        let running = lock(&self.shared.running);
+        let running = self.shared.running.lock();
         settle::settle(drives);
         running
     }
@@ -169,7 +169,7 @@ impl Coordinator {
     /// Tracks the rounds that start from now on, while the result lives.
     pub fn track(&self) -> Arc<Tracker> {
         let tracker = Arc::default();
-        lock(&self.shared.trackers).push(Arc::downgrade(&tracker));
+        self.shared.trackers.lock().push(Arc::downgrade(&tracker));
         tracker
     }
 
@@ -190,7 +190,7 @@ impl Coordinator {
 
     fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
         self.start(drives)?;
-        let mut inbox = lock(&self.shared.inbox);
+        let mut inbox = self.shared.inbox.lock();
         if inbox.writes.len() == inbox.writes.capacity() {
             inbox.writes.retain(|write| write.caller.strong_count() > 0);
         }
@@ -208,7 +208,7 @@ impl Coordinator {
 impl Shared {
     /// Takes the writes of the next round.
     fn next_writes(&self) -> Vec<Write> {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let mut writes = Vec::new();
         let mut bytes = 0;
         while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
@@ -219,16 +219,16 @@ impl Shared {
     }
 
     fn track(&self, writes: &[Write]) {
-        let mut trackers = lock(&self.trackers);
+        let mut trackers = self.trackers.lock();
         trackers.retain(|tracker| tracker.strong_count() > 0);
         for tracker in trackers.iter().filter_map(Weak::upgrade) {
             let logs = writes.iter().flat_map(|write| write.logs.iter().chain(&write.consumed));
-            lock(&tracker.0).extend(logs.map(|log| log.id().clone()));
+            tracker.0.lock().extend(logs.map(|log| log.id().clone()));
         }
     }
 
     fn refuse_queued(&self) {
-        let queued = std::mem::take(&mut lock(&self.inbox).writes);
+        let queued = std::mem::take(&mut self.inbox.lock().writes);
         for write in queued {
             (write.done)(Err(WriteError::Refused(AppendError::Closed)));
         }
@@ -250,23 +250,23 @@ impl<D: Drives> Worker for Rounds<D> {
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
         let Shared { inbox, running, .. } = &*self.shared;
-        let _running = lock(running);
+        let _running = running.lock();
         let is_crowding =
             |drive: &Participant| drive.intents.state().is_some_and(|state| state.is_crowding(&drive.store));
         if now >= self.settle_at || self.drives.list().iter().any(is_crowding) {
-            lock(inbox).is_unsettled = false;
+            inbox.lock().is_unsettled = false;
             let is_settled = settle::settle(&self.drives);
-            lock(inbox).is_unsettled |= !is_settled;
+            inbox.lock().is_unsettled |= !is_settled;
             self.settle_at = clock::now() + SETTLE_INTERVAL;
         }
         let writes = self.shared.next_writes();
         if writes.is_empty() {
-            return lock(inbox).is_unsettled.then(|| self.settle_at - now);
+            return inbox.lock().is_unsettled.then(|| self.settle_at - now);
         }
         self.id = self.id.wrapping_add(1);
         self.shared.track(&writes);
         let postponed = round::run(self.id, writes, &self.drives);
-        let mut inbox = lock(inbox);
+        let mut inbox = inbox.lock();
         inbox.is_unsettled = true;
         for write in postponed.into_iter().rev() {
             inbox.writes.push_front(write);
@@ -276,7 +276,7 @@ impl<D: Drives> Worker for Rounds<D> {
 
     fn finish(&mut self) {
         self.shared.refuse_queued();
-        let _running = lock(&self.shared.running);
+        let _running = self.shared.running.lock();
         settle::settle(&self.drives);
     }
 }

@@ -4,10 +4,10 @@ use super::{Controller, SavedLayout, files};
 use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::passes::tiering::{below, erase_prefix, owner_of, owns_prefix};
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strandline::remote::{Bucket, Condition, RemoteErrorKind};
 
@@ -68,7 +68,7 @@ impl Controller {
             report.is_some_and(|report| report.error.is_none())
         };
         let drives = self.layout().drives.clone();
-        let is_due = |number: &usize| drives[*number].is_retired && !lock(&self.uploads.erased).contains(number);
+        let is_due = |number: &usize| drives[*number].is_retired && !self.uploads.erased.lock().contains(number);
         let erase = async {
             let number = (0..drives.len()).find(is_due).filter(|_| self.drives().iter().all(has_published))?;
             let prefix = below(self.own_bucket().await?, &drives[number].prefix);
@@ -76,7 +76,7 @@ impl Controller {
             erased
                 .inspect_err(|error| tracing::warn!(%error, "cannot delete a retired drive's objects; retrying"))
                 .ok()?;
-            Some(lock(&self.uploads.erased).insert(number))
+            Some(self.uploads.erased.lock().insert(number))
         };
         clock::block_for(erase, WAIT);
     }

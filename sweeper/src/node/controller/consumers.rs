@@ -7,7 +7,6 @@ use crate::node::members::{self, Roster};
 use crate::node::replication::is_reserved_group;
 use crate::passes::decide::{Consumed, Holder};
 use crate::passes::inputs::node_link::{Leadership, NodeState, Purpose};
-use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::{Log, LogId, Offset, Store, Topic};
 
@@ -15,7 +14,7 @@ impl Controller {
     /// For each topic, the groups that may have no row yet: those with members on it, or with an undecided commit.
     fn joining_groups(&self, undecided: &HashMap<LogId, Vec<(String, i64)>>) -> HashMap<Topic, Vec<String>> {
         let mut all = HashMap::<Topic, Vec<String>>::new();
-        for (group, topics) in &*lock(&self.assigned) {
+        for (group, topics) in &*self.assigned.lock() {
             for topic in topics {
                 all.entry(topic.clone()).or_default().push(group.clone());
             }

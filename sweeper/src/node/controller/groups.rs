@@ -6,7 +6,6 @@ use crate::node::error::{Reason, Result};
 use crate::node::members::{self, Member, Roster};
 use crate::node::topic::no_such_topic;
 use crate::passes::inputs::node_link::NodeLink;
-use crate::sync::lock;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
@@ -48,10 +47,10 @@ impl Controller {
         if own.is_done(&self.stored_policies()) {
             return Ok(());
         }
-        lock(&self.joining).push(own.clone());
+        self.joining.lock().push(own.clone());
         self.change_members(move |controller| {
             let mut by_topic = BTreeMap::<Topic, Vec<Joining>>::new();
-            for request in std::mem::take(&mut *lock(&controller.joining)) {
+            for request in std::mem::take(&mut *controller.joining.lock()) {
                 by_topic.entry(request.topic().clone()).or_default().push(request);
             }
             // Each caller repeats what has failed for it, and gets its own error.
@@ -181,7 +180,7 @@ impl Controller {
             roster = if are_all { Roster::Complete } else { Roster::Partial };
         }
         if policies.is_queue(topic) {
-            for (group, _) in lock(&self.assigned).iter().filter(|(_, topics)| topics.contains(topic)) {
+            for (group, _) in self.assigned.lock().iter().filter(|(_, topics)| topics.contains(topic)) {
                 wanted.insert(group.clone(), true);
             }
         }

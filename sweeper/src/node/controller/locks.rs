@@ -1,8 +1,8 @@
 //! Asserts the order of the controller's locks.
 
+use antidote::{Mutex, MutexGuard};
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard};
 
 thread_local! {
     /// A bit for each rank that this thread holds.
@@ -25,7 +25,7 @@ impl<const RANK: u8, T> Ranked<RANK, T> {
     pub fn lock(&self) -> Guard<'_, RANK, T> {
         assert_may_lock(RANK);
         HELD.set(HELD.get() | 1 << RANK);
-        Guard(crate::sync::lock(&self.0))
+        Guard(self.0.lock())
     }
 }
 

@@ -15,14 +15,14 @@ use crate::node::topic::ACTOR;
 use crate::passes::inputs::node_link::NodeLink;
 use crate::passes::schedule::Schedule;
 use crate::passes::tiering::below;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::any::Any;
 use std::io;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use strandline::id::StoreId;
 use strandline::outlined;
@@ -57,7 +57,7 @@ pub(in crate::node) fn attach(store: Arc<Store>) -> (Arc<Owner>, Drive) {
     let attachment: Arc<Attachment> = store.node_state();
     store.protect_atomic_writes(snapshot_between_rounds);
     let drive = Drive::new(0, store, attachment.state.clone());
-    let mut known = lock(&attachment.owner);
+    let mut known = attachment.owner.lock();
     let owner = known.upgrade().unwrap_or_else(|| {
         let drives = Arc::<[Drive]>::from([drive.clone()]).into();
         Owner::new(Controller {
@@ -79,7 +79,7 @@ fn snapshot_between_rounds(
     name: &str,
     actor: &str,
 ) -> Option<std::result::Result<Audited<Snapshot>, SnapshotError>> {
-    let owner = lock(&store.node_state::<Attachment>().owner).upgrade()?;
+    let owner = store.node_state::<Attachment>().owner.lock().upgrade()?;
     let drive = owner.drives().iter().find(|drive| std::ptr::eq(&*drive.store, store))?.clone();
     Some(owner.snapshot_directly(&drive, name, actor))
 }
@@ -110,7 +110,7 @@ impl Drop for Owner {
     fn drop(&mut self) {
         self.replication.close();
         self.atomic.close();
-        let thread = lock(&self.thread).take();
+        let thread = self.thread.lock().take();
         if thread.map(drop).is_some() && !self.drives().iter().any(|drive| drive.store.is_forked()) {
             // The second heartbeat records that the drives have stored the first.
             (0..2).for_each(|_| self.session().heartbeat());
@@ -262,7 +262,7 @@ impl Controller {
     pub(super) fn activate(&self) -> Result<()> {
         self.has_layout.store(true, SeqCst);
         let thread = Background::spawn(LayoutSync { controller: self.shared(), mirrors: Mirror::all(), ticks: 0 })?;
-        *lock(&self.owner.upgrade().expect("the caller holds it").thread) = Some(thread);
+        *self.owner.upgrade().expect("the caller holds it").thread.lock() = Some(thread);
         Ok(())
     }
 
@@ -298,7 +298,7 @@ impl Session<'_> {
         let (store, logs) = Store::unopened(options, StoreId(record.store), &ids)?;
         let attachment: Arc<Attachment> = store.node_state();
         store.protect_atomic_writes(snapshot_between_rounds);
-        *lock(&attachment.owner) = self.owner.clone();
+        *attachment.owner.lock() = self.owner.clone();
         let drive = Drive::new(number, Arc::new(store), attachment.state.clone());
         let mut expected = Catalog::default();
         for logs in logs.chunk_by(|one, other| one.id().topic == other.id().topic) {

@@ -43,11 +43,12 @@ use super::topic::no_such_topic;
 use crate::node::layout::Layout;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::Schedule;
+use antidote::Mutex;
 use locks::Ranked;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use strandline::manifest::changes::TopicChanges;
 use strandline::{LogId, Options, Topic};
 

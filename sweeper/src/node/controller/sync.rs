@@ -7,12 +7,12 @@ use crate::node::drive::{Drive, Exclusive};
 use crate::node::error::{Reason, Result};
 use crate::node::layout::policies::{self, Key};
 use crate::node::layout::{self, Change, Layout, Name};
-use crate::sync::lock;
+use antidote::MutexGuard;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, MutexGuard};
 use strandline::format::manifest::PolicyEdit;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
@@ -67,7 +67,7 @@ impl Deref for Session<'_> {
 impl Controller {
     pub fn session(&self) -> Session<'_> {
         super::locks::assert_may_lock(0);
-        Session { local: None, state: lock(&self.state), controller: self }
+        Session { local: None, state: self.state.lock(), controller: self }
     }
 
     pub fn is_reserved(&self, topic: &Topic) -> bool {

@@ -5,10 +5,9 @@ use crate::count::count;
 use crate::node::clock;
 use crate::node::problem::{NAMES_MAX, Problem, Problems, listed, name};
 use crate::passes::runtime::worker::{Pass, Worker};
-use crate::sync::lock;
 use crate::units::bytes;
+use antidote::Mutex;
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
@@ -44,7 +43,7 @@ impl Drive {
         let counters = store.counters();
         let mut all = Problems::default();
         let appends = store.failed_appends();
-        add_space(&mut all, store, &appends, *lock(&self.state.lacked_inodes));
+        add_space(&mut all, store, &appends, *self.state.lacked_inodes.lock());
         if counters.shards_gone > 0 && !self.is_watched() {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
@@ -69,11 +68,11 @@ impl Drive {
                 .take(NAMES_MAX)
                 .map(|(segment, (offset, error))| self.describe_read(segment, *offset, error)),
         );
-        let unlinked = listed(lock(&self.state.files.unlinked).values().map(|file| file.display().to_string()));
+        let unlinked = listed(self.state.files.unlinked.lock().values().map(|file| file.display().to_string()));
         all.add("file_missing", unlinked.map(|files| {
             format!("Segment files were deleted while in use: {files}. Their records are lost at the next restart: read them now, or put the files back.")
         }));
-        let keyless = listed(lock(&self.state.files.keyless).iter().map(crate::topic_text::show));
+        let keyless = listed(self.state.files.keyless.lock().iter().map(crate::topic_text::show));
         all.add("file_missing", keyless.map(|topics| {
             format!("The key files of these topics are gone: {topics}. Before a restart, run `strandline snapshot take keys`, and copy the missing files from snapshots/keys/strandline.keys to strandline.keys.")
         }));
@@ -85,7 +84,7 @@ impl Drive {
         };
         all.add(
             "recovery_incomplete",
-            lock(&self.state.lifecycle.error).iter().map(|error| format!("{what}; retrying: {error}")),
+            self.state.lifecycle.error.lock().iter().map(|error| format!("{what}; retrying: {error}")),
         );
         let unfinished = self.intents().problem();
         all.add(
@@ -113,7 +112,7 @@ impl Drive {
         }
         all.add(
             "master_key_changed",
-            lock(&self.state.key_error).iter().map(|error| {
+            self.state.key_error.lock().iter().map(|error| {
                 format!(
                     "The next start will fail: {error}. Put the key back into its file; do not restart before that."
                 )
@@ -136,9 +135,9 @@ impl Drive {
     /// Reads the key file and counts the free inodes, for [`Drive::failures`] to report.
     pub(in crate::node) fn check_host(&self) {
         let lacks = lacks_inodes(&self.store);
-        *lock(&self.state.lacked_inodes) = lacks;
+        *self.state.lacked_inodes.lock() = lacks;
         let error = self.store.master_key_error().map(|error| error.to_string());
-        *lock(&self.state.key_error) = error;
+        *self.state.key_error.lock() = error;
     }
 
     fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
@@ -154,7 +153,7 @@ impl Drive {
 
     /// Repeats the failed reads that are listed, and forgets those that are resolved.
     pub(super) fn probe_reads(&self) {
-        let mut probes = lock(&self.state.probes.0);
+        let mut probes = self.state.probes.0.lock();
         let deadline = clock::now() + PROBE_WAIT;
         let is_unresolved = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
             let found = self.store.find_for_reading(&segment.log.topic, segment.log.range);

@@ -10,12 +10,13 @@ use crate::node::error::{NodeError, Result};
 use crate::node::members;
 use crate::node::topic::{ACTOR, NewPolicy, NewTopic, OldTopic, audit_event, own_policy};
 use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::ops::Deref;
+use std::sync::Condvar;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Condvar, Mutex, MutexGuard};
 use strandline::error::ManifestError;
 use strandline::format::manifest::PolicyEdit;
 use strandline::outlined::boxed;
@@ -32,7 +33,7 @@ pub(super) struct Lifecycle {
     exclusive: Mutex<()>,
     changing: Mutex<BTreeSet<Topic>>,
     /// The topics that have a [`Deletion`].
-    deleting: Mutex<BTreeSet<Topic>>,
+    deleting: std::sync::Mutex<BTreeSet<Topic>>,
     deleted: Condvar,
     /// Why the last recovery is incomplete.
     pub error: Mutex<Option<String>>,
@@ -55,7 +56,7 @@ impl Deref for Exclusive<'_> {
 
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
-        lock(&self.state.lifecycle.changing).clear();
+        self.state.lifecycle.changing.lock().clear();
     }
 }
 
@@ -126,11 +127,11 @@ impl Drive {
     }
 
     pub(in crate::node) fn exclusive(&self) -> Exclusive<'_> {
-        Exclusive { drive: self, _guard: lock(&self.state.lifecycle.exclusive) }
+        Exclusive { drive: self, _guard: self.state.lifecycle.exclusive.lock() }
     }
 
     pub(in crate::node) fn is_changing(&self, topic: &Topic) -> bool {
-        if lock(&self.state.lifecycle.changing).contains(topic) || self.is_reserved(topic) {
+        if self.state.lifecycle.changing.lock().contains(topic) || self.is_reserved(topic) {
             return true;
         }
         let policies = self.store.policies().stored();
@@ -148,7 +149,7 @@ impl Drive {
             results.push(self.begin_epochs().map(|()| has_begun_epochs.store(true, SeqCst)));
         }
         results.push(drive.load_offsets().and_then(|()| drive.purge()));
-        *lock(&self.state.lifecycle.error) = results.into_iter().find_map(|result| Some(result.err()?.to_string()));
+        *self.state.lifecycle.error.lock() = results.into_iter().find_map(|result| Some(result.err()?.to_string()));
     }
 
     /// Deletes the logs of the topics that are marked as deleted, and appends nothing.
@@ -167,7 +168,7 @@ impl Drive {
 impl Exclusive<'_> {
     /// Starts a change to a topic, after completing or undoing an interrupted one.
     pub fn begin_change(&self, topic: &Topic) -> Result<()> {
-        lock(&self.state.lifecycle.changing).insert(topic.clone());
+        self.state.lifecycle.changing.lock().insert(topic.clone());
         self.settle(topic)
     }
 
@@ -318,8 +319,8 @@ impl Exclusive<'_> {
     }
 
     async fn remove_settings(&self, topic: &Topic, actor: &str) -> Result<()> {
-        lock(&self.state.segment_bytes).remove(topic);
-        lock(&self.state.files.decrypted).remove(topic);
+        self.state.segment_bytes.lock().remove(topic);
+        self.state.files.decrypted.lock().remove(topic);
         self.forget_doubts(topic);
         if let Some(sweeper) = self.sweeper() {
             sweeper.forget(topic);

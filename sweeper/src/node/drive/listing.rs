@@ -3,7 +3,6 @@
 use super::{Drive, intent};
 use crate::node::catalog::{Catalog, Defaults, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::error::Result;
-use crate::sync::lock;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +103,7 @@ impl Drive {
 
     /// The catalog, with every change that was complete before this call.
     pub(in crate::node) fn catalog(&self) -> Result<Arc<Catalog>> {
-        let mut published = lock(&self.state.catalog);
+        let mut published = self.state.catalog.lock();
         let version = Some(self.version());
         let defaults = self.defaults();
         if (published.version, published.defaults) == (version, defaults) {

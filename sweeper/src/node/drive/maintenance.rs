@@ -7,7 +7,6 @@ use crate::node::clock;
 use crate::node::error::Result;
 use crate::passes::inputs::pins::PinBoard;
 use crate::passes::schedule::{Schedule, Sweeper};
-use crate::sync::lock;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,7 +34,7 @@ impl Workers {
 impl Drive {
     /// Notes a sweeper that the caller keeps.
     pub(in crate::node) fn set_sweeper(&self, sweeper: &Arc<Sweeper>) {
-        *lock(&self.state.sweeper) = Arc::downgrade(sweeper);
+        *self.state.sweeper.lock() = Arc::downgrade(sweeper);
     }
 
     /// Starts the threads that do not run yet, with a sweeper if it has a `schedule`.
@@ -44,8 +43,8 @@ impl Drive {
         if let Some((schedule, pins)) = schedule.filter(|_| sweeper.is_none()) {
             self.set_sweeper(sweeper.insert(Arc::new(Sweeper::start_with_pins(self.store.clone(), schedule, pins)?)));
         }
-        lock(&self.state.workers).sweeper = sweeper;
-        if lock(&self.state.workers).maintenance.is_some() {
+        self.state.workers.lock().sweeper = sweeper;
+        if self.state.workers.lock().maintenance.is_some() {
             return Ok(());
         }
         let mut followed = Followed::default();
@@ -57,16 +56,16 @@ impl Drive {
             release_at: None,
             followed,
         })?;
-        lock(&self.state.workers).maintenance = Some(thread);
+        self.state.workers.lock().maintenance = Some(thread);
         Ok(self.watch()?)
     }
 
     pub(in crate::node) fn is_started(&self) -> bool {
-        lock(&self.state.workers).maintenance.is_some()
+        self.state.workers.lock().maintenance.is_some()
     }
 
     pub(in crate::node) fn stop_workers(&self) {
-        let workers = std::mem::take(&mut *lock(&self.state.workers));
+        let workers = std::mem::take(&mut *self.state.workers.lock());
         drop(workers);
     }
 }
@@ -114,7 +113,7 @@ impl Maintenance {
             drive.probe_reads();
             drive.forget_resolved_damage();
             drive.check_host();
-            if lock(&drive.state.lifecycle.error).is_some()
+            if drive.state.lifecycle.error.lock().is_some()
                 || drive.has_void_offsets()
                 || intent::all(&drive.store.policies().stored()).next().is_some()
             {

@@ -2,10 +2,9 @@
 
 use super::Drive;
 use crate::node::clock;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::pending::block_on;
@@ -38,19 +37,19 @@ fn is_absent(file: &Path) -> bool {
 impl Drive {
     /// Reads from each segment whose file is suspect, so that it is listed with the failed reads until it is resolved.
     pub(in crate::node) fn check_files(&self, logs: &[&LogInfo]) {
-        let unlinked = lock(&self.state.files.unlinked).clone();
+        let unlinked = self.state.files.unlinked.lock().clone();
         for (id, _) in unlinked.iter().filter(|(id, file)| !self.has_lost(id, file)) {
-            lock(&self.state.files.unlinked).remove(id);
+            self.state.files.unlinked.lock().remove(id);
         }
         for log in logs {
             log.segments.last().into_iter().for_each(|segment| self.check_file(log, segment));
         }
         self.check_keys(logs);
         let keyless = self.store.topics_without_key_file();
-        *lock(&self.state.files.keyless) = keyless;
+        *self.state.files.keyless.lock() = keyless;
         self.forget_resolved_damage();
         let deadline = clock::now() + CHECK_TIME;
-        let mut next = lock(&self.state.files.next);
+        let mut next = self.state.files.next.lock();
         for _ in logs.iter().take_while(|_| clock::now() < deadline) {
             *next = (*next + 1) % logs.len();
             let log = logs[*next];
@@ -66,7 +65,7 @@ impl Drive {
             if let Some(oldest) = log.segments.iter().find(|segment| !segment.is_remote())
                 && let start = oldest.base.max(log.bounds.start)
                 && start < log.bounds.end
-                && lock(&self.state.files.decrypted).insert(log.id.topic.clone())
+                && self.state.files.decrypted.lock().insert(log.id.topic.clone())
                 && let Ok(Some(handle)) = block_on(self.store.find_for_reading(&log.id.topic, log.id.range))
             {
                 for offset in [Offset(log.bounds.end.0 - 1), start] {
@@ -79,7 +78,7 @@ impl Drive {
 
     /// The damage that recovery has found, and that is still there.
     pub(super) fn damage(&self) -> Vec<&String> {
-        let resolved = lock(&self.state.files.resolved);
+        let resolved = self.state.files.resolved.lock();
         self.store.report().damaged.iter().filter(|finding| !resolved.contains(*finding)).collect()
     }
 
@@ -94,7 +93,7 @@ impl Drive {
                 findings.retain(|finding| !finding.starts_with(&subject));
             }
         }
-        lock(&self.state.files.resolved).extend(findings.into_iter().cloned());
+        self.state.files.resolved.lock().extend(findings.into_iter().cloned());
     }
 
     /// Whether the file of one of its local segments is gone.
@@ -123,7 +122,7 @@ impl Drive {
         let lost = if bytes == 0 { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
         let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
         if clock::block_for(read, READ_WAIT).is_some_and(|read| read.is_ok()) && self.has_lost(&id, &file) {
-            lock(&self.state.files.unlinked).insert(id, file);
+            self.state.files.unlinked.lock().insert(id, file);
             // Further appends must go to a file that has a name.
             if segment.state == SegmentState::Active {
                 drop(handle.seal());

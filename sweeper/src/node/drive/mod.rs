@@ -28,11 +28,11 @@ use super::catalog::Catalog;
 use super::error::{NodeError, Reason, Result};
 use crate::node::atomic::IntentLog;
 use crate::passes::schedule::Sweeper;
-use crate::sync::lock;
 use std::any::Any;
 use std::collections::HashMap;
 
-use std::sync::{Arc, Mutex, Weak};
+use antidote::Mutex;
+use std::sync::{Arc, Weak};
 use strandline::outlined::boxed_send;
 use strandline::pending::{Pool, block_on};
 use strandline::{Store, Topic};
@@ -89,7 +89,7 @@ impl Drive {
 
     /// Its sweeper, if one runs.
     pub fn sweeper(&self) -> Option<Arc<Sweeper>> {
-        lock(&self.state.sweeper).upgrade()
+        self.state.sweeper.lock().upgrade()
     }
 
     pub(super) fn intents(&self) -> &Arc<IntentLog> {

@@ -187,7 +187,7 @@ fn reclaim_warnings(status: &ReclaimStatus, failed_files: u64) -> Vec<String> {
 
 fn worker_warnings(sweeper: &Sweeper) -> Vec<String> {
     let mut all = Vec::new();
-    let failed = listed(crate::sync::lock(&sweeper.retention_status).failures.iter().map(ToString::to_string));
+    let failed = listed(sweeper.retention_status.lock().failures.iter().map(ToString::to_string));
     all.extend(failed.map(|failed| format!("retention: {failed}")));
     let compaction = sweeper.compaction().and_then(|worker| worker.health().last_report);
     if let Some(report) = compaction.filter(|report| report.failed_logs > 0) {

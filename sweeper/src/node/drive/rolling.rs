@@ -6,7 +6,6 @@ use crate::node::catalog::{Catalog, TopicSettings};
 use crate::node::error::Result;
 use crate::passes::decide::{self, RollReason};
 use crate::passes::inputs::clock::{SharedClock, read_of};
-use crate::sync::lock;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,7 +155,7 @@ impl Exclusive<'_> {
 
     /// Applies the topic's segment size if it has changed.
     pub fn resize(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
-        if lock(&self.state.segment_bytes).get(topic).copied() == self.wanted_bytes(topic) {
+        if self.state.segment_bytes.lock().get(topic).copied() == self.wanted_bytes(topic) {
             return Ok(());
         }
         block_on(self.open_sized(topic, partitions))
@@ -180,14 +179,14 @@ impl Exclusive<'_> {
     /// Opens or creates partitions with the topic's segment size.
     pub async fn open_sized(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
         let wanted = self.wanted_bytes(topic);
-        let was_set = lock(&self.state.segment_bytes).remove(topic).is_some();
+        let was_set = self.state.segment_bytes.lock().remove(topic).is_some();
         let options = LogOptions {
             segment_bytes: wanted.or(was_set.then_some(self.store.config().segment_bytes)),
             ..LogOptions::default()
         };
         let logs = partitions.into_iter().map(|range| (LogId { topic: topic.clone(), range }, options));
         self.open_all_async(logs.collect()).await?;
-        lock(&self.state.segment_bytes).extend(wanted.map(|bytes| (topic.clone(), bytes)));
+        self.state.segment_bytes.lock().extend(wanted.map(|bytes| (topic.clone(), bytes)));
         Ok(())
     }
 }

@@ -3,12 +3,12 @@
 use super::Drive;
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use std::io::{self, Write};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use strandline::pending::try_unblock;
 use strandline::{OpenError, Store};
@@ -64,7 +64,7 @@ impl Drive {
 
     /// Starts the thread, unless it runs already or the store cannot be reopened.
     pub(super) fn watch(&self) -> io::Result<()> {
-        let mut thread = lock(&self.state.watched.thread);
+        let mut thread = self.state.watched.thread.lock();
         if thread.is_some() || !self.store.supervise() {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl Drive {
 
     pub(in crate::node) fn stop_threads(self) {
         self.stop_workers();
-        let thread = lock(&self.state.watched.thread).take();
+        let thread = self.state.watched.thread.lock().take();
         drop(thread);
     }
 
@@ -101,7 +101,7 @@ impl Drive {
 
     /// Keeps the thread from releasing or reopening the store.
     pub(in crate::node) fn pause_watching(&self) -> MutexGuard<'_, ()> {
-        lock(&self.state.watched.reopening)
+        self.state.watched.reopening.lock()
     }
 
     /// How often it was reopened, and how often that was after a failure.
@@ -111,23 +111,23 @@ impl Drive {
 
     /// Whether the first attempt to open it has yet to end.
     pub(in crate::node) fn is_opening(&self) -> bool {
-        !self.store.is_available() && lock(&self.state.watched.cause).is_none()
+        !self.store.is_available() && self.state.watched.cause.lock().is_none()
     }
 
     pub(in crate::node) fn take_open_error(&self) -> Option<OpenError> {
-        lock(&self.state.watched.open_error).take()
+        self.state.watched.open_error.lock().take()
     }
 
     /// Why the drive does not work. Does not block.
     pub(in crate::node) fn failure(&self) -> Option<String> {
-        let cause = lock(&self.state.watched.cause).clone();
+        let cause = self.state.watched.cause.lock().clone();
         cause
             .or_else(|| self.store.lasting_failure())
             .or_else(|| (!self.store.is_available()).then(|| "it is being opened".to_owned()))
     }
 
     pub(super) fn is_watched(&self) -> bool {
-        lock(&self.state.watched.thread).is_some()
+        self.state.watched.thread.lock().is_some()
     }
 
     /// Recovers the store, and leaves it suspended. The thread must be paused.
@@ -167,7 +167,7 @@ impl Worker for Watch {
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
         let Drive { state, store, .. } = self.drive.clone();
-        let _reopening = lock(&state.watched.reopening);
+        let _reopening = state.watched.reopening.lock();
         match store.lasting_failure().or_else(|| self.log_failure(now)).or_else(|| self.directory_failure(now)) {
             _ if state.watched.is_removed.load(SeqCst) => {}
             _ if !store.is_available() => self.recover(),
@@ -207,7 +207,7 @@ impl Watch {
     }
 
     fn fail(&self, cause: String) {
-        if lock(&self.drive.state.watched.cause).replace(cause.clone()).is_none() {
+        if self.drive.state.watched.cause.lock().replace(cause.clone()).is_none() {
             tracing::error!(drive = ?self.drive.store.config().root, cause, "the drive has failed");
         }
         if self.drive.can_go_offline() {
@@ -237,7 +237,7 @@ impl Watch {
             self.progress_at = clock::now();
         }
         if self.drive.store.is_available() {
-            *lock(&self.drive.state.watched.cause) = None;
+            *self.drive.state.watched.cause.lock() = None;
         }
     }
 
@@ -289,7 +289,7 @@ impl Watch {
                 return self.fail(error.to_string());
             }
         }
-        let has_failed = lock(&state.watched.cause).is_some() || store.counters().shards_gone > 0;
+        let has_failed = state.watched.cause.lock().is_some() || store.counters().shards_gone > 0;
         let result = self.drive.reopen();
         let resumed = match state.watched.supervisor.get() {
             _ if result.is_err() => Ok(()),
@@ -309,12 +309,12 @@ impl Watch {
             Ok(()) if has_failed => {
                 tracing::warn!(drive = ?store.config().root, "the drive has recovered");
                 state.watched.recoveries.fetch_add(1, SeqCst);
-                *lock(&state.watched.cause) = None;
+                *state.watched.cause.lock() = None;
             }
             Ok(()) => {}
             Err(error) => {
                 let cause = error.to_string();
-                *lock(&state.watched.open_error) = Some(error);
+                *state.watched.open_error.lock() = Some(error);
                 self.fail(cause);
             }
         }

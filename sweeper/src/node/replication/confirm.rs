@@ -4,7 +4,6 @@ use super::term::Wanted;
 use super::{Replication, Term, links};
 use crate::node::error::{Reason, Result};
 use crate::node::topic::check_undeleted;
-use crate::sync::lock;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
@@ -95,7 +94,7 @@ pub(in crate::node) struct CommitTurn<'a> {
 
 impl Drop for CommitTurn<'_> {
     fn drop(&mut self) {
-        let mut committing = lock(&self.replication.committing);
+        let mut committing = self.replication.committing.lock();
         if let Some((key, count @ 2..)) = committing.remove_entry(&self.key) {
             committing.insert(key, count - 1);
         }
@@ -120,7 +119,7 @@ impl Replication {
 
     /// Asks for proof that this node still leads all its partitions.
     pub(in crate::node) fn confirm_all_terms(self: &Arc<Self>) -> Confirmation {
-        let partitions = Vec::from_iter(lock(&self.partitions).values().cloned());
+        let partitions = Vec::from_iter(self.partitions.lock().values().cloned());
         let mut confirmation = self.confirmation();
         for partition in partitions {
             confirmation.waits.extend(partition.state().term.clone().map(|term| (term, Wanted::default())));
@@ -205,7 +204,7 @@ impl Replication {
     ) -> Result<Option<CommitTurn<'_>>> {
         let Some(term) = self.term_of(log)? else { return Ok(None) };
         let turn = CommitTurn { replication: self, key: (log.handle_id(), group.to_owned()), term: term.clone() };
-        *lock(&self.committing).entry(turn.key.clone()).or_default() += 1;
+        *self.committing.lock().entry(turn.key.clone()).or_default() += 1;
         self.after_commits(group, vec![term.clone()]).wait().await?;
         // Unlike an atomic write, it cannot be a repetition of the one that was dropped.
         let stored = self.drive_of(log.id())?.committed(group, log.id()).map_or(0, |row| row.offset);

@@ -6,7 +6,6 @@ use super::rules::writes::Stage;
 use super::term::{Term, Wanted};
 use crate::node::clock;
 use crate::passes::decide::{Consumed, Holder};
-use crate::sync::lock;
 use std::collections::HashMap;
 use std::time::Duration;
 use strandline::pending::block_until;
@@ -63,7 +62,7 @@ impl Replication {
 /// Asks the replicas to confirm the commits up to `end`, unless an earlier question is open.
 fn ask(term: &Term, end: Offset) -> Option<Wanted> {
     confirmed_end(term);
-    let mut consumption = lock(&term.consumption);
+    let mut consumption = term.consumption.lock();
     if end <= consumption.end {
         // A group may have moved back.
         consumption.end = end;
@@ -79,7 +78,7 @@ fn ask(term: &Term, end: Offset) -> Option<Wanted> {
 }
 
 fn confirmed_end(term: &Term) -> Offset {
-    let mut consumption = lock(&term.consumption);
+    let mut consumption = term.consumption.lock();
     if let Some((end, _)) = consumption.next.take_if(|(_, wanted)| term.is_confirmed(wanted)) {
         consumption.end = end;
     }

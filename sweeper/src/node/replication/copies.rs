@@ -4,7 +4,6 @@ use super::Replication;
 use super::partition::{Following, Partition};
 use super::{engine_error, unless_offline};
 use crate::node::error::{Reason, Result};
-use crate::sync::lock;
 use std::num::NonZeroU64;
 use std::pin::pin;
 use std::sync::Arc;
@@ -113,6 +112,6 @@ impl Replication {
         state.generation += 1;
         let Some(Following { leader, .. }) = state.following else { return };
         drop(state);
-        lock(&self.fetchers).entry(leader).or_default().add(partition.clone());
+        self.fetchers.lock().entry(leader).or_default().add(partition.clone());
     }
 }

@@ -9,7 +9,6 @@ use super::messages::{Added, Applied, Header, LANES, Request, RequestExtension, 
 use super::partition::Partition;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::sync::lock;
 use futures_util::{StreamExt, stream};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -237,7 +236,7 @@ struct Applying<'a>(&'a Replication, Fetch);
 
 impl Drop for Applying<'_> {
     fn drop(&mut self) {
-        if let Some(fetcher) = lock(&self.0.fetchers).get_mut(&self.1.header.leader) {
+        if let Some(fetcher) = self.0.fetchers.lock().get_mut(&self.1.header.leader) {
             fetcher.is_open &= !fetcher.is_current(&self.1);
         }
     }
@@ -249,7 +248,7 @@ impl Replication {
         if let Some(lane @ LANES..) = lane {
             return Err(Reason::BadReplication.because(format!("lane {lane} is not below {LANES}")));
         }
-        let request = lock(&self.fetchers).entry(leader).or_default().request(replica, leader, lane);
+        let request = self.fetchers.lock().entry(leader).or_default().request(replica, leader, lane);
         Ok(request.encode())
     }
 
@@ -257,7 +256,7 @@ impl Replication {
     pub(in crate::node) async fn apply(&self, response: Vec<u8>) -> Result<Vec<(Log, NodeError)>> {
         let fields = Response::decode(&response)?;
         let leader = fields.header.leader;
-        let accepted = lock(&self.fetchers).get_mut(&leader).and_then(|fetcher| fetcher.accept(fields));
+        let accepted = self.fetchers.lock().get_mut(&leader).and_then(|fetcher| fetcher.accept(fields));
         let (fetch, entries) = accepted
             .ok_or_else(|| Reason::BadReplication.because("the response is not to the last request: fetch again"))?;
         let applying = Applying(self, fetch);
@@ -274,6 +273,6 @@ impl Replication {
         }
         let results = stream::iter(steps).buffer_unordered(CONCURRENCY).collect().await;
         std::mem::forget(applying);
-        Ok(lock(&self.fetchers).entry(leader).or_default().finish(&fetch, results))
+        Ok(self.fetchers.lock().entry(leader).or_default().finish(&fetch, results))
     }
 }

@@ -8,11 +8,11 @@ use crate::node::atomic::Addition;
 use crate::node::drive::{Author, Drive};
 use crate::node::error::Result;
 use crate::node::rows::{Row, batches_of};
-use crate::sync::lock;
 use crate::topic_text::show;
+use antidote::Mutex;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use strandline::{BatchError, Log, Offset};
 
 /// A link of this size fits any segment.
@@ -46,7 +46,7 @@ impl Linker {
     /// Returns the rows to store with the write. `spans` has the offsets that it gets in each of its logs.
     /// `None` while one of its groups has an ordinary commit in flight, which its own would overwrite.
     pub fn link(self: &Arc<Self>, spans: &[Range<u64>]) -> Result<Option<Addition>> {
-        let committing = lock(&self.replication.committing);
+        let committing = self.replication.committing.lock();
         for Member { term, groups, .. } in &self.members {
             if groups.iter().any(|(group, _)| committing.contains_key(&(term.log.handle_id(), group.clone()))) {
                 return Ok(None);
@@ -82,14 +82,14 @@ impl Linker {
             term.add_link(link.clone(), self.is_released.clone());
             self.replication.resolver.signal.watch(term);
         }
-        *lock(&self.links) = all;
+        *self.links.lock() = all;
         let linker = self.clone();
         Ok(Some(Addition { parts, on_end: Some(Box::new(move |is_stored| linker.end_round(is_stored))) }))
     }
 
     fn end_round(&self, is_stored: bool) {
         let stage = if is_stored { Stage::Pending } else { Stage::InDoubt };
-        let links = lock(&self.links).clone();
+        let links = self.links.lock().clone();
         for (Member { term, .. }, link) in self.members.iter().zip(links) {
             term.log.note_commit();
             term.change_links(|ledger| ledger.advance(&link, Some(stage), term.log.commit_count()));
@@ -102,7 +102,7 @@ impl Linker {
     /// For a write that is stored: waits until every in-sync replica has its decision.
     pub fn complete(&self, mut confirmation: Confirmation) -> Confirmation {
         confirmation.waits.clear();
-        for (Member { term, .. }, link) in self.members.iter().zip(lock(&self.links).iter()) {
+        for (Member { term, .. }, link) in self.members.iter().zip(self.links.lock().iter()) {
             let wanted = Wanted { links: link.sequence..link.sequence + 1, ..Wanted::records(Offset(link.end)) };
             confirmation.waits.push((term.clone(), wanted));
         }

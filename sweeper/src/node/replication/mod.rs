@@ -43,11 +43,11 @@ pub(super) use versions::next_version_rows;
 use super::drive::Drive;
 use super::error::{NodeError, Reason, Result};
 use super::topic::{check_leader, no_such_topic};
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use partition::Partition;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline::{Log, LogId, OperationError, Policies, ReplicationError};
 
@@ -121,15 +121,15 @@ impl Replication {
 
     /// Applies to the writes that begin afterwards.
     pub fn set_copies_min(&self, copies: usize) {
-        *lock(&self.copies_min) = Some(copies);
+        *self.copies_min.lock() = Some(copies);
     }
 
     fn copies_min(&self) -> usize {
-        lock(&self.copies_min).unwrap_or(1)
+        self.copies_min.lock().unwrap_or(1)
     }
 
     fn open_partitions(&self) -> Vec<Arc<Partition>> {
-        Vec::from_iter(lock(&self.partitions).values().filter(|partition| partition.log.is_open()).cloned())
+        Vec::from_iter(self.partitions.lock().values().filter(|partition| partition.log.is_open()).cloned())
     }
 
     pub(super) async fn sleep(&self, time: Duration) {
@@ -145,7 +145,7 @@ impl Replication {
     }
 
     fn partition(&self, log: &Log) -> Arc<Partition> {
-        let mut all = lock(&self.partitions);
+        let mut all = self.partitions.lock();
         if let Some(known) = all.get(log.id()).filter(|known| known.log.is_same(log)) {
             return known.clone();
         }
@@ -161,7 +161,7 @@ impl Replication {
     }
 
     fn term(&self, id: &LogId) -> Option<Arc<Term>> {
-        lock(&self.partitions).get(id)?.state().term.clone()
+        self.partitions.lock().get(id)?.state().term.clone()
     }
 
     /// The term of a leader, or `None` for a log without a role.
@@ -176,7 +176,7 @@ impl Replication {
     /// Fails the calls that wait for the replicas of deleted partitions.
     pub(super) fn forget(&self, deleted: &[Log]) {
         for log in deleted {
-            let partition = lock(&self.partitions).remove(log.id());
+            let partition = self.partitions.lock().remove(log.id());
             partition.inspect(|partition| self.resign(partition));
         }
     }
@@ -184,14 +184,14 @@ impl Replication {
     /// Ends all terms and sessions, so that nothing waits for a replica or keeps a drive open.
     pub(super) fn close(&self) {
         self.save_confirmed();
-        let partitions = std::mem::take(&mut *lock(&self.partitions));
+        let partitions = std::mem::take(&mut *self.partitions.lock());
         for partition in partitions.values() {
             let term = partition.state().term.take();
             term.inspect(|term| term.end());
         }
         self.resolver.close();
-        let _sessions = std::mem::take(&mut *lock(&self.sessions));
-        lock(&self.fetchers).clear();
+        let _sessions = std::mem::take(&mut *self.sessions.lock());
+        self.fetchers.lock().clear();
     }
 }
 

@@ -4,10 +4,10 @@ use super::rules::history::Version;
 use super::{Replication, Term, engine_error};
 use crate::node::error::{Reason, Result};
 use crate::passes::compaction::floor::initial_floor;
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Instant;
 use strandline::format::provenance::{PartitionId, ProvenanceChange};
 use strandline::{Log, Offset, Reservation, StoredRole};
@@ -64,7 +64,7 @@ impl Partition {
     }
 
     pub fn state(&self) -> MutexGuard<'_, PartitionState> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         assert!(state.term.is_none() || state.following.is_none(), "{} both leads and follows", self.log.id());
         state
     }

@@ -4,7 +4,6 @@ use super::Replication;
 use super::partition::Partition;
 use crate::node::problem::{Problem, Problems, listed};
 use crate::passes::inputs::node_link::Leadership;
-use crate::sync::lock;
 use crate::topic_text::show;
 use std::collections::BTreeMap;
 use strandline::{LogId, Store};
@@ -12,7 +11,7 @@ use strandline::{LogId, Store};
 impl Replication {
     /// Does not block.
     pub(in crate::node) fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
-        let partition = lock(&self.partitions).get(log).cloned();
+        let partition = self.partitions.lock().get(log).cloned();
         // Another drive may have a stale copy.
         let Some(partition) = partition.filter(|own| store.owns(&own.log)) else { return Leadership::Unknown };
         let term = partition.state().term.clone();

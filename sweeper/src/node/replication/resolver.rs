@@ -6,11 +6,11 @@ use crate::node::background::{Background, Worker};
 use crate::node::clock;
 use crate::node::drive::{Committed, GroupChange};
 use crate::node::error::Result;
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use futures_util::future::join_all;
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use strandline::Reservation;
 use strandline::pending::block_on;
@@ -31,7 +31,7 @@ pub(super) struct Signal {
 impl Signal {
     /// Call it after a link was added to the term's ledger.
     pub fn watch(&self, term: &Arc<Term>) {
-        let mut terms = lock(&self.terms);
+        let mut terms = self.terms.lock();
         if terms.is_empty() {
             self.wake();
         }
@@ -45,7 +45,7 @@ impl Signal {
     /// The terms that have links.
     pub fn terms(&self) -> Vec<Arc<Term>> {
         let mut terms = Vec::new();
-        lock(&self.terms).retain(|_, term| {
+        self.terms.lock().retain(|_, term| {
             let term = term.upgrade().filter(|term| !term.has_ended() && !term.with_ledger(|ledger| ledger.is_empty()));
             term.map(|term| terms.push(term)).is_some()
         });
@@ -79,7 +79,7 @@ impl Worker for Resolving {
 
     fn step(&mut self, _now: Instant) -> Option<Duration> {
         self.0.resolve();
-        let has_links = !lock(&self.0.resolver.signal.terms).is_empty();
+        let has_links = !self.0.resolver.signal.terms.lock().is_empty();
         has_links.then_some(RETRY_INTERVAL)
     }
 }
@@ -97,7 +97,7 @@ impl Replication {
 
     /// Keeps all links while the guard lives. A backup must not have one drive's pending link without the others.
     pub(in crate::node) fn keep_links(&self) -> MutexGuard<'_, ()> {
-        lock(&self.resolver.removing)
+        self.resolver.removing.lock()
     }
 
     fn resolve(&self) {
@@ -187,7 +187,7 @@ impl Replication {
             role => role.is_some() && waited < ROLE_WAIT,
         };
         let is_handover =
-            requested.is_some() && lock(&self.resolver.resigned_at).is_some_and(|at| clock::since(at) < HANDOVER_TIME);
+            requested.is_some() && self.resolver.resigned_at.lock().is_some_and(|at| clock::since(at) < HANDOVER_TIME);
         Ok(if may_lead || is_handover { Gap::Undetermined } else { Gap::Unknown })
     }
 

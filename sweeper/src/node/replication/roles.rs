@@ -7,7 +7,6 @@ use super::{Replication, Term, engine_error, links, unless_offline, versions};
 use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{Reason, Result};
-use crate::sync::lock;
 use futures_util::future::{BoxFuture, join_all};
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
@@ -231,7 +230,7 @@ impl Replication {
         self.drive_of(log.id())?.await_commits().await?;
         *changing = false;
         partition.state().following = Some(Following { leader, epoch, ..Following::default() });
-        lock(&self.fetchers).entry(leader).or_default().add(partition.clone());
+        self.fetchers.lock().entry(leader).or_default().add(partition.clone());
         Ok(())
     }
 
@@ -263,7 +262,7 @@ impl Replication {
         let following = state.following.take();
         if let Some(term) = &term {
             state.lost_commits = term.with_ledger(|ledger| std::mem::take(&mut ledger.lost_commits));
-            *lock(&self.resolver.resigned_at) = Some(clock::now());
+            *self.resolver.resigned_at.lock() = Some(clock::now());
         }
         drop(state);
         if let Some(term) = term {
@@ -271,7 +270,7 @@ impl Replication {
             self.note_confirmed(partition, &term);
         }
         if let Some(Following { leader, .. }) = following {
-            lock(&self.fetchers).entry(leader).or_default().remove(partition);
+            self.fetchers.lock().entry(leader).or_default().remove(partition);
         }
     }
 

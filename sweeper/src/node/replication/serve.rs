@@ -5,9 +5,9 @@ use super::messages::{self, Header, Request, Response};
 use super::session::{Outgoing, Session};
 use crate::node::clock;
 use crate::node::error::Result;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,13 @@ impl Replication {
         if request.extension.is_idle {
             self.sleep(max_wait.min(IDLE_WAIT)).await;
         } else if let Some(session) = self.session(request.header) {
-            response.fields.has_session = lock(&session).receive(self, request, &mut response);
+            response.fields.has_session = session.lock().receive(self, request, &mut response);
             if response.fields.has_session {
                 // Let the writers that this request has confirmed run first, so that the leader commits while the
                 // replica does.
                 yield_now().await;
-                let max_wait = max_wait.min(lock(&session).wait_max());
-                let filled = poll_fn(|context| lock(&session).poll_fill(self, &mut response, context));
+                let max_wait = max_wait.min(session.lock().wait_max());
+                let filled = poll_fn(|context| session.lock().poll_fill(self, &mut response, context));
                 self.timers.within(max_wait, filled).await;
             }
         }
@@ -46,7 +46,7 @@ impl Replication {
 
     fn session(&self, header: Header) -> Option<Arc<Mutex<Session>>> {
         let used_at = Some(clock::now());
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if let Some(latest) = sessions.get_mut(&header.replica).filter(|latest| latest.id == header.session) {
             latest.used_at = used_at;
             return Some(latest.session.clone());
@@ -59,14 +59,14 @@ impl Replication {
         let replaced = sessions.insert(header.replica, latest);
         drop(sessions);
         if let Some(replaced) = replaced {
-            lock(&replaced.session).end();
+            replaced.session.lock().end();
         }
         Some(session)
     }
 
     /// Whether a replica has fetched lately, or is doing so.
     pub(super) fn is_fetching(&self, node: u64) -> bool {
-        lock(&self.sessions).get(&node).is_some_and(|latest| {
+        self.sessions.lock().get(&node).is_some_and(|latest| {
             latest.used_at.is_some_and(|at| clock::since(at) <= HOLD_TIME) || Arc::strong_count(&latest.session) > 1
         })
     }
@@ -74,13 +74,13 @@ impl Replication {
     /// Call it about once a second.
     pub(in crate::node) fn expire_holds(&self) {
         let mut idle = Vec::new();
-        for latest in lock(&self.sessions).values_mut() {
+        for latest in self.sessions.lock().values_mut() {
             if latest.used_at.take_if(|at| clock::since(*at) > HOLD_TIME).is_some() {
                 idle.push(latest.session.clone());
             }
         }
         for session in idle {
-            lock(&session).release_tombstones();
+            session.lock().release_tombstones();
         }
     }
 }

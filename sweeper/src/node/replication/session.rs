@@ -12,12 +12,12 @@ use crate::node::clock;
 use crate::node::drive::GroupCursor;
 use crate::node::error::{NodeError, Reason, Result};
 use crate::passes::decide::DeletionPolicy;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::{LogId, LogWatch, Offset, RangeNumber, ReplicaPosition, TombstoneHold, Topic};
@@ -45,7 +45,7 @@ struct Changes(Mutex<(Vec<Slot>, Vec<Waker>)>);
 
 impl Changes {
     fn note(&self, slot: Option<Slot>) {
-        let mut changes = lock(&self.0);
+        let mut changes = self.0.lock();
         changes.0.extend(slot);
         let requests = std::mem::take(&mut changes.1);
         drop(changes);
@@ -56,7 +56,7 @@ impl Changes {
 
     fn take(&self, request: &Waker) -> Vec<Slot> {
         let _oldest;
-        let mut changes = lock(&self.0);
+        let mut changes = self.0.lock();
         if !changes.1.iter().any(|known| known.will_wake(request)) {
             changes.1.push(request.clone());
         }

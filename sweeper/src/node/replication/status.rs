@@ -4,7 +4,6 @@ use super::Replication;
 use super::partition::Partition;
 use crate::node::clock;
 use crate::node::problem::{Problem, Problems, listed, name};
-use crate::sync::lock;
 use crate::topic_text::show;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -92,7 +91,7 @@ impl Replication {
     /// The node that a replica follows. `None` for any other log.
     #[must_use]
     pub fn leader_of(&self, log: &Log) -> Option<u64> {
-        let partition = lock(&self.partitions).get(log.id()).cloned()?;
+        let partition = self.partitions.lock().get(log.id()).cloned()?;
         partition.state().following.as_ref().map(|following| following.leader)
     }
 
@@ -113,7 +112,7 @@ impl Replication {
             stalled: false,
             cause: None,
         };
-        let Some(partition) = lock(&self.partitions).get(log.id()).cloned() else { return Some(status) };
+        let Some(partition) = self.partitions.lock().get(log.id()).cloned() else { return Some(status) };
         let state = partition.state();
         if let Some(term) = &state.term {
             status.add_replicas(term.replicas(now));
@@ -132,7 +131,7 @@ impl Replication {
             status.cause = Some(failure.cause.clone());
         }
         drop(state);
-        let heard_at = lock(&self.fetchers).get(&leader).and_then(|fetcher| fetcher.heard_at);
+        let heard_at = self.fetchers.lock().get(&leader).and_then(|fetcher| fetcher.heard_at);
         if heard_at.is_some_and(|at| now - at >= STALL_TIME) && !status.in_conflict {
             status.stalled = true;
             status.cause = Some(format!("no response from node {leader}"));
@@ -163,7 +162,7 @@ impl Replication {
         problems.add("copy_damaged", names_of(&partitions, |own| own.log.provenance().is_damaged()).map(|names| {
             format!("A repair has dropped records of {names}, which can neither lead nor count until copied again. Elect another replica of the in-sync set. If none is left, run `strandline replication accept-loss`.")
         }));
-        let min = lock(&self.copies_min).unwrap_or(2);
+        let min = self.copies_min.lock().unwrap_or(2);
         let is_short = |own: &Partition| own.state().term.as_ref().is_some_and(|term| term.copies() < min);
         let effect = if self.copies_min() > 1 { "Writes are refused" } else { "New records exist only on this node" };
         problems.add("too_few_copies", names_of(&partitions, is_short).map(|names| {

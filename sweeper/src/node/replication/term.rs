@@ -8,12 +8,12 @@ use super::status::ReplicaStatus;
 use crate::defect::Defect;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
-use crate::sync::lock;
+use antidote::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use strandline::{Log, Offset, outlined};
@@ -170,7 +170,7 @@ impl Term {
             self.log.note_commit();
         }
         let progress = self.current();
-        Wanted { progress, readable: progress.end, links: 0..lock(&self.state).ledger.next_sequence(), copies: 0 }
+        Wanted { progress, readable: progress.end, links: 0..self.state.lock().ledger.next_sequence(), copies: 0 }
     }
 
     /// What it takes for all records of earlier leaders to be readable. `None` if they are.
@@ -183,7 +183,7 @@ impl Term {
     pub(super) fn offer(&self, node: u64) -> Option<Offer> {
         // In this order, each record below the end has its link in the ledger, and each stored link is counted.
         let end = self.log.latest();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let progress = Progress { end: end.min(state.ledger.linked_end()), commits: Some(self.log.commit_count()) };
         let watermark = self.log.high_watermark().unwrap_or(end.min(state.readable_end));
         let Replica { is_in_sync, progress: reported, version, .. } = *state.replica(node);
@@ -194,17 +194,17 @@ impl Term {
     }
 
     pub(super) fn advance_history(&self) -> History {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.history.advance(self.id);
         state.history.clone()
     }
 
     pub(super) fn confirmed(&self) -> Option<Version> {
-        lock(&self.state).confirmed
+        self.state.lock().confirmed
     }
 
     pub(super) fn copies(&self) -> usize {
-        lock(&self.state).copies()
+        self.state.lock().copies()
     }
 
     pub(super) fn check_copies(&self, min: usize) -> Result<()> {
@@ -219,17 +219,17 @@ impl Term {
 
     /// Whether a replica is in the in-sync set, and whether it has reported since it joined that or its session.
     pub(super) fn standing(&self, node: u64) -> (bool, bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let replica = state.replica(node);
         (replica.is_in_sync, replica.progress.is_some())
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        lock(&self.state).has_ended
+        self.state.lock().has_ended
     }
 
     pub(super) fn end(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.has_ended = true;
         self.advance(state);
         self.log.wake_watchers();
@@ -237,7 +237,7 @@ impl Term {
 
     /// A replica that joins or leaves has to report again, since it may have lost its data while it was away.
     pub(super) fn set_in_sync(&self, nodes: &[u64]) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for node in nodes {
             state.replica(*node);
         }
@@ -259,7 +259,7 @@ impl Term {
         version: Option<Version>,
         caught_up_at: Option<Instant>,
     ) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let replica = state.replica(node);
         replica.progress = Some(progress);
         replica.version = version;
@@ -272,7 +272,7 @@ impl Term {
 
     /// Stops counting a replica until it reports again.
     pub(super) fn forget_progress(&self, node: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.replica(node).progress.take().is_some() {
             self.advance(state);
             self.log.wake_watchers();
@@ -280,17 +280,17 @@ impl Term {
     }
 
     pub(super) fn note_conflict(&self, node: u64) {
-        lock(&self.state).replica(node).conflict_at = Some(clock::now());
+        self.state.lock().replica(node).conflict_at = Some(clock::now());
     }
 
     /// For anything but a change to the links.
     pub(super) fn with_ledger<T>(&self, access: impl FnOnce(&mut Ledger) -> T) -> T {
-        access(&mut lock(&self.state).ledger)
+        access(&mut self.state.lock().ledger)
     }
 
     /// Wakes nothing, since the link's records do not exist yet.
     pub(super) fn add_link(&self, link: Arc<Link>, is_released: Arc<AtomicBool>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.unsettled.push(link.sequence);
         if link.appends() {
             state.readable_end = state.readable_end.min(Offset(link.first));
@@ -299,7 +299,7 @@ impl Term {
     }
 
     pub(super) fn change_links(&self, change: impl FnOnce(&mut Ledger)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         change(&mut state.ledger);
         self.advance(state);
         self.log.wake_watchers();
@@ -346,7 +346,7 @@ impl Term {
 
     /// The in-sync replicas, if each has reported in its current session.
     pub(super) fn reporting_in_sync(&self) -> Option<Vec<u64>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let in_sync = state.replicas.iter().filter(|replica| replica.is_in_sync);
         in_sync.map(|replica| replica.progress.map(|_| replica.node)).collect()
     }
@@ -354,12 +354,12 @@ impl Term {
     pub(in crate::node) fn lag(&self) -> BTreeMap<u64, u64> {
         let end = self.log.latest();
         let lag = |replica: &Replica| Some((replica.node, end.0.saturating_sub(replica.progress?.end.0)));
-        outlined::collect(lock(&self.state).replicas.iter().filter_map(lag))
+        outlined::collect(self.state.lock().replicas.iter().filter_map(lag))
     }
 
     /// A replica that has stopped fetching is first seen to be behind here, so call this regularly.
     pub(super) fn replicas(&self, now: Instant) -> Vec<ReplicaStatus> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let current = self.current();
         let status = |replica: &mut Replica| {
             if !replica.progress.is_some_and(|own| own.covers(current)) {
@@ -377,7 +377,7 @@ impl Term {
     }
 
     pub(super) fn is_confirmed(&self, wanted: &Wanted) -> bool {
-        lock(&self.state).has(wanted)
+        self.state.lock().has(wanted)
     }
 
     /// Resolves once every replica of the in-sync set has `wanted`, or fails when the term ends.
@@ -386,7 +386,7 @@ impl Term {
     }
 
     pub(super) fn timed_out(&self, timeout: Duration) -> NodeError {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let behind = state.replicas.iter().filter(|replica| replica.holds_up(self.current()));
         let behind = Vec::from_iter(behind.map(|replica| replica.node));
         let awaited = if !behind.is_empty() {
@@ -421,7 +421,7 @@ impl Future for Confirming<'_> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         let term = self.term;
         let _replaced;
-        let mut state = lock(&term.state);
+        let mut state = term.state.lock();
         _replaced = self.unregister(&mut state);
         // The write may have gone into a later term, whose records the progress says nothing about.
         if state.has_ended {
@@ -448,6 +448,6 @@ impl Future for Confirming<'_> {
 impl Drop for Confirming<'_> {
     fn drop(&mut self) {
         let term = self.term;
-        let _waker = self.waiter.and_then(|_| self.unregister(&mut lock(&term.state)));
+        let _waker = self.waiter.and_then(|_| self.unregister(&mut term.state.lock()));
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use strandline::pending::unblock;
@@ -63,7 +63,7 @@ impl Timer<'_> {
         }
         // Dropped after the lock is released, since that runs the application's code.
         let _replaced;
-        let mut state = lock(&self.timers.state);
+        let mut state = self.timers.state.lock();
         state.count += 1;
         let key = self.registered.as_ref().map_or((self.deadline, state.count), |(key, _)| *key);
         _replaced = (state.wakers.insert(key, waker.clone()), self.registered.replace((key, waker.clone())));
@@ -85,7 +85,7 @@ impl Timer<'_> {
 
     fn cancel(&mut self) {
         let Some((key, _own)) = self.registered.take() else { return };
-        let _waker = lock(&self.timers.state).wakers.remove(&key);
+        let _waker = self.timers.state.lock().wakers.remove(&key);
     }
 }
 
@@ -101,7 +101,7 @@ impl Worker for Expiry {
     const NAME: &'static str = "strandline-timers";
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if let Some(due) = state.wakers.first_entry().filter(|first| first.key().0 <= now) {
             let waker = due.remove();
             drop(state);
@@ -124,7 +124,7 @@ mod tests {
         let start = clock::now();
         let week = Duration::from_secs(7 * 86_400);
         let mut expiry = Expiry(Arc::default());
-        lock(&expiry.0).wakers.insert((start + week, 0), Waker::noop().clone());
+        expiry.0.lock().wakers.insert((start + week, 0), Waker::noop().clone());
         assert_eq!(expiry.step(start), Some(week));
         assert_eq!(expiry.step(start + week), Some(Duration::ZERO));
         assert_eq!(expiry.step(start + week), None);

@@ -1,7 +1,8 @@
 //! Compaction backoff state, shared between the worker and `explain`.
 
 use crate::passes::decide::LogBackoffs;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use antidote::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedBackoff(Arc<Mutex<LogBackoffs>>);
@@ -9,6 +10,6 @@ pub(crate) struct SharedBackoff(Arc<Mutex<LogBackoffs>>);
 impl SharedBackoff {
     /// Release the guard before compacting, or `explain` blocks.
     pub(crate) fn lock(&self) -> MutexGuard<'_, LogBackoffs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

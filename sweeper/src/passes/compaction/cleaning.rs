@@ -8,7 +8,8 @@ use crate::passes::decide::{
     Group, GroupLimits, KeyMap, Mapping, Prediction, Segment, State, Survivors, Terms, first_group,
 };
 use crate::passes::runtime::stopping::Stopping;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use antidote::Mutex;
+use std::sync::Arc;
 use std::time::Instant;
 use strandline::id::Seq;
 use strandline::{Cleaned, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted};
@@ -157,7 +158,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
         let filter = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
         let (shared, mut end): (SharedFilter, Offset) = (filter.clone(), from);
         for segment in self.task.segments.iter().filter(|segment| segment.end > from) {
-            lock(&filter).mapping.begin_segment(segment.base);
+            filter.lock().mapping.begin_segment(segment.base);
             let is_damaged = self.outcome.damaged.contains(&segment.seq)
                 || match self.storage.sift(segment.seq, from, &shared) {
                     Ok(Some(sifted)) => {
@@ -170,17 +171,17 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
                     Err(error) => return Err(Ended::Failed(error)),
                 };
             if is_damaged {
-                lock(&filter).mapping.pass_over(segment.base);
+                filter.lock().mapping.pass_over(segment.base);
                 self.outcome.note_damage(segment.seq);
             }
             end = segment.end;
-            let mapping = &mut lock(&filter).mapping;
+            let mapping = &mut filter.lock().mapping;
             mapping.end_segment(segment.base, segment.end);
             if mapping.is_full() || mapping.meets_the_same_again() {
                 break;
             }
         }
-        let mapping = std::mem::take(&mut lock(&filter).mapping);
+        let mapping = std::mem::take(&mut filter.lock().mapping);
         Ok((mapping, end))
     }
 
@@ -193,7 +194,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
         while let Some(first) = left.first() {
             if self.outcome.damaged.contains(&first.seq) {
                 if first.end > first.base {
-                    lock(&filter).survivors.pass_over(first.base);
+                    filter.lock().survivors.pass_over(first.base);
                 }
                 left = &left[1..];
                 continue;
@@ -205,7 +206,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
             let group = first_group(&left[..whole.unwrap_or(left.len())], &self.groups);
             self.write_group(&mut left, group, &filter)?;
         }
-        let cleaned = lock(&filter).survivors.cleaned(self.task.end(), self.outcome.tally.waits_since_ms);
+        let cleaned = filter.lock().survivors.cleaned(self.task.end(), self.outcome.tally.waits_since_ms);
         let before = self.task.before;
         let is_stalled = self.task.end() > before.to && (cleaned.to, cleaned.map_from) == (before.to, before.map_from);
         if is_stalled { Err(Ended::Stalled) } else { Ok(Ended::Through(cleaned)) }
@@ -220,7 +221,7 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
     ) -> Result<(), Ended> {
         let inputs = left.get(..group.segments).unwrap_or_default();
         let seqs: Vec<Seq> = inputs.iter().map(|segment| segment.seq).collect();
-        let merge = match predict(&lock(filter).survivors, inputs) {
+        let merge = match predict(&filter.lock().survivors, inputs) {
             Some(Prediction::Stays(kept)) if !group.merges => {
                 self.outcome.tally.kept += kept;
                 *left = &left[group.segments..];
@@ -230,10 +231,10 @@ impl<G: CleanerStorage> Cleaner<'_, G> {
             _ => Merge::Always,
         };
         let shared: SharedFilter = filter.clone();
-        lock(filter).survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
-        self.assert_replaceable(inputs, &lock(filter).survivors);
+        filter.lock().survivors.note_time(self.task.terms.now.ms + self.begun.elapsed().as_millis() as u64);
+        self.assert_replaceable(inputs, &filter.lock().survivors);
         let rewritten = self.storage.rewrite(&seqs, &shared, merge);
-        let tally = lock(filter).take_tally();
+        let tally = filter.lock().take_tally();
         let outcome = &mut self.outcome;
         match rewritten {
             Ok(Rewritten::Unchanged(sifted)) => {
@@ -322,8 +323,4 @@ fn predict(survivors: &Survivors, group: &[Segment]) -> Option<Prediction> {
         (Prediction::Stays(all), Prediction::Stays(one)) => Some(Prediction::Stays(all + one)),
         _ => Some(Prediction::Changes),
     })
-}
-
-fn lock<T>(filter: &Mutex<T>) -> MutexGuard<'_, T> {
-    filter.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,8 @@
 //! Reads the wall and boot clocks, and shares one clock guard between a store's workers.
 
 use crate::passes::decide::{ClockGuard, ClockReading, Now};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use antidote::{Mutex, MutexGuard};
+use std::sync::Arc;
 use strandline::{HostClock, Store};
 
 /// The trusted time is persisted when it differs from the stored value by more than this.
@@ -69,7 +70,7 @@ impl SharedClock {
     }
 
     fn guard(&self) -> MutexGuard<'_, ClockGuard> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

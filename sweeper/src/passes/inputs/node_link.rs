@@ -1,10 +1,10 @@
 //! What only a store's node knows: how far the groups have read its queues, and which partitions it leads.
 
 use crate::passes::decide::Consumed;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_channel::oneshot;
 use futures_util::future::{FutureExt, Shared};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use strandline::{LogId, Store};
 
 /// What logs are read for.
@@ -53,22 +53,22 @@ impl NodeLink {
     }
 
     pub fn attach(&self, node: Weak<dyn NodeState>) {
-        *lock(&self.node) = Some(node);
+        *self.node.lock() = Some(node);
     }
 
     pub fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed> {
-        let node = lock(&self.node).as_ref().and_then(Weak::upgrade);
+        let node = self.node.lock().as_ref().and_then(Weak::upgrade);
         node.map_or_else(|| vec![Consumed::default(); logs.len()], |node| node.consumed(store, logs, purpose))
     }
 
     pub fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
-        let node = lock(&self.node).as_ref().and_then(Weak::upgrade);
+        let node = self.node.lock().as_ref().and_then(Weak::upgrade);
         node.map(|node| node.leadership(store, log)).unwrap_or_default()
     }
 
     pub fn begin_pass(&self) -> PassGuard {
         let (guard, ended) = oneshot::channel();
-        let mut passes = lock(&self.passes);
+        let mut passes = self.passes.lock();
         passes.retain(|pass| pass.clone().now_or_never().is_none());
         passes.push(ended.shared());
         guard
@@ -76,7 +76,7 @@ impl NodeLink {
 
     /// Waits for the passes that may not have seen a commit.
     pub async fn await_passes(&self) {
-        let passes = lock(&self.passes).clone();
+        let passes = self.passes.lock().clone();
         for pass in passes {
             let _ended = pass.await;
         }

@@ -4,9 +4,10 @@
 //! new pin; [`strandline::Log::pin`] takes effect immediately.
 
 use crate::passes::decide::Pin;
+use antidote::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::LogId;
 
 /// Default limit on the bytes that one pin retains.
@@ -67,7 +68,7 @@ impl PinBoard {
     }
 
     fn pins(&self) -> MutexGuard<'_, Pins> {
-        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pins.lock()
     }
 }
 

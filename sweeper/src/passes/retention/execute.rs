@@ -50,7 +50,7 @@ impl Executor<'_> {
         let mut jobs = self.open(plans);
         self.check_holds(&mut jobs);
         self.ask_registry(&mut jobs, Instant::now() + timeout);
-        let turn = crate::sync::lock(&link.deleting);
+        let turn = link.deleting.lock();
         // Concurrent deletions share manifest commits.
         let deleting = stream::iter(&mut jobs).map(|(plan, log)| self.delete(plan, log)).buffered(logs_at_once(store));
         for deletion in block_on(deleting.concat()) {

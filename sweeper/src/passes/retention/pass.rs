@@ -13,9 +13,9 @@ use crate::passes::inputs::node_link::Purpose;
 use crate::passes::inputs::pins::{PIN_BYTES_MAX, PinBoard};
 use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::{StreamExt, stream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::pending::block_on;
 use strandline::{LogId, OperationError, Stage, Store, Work};
@@ -182,7 +182,7 @@ impl Sweep {
             pass.run(plans, limits.deadline);
         } else {
             execute(round, &pass, plans, at, limits);
-            lock(&self.status).note(&pass.done.borrow(), has_listed);
+            self.status.lock().note(&pass.done.borrow(), has_listed);
         }
         let mut report = pass.done.into_inner();
         // A topic that was created again has a policy of its own.

@@ -86,7 +86,7 @@ mod tests {
         is_held: bool,
     }
 
-    static RELEASED: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    static RELEASED: antidote::Mutex<()> = antidote::Mutex::new(());
 
     impl Pass for ScriptedPass {
         const NAME: &'static str = "play";

@@ -1,11 +1,12 @@
 //! Samples commit latency and throughput, and keeps a history for the dashboard.
 
 use crate::thread::Thread;
+use antidote::Mutex;
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::{CommitTimes, Counters, Store};
 
@@ -83,7 +84,7 @@ impl Pulse {
                 let now = CounterSnapshot::of(&drives(&store), bytes_out());
                 let beat = before.sample(&now, store.now().wall_ms);
                 before = now;
-                let mut beats = lock(&noted);
+                let mut beats = noted.lock();
                 beats.truncate(SAMPLES_MAX - 1);
                 beats.push_front(beat);
             }
@@ -94,19 +95,19 @@ impl Pulse {
     /// The samples, oldest first.
     #[must_use]
     pub fn beats(&self) -> Vec<Beat> {
-        lock(&self.beats).iter().rev().map(|(beat, _)| *beat).collect()
+        self.beats.lock().iter().rev().map(|(beat, _)| *beat).collect()
     }
 
     /// The throughput of each sample, oldest first.
     #[must_use]
     pub fn throughput(&self) -> Vec<Throughput> {
-        lock(&self.beats).iter().rev().map(|(_, throughput)| *throughput).collect()
+        self.beats.lock().iter().rev().map(|(_, throughput)| *throughput).collect()
     }
 
     /// The latest sample, or zeros before the first.
     #[must_use]
     pub fn last(&self) -> Beat {
-        lock(&self.beats).front().map(|(beat, _)| *beat).unwrap_or_default()
+        self.beats.lock().front().map(|(beat, _)| *beat).unwrap_or_default()
     }
 }
 
@@ -155,8 +156,4 @@ impl CounterSnapshot {
         };
         (beat, throughput)
     }
-}
-
-fn lock(beats: &Mutex<Samples>) -> MutexGuard<'_, Samples> {
-    beats.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -63,7 +63,7 @@ impl Workers {
             s::EXPIRED.set(segments, &[topic]);
             s::EXPIRED_BYTES.set(bytes, &[topic]);
         }
-        let deleted = crate::sync::lock(&sweeper.retention_status).deleted.clone();
+        let deleted = sweeper.retention_status.lock().deleted.clone();
         for reason in ["age", "size", "consumed"] {
             let own = deleted.get(reason).copied().unwrap_or_default();
             s::DELETED_OFFSETS.set(own.offsets, &[reason]);

@@ -1,7 +1,8 @@
 //! The results and the status of tiered storage.
 
+use antidote::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use strandline::remote::RemoteError;
 use strandline::{OpenError, OperationError, PolicyError, Topic};
 
@@ -149,6 +150,6 @@ pub(crate) struct SharedStatus(Arc<Mutex<TierStatus>>);
 
 impl SharedStatus {
     pub(crate) fn lock(&self) -> MutexGuard<'_, TierStatus> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -6,7 +6,8 @@ use super::report::{TierCounts, TierError, TierReport};
 use crate::passes::decide::{ClockReading, Now};
 use crate::passes::runtime::stopping::Stopping;
 use crate::passes::runtime::worker::Pass;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use antidote::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::{Stage, Store};
@@ -38,7 +39,7 @@ fn changes(store: &Store) -> (u64, u64) {
 
 impl Trigger {
     fn lock(&self) -> MutexGuard<'_, TriggerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn is_due(&self, store: &Store) -> bool {

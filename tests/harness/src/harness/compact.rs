@@ -4,8 +4,9 @@
 use super::machine::Machine;
 use super::running::Running;
 use super::violation::{Checked, broken};
+use antidote::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};

@@ -4,6 +4,7 @@ use super::contents::Contents;
 use crate::disk::{Entry, EntryKind, Stat};
 use crate::host::beneath::open_beneath;
 use crate::host::{file_rules, inspect};
+use antidote::{Mutex, MutexGuard};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::Mode;
 use rustix::io::Errno;
@@ -11,7 +12,6 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The changes of a dry run.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Overlay {
     }
 
     pub(super) fn tree(&self) -> MutexGuard<'_, Tree> {
-        self.tree.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tree.lock()
     }
 }
 

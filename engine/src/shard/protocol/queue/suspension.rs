@@ -3,9 +3,9 @@
 use super::{Issuer, Queue};
 use crate::shard::protocol::Command;
 use crate::shard::protocol::handover::Handover;
+use antidote::{Mutex, MutexGuard};
 use event_listener::Event;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::Doorbell;
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Queue {
     }
 
     pub(crate) fn handover(&self) -> MutexGuard<'_, Handover> {
-        self.suspension.handover.lock().unwrap_or_else(PoisonError::into_inner)
+        self.suspension.handover.lock()
     }
 
     /// Rejects new requests. The shard still completes those that are queued.
@@ -80,7 +80,7 @@ impl Queue {
 
     /// Connects a new shard, after the last one has abandoned the queue.
     pub fn attach(&self, doorbell: Doorbell) {
-        *self.doorbell.write().unwrap_or_else(PoisonError::into_inner) = doorbell;
+        *self.doorbell.write() = doorbell;
         self.faults.clear();
         let mut inbox = self.inbox();
         inbox.tickets = Issuer::new(self.limit, self.waiters.clone());

@@ -4,7 +4,6 @@ use crate::node::clock;
 use crate::node::drive::Drive;
 use crate::node::members;
 use crate::passes::decide::{Consumed, Holder};
-use crate::sync::lock;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline::{Log, LogId, Offset, Topic};
@@ -24,12 +23,12 @@ impl Drive {
         }
         let Some(table) = self.offsets_table() else { return true };
         let is_applied = matches!(clock::block_for(table.catch_up(), CATCH_UP_WAIT), Some(Ok(())));
-        is_applied && !lock(&self.state.offsets.state).may_follow()
+        is_applied && !self.state.offsets.state.lock().may_follow()
     }
 
     /// Adds the groups that have a row for any of its partitions of a topic.
     pub(in crate::node) fn add_groups_of(&self, topic: &Topic, all: &mut BTreeSet<String>) {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let first = LogId { topic: topic.clone(), range: Default::default() };
         state.with_groups(|groups| {
             for (id, names) in groups.logs.range(first..).take_while(|(id, _)| id.topic == *topic) {
@@ -57,7 +56,7 @@ impl Drive {
     /// knows whether they may go.
     pub(in crate::node) fn consumed_records(&self, log: &Log) -> u64 {
         let members = Vec::from_iter(members::of(&self.store.policies().stored(), &log.id().topic));
-        let lowest = lock(&self.state.offsets.state).with_groups(|groups| {
+        let lowest = self.state.offsets.state.lock().with_groups(|groups| {
             let names = groups.logs.get(log.id())?.iter().filter(|name| !name.starts_with('\0'));
             let offset = |name: &String| Some(groups.rows.get(name)?.get(log.id())?.offset);
             names.chain(&members).map(offset).min().flatten()
@@ -77,7 +76,7 @@ impl Drive {
     }
 
     pub(in crate::node::drive) fn forget_doubts(&self, topic: &Topic) {
-        lock(&self.state.offsets.state).in_doubt.retain(|(_, log)| log.topic != *topic);
-        lock(&self.state.offsets.ends).retain(|log, _| log.topic != *topic);
+        self.state.offsets.state.lock().in_doubt.retain(|(_, log)| log.topic != *topic);
+        self.state.offsets.ends.lock().retain(|log, _| log.topic != *topic);
     }
 }

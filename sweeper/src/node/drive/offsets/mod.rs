@@ -24,13 +24,13 @@ use crate::node::error::{Reason, Result};
 use crate::node::materialized::Materialized;
 use crate::node::rows::{Row, batch_of};
 use crate::node::topic::no_such_topic;
-use crate::sync::lock;
+use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use repair::rewind;
 use rows::{Groups, encode};
 use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::AppendError;
 use strandline::outlined::boxed_send;
 use strandline::pending::block_on;
@@ -99,7 +99,7 @@ impl State {
     /// the first commit.
     fn may_follow(&self) -> bool {
         self.table.as_ref().is_some_and(|table| {
-            let is_replicated = || table.log.leader_epoch() > 0 || lock(&table.view).rows.ends_with_copy(&table.log);
+            let is_replicated = || table.log.leader_epoch() > 0 || table.view.lock().rows.ends_with_copy(&table.log);
             table.log.is_replica() || (!self.has_led && is_replicated())
         })
     }
@@ -110,7 +110,7 @@ impl State {
     }
 
     fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
-        self.table.as_ref().map(|table| read(&lock(&table.view).rows)).unwrap_or_default()
+        self.table.as_ref().map(|table| read(&table.view.lock().rows)).unwrap_or_default()
     }
 }
 
@@ -178,7 +178,7 @@ struct Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let key = |log: &Log| (self.group.to_owned(), log.id().clone());
-        let state = || lock(&self.drive.state.offsets.state);
+        let state = || self.drive.state.offsets.state.lock();
         if self.is_stored.is_none() {
             let changed =
                 self.changes.iter().filter(|(log, new)| !self.drive.is_committed(self.group, log, new.as_ref()));
@@ -194,7 +194,7 @@ impl Drop for Attempt<'_> {
 
 impl Drive {
     pub(in crate::node) fn has_offsets(&self) -> bool {
-        lock(&self.state.offsets.state).is_loaded
+        self.state.offsets.state.lock().is_loaded
     }
 
     pub(in crate::node) fn require_offsets(&self) -> Result<()> {
@@ -234,8 +234,8 @@ impl Drive {
             block_on(table.catch_up())?;
         }
         let (version, unknown) = {
-            let state = lock(&self.state.offsets.state);
-            let logs = &lock(&table.view).rows.logs;
+            let state = self.state.offsets.state.lock();
+            let logs = &table.view.lock().rows.logs;
             let version = Some((changes, logs.len()));
             if state.resolved == version {
                 return Ok(());
@@ -245,10 +245,10 @@ impl Drive {
         let policies = self.store.policies().stored();
         for id in unknown.into_iter().filter(|id| !intent::was_deleted(&policies, &id.topic)) {
             if let Some(log) = self.store.find(&id.topic, id.range)? {
-                lock(&self.state.offsets.state).logs.entry(id).or_insert(Some(log));
+                self.state.offsets.state.lock().logs.entry(id).or_insert(Some(log));
             }
         }
-        lock(&self.state.offsets.state).resolved = version;
+        self.state.offsets.state.lock().resolved = version;
         Ok(())
     }
 
@@ -264,21 +264,21 @@ impl Drive {
         let log = drive.internal_log(OFFSETS_TOPIC)?;
         // Rows that were copied since may have outdated the corrections that a replica holds back.
         let has_corrections = |state: &State| state.may_follow() && !state.unwritten.is_empty();
-        if self.store.has_replicas() && has_corrections(&lock(&self.state.offsets.state)) {
+        if self.store.has_replicas() && has_corrections(&self.state.offsets.state.lock()) {
             drive.read_offsets()?;
         }
         log.set_replica(false);
-        lock(&self.state.offsets.state).has_led = true;
+        self.state.offsets.state.lock().has_led = true;
         if self.offsets_table().is_none() {
             let table = block_on(Materialized::load(log))?;
-            lock(&self.state.offsets.state).table = Some(table);
+            self.state.offsets.state.lock().table = Some(table);
         }
         drive.adopt_copies()?;
         drive.purge()
     }
 
     fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
-        lock(&self.state.offsets.state).table.clone()
+        self.state.offsets.state.lock().table.clone()
     }
 
     /// Durably commits all of the positions or none. While the drive is offline or full, it succeeds if none has changed.
@@ -311,7 +311,7 @@ impl Drive {
     pub(in crate::node) fn is_committed(&self, group: &str, log: &Log, new: Option<&Committed>) -> bool {
         let stored = self.committed(group, log.id());
         stored.zip(new).is_some_and(|(old, new)| (old.offset, &old.metadata) == (new.offset, &new.metadata))
-            && !lock(&self.state.offsets.state).in_doubt.contains(&(group.to_owned(), log.id().clone()))
+            && !self.state.offsets.state.lock().in_doubt.contains(&(group.to_owned(), log.id().clone()))
     }
 
     /// Waits for the commits that were submitted so far, cancelled ones included.
@@ -340,7 +340,7 @@ impl Drive {
 
     /// The log to append these changes to, unless something has to be written first. Does not block.
     pub(in crate::node) fn offsets_log(&self, changes: &[(Log, Option<Committed>)]) -> Result<Option<Log>> {
-        Ok(self.admit(&mut lock(&self.state.offsets.state), changes)?.map(|table| table.log.for_stored_records()))
+        Ok(self.admit(&mut self.state.offsets.state.lock(), changes)?.map(|table| table.log.for_stored_records()))
     }
 
     pub(in crate::node) async fn prepare_offsets_async(&self) -> Result<()> {
@@ -380,7 +380,7 @@ impl Drive {
         loop {
             // Submitted under the lock, so that the tombstones of a deletion and a new leader's offsets come after it.
             let submitted = {
-                let mut state = lock(&self.state.offsets.state);
+                let mut state = self.state.offsets.state.lock();
                 let added = on_submit()?;
                 match self.admit(&mut state, changes)? {
                     Some(table) => {
@@ -427,7 +427,7 @@ impl Drive {
             }
         }
         let has_copies =
-            |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);
+            |table: &Arc<Materialized<Groups>>| table.view.lock().rows.has_copies(&table.log, state.adopted);
         let is_protected =
             |table: &Arc<Materialized<Groups>>| table.log.is_open() && policies.is_internal(&table.log.id().topic);
         let is_ready = state.unwritten.is_empty() && !state.is_correcting && !state.may_follow();
@@ -435,13 +435,13 @@ impl Drive {
     }
 
     pub(in crate::node) fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let open = state.log(log)?;
         state.with_groups(|groups| groups.rows.get(group)?.get(log)?.in_log(open))
     }
 
     pub(in crate::node) fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         state.with_groups(|groups| {
             groups
                 .rows
@@ -455,7 +455,7 @@ impl Drive {
 
     /// The groups that have committed offsets in logs that pass `is_served`.
     pub(in crate::node) fn groups(&self, is_served: impl Fn(&Log) -> bool) -> Vec<String> {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let counts = |(id, row): (&LogId, &Committed)| {
             state.log(id).is_some_and(|log| is_served(log) && row.in_log(log).is_some())
         };
@@ -466,7 +466,7 @@ impl Drive {
 
     /// The number of groups with rows, or `None` if `group` is among them.
     pub(in crate::node) fn groups_without(&self, group: &str) -> Option<usize> {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let (is_known, count) = state.with_groups(|groups| (groups.rows.contains_key(group), groups.rows.len()));
         (!is_known).then_some(count)
     }
@@ -474,19 +474,19 @@ impl Drive {
     pub(in crate::node) fn rewind_offsets(&self) -> Result<()> {
         let drive = self.exclusive();
         drive.load_offsets()?;
-        rewind(&mut lock(&self.state.offsets.state), &HashMap::new(), |_| true);
+        rewind(&mut self.state.offsets.state.lock(), &HashMap::new(), |_| true);
         drive.purge()
     }
 
     /// Applies cancelled commits, and returns a number that rises with every commit.
     pub(in crate::node) fn offsets_position(&self) -> Result<Offset> {
         let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
-        block_on(table.catch_up()).map(|()| lock(&table.view).position)
+        block_on(table.catch_up()).map(|()| table.view.lock().position)
     }
 
     /// Whether rows may exist for a topic of this name.
     pub(super) fn had_offsets(&self, topic: &strandline::Topic) -> bool {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let first = LogId { topic: topic.clone(), range: Default::default() };
         state.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic)
             || state.with_groups(|groups| groups.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic))
@@ -494,6 +494,6 @@ impl Drive {
 
     /// Whether a deleted log still has rows.
     pub(super) fn has_void_offsets(&self) -> bool {
-        lock(&self.state.offsets.state).gone().next().is_some()
+        self.state.offsets.state.lock().gone().next().is_some()
     }
 }

@@ -4,9 +4,9 @@
 //! its caller may be gone, and on each tick, for every other cause.
 
 use crate::node::drive::Drive;
-use crate::sync::lock;
+use antidote::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::{Log, LogId, Stage};
 
 /// The partitions whose commits maintenance has yet to look at.
@@ -29,29 +29,29 @@ impl Drive {
         let state = Arc::downgrade(&self.state);
         Some(Box::new(move || {
             let Some(state) = state.upgrade() else { return };
-            let mut committing = lock(&state.offsets.committing);
+            let mut committing = state.offsets.committing.lock();
             let is_first = committing.is_empty();
             committing.extend(logs.into_iter().map(|log| (log.id().clone(), log)));
             drop(committing);
             if is_first {
-                lock(&state.workers).wake();
+                state.workers.lock().wake();
             }
         }))
     }
 
     pub(in crate::node::drive) fn has_commits_to_release(&self) -> bool {
-        !lock(&self.state.offsets.committing).is_empty()
+        !self.state.offsets.committing.lock().is_empty()
     }
 
     pub(in crate::node::drive) fn release_commits(&self) {
-        let logs = std::mem::take(&mut *lock(&self.state.offsets.committing));
+        let logs = std::mem::take(&mut *self.state.offsets.committing.lock());
         self.release_own(logs.into_values().collect());
     }
 
     /// Releases every queue that may be refusing producers.
     pub(in crate::node::drive) fn release_all(&self) {
         let is_short_of_space = self.store.pressure().stage != Stage::Calm;
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let logs = state.logs.values().flatten().filter(|log| is_short_of_space || log.has_long_backlog());
         let logs = Vec::from_iter(logs.cloned());
         drop(state);

@@ -9,16 +9,16 @@ use crate::node::error::Result;
 use crate::node::materialized::Materialized;
 use crate::node::members::{NO_OFFSET, OWN_NO_OFFSET};
 use crate::node::rows::append_rows;
-use crate::sync::lock;
+use antidote::MutexGuard;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
 pub(super) fn rewind(state: &mut State, ends: &HashMap<LogId, Offset>, applies: impl Fn(&Committed) -> bool) {
     let Some(table) = state.table.clone() else { return };
-    for (group, rows) in &mut lock(&table.view).rows.rows {
+    for (group, rows) in &mut table.view.lock().rows.rows {
         for (id, committed) in rows.iter_mut().filter(|(_, row)| applies(row) && !row.is_copy(&table.log)) {
             let end = |log: &Log| ends.get(id).unwrap_or(&log.latest()).0 as i64;
             // The end of a log that failed to recover is unknown.
@@ -40,7 +40,7 @@ fn correct_by_stamps(state: &mut State) -> Result<()> {
     let can_write = table.log.stats().wait()?.fence.is_none();
     let mut ends = HashMap::new();
     let mut unwritten = Vec::new();
-    for (group, rows) in &mut lock(&table.view).rows.rows {
+    for (group, rows) in &mut table.view.lock().rows.rows {
         for (id, row) in rows {
             let Some(log) = state.log(id) else { continue };
             let Some(current) = row.in_log(log) else {
@@ -76,13 +76,13 @@ fn correct_by_stamps(state: &mut State) -> Result<()> {
 impl Drive {
     /// Writes the offsets that truncations have moved back. A replica cannot derive that from the rows' stamps.
     pub(in crate::node) fn store_truncations(&self) -> Result<()> {
-        let state = || lock(&self.state.offsets.state);
+        let state = || self.state.offsets.state.lock();
         let cuts = state().logs.values().flatten().filter(|log| !log.is_replica()).map(Log::cuts).sum();
         let is_due = Some(state()).is_some_and(|state| state.cuts != cuts && !state.may_follow());
         let Some(table) = self.offsets_table().filter(|_| is_due) else { return Ok(()) };
         let drive = self.exclusive();
         let mut state = drive.without_commits(&table)?;
-        let rows = Vec::from_iter(lock(&table.view).rows.iter().filter_map(|(group, id, row)| {
+        let rows = Vec::from_iter(table.view.lock().rows.iter().filter_map(|(group, id, row)| {
             let log = state.log(id)?;
             let current = row.in_log(log).filter(|current| current.offset < row.offset)?;
             Some(encode(group, id, Some(&current.stamped(log, row.at_ms))))
@@ -124,9 +124,9 @@ impl Drive {
 impl Exclusive<'_> {
     /// Locks the state once no commit is in flight. Later ones wait for the rows that the caller adds to `unwritten`.
     fn without_commits(&self, table: &Arc<Materialized<Groups>>) -> Result<MutexGuard<'_, State>> {
-        lock(&self.state.offsets.state).is_correcting = true;
+        self.state.offsets.state.lock().is_correcting = true;
         let applied = table.apply_submitted().and_then(|()| super::check_final(&table.log));
-        let mut state = lock(&self.state.offsets.state);
+        let mut state = self.state.offsets.state.lock();
         state.is_correcting = false;
         applied.map(|()| state)
     }
@@ -134,18 +134,18 @@ impl Exclusive<'_> {
     /// Whether a replica still has rows from before it deleted their topic. They must stay void until its leader deletes
     /// them, or it becomes the leader.
     pub fn awaits_tombstones(&self, topic: &Topic) -> Result<bool> {
-        let may_follow = lock(&self.state.offsets.state).may_follow();
+        let may_follow = self.state.offsets.state.lock().may_follow();
         let Some(table) = self.offsets_table().filter(|_| may_follow) else { return Ok(false) };
         block_on(table.catch_up())?;
         let at_ms = intent::deleted_at_ms(&self.store.policies().stored(), topic).unwrap_or(u64::MAX);
-        Ok(lock(&table.view).rows.iter().any(|(_, id, row)| id.topic == *topic && row.at_ms <= at_ms))
+        Ok(table.view.lock().rows.iter().any(|(_, id, row)| id.topic == *topic && row.at_ms <= at_ms))
     }
     /// Before a former replica commits: makes the leader's rows its own, as far as it has their records.
     pub(super) fn adopt_copies(&self) -> Result<()> {
         let Some(table) = self.offsets_table() else { return Ok(()) };
         self.refresh_offsets(&table)?;
-        let mut state = lock(&self.state.offsets.state);
-        let view = lock(&table.view);
+        let mut state = self.state.offsets.state.lock();
+        let view = table.view.lock();
         let copies = view.rows.iter().filter(|(_, _, row)| row.is_copy(&table.log));
         let rows = Vec::from_iter(copies.map(|(group, id, row)| {
             let own = state.log(id).and_then(|log| {
@@ -164,9 +164,9 @@ impl Exclusive<'_> {
             return Ok(());
         }
         let result = self.read_offsets();
-        if result.is_err() && lock(&self.state.offsets.ends).is_empty() {
+        if result.is_err() && self.state.offsets.ends.lock().is_empty() {
             let logs = self.store.inventory()?.into_values().flatten().filter(|log| log.failed.is_none());
-            *lock(&self.state.offsets.ends) = logs.map(|log| (log.id, log.bounds.end)).collect();
+            *self.state.offsets.ends.lock() = logs.map(|log| (log.id, log.bounds.end)).collect();
         }
         result
     }
@@ -184,7 +184,7 @@ impl Exclusive<'_> {
             migrate::import_offset_copies(self, &log)?;
             let table = block_on(Materialized::<Groups>::load(log))?;
             // A replicated copy needs the compacting policy too, or retention would expire the rows of idle groups.
-            if lock(&table.view).rows.ends_with_copy(&table.log)
+            if table.view.lock().rows.ends_with_copy(&table.log)
                 && let Err(error) = self.internal_log(OFFSETS_TOPIC)
             {
                 tracing::warn!(%error, "cannot give the copy of {OFFSETS_TOPIC} its policy");
@@ -204,12 +204,12 @@ impl Exclusive<'_> {
                 state.logs.insert(id, log);
             }
         }
-        rewind(&mut state, &lock(&self.state.offsets.ends), |committed| committed.reached && !is_replica);
+        rewind(&mut state, &self.state.offsets.ends.lock(), |committed| committed.reached && !is_replica);
         if !is_replica {
             correct_by_stamps(&mut state)?;
         }
-        lock(&self.state.offsets.ends).clear();
-        *lock(&self.state.offsets.state) = state;
+        self.state.offsets.ends.lock().clear();
+        *self.state.offsets.state.lock() = state;
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl Exclusive<'_> {
     pub fn purge_offsets(&self, scope: Purge) -> Result<()> {
         let policies = self.store.policies().stored();
         let (gone, mut rows) = {
-            let mut state = lock(&self.state.offsets.state);
+            let mut state = self.state.offsets.state.lock();
             if state.may_follow() {
                 // From here on, the intent of a deletion voids its rows.
                 state.logs.retain(|_, log| log.as_ref().is_some_and(Log::is_open));
@@ -251,19 +251,19 @@ impl Exclusive<'_> {
             table.apply_submitted()?;
             for id in &gone {
                 rows.extend(
-                    lock(&table.view).rows.logs.get(id).into_iter().flatten().map(|group| encode(group, id, None)),
+                    table.view.lock().rows.logs.get(id).into_iter().flatten().map(|group| encode(group, id, None)),
                 );
             }
             append_rows(&table.log, &rows)?;
             block_on(table.catch_up())?;
         }
-        let mut state = lock(&self.state.offsets.state);
+        let mut state = self.state.offsets.state.lock();
         state.unwritten.clear();
         for id in &gone {
             state.logs.remove(id);
             state.resolved = None;
             if let Some(table) = &state.table {
-                lock(&table.view).rows.forget(id);
+                table.view.lock().rows.forget(id);
             }
         }
         Ok(())

@@ -5,7 +5,6 @@ use super::{Author, Committed, OnSubmit};
 use crate::node::drive::Drive;
 use crate::node::error::Result;
 use crate::node::rows::batch_ranges;
-use crate::sync::lock;
 use std::ops::Bound;
 use strandline::outlined::boxed_send;
 use strandline::{Log, LogId};
@@ -38,7 +37,7 @@ impl Drive {
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open() && is_current) else {
             return Ok(ChangedGroups { changes: Vec::new(), is_complete: true, cursor: None });
         };
-        let groups = &mut lock(&table.view).rows;
+        let groups = &mut table.view.lock().rows;
         let feed = groups.feeds.entry(log.id().clone()).or_default();
         let changed = since.and_then(|since| feed.since(since));
         let is_complete = changed.is_none();
@@ -51,19 +50,19 @@ impl Drive {
     /// Makes the next update of each of a partition's replicas list all groups.
     pub(in crate::node) fn resend_groups(&self, log: &Log) {
         if let Some(table) = self.offsets_table() {
-            lock(&table.view).rows.feeds.remove(log.id());
+            table.view.lock().rows.feeds.remove(log.id());
         }
         log.note_commit();
     }
 
     /// The log that a partition's rows are about. Does not block.
     pub(in crate::node) fn log_with_offsets(&self, log: &LogId) -> Option<Log> {
-        lock(&self.state.offsets.state).log(log).cloned()
+        self.state.offsets.state.lock().log(log).cloned()
     }
 
     /// A partition's rows of the groups whose names start with `prefix`. Does not block.
     pub(in crate::node) fn committed_under(&self, prefix: &str, id: &LogId) -> Vec<Committed> {
-        let state = lock(&self.state.offsets.state);
+        let state = self.state.offsets.state.lock();
         let Some(log) = state.log(id) else { return Vec::new() };
         state.with_groups(|groups| {
             let Some(names) = groups.logs.get(id) else { return Vec::new() };
