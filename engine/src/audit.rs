@@ -451,7 +451,7 @@ mod tests {
         let mut log = AuditLog::default();
         note(&disk, &mut log, record("first")).expect("made");
         world.inject(Fault {
-            when: FaultTrigger::Verb(strandline_disk::OperationKind::Allocate),
+            when: FaultTrigger::Kind(strandline_disk::OperationKind::Allocate),
             what: FaultEffect::Errno(Errno::NOSPC),
             times: Times::Forever,
         });

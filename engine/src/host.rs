@@ -3,7 +3,7 @@
 use crate::format::batch::Codec;
 use crate::format::record::StoredRecord;
 use crate::id::{SegmentId, Topic};
-use crate::pending::{Answer, Unanswered};
+use crate::pending::{Answer, NoResponse};
 use crate::policy::PolicyName;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,8 +17,8 @@ pub struct Refusal {
     pub reason: String,
 }
 
-impl Unanswered for Result<(), Refusal> {
-    fn unanswered() -> Self {
+impl NoResponse for Result<(), Refusal> {
+    fn no_response() -> Self {
         Err(Refusal { reason: "the application dropped the request without responding".to_owned() })
     }
 }
@@ -34,8 +34,8 @@ pub struct BindingsUnavailable {
 /// The response to [`Host::bindings`]. `None` means that the store manages bindings.
 pub type HostBindings = Result<Option<BTreeMap<Topic, PolicyName>>, BindingsUnavailable>;
 
-impl Unanswered for HostBindings {
-    fn unanswered() -> Self {
+impl NoResponse for HostBindings {
+    fn no_response() -> Self {
         Err(BindingsUnavailable { reason: "the application dropped the request without responding".to_owned() })
     }
 }
@@ -78,8 +78,8 @@ pub struct LookupFailed {
 /// The response to [`Host::lookup`]. `None` means that the store's manifest is authoritative.
 pub type HostStandings = Result<Option<Vec<(SegmentId, Standing)>>, LookupFailed>;
 
-impl Unanswered for HostStandings {
-    fn unanswered() -> Self {
+impl NoResponse for HostStandings {
+    fn no_response() -> Self {
         Err(LookupFailed { reason: "the application dropped the request without responding".to_owned() })
     }
 }
@@ -125,8 +125,8 @@ pub struct ForgetFailed {
 /// The response to [`Host::forget`]. `None` means that the store's manifest is authoritative.
 pub type HostForgotten = Result<Option<Vec<(SegmentId, Forgotten)>>, ForgetFailed>;
 
-impl Unanswered for HostForgotten {
-    fn unanswered() -> Self {
+impl NoResponse for HostForgotten {
+    fn no_response() -> Self {
         Err(ForgetFailed { reason: "the application dropped the request without responding".to_owned() })
     }
 }
@@ -146,21 +146,21 @@ impl Unanswered for HostForgotten {
 /// struct Metadata(Mutex<BTreeSet<SegmentId>>);
 ///
 /// impl Host for Metadata {
-///     fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
+///     fn register(&self, segment: &SegmentId, reply: Answer<Result<(), Refusal>>) {
 ///         self.0.lock().unwrap().insert(segment.clone());
-///         answer.give(Ok(()));
+///         reply.give(Ok(()));
 ///     }
 ///
-///     fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
+///     fn lookup(&self, segments: &[SegmentId], reply: Answer<HostStandings>) {
 ///         let listed = self.0.lock().unwrap();
 ///         let standing = |segment| if listed.contains(segment) { Standing::Known } else { Standing::Unknown };
-///         answer.give(Ok(Some(segments.iter().map(|segment| (segment.clone(), standing(segment))).collect())));
+///         reply.give(Ok(Some(segments.iter().map(|segment| (segment.clone(), standing(segment))).collect())));
 ///     }
 ///
-///     fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
+///     fn forget(&self, segments: &[SegmentId], reply: Answer<HostForgotten>) {
 ///         let mut listed = self.0.lock().unwrap();
 ///         let mut forget = |segment| if listed.remove(segment) { Forgotten::Ok } else { Forgotten::NoSuchSegment };
-///         answer.give(Ok(Some(segments.iter().map(|segment| (segment.clone(), forget(segment))).collect())));
+///         reply.give(Ok(Some(segments.iter().map(|segment| (segment.clone(), forget(segment))).collect())));
 ///     }
 /// }
 ///
@@ -175,12 +175,12 @@ impl Unanswered for HostForgotten {
 pub trait Host: Send + Sync {
     /// Called before the store creates or rewrites a segment. Respond once the segment is durably listed; the store
     /// does not create it until then. Runs on a shard thread and must not block.
-    fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>);
+    fn register(&self, segment: &SegmentId, reply: Answer<Result<(), Refusal>>);
 
     /// Lists all topic-to-policy bindings. Respond with an error rather than a partial list; policy deletion is then
     /// rejected. By default the store manages bindings. May run on a shard thread and must not block.
-    fn bindings(&self, answer: Answer<HostBindings>) {
-        answer.give(Ok(None));
+    fn bindings(&self, reply: Answer<HostBindings>) {
+        reply.give(Ok(None));
     }
 
     /// Reports the status of every given segment; omitting one invalidates the response. Unknown segments may be
@@ -189,18 +189,18 @@ pub trait Host: Send + Sync {
     /// Also called before expiry: known segments go on to [`Host::forget`], unknown ones are deleted, and the rest are
     /// kept. An empty request probes whether the application keeps a list; by default it does not. Runs on a sweeper
     /// thread.
-    fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
+    fn lookup(&self, segments: &[SegmentId], reply: Answer<HostStandings>) {
         let _ = segments;
-        answer.give(Ok(None));
+        reply.give(Ok(None));
     }
 
     /// Durably removes expired segments from the application's list, after which the store deletes them. They are
     /// grouped by log, oldest first; if you keep one, keep the rest of that log too. Omitted segments, and all after an
     /// error or timeout, are kept and retried. If you implement [`Host::lookup`], nothing expires unless you also
     /// implement this. Runs on a sweeper thread.
-    fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
+    fn forget(&self, segments: &[SegmentId], reply: Answer<HostForgotten>) {
         let _ = segments;
-        answer.give(Ok(None));
+        reply.give(Ok(None));
     }
 }
 

@@ -231,7 +231,7 @@ plain_number! {
 
 plain_number! {
     /// The store's incarnation: the number of times it has been opened.
-    Life(u64), "{}"
+    StoreIncarnation(u64), "{}"
 }
 
 /// A truncation point. From `end` on, only batches of `epoch` or later belong to the log.

@@ -10,7 +10,7 @@
     )
 )]
 
-use crate::id::{GENERATION_MAX, Generation, Life, LogId, RangeNumber, SegmentId, Seq, Topic, Uid};
+use crate::id::{GENERATION_MAX, Generation, LogId, RangeNumber, SegmentId, Seq, StoreIncarnation, Topic, Uid};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::fmt;
@@ -127,15 +127,15 @@ pub fn data_file_generation(name: &str) -> Option<Generation> {
 /// The name of the file in which recovery saves a torn tail during this incarnation.
 #[must_use]
 #[expect(clippy::expect_used, reason = "made of letters and digits alone")]
-pub fn torn_file_name(life: Life) -> Name {
-    Name::new(&format!("torn.{life}")).expect("a word and a number are a valid name")
+pub fn torn_file_name(store_incarnation: StoreIncarnation) -> Name {
+    Name::new(&format!("torn.{store_incarnation}")).expect("a word and a number are a valid name")
 }
 
 /// The inverse of [`torn_file_name`].
 #[must_use]
-pub fn torn_file_life(name: &str) -> Option<Life> {
-    let life = Life(name.strip_prefix("torn.")?.parse().ok()?);
-    (torn_file_name(life).as_str() == name).then_some(life)
+pub fn torn_file_incarnation(name: &str) -> Option<StoreIncarnation> {
+    let store_incarnation = StoreIncarnation(name.strip_prefix("torn.")?.parse().ok()?);
+    (torn_file_name(store_incarnation).as_str() == name).then_some(store_incarnation)
 }
 
 /// The name of the directory, below `spare` or `trash`, of the file with this uid.
@@ -304,8 +304,8 @@ mod tests {
     fn file_names_read_back_only_as_they_are_written() {
         assert_eq!(data_file_name(Generation(7)).as_str(), "data.7");
         assert_eq!(data_file_generation("data.7"), Some(Generation(7)));
-        assert_eq!(torn_file_name(Life(12)).as_str(), "torn.12");
-        assert_eq!(torn_file_life("torn.12"), Some(Life(12)));
+        assert_eq!(torn_file_name(StoreIncarnation(12)).as_str(), "torn.12");
+        assert_eq!(torn_file_incarnation("torn.12"), Some(StoreIncarnation(12)));
         for name in
             ["data.", "data.07", "data.+7", "data.4294967296", "data.2147483648", "data", "DATA.7", "data.7 ", "torn.1"]
         {

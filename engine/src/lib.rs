@@ -58,7 +58,7 @@ pub use config::{
     Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteCache, WriteRoute,
 };
 pub use error::{
-    AppendError, CloseError, Latch, LogError, OpenError, OperationError, OrphanError, Overloaded, PolicyError,
+    AppendError, CloseError, LogError, LogFailure, OpenError, OperationError, OrphanError, Overloaded, PolicyError,
     ReadError, ReplicationError, SnapshotError,
 };
 pub use format::codec::unpack_up_to;
@@ -85,7 +85,7 @@ pub use scheduler::backlog::{Backlog, Work};
 pub use scheduler::latencies::Seen as CommitTimes;
 pub use scheduler::sweeps::{Demand, Listener};
 pub use segment::export::Export;
-pub use segment::filter::{CompactionFilter, Merge, Rewritten, SharedFilter, Sifted};
+pub use segment::filter::{CompactionFilter, FilterCounts, Merge, Rewritten, SharedFilter};
 pub use segment::remote::is_missing;
 pub use segment::scan::Damage;
 pub use segment::time::{Latest, Time};
@@ -93,8 +93,8 @@ pub use shard::clock::{
     CLOCK_TOLERANCE_MS, ClockAnchor, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS, StoreClock,
 };
 pub use shard::protocol::{
-    Changed, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadAnswer, ReadBatches,
-    Repaired, Restamped, Room, Rot, Scrubbed, SealAge, Sealed, SegmentInfo, SegmentState, Truncated, Uploaded,
+    Changed, Corruption, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadBatches,
+    ReadResponse, Repaired, Restamped, Room, Scrubbed, SealAge, Sealed, SegmentInfo, SegmentState, Truncated, Uploaded,
     Verified,
 };
 pub use shard::{OpenReport, topic_text};

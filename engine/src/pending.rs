@@ -1,6 +1,6 @@
 //! One-shot results that can be awaited, blocked on, polled or passed to a callback.
 //!
-//! Exactly one value is delivered: dropping the sender delivers [`Unanswered::unanswered`].
+//! Exactly one value is delivered: dropping the sender delivers [`NoResponse::no_response`].
 
 use crate::outlined;
 use crate::sync::{self, ArrayQueue, AtomicWaker, Mutex, Thread};
@@ -30,9 +30,9 @@ pub(crate) use starter::Starter;
 pub(crate) use wait_queues::WaitQueues;
 
 /// The fallback result for an [`Answer`] dropped without a value.
-pub trait Unanswered {
+pub trait NoResponse {
     /// The value to deliver, typically an error saying that the shard exited.
-    fn unanswered() -> Self;
+    fn no_response() -> Self;
 }
 
 struct Channel<T> {
@@ -143,17 +143,17 @@ pub fn try_unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
 }
 
 /// Creates a one-shot channel.
-pub fn pair<T: Unanswered>() -> (Answer<T>, Pending<T>) {
+pub fn pair<T: NoResponse>() -> (Answer<T>, Pending<T>) {
     let channel = Channel::new();
     (Answer { channel: Some(channel.clone()) }, Pending(Source::Channel(channel)))
 }
 
 /// The sending half of a one-shot channel.
-pub struct Answer<T: Unanswered> {
+pub struct Answer<T: NoResponse> {
     channel: Option<sync::Arc<Channel<T>>>,
 }
 
-impl<T: Unanswered> Answer<T> {
+impl<T: NoResponse> Answer<T> {
     /// Sends the value and wakes the receiver.
     pub fn give(self, value: T) {
         if let Some(waker) = self.leave(value) {
@@ -181,10 +181,10 @@ impl<T: Unanswered> Answer<T> {
     }
 }
 
-impl<T: Unanswered> Drop for Answer<T> {
+impl<T: NoResponse> Drop for Answer<T> {
     fn drop(&mut self) {
         if self.channel.is_some()
-            && let Some(waker) = self.fill(T::unanswered())
+            && let Some(waker) = self.fill(T::no_response())
         {
             waker.wake();
         }
@@ -299,8 +299,8 @@ struct Finish<A, B> {
 }
 
 impl<A, B> Finish<A, B> {
-    fn apply(&self, answer: A) -> B {
-        let result = (self.convert)(answer);
+    fn apply(&self, reply: A) -> B {
+        let result = (self.convert)(reply);
         self.observer.iter().for_each(|(observer, tag)| observer.observe(*tag, &result));
         result
     }
@@ -314,12 +314,12 @@ impl<A, B> Unfinished<A, B> {
 
     /// A result that is known already, and so needs no channel.
     pub(crate) fn ready(reply: A, finish: fn(A) -> B) -> Unfinished<A, B> {
-        Unfinished { ready: Some(antidote::Mutex::new(reply)), ..Unfinished::new(Pending(Source::Taken), finish) }
+        Unfinished { ready: Some(reply.into()), ..Unfinished::new(Pending(Source::Taken), finish) }
     }
 
     fn take_ready(&mut self) -> Option<B> {
-        let answer = self.ready.take()?.into_inner();
-        Some(self.finish.apply(answer))
+        let reply = self.ready.take()?.into_inner();
+        Some(self.finish.apply(reply))
     }
 
     pub(crate) fn observed(mut self, observer: Arc<dyn Observer<B>>, tag: u64) -> Self {
@@ -329,7 +329,7 @@ impl<A, B> Unfinished<A, B> {
 
     /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<B> {
-        self.take_ready().or_else(|| self.pending.try_take().map(|answer| self.finish.apply(answer)))
+        self.take_ready().or_else(|| self.pending.try_take().map(|reply| self.finish.apply(reply)))
     }
 
     /// Blocks until the result is ready. Do not call this on an async executor thread.
@@ -351,7 +351,7 @@ impl<A, B> Unfinished<A, B> {
             return f(result);
         }
         let finish = self.finish;
-        self.pending.on_ready(move |answer| f(finish.apply(answer)));
+        self.pending.on_ready(move |reply| f(finish.apply(reply)));
     }
 }
 
@@ -362,7 +362,7 @@ impl<A, B> Future for Unfinished<A, B> {
         if let Some(result) = self.take_ready() {
             return Poll::Ready(result);
         }
-        Pin::new(&mut self.pending).poll(context).map(|answer| self.finish.apply(answer))
+        Pin::new(&mut self.pending).poll(context).map(|reply| self.finish.apply(reply))
     }
 }
 
@@ -419,40 +419,40 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    impl Unanswered for u32 {
-        fn unanswered() -> u32 {
+    impl NoResponse for u32 {
+        fn no_response() -> u32 {
             u32::MAX
         }
     }
 
     #[test]
     fn a_result_reaches_a_waiting_thread() {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let waiter = std::thread::spawn(move || pending.wait());
         std::thread::sleep(std::time::Duration::from_millis(5));
-        answer.give(7u32);
+        reply.give(7u32);
         assert_eq!(waiter.join().expect("the waiter"), 7);
     }
 
     #[test]
     fn a_dropped_sender_delivers_the_fallback() {
-        let (answer, pending) = pair::<u32>();
-        drop(answer);
+        let (reply, pending) = pair::<u32>();
+        drop(reply);
         assert_eq!(pending.wait(), u32::MAX);
     }
 
     #[test]
     fn a_callback_runs_once_whether_the_result_is_early_or_late() {
         for early in [true, false] {
-            let (answer, pending) = pair();
+            let (reply, pending) = pair();
             let (sent, seen) = mpsc::channel();
-            let mut answer = Some(answer);
+            let mut reply = Some(reply);
             if early {
-                answer.take().expect("not given yet").give(3u32);
+                reply.take().expect("not given yet").give(3u32);
             }
             pending.on_ready(move |value| sent.send(value).expect("the test listens"));
-            if let Some(answer) = answer {
-                answer.give(3u32);
+            if let Some(reply) = reply {
+                reply.give(3u32);
             }
             assert_eq!(seen.iter().collect::<Vec<_>>(), [3]);
         }

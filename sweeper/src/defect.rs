@@ -10,7 +10,7 @@ pub enum Defect {
     /// Keep the incomplete writes at a promotion.
     KeepIncomplete,
     /// Answer without a later report of the replicas.
-    AnswerAlone,
+    RespondAlone,
     /// Scan a new leader before it knows its high watermark.
     ScanAtOnce,
     /// Follow a leader that lacks acknowledged records.

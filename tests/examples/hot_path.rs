@@ -45,7 +45,7 @@ fn main() {
     machine.journal = (16 << 20, 1 << 20);
     machine
         .start(None)
-        .and_then(|_| machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]))
+        .and_then(|_| machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]))
         .expect("a store");
     let config = machine.config.clone();
     let running = machine.running();

@@ -71,13 +71,13 @@ impl Frame {
 
     /// Encodes a response frame. Returns `None` if encoding fails.
     #[must_use]
-    pub fn answer<T: Encodable>(&self, response: &T) -> Option<BytesMut> {
-        self.answer_in(response, self.version)
+    pub fn respond<T: Encodable>(&self, response: &T) -> Option<BytesMut> {
+        self.respond_in(response, self.version)
     }
 
-    /// Like [`Frame::answer`], in the given API version.
+    /// Like [`Frame::reply`], in the given API version.
     #[must_use]
-    pub fn answer_in<T: Encodable>(&self, response: &T, version: i16) -> Option<BytesMut> {
+    pub fn respond_in<T: Encodable>(&self, response: &T, version: i16) -> Option<BytesMut> {
         let mut frame = self.begin(response.compute_size(version).ok()?);
         if self.api()?.response_header_version(version) >= 1 {
             frame.put_u8(0);

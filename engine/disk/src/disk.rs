@@ -174,7 +174,7 @@ pub enum Operation {
 impl Operation {
     /// The operation kind, for errors and traces.
     #[must_use]
-    pub fn verb(&self) -> OperationKind {
+    pub fn kind(&self) -> OperationKind {
         match self {
             Operation::Write { durable, .. } => OperationKind::of_write(*durable),
             Operation::Read { .. } => OperationKind::Read,

@@ -101,7 +101,7 @@ impl OperationKind {
 #[error("{}", self.message())]
 pub struct DiskError {
     /// The operation that failed.
-    pub verb: OperationKind,
+    pub kind: OperationKind,
     /// The file or directory, relative to the store's root.
     pub path: Arc<str>,
     /// The kernel's error code.
@@ -118,8 +118,8 @@ struct Advice {
 
 impl DiskError {
     /// Builds an error.
-    pub fn new(verb: OperationKind, path: impl Into<Arc<str>>, errno: Errno) -> DiskError {
-        DiskError { verb, path: path.into(), errno, advice: None }
+    pub fn new(kind: OperationKind, path: impl Into<Arc<str>>, errno: Errno) -> DiskError {
+        DiskError { kind, path: path.into(), errno, advice: None }
     }
 
     /// Adds a note to the message.
@@ -180,7 +180,7 @@ impl DiskError {
     /// of space never reached its flush and does not count.
     #[must_use]
     pub fn is_failed_flush(&self) -> bool {
-        match self.verb {
+        match self.kind {
             OperationKind::Sync | OperationKind::SyncDirectory | OperationKind::Barrier => true,
             OperationKind::DurableWrite => !self.is_without_room(),
             _ => false,
@@ -190,14 +190,14 @@ impl DiskError {
     /// Whether this is a transient read or write error that [`crate::transfer`] retries.
     #[must_use]
     pub fn is_tried_again(&self) -> bool {
-        matches!(self.verb, OperationKind::Read | OperationKind::Write | OperationKind::DurableWrite)
+        matches!(self.kind, OperationKind::Read | OperationKind::Write | OperationKind::DurableWrite)
             && self.is_passing()
     }
 
     /// Whether an open failed with `EMFILE` or `ENFILE`. It had no effect and can be retried.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
-        let opens = matches!(self.verb, OperationKind::Open | OperationKind::OpenDirectory);
+        let opens = matches!(self.kind, OperationKind::Open | OperationKind::OpenDirectory);
         opens && (self.errno == Errno::MFILE || self.errno == Errno::NFILE)
     }
 
@@ -227,8 +227,8 @@ impl DiskError {
     }
 
     fn message(&self) -> String {
-        let DiskError { verb, path, errno, advice } = self;
-        let doing = verb.doing();
+        let DiskError { kind, path, errno, advice } = self;
+        let doing = kind.doing();
         match advice.as_ref().and_then(|advice| advice.note.as_ref()) {
             Some(note) => format!("{doing} {path} ({note}): {errno}"),
             None => format!("{doing} {path}: {errno}"),

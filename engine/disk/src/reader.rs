@@ -101,9 +101,9 @@ impl ReadDisk {
 
     fn complete(&self, token: Token) {
         let slots = &self.0.slots;
-        let Some((verb, path)) = slots.with(token, |operation| (operation.verb(), operation.path())) else { return };
+        let Some((kind, path)) = slots.with(token, |operation| (operation.kind(), operation.path())) else { return };
         let done = slots.with(token, |operation| self.execute(operation)).unwrap_or(Err(Errno::BADF));
-        slots.finish(token, done.map_err(|errno| DiskError::new(verb, path, errno)));
+        slots.finish(token, done.map_err(|errno| DiskError::new(kind, path, errno)));
     }
 
     fn execute(&self, operation: &mut Operation) -> Result<Success, Errno> {

@@ -71,7 +71,7 @@ impl Slots {
         let mut table = self.0.borrow_mut();
         table.in_flight += 1;
         let is_flush = matches!(
-            operation.verb(),
+            operation.kind(),
             OperationKind::DurableWrite | OperationKind::Sync | OperationKind::Barrier | OperationKind::SyncDirectory
         );
         let state = State::Running { operation, waker: None, awaited: true };

@@ -173,8 +173,8 @@ impl<N: NodeId> Outbox<N> {
         self.log.is_supervised()
             && match error {
                 AppendError::ShardGone => true,
-                AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => {
-                    latch.source.is_device_failure()
+                AppendError::Failed { failure, .. } | AppendError::Latched { failure, .. } => {
+                    failure.source.is_device_failure()
                 }
                 // A reopen can lose a note that was acknowledged at `Level::Accepted`.
                 AppendError::OutOfSync { expected, end, .. } => end < expected,
@@ -220,7 +220,7 @@ impl<N: NodeId> Outbox<N> {
             let info = self.log.is_available().then(|| block_on(self.log.unless_offline(self.log.stats())));
             let cause = match info.flatten().unwrap_or(Err(OperationError::ShardGone)) {
                 Ok(LogInfo { failed: None, bounds, .. }) => return Ok(bounds.end),
-                Ok(LogInfo { failed: Some(latch), .. }) => other(latch.source),
+                Ok(LogInfo { failed: Some(failure), .. }) => other(failure.source),
                 Err(error @ (OperationError::ShardGone | OperationError::Overloaded { .. })) => other(error),
                 Err(error) => return Err(other(error)),
             };

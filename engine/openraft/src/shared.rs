@@ -18,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::batch::BatchError;
-use strandline::{Batch, Level, Log, Offset, OperationError, ReadAnswer, ReadError, Record};
+use strandline::{Batch, Level, Log, Offset, OperationError, ReadError, ReadResponse, Record};
 
 /// The pause before retrying a request to an overloaded store.
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(1);
@@ -488,7 +488,7 @@ impl<C: RaftTypeConfig> SharedLog<C> {
 }
 
 /// Reads from the log, waiting while the store is overloaded or being reopened.
-pub(crate) async fn read_with_retry<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadAnswer {
+pub(crate) async fn read_with_retry<C: RaftTypeConfig>(log: &Log, from: Offset, bytes: usize) -> ReadResponse {
     let mut waited = Duration::ZERO;
     loop {
         match log.read(from, bytes).await {

@@ -13,7 +13,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::format::remote_entry::URL_BYTES_MAX;
+use strandline::format::remote_edit::URL_BYTES_MAX;
 use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
 
 /// The settings of a bucket.

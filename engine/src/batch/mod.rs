@@ -170,7 +170,7 @@ impl Batch {
         self.buffer
     }
 
-    /// The header for this batch at offset `first`. The log fills in the store times, `durable_to`, `epoch` and `life`,
+    /// The header for this batch at offset `first`. The log fills in the store times, `durable_to`, `epoch` and `store_incarnation`,
     /// which are zero here.
     #[must_use]
     pub(crate) fn header(&self, first: Offset) -> BatchHeader {

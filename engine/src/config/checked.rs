@@ -333,8 +333,11 @@ impl CheckedConfig {
     }
 
     /// The incarnation that names a saved copy of a torn tail, or `None` if no copies are kept.
-    pub(crate) fn torn_copy(&self, life: crate::id::Life) -> Option<crate::id::Life> {
-        self.erase_step().is_none().then_some(life)
+    pub(crate) fn torn_copy(
+        &self,
+        store_incarnation: crate::id::StoreIncarnation,
+    ) -> Option<crate::id::StoreIncarnation> {
+        self.erase_step().is_none().then_some(store_incarnation)
     }
 
     /// Whether the settings call for a journal. Without preallocation, nothing would reserve the space for write-back

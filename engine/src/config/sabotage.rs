@@ -18,7 +18,7 @@ pub enum Sabotage {
     /// Do not sync the directories of a new segment.
     SkipDirectorySync,
     /// Acknowledge appends when their commit starts.
-    AnswerBeforeCompletion,
+    RespondBeforeCompletion,
     /// Roll without waiting for the previous segment's flush.
     RollBeforeFlush,
     /// Apply and acknowledge a truncation before its manifest edit is durable.
@@ -26,7 +26,7 @@ pub enum Sabotage {
     /// Write to a clean log before it is durably marked dirty.
     WriteBeforeDirty,
     /// Acknowledge a policy change before its manifest edit is durable.
-    AnswerPolicyBeforeEdit,
+    RespondToPolicyBeforeEdit,
     /// Free a segment's data before its deletion is durable in the manifest.
     ReleaseBeforeEdit,
     /// Free compaction inputs before their replacement is durable in the manifest.

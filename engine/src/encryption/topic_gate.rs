@@ -1,7 +1,7 @@
 //! Keeps a topic's logs from being created while it is deleted. A new log would keep the old key alive.
 
 use crate::id::Topic;
-use crate::pending::{Answer, Unanswered, pair};
+use crate::pending::{Answer, NoResponse, pair};
 use antidote::{Mutex, MutexGuard};
 use event_listener::Event;
 use std::collections::HashMap;
@@ -75,11 +75,11 @@ impl Drop for TopicGuard {
 
 impl TopicGuard {
     /// Keeps the guard alive until the response is sent, even if the caller stops waiting.
-    pub fn until<T: Unanswered + Send + 'static>(self, answer: Answer<T>) -> Answer<T> {
+    pub fn until<T: NoResponse + Send + 'static>(self, reply: Answer<T>) -> Answer<T> {
         let (guarded, pending) = pair();
         pending.on_ready(move |response| {
             drop(self);
-            answer.give(response);
+            reply.give(response);
         });
         guarded
     }

@@ -13,7 +13,7 @@ pub enum ManifestError {
     Disk(DiskError),
     /// An earlier write failed, so this edit was not attempted.
     #[error("the manifest is read-only after a failed write: {0}")]
-    Latched(DiskError),
+    ReadOnly(DiskError),
     /// The manifest checkpoint no longer fits in a region.
     #[error("the manifest is full: it needs {needed} bytes but a region holds {room}; {FULL_REMEDY}")]
     Full {

@@ -19,7 +19,7 @@ pub use snapshot::SnapshotError;
 use crate::batch::Batch;
 use crate::encryption::KeyError;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
-use crate::pending::Unanswered;
+use crate::pending::NoResponse;
 use crate::policy::Cleanup;
 use crate::role::StoredRole;
 use std::path::PathBuf;
@@ -152,7 +152,7 @@ pub enum OpenError {
 
 /// The I/O failure that stopped a log. Appends resume after a reopen or, if the disk was full, once space is freed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Latch {
+pub struct LogFailure {
     /// The segment whose write or sync failed.
     pub segment: SegmentId,
     /// The position in the segment file.
@@ -161,7 +161,7 @@ pub struct Latch {
     pub source: DiskError,
 }
 
-impl Latch {
+impl LogFailure {
     /// Describes the remedy, and when appends resume.
     fn ends_when(&self) -> String {
         let until = match self.source.is_without_room() {
@@ -212,21 +212,21 @@ pub enum AppendError {
         /// The limit.
         limit: u32,
     },
-    /// The write failed and may or may not be on disk. The log now rejects appends; see [`Latch`].
-    #[error("log {log}: writing segment {} at {} failed: {}; {}", latch.segment, latch.position, latch.source, latch.ends_when())]
+    /// The write failed and may or may not be on disk. The log now rejects appends; see [`LogFailure`].
+    #[error("log {log}: writing segment {} at {} failed: {}; {}", failure.segment, failure.position, failure.source, failure.ends_when())]
     Failed {
         /// The log.
         log: LogId,
         /// The failure.
-        latch: Box<Latch>,
+        failure: Box<LogFailure>,
     },
     /// An earlier write failed; this append did not touch the disk.
-    #[error("log {log} is read-only because segment {} failed at {} ({}): {}", latch.segment, latch.position, latch.source, latch.ends_when())]
+    #[error("log {log} is read-only because segment {} failed at {} ({}): {}", failure.segment, failure.position, failure.source, failure.ends_when())]
     Latched {
         /// The log.
         log: LogId,
         /// The earlier failure.
-        latch: Box<Latch>,
+        failure: Box<LogFailure>,
     },
     /// There is no space to create or extend a segment. Appends resume automatically once there is.
     #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", source.remedy())]
@@ -364,7 +364,7 @@ pub enum AppendError {
     },
     /// An idle log could not be reopened for writing, because of a segment or manifest error.
     #[error("cannot reopen idle log {log}: {source}; the next append retries")]
-    Rouse {
+    Reopen {
         /// The log.
         log: LogId,
         /// The underlying I/O error.
@@ -406,7 +406,7 @@ impl AppendError {
     pub fn is_out_of_space(&self) -> bool {
         match self {
             AppendError::DiskFull { .. } | AppendError::DiskAlmostFull { .. } => true,
-            AppendError::Latched { latch, .. } => latch.source.is_full(),
+            AppendError::Latched { failure, .. } => failure.source.is_full(),
             _ => false,
         }
     }
@@ -610,26 +610,26 @@ fn describe_fence(until: Offset) -> String {
     }
 }
 
-impl<T> Unanswered for Result<T, AppendError> {
-    fn unanswered() -> Self {
+impl<T> NoResponse for Result<T, AppendError> {
+    fn no_response() -> Self {
         Err(AppendError::ShardGone)
     }
 }
 
-impl<T> Unanswered for Result<T, ReadError> {
-    fn unanswered() -> Self {
+impl<T> NoResponse for Result<T, ReadError> {
+    fn no_response() -> Self {
         Err(ReadError::ShardGone)
     }
 }
 
-impl<T> Unanswered for Result<T, LogError> {
-    fn unanswered() -> Self {
+impl<T> NoResponse for Result<T, LogError> {
+    fn no_response() -> Self {
         Err(LogError::ShardGone)
     }
 }
 
-impl Unanswered for Result<(), CloseError> {
-    fn unanswered() -> Self {
+impl NoResponse for Result<(), CloseError> {
+    fn no_response() -> Self {
         Err(CloseError::ShardGone)
     }
 }

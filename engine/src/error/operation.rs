@@ -1,9 +1,9 @@
 //! Errors from administrative and replication operations.
 
-use super::{Latch, ManifestError, ReadError};
+use super::{LogFailure, ManifestError, ReadError};
 use crate::encryption::KeyError;
 use crate::id::{LogId, Offset, SegmentId};
-use crate::pending::Unanswered;
+use crate::pending::NoResponse;
 use strandline_disk::{DiskError, Position};
 
 /// An error from an administrative or replication operation on a log or segment.
@@ -117,19 +117,19 @@ pub enum OperationError {
     #[error(
         "the compaction filter or batch layout panicked in segment {segment} at offset {offset} (see stderr); nothing was changed"
     )]
-    SievePanicked {
+    FilterPanicked {
         /// The segment.
         segment: SegmentId,
         /// The first offset of the batch.
         offset: Offset,
     },
     /// An earlier write to the log failed.
-    #[error("log {log} is read-only because segment {} failed at {} ({}): {}, then open the store again, or delete the log", latch.segment, latch.position, latch.source, latch.source.remedy())]
-    Latched {
+    #[error("log {log} is read-only because segment {} failed at {} ({}): {}, then open the store again, or delete the log", failure.segment, failure.position, failure.source, failure.source.remedy())]
+    LogFailed {
         /// The log.
         log: LogId,
         /// The earlier failure.
-        latch: Box<Latch>,
+        failure: Box<LogFailure>,
     },
     /// The pin would exceed `pin_bytes_max`.
     #[error(
@@ -215,8 +215,8 @@ impl OperationError {
             OperationError::Known { .. } => "known",
             OperationError::Foreign { .. } => "foreign",
             OperationError::Host { .. } => "host",
-            OperationError::SievePanicked { .. } => "sieve_panicked",
-            OperationError::Latched { .. } => "latched",
+            OperationError::FilterPanicked { .. } => "sieve_panicked",
+            OperationError::LogFailed { .. } => "latched",
             OperationError::PinTooLarge { .. } => "pin_too_large",
             OperationError::SegmentMaxAgeTooShort { .. } => "segment_max_age_too_short",
             OperationError::TooManyOpen { .. } => "too_many_open",
@@ -230,8 +230,8 @@ impl OperationError {
     }
 }
 
-impl<T> Unanswered for Result<T, OperationError> {
-    fn unanswered() -> Self {
+impl<T> NoResponse for Result<T, OperationError> {
+    fn no_response() -> Self {
         Err(OperationError::ShardGone)
     }
 }

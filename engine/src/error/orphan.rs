@@ -2,10 +2,10 @@
 
 use super::OperationError;
 use crate::id::{SegmentId, Uid};
-use crate::pending::Unanswered;
+use crate::pending::NoResponse;
 use strandline_disk::DiskError;
 
-/// An error quarantining or restoring an orphan. Nothing changed, except that after [`OrphanError::Verb`] the directory
+/// An error quarantining or restoring an orphan. Nothing changed, except that after [`OrphanError::Operation`] the directory
 /// may have moved; a retry or the next open completes the operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrphanError {
@@ -73,7 +73,7 @@ pub enum OrphanError {
     },
     /// A general operation error.
     #[error(transparent)]
-    Verb(#[from] OperationError),
+    Operation(#[from] OperationError),
 }
 
 impl OrphanError {
@@ -83,7 +83,7 @@ impl OrphanError {
         match self {
             OrphanError::NotHeld { .. } => "not_held",
             OrphanError::Taken { .. } => "taken",
-            OrphanError::Verb(error) => error.code(),
+            OrphanError::Operation(error) => error.code(),
             _ => "stays",
         }
     }
@@ -91,12 +91,12 @@ impl OrphanError {
 
 impl From<DiskError> for OrphanError {
     fn from(source: DiskError) -> OrphanError {
-        OrphanError::Verb(source.into())
+        OrphanError::Operation(source.into())
     }
 }
 
-impl<T> Unanswered for Result<T, OrphanError> {
-    fn unanswered() -> Self {
-        Err(OrphanError::Verb(OperationError::ShardGone))
+impl<T> NoResponse for Result<T, OrphanError> {
+    fn no_response() -> Self {
+        Err(OrphanError::Operation(OperationError::ShardGone))
     }
 }

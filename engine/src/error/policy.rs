@@ -3,7 +3,7 @@
 use super::ManifestError;
 use crate::host::BindingsUnavailable;
 use crate::id::Topic;
-use crate::pending::Unanswered;
+use crate::pending::NoResponse;
 use crate::policy::{FieldError, PolicyName, PolicyNameError};
 
 /// A policy error. Nothing changed, except that after a manifest failure the change may or may not be present when the
@@ -116,8 +116,8 @@ impl PolicyError {
     }
 }
 
-impl<T> Unanswered for Result<T, PolicyError> {
-    fn unanswered() -> Self {
+impl<T> NoResponse for Result<T, PolicyError> {
+    fn no_response() -> Self {
         Err(PolicyError::ShardGone)
     }
 }

@@ -43,8 +43,8 @@ pub enum ReplicationError {
     Operation(#[from] OperationError),
 }
 
-impl<T> crate::pending::Unanswered for Result<T, ReplicationError> {
-    fn unanswered() -> Self {
+impl<T> crate::pending::NoResponse for Result<T, ReplicationError> {
+    fn no_response() -> Self {
         Err(OperationError::ShardGone.into())
     }
 }

@@ -1,7 +1,7 @@
 //! Errors from taking snapshots.
 
 use super::OperationError;
-use crate::pending::Unanswered;
+use crate::pending::NoResponse;
 use strandline_disk::DiskError;
 
 /// An error taking a snapshot. Any partial snapshot lacks its marker file and cannot be restored.
@@ -23,7 +23,7 @@ pub enum SnapshotError {
     },
     /// A general operation error.
     #[error(transparent)]
-    Verb(#[from] OperationError),
+    Operation(#[from] OperationError),
 }
 
 impl SnapshotError {
@@ -33,19 +33,19 @@ impl SnapshotError {
         match self {
             SnapshotError::Name { .. } => "bad_name",
             SnapshotError::Taken { .. } => "taken",
-            SnapshotError::Verb(error) => error.code(),
+            SnapshotError::Operation(error) => error.code(),
         }
     }
 }
 
 impl From<DiskError> for SnapshotError {
     fn from(source: DiskError) -> SnapshotError {
-        SnapshotError::Verb(source.into())
+        SnapshotError::Operation(source.into())
     }
 }
 
-impl<T> Unanswered for Result<T, SnapshotError> {
-    fn unanswered() -> Self {
-        Err(SnapshotError::Verb(OperationError::ShardGone))
+impl<T> NoResponse for Result<T, SnapshotError> {
+    fn no_response() -> Self {
+        Err(SnapshotError::Operation(OperationError::ShardGone))
     }
 }

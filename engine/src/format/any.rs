@@ -2,7 +2,7 @@
 
 use super::batch::{BatchHeader, Codec, Flags, PAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use super::checksum::crc32c;
-use crate::id::{Epoch, Life, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
+use crate::id::{Epoch, LogId, Offset, RangeNumber, SegmentId, Seq, StoreIncarnation, Topic, Uid};
 use proptest::prelude::*;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -111,7 +111,13 @@ fn shape() -> impl Strategy<Value = Shape> {
 pub(super) fn batch_header() -> impl Strategy<Value = BatchHeader> {
     let numbers = (number(), number(), number(), number(), number(), number());
     (numbers, shape(), time(), any::<u64>(), any::<[u8; 32]>()).prop_map(
-        |((first, store_time_ms, durable_to, tombstone_horizon_ms, epoch, life), shape, time, gap, host)| {
+        |(
+            (first, store_time_ms, durable_to, tombstone_horizon_ms, epoch, store_incarnation),
+            shape,
+            time,
+            gap,
+            host,
+        )| {
             let Shape { payload_bytes, payload_crc, records, codec, flags, uncompressed_bytes } = shape;
             let first = first.min(u64::MAX - u64::from(records));
             let gap = if records == 0 { 0 } else { gap % (u64::MAX - u64::from(records) - first).max(1) };
@@ -125,7 +131,7 @@ pub(super) fn batch_header() -> impl Strategy<Value = BatchHeader> {
                 durable_to: Offset(durable_to),
                 tombstone_horizon_ms,
                 epoch: Epoch(epoch / 2),
-                life: Life(life / 2),
+                store_incarnation: StoreIncarnation(store_incarnation / 2),
                 records,
                 codec,
                 flags,

@@ -7,7 +7,7 @@
 
 use super::checksum::{Checksum, crc32c};
 use super::field::{Reader, Writer, checked_counter};
-use crate::id::{Epoch, Life, Offset, Uid};
+use crate::id::{Epoch, Offset, StoreIncarnation, Uid};
 use strandline_disk::Position;
 
 pub use super::codec::Codec;
@@ -83,7 +83,7 @@ pub struct BatchHeader {
     /// The log's epoch, raised by truncation.
     pub epoch: Epoch,
     /// The store incarnation that wrote the batch.
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     /// How many records the payload holds; 0 in a mark.
     pub records: u32,
     /// How the payload is compressed.
@@ -163,8 +163,8 @@ impl BatchHeader {
     /// A mark covering offsets `first..end`, all removed by compaction. `newest` is the last batch that held any.
     #[must_use]
     pub fn gap(first: Offset, end: Offset, newest: &BatchHeader) -> BatchHeader {
-        let BatchHeader { store_time_ms, durable_to, epoch, life, .. } = *newest;
-        BatchHeader { first, end, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() }
+        let BatchHeader { store_time_ms, durable_to, epoch, store_incarnation, .. } = *newest;
+        BatchHeader { first, end, store_time_ms, durable_to, epoch, store_incarnation, ..BatchHeader::default() }
     }
 
     /// Pads this mark, located at `at`, so that the next batch starts on the first `block` boundary at or after the end
@@ -211,7 +211,7 @@ impl BatchHeader {
         writer.u64(self.durable_to.0);
         writer.u64(self.tombstone_horizon_ms);
         writer.u64(self.epoch.0);
-        writer.u64(self.life.0);
+        writer.u64(self.store_incarnation.0);
         writer.u32(self.records);
         writer.u8(self.codec.number());
         writer.u8(self.flags.number());
@@ -271,7 +271,9 @@ impl BatchHeader {
             durable_to: Offset(reader.u64().ok_or(short)?),
             tombstone_horizon_ms: reader.u64().ok_or(short)?,
             epoch: Epoch(checked_counter(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("epoch"))?),
-            life: Life(checked_counter(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("life"))?),
+            store_incarnation: StoreIncarnation(
+                checked_counter(reader.u64().ok_or(short)?).ok_or(NotABatch::Field("life"))?,
+            ),
             records: reader.u32().ok_or(short)?,
             codec: reader.u8().and_then(Codec::of).ok_or(NotABatch::Field("codec"))?,
             flags: reader.u8().and_then(Flags::of).ok_or(NotABatch::Field("flags"))?,
@@ -375,7 +377,7 @@ mod tests {
             durable_to: Offset(0x5152_5354_5556_5758),
             tombstone_horizon_ms: 0x6162_6364_6566_6768,
             epoch: Epoch(0x7172_7374_7576_7778),
-            life: Life(0x7922_2324_2526_2728),
+            store_incarnation: StoreIncarnation(0x7922_2324_2526_2728),
             records: 0x0001_0203,
             codec: Codec::Zstd,
             flags: Flags { has_tombstones: true, ..Flags::default() },

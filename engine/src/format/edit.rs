@@ -3,8 +3,8 @@
 use super::key::KeyRecord;
 use super::policy_edit::PolicyEdit;
 use super::provenance::Provenance;
-use super::remote_entry::RemoteEntry;
-use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
+use super::remote_edit::RemoteEdit;
+use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, StoreIncarnation, Uid};
 use std::num::NonZeroU64;
 use strandline_disk::Position;
 
@@ -40,7 +40,7 @@ pub enum Edit {
     /// The store was opened.
     Opened {
         /// The new incarnation number.
-        life: Life,
+        store_incarnation: StoreIncarnation,
     },
     /// A log was created.
     LogCreated {
@@ -240,7 +240,7 @@ pub enum Edit {
         offset: Option<Offset>,
     },
     /// A change in tiered storage.
-    Remote(RemoteEntry),
+    Remote(RemoteEdit),
     /// A wrapped topic key. It appears only in the catalog of a bucket.
     Key(Box<KeyRecord>),
     /// Distinguishes a log from earlier and later logs of the same name.

@@ -5,8 +5,8 @@ use super::field::{Reader, Writer, checked_counter, checked_generation, log_of, 
 use super::key::KeyRecord;
 use super::policy_edit::PolicyEdit;
 use super::provenance::Provenance;
-use super::remote_entry::RemoteEntry;
-use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
+use super::remote_edit::RemoteEdit;
+use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, StoreIncarnation, Uid};
 use std::num::NonZeroU64;
 use strandline_disk::Position;
 
@@ -90,7 +90,7 @@ impl Edit {
         writer.u8(self.kind());
         writer.u32(self.encoded_bytes().saturating_sub(EDIT_HEADER_BYTES) as u32);
         match self {
-            Edit::Opened { life } => writer.u64(life.0),
+            Edit::Opened { store_incarnation } => writer.u64(store_incarnation.0),
             Edit::ClockSure { wall_ms } => writer.u64(*wall_ms),
             Edit::LogCreated { log } | Edit::LogDeleted { log } | Edit::Dirty { log } => write_log(writer, log),
             Edit::Prepared { segment, uid, generation, size, look_ahead, written } => {
@@ -228,7 +228,9 @@ fn read_cleaned(fields: &mut Reader<'_>) -> Result<Cleaned, EditError> {
 
 fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
     let edit = match kind {
-        1 => Edit::Opened { life: Life(checked_counter(read_u64(fields)?).ok_or(EditError::Field("life"))?) },
+        1 => Edit::Opened {
+            store_incarnation: StoreIncarnation(checked_counter(read_u64(fields)?).ok_or(EditError::Field("life"))?),
+        },
         2 => Edit::LogCreated { log: read_log(fields)? },
         3 => Edit::Prepared {
             segment: read_segment(fields)?,
@@ -281,7 +283,7 @@ fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
         27 => Edit::Cleaned { log: read_log(fields)?, cleaned: read_cleaned(fields)? },
         30 => Edit::LeaderEpoch { log: read_log(fields)?, epoch: read_u64(fields)?, start: read_offset(fields)? },
         31 => Edit::HighWatermark { log: read_log(fields)?, offset: read_until(fields)? },
-        32..=35 => Edit::Remote(RemoteEntry::read_fields(kind, fields)?),
+        32..=35 => Edit::Remote(RemoteEdit::read_fields(kind, fields)?),
         36 => Edit::Key(Box::new(KeyRecord::read_fields(fields).ok_or(EditError::Field("key"))?)),
         37 => Edit::Incarnation {
             log: read_log(fields)?,
@@ -421,7 +423,7 @@ pub(super) mod tests {
             [&[kind][..], &(fields.len() as u32).to_le_bytes(), &fields].concat()
         };
         vec![
-            (Edit::Opened { life: Life(number(1)) }, edit(1, &[&[1; 8]])),
+            (Edit::Opened { store_incarnation: StoreIncarnation(number(1)) }, edit(1, &[&[1; 8]])),
             (Edit::LogCreated { log: log.clone() }, edit(2, &[&log_bytes])),
             (
                 Edit::Prepared {
@@ -584,7 +586,7 @@ pub(super) mod tests {
         let segment = segment_of(1, 2, b"ab").expect("a valid id");
         let log = segment.log.clone();
         let [most, more] = [u64::MAX / 2, u64::MAX / 2 + 1];
-        let opened = |life| Edit::Opened { life: Life(life) };
+        let opened = |store_incarnation| Edit::Opened { store_incarnation: StoreIncarnation(store_incarnation) };
         let started = |epoch| Edit::StartOffset { log: log.clone(), start: Offset(0), epoch: Epoch(epoch) };
         let truncated = |epoch| Edit::Truncated { log: log.clone(), end: Offset(0), epoch: Epoch(epoch) };
         let of_file = |generation| Edit::released(&segment, Uid(1), Generation(generation), ReleaseReason::Orphan);
@@ -655,7 +657,7 @@ pub(super) mod tests {
         let of_logs =
             of_logs.prop_map(|(kind, segment, uid, generation, reason, (first, second, third, fourth, fifth))| {
                 match kind {
-                    1 => Edit::Opened { life: Life(first / 2) },
+                    1 => Edit::Opened { store_incarnation: StoreIncarnation(first / 2) },
                     2 => Edit::LogCreated { log: segment.log },
                     3 => Edit::Prepared {
                         segment,

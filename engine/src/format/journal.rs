@@ -5,7 +5,7 @@
 use super::batch::{ALIGN, BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX, verify_payload};
 use super::checksum::{Checksum, crc32c};
 use super::field::{Reader, Writer, checked_counter};
-use crate::id::{Epoch, Life, Offset, StoreId, Uid};
+use crate::id::{Epoch, Offset, StoreId, StoreIncarnation, Uid};
 use strandline_disk::{BLOCK, Position};
 
 /// Where the ring starts.
@@ -22,7 +22,7 @@ const VERSION: u32 = 2;
 pub struct JournalHeader {
     pub store: StoreId,
     /// The incarnation that writes the frames.
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     /// Random, so that neither an older frame nor a record's payload passes as a frame.
     pub salt: u64,
     /// The size of the ring. A frame never wraps: it may extend past the ring by up to `frame_bytes`.
@@ -45,7 +45,9 @@ impl JournalHeader {
         let mut writer = Writer::new(covered);
         writer.u32(VERSION);
         writer.u128(self.store.0);
-        [self.life.0, self.salt, self.capacity, self.tail, self.filled].into_iter().for_each(|field| writer.u64(field));
+        [self.store_incarnation.0, self.salt, self.capacity, self.tail, self.filled]
+            .into_iter()
+            .for_each(|field| writer.u64(field));
         writer.u32(self.frame_bytes as u32);
         writer.u8(self.closed.into());
         let mut writer = Writer::new(front);
@@ -62,7 +64,7 @@ impl JournalHeader {
         }
         let header = JournalHeader {
             store: StoreId(reader.u128()?),
-            life: Life(reader.u64()?),
+            store_incarnation: StoreIncarnation(reader.u64()?),
             salt: reader.u64()?,
             capacity: reader.u64()?,
             tail: checked_counter(reader.u64()?)?,
@@ -115,10 +117,10 @@ impl Entry {
     /// Whether `data` is this entry's batches. Their own checksums cover the file and position; the epoch and
     /// incarnation distinguish them from what an earlier lap of the ring left in a torn frame.
     #[must_use]
-    pub fn verifies(&self, mut data: &[u8], life: Life) -> bool {
+    pub fn verifies(&self, mut data: &[u8], store_incarnation: StoreIncarnation) -> bool {
         let mut at = self.position;
         while let Ok(header) = BatchHeader::decode(data, self.uid, at, PAYLOAD_BYTES_MAX)
-            && (header.epoch, header.life) == (self.epoch, life)
+            && (header.epoch, header.store_incarnation) == (self.epoch, store_incarnation)
             && let Some((batch, rest)) = data.split_at_checked(header.total_length())
             && let Some(payload) = batch.get(HEADER_BYTES..).and_then(|rest| rest.get(..header.payload_bytes as usize))
             && verify_payload(&header, payload)

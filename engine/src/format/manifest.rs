@@ -253,7 +253,7 @@ mod tests {
     use super::super::checksum::crc32c;
     use super::super::edit_bytes::tests::any_edit;
     use super::*;
-    use crate::id::{Life, LogId, RangeNumber, Topic, Uid};
+    use crate::id::{LogId, RangeNumber, StoreIncarnation, Topic, Uid};
     use proptest::prelude::*;
 
     const PLACE: FramePlace = FramePlace {
@@ -263,7 +263,7 @@ mod tests {
     };
 
     fn edits() -> Vec<Edit> {
-        vec![Edit::Opened { life: Life(7) }, Edit::Gone { uid: Uid(8) }]
+        vec![Edit::Opened { store_incarnation: StoreIncarnation(7) }, Edit::Gone { uid: Uid(8) }]
     }
 
     fn frame() -> Vec<u8> {

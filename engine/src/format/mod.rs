@@ -37,6 +37,6 @@ mod policy_text;
 pub mod provenance;
 pub mod record;
 #[doc(hidden)]
-pub mod remote_entry;
+pub mod remote_edit;
 pub mod scan;
 pub mod segment;

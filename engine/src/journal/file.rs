@@ -2,7 +2,7 @@
 
 use crate::config::CheckedConfig;
 use crate::format::journal::{FRAME_BYTES_MAX, JournalHeader, RING_START};
-use crate::id::{Life, StoreId, Uid};
+use crate::id::{StoreId, StoreIncarnation, Uid};
 use crate::layout;
 use crate::segment::source::SegmentSource;
 use crate::segment::stream::ByteStream;
@@ -101,7 +101,7 @@ pub async fn open<D: Disk>(
     let mut stream = ByteStream::new(SegmentSource::new(disk, &file), RING_START);
     let blocks = stream.slice(Position(0)..RING_START).await?;
     let headers = blocks.chunks(BLOCK).filter_map(JournalHeader::decode).filter(|header| header.store == store);
-    match headers.max_by_key(|header| (header.life, header.tail)) {
+    match headers.max_by_key(|header| (header.store_incarnation, header.tail)) {
         Some(header) => Ok(Some(JournalFile { file, header })),
         None => stream.unread_in(Position(0)..RING_START).map_or(Ok(None), |error| Err(error.clone())),
     }
@@ -174,10 +174,10 @@ async fn sync_names<D: Disk>(disk: &D, directory: &Directory) -> Result<(), Disk
 pub async fn start<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
-    (store, life): (StoreId, Life),
+    (store, store_incarnation): (StoreId, StoreIncarnation),
     replayed: Option<Name>,
 ) -> Result<JournalFile, DiskError> {
-    let header_for = |bytes| header(disk, config, (store, life), bytes);
+    let header_for = |bytes| header(disk, config, (store, store_incarnation), bytes);
     if let Some(name) = replayed {
         if let Ok(Some(JournalFile { file, header: old })) = open(disk, store, &name, OpenFile::Existing).await
             && let (least, most) = size_range(disk, config, file.length())?
@@ -209,7 +209,7 @@ pub async fn successor<D: Disk>(
     if most < current.file_bytes() / 4 * 5 {
         return Ok(None);
     }
-    let header = header(disk, config, (current.store, current.life), most);
+    let header = header(disk, config, (current.store, current.store_incarnation), most);
     // The new journal starts at the beginning of its ring, above any LSN that the current one can reach without another
     // checkpoint.
     let tail = (head + current.file_bytes()).next_multiple_of(header.capacity);
@@ -220,7 +220,7 @@ pub async fn successor<D: Disk>(
 pub async fn create_spill<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
-    owner: (StoreId, Life),
+    owner: (StoreId, StoreIncarnation),
     logs: usize,
 ) -> Result<JournalFile, DiskError> {
     let buffer = config.write_back_bytes() as u64;
@@ -250,12 +250,24 @@ fn bytes_max(config: &CheckedConfig, backlogs: usize) -> u64 {
     if config.grows_journal() && 2 * config.write_back_bytes_for(backlogs) as u64 > usual { 2 * usual } else { usual }
 }
 
-fn header<D: Disk>(disk: &D, config: &CheckedConfig, (store, life): (StoreId, Life), bytes: u64) -> JournalHeader {
+fn header<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    (store, store_incarnation): (StoreId, StoreIncarnation),
+    bytes: u64,
+) -> JournalHeader {
     let most =
         FRAME_BYTES_MAX.min(config.commit_bytes_max as usize).min(disk.pool().largest() / 8).min(bytes as usize / 8);
     let frame_bytes = (most / BLOCK).max(1) * BLOCK;
     let capacity = Position(bytes - RING_START.0 - frame_bytes as u64).block_floor(BLOCK).0;
-    JournalHeader { store, life, salt: disk.random() as u64, capacity, frame_bytes, ..JournalHeader::default() }
+    JournalHeader {
+        store,
+        store_incarnation,
+        salt: disk.random() as u64,
+        capacity,
+        frame_bytes,
+        ..JournalHeader::default()
+    }
 }
 
 /// The size of a new journal that may reach `most` bytes. With `erase_within` it is never replaced.

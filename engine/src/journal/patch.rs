@@ -76,7 +76,7 @@ impl Patch {
         for found in find_batches(data, entry.position, entry.uid, PAYLOAD_BYTES_MAX) {
             let (start, header) = (found.position.since(entry.position) as usize, found.header);
             if found.payload_ok
-                && (header.epoch, header.life) == (entry.epoch, journal.life)
+                && (header.epoch, header.store_incarnation) == (entry.epoch, journal.store_incarnation)
                 && let Some(batch) = data.get(start..start + header.total_length())
             {
                 self.add_batches(contents, journal, target, found.position, batch);

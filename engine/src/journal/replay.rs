@@ -82,7 +82,7 @@ pub async fn replay<D: Disk>(
                     ));
                     true
                 }
-                Err(error) if error.verb == OperationKind::Read => {
+                Err(error) if error.kind == OperationKind::Read => {
                     outcome.fail_all(&targets, &error);
                     true
                 }
@@ -155,7 +155,7 @@ impl<'a, D: Disk> Pass<'a, D> {
         while let Some(scanned) = scanner.next().await? {
             for (at, entry, data) in scanned.entries() {
                 let Some(Found { target, end, patch }) = self.find(&mut found, &entry) else { continue };
-                let is_corrupt = !scanned.is_intact && !entry.verifies(data, header.life);
+                let is_corrupt = !scanned.is_intact && !entry.verifies(data, header.store_incarnation);
                 // Everything before an entry is in the segment or in an earlier frame, so a gap there is damage.
 
                 *end = entry.end.max(*end);
@@ -233,7 +233,7 @@ impl<'a, D: Disk> Pass<'a, D> {
                 match part {
                     Ok(data) => {
                         let (target, is_intact) =
-                            (&self.targets[&entry.uid], entry.verifies(&data, journal.header.life));
+                            (&self.targets[&entry.uid], entry.verifies(&data, journal.header.store_incarnation));
                         patches.entry(entry.uid).or_default().add(
                             &mut self.contents,
                             &journal.header,

@@ -76,7 +76,7 @@ impl Retained {
                 while let Some(scanned) = scanner.next().await? {
                     for (entry, data) in scanned.frame.entries().filter(|(entry, _)| needed.contains(&entry.uid)) {
                         writer.push(entry, |space| space.copy_from_slice(data)).await?;
-                        copied += usize::from(entry.verifies(data, journal.header.life));
+                        copied += usize::from(entry.verifies(data, journal.header.store_incarnation));
                     }
                 }
                 scanner.unreadable_end.map_or(Ok(()), Err)?;
@@ -102,7 +102,11 @@ async fn intact_entries<D: Disk>(disk: &D, store: StoreId, name: &Name) -> Resul
     let Some(journal) = file::open(disk, store, name, OpenFile::ToRead).await? else { return Ok(0) };
     let (mut scanner, mut count) = (FrameScanner::new(disk, &journal, journal.header.capacity), 0);
     while let Some(scanned) = scanner.next().await? {
-        count += scanned.frame.entries().filter(|(entry, data)| entry.verifies(data, journal.header.life)).count();
+        count += scanned
+            .frame
+            .entries()
+            .filter(|(entry, data)| entry.verifies(data, journal.header.store_incarnation))
+            .count();
     }
     Ok(count)
 }

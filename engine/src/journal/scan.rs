@@ -62,8 +62,9 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
         while !header.closed && self.next < header.tail + header.capacity {
             let (lsn, position) = (self.next, header.position(self.next));
             let frame = self.frame_at(lsn).await?;
-            let is_intact =
-                frame.is_some_and(|frame| frame.entries().all(|(entry, data)| entry.verifies(data, header.life)));
+            let is_intact = frame.is_some_and(|frame| {
+                frame.entries().all(|(entry, data)| entry.verifies(data, header.store_incarnation))
+            });
             let length = frame.map(|frame| frame.bytes());
             if !is_intact {
                 // Unreadable blocks matter only if they may belong to this frame.

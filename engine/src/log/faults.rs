@@ -48,7 +48,7 @@ impl Faults {
                 | DiskFull { .. }
                 | Prepare { .. }
                 | Host { .. }
-                | Rouse { .. }
+                | Reopen { .. }
                 | TooManyOpen { .. }
                 | Exhausted { .. }
         ) {

@@ -148,6 +148,6 @@ impl Flight {
 /// A request waiting for an append to become durable.
 pub struct Waiting<A> {
     pub receipt: Receipt,
-    pub answer: Answer<Result<(), AppendError>>,
+    pub reply: Answer<Result<(), AppendError>>,
     pub admitted: A,
 }

@@ -1,12 +1,12 @@
 //! Whether a log has failed, and whether it can resume without reopening the store.
 
-use crate::error::Latch;
+use crate::error::LogFailure;
 use crate::id::{Cut, SegmentId};
 use strandline_disk::{DiskError, Position};
 
 #[derive(Default)]
 pub struct Health {
-    failure: Option<Box<Latch>>,
+    failure: Option<Box<LogFailure>>,
     resumable: bool,
     retry_at_ns: u64,
     uncleared: Option<Box<Cut>>,
@@ -15,7 +15,7 @@ pub struct Health {
 
 impl Health {
     /// Why the log rejects appends.
-    pub fn failure(&self) -> Option<&Latch> {
+    pub fn failure(&self) -> Option<&LogFailure> {
         self.failure.as_deref()
     }
 
@@ -29,7 +29,7 @@ impl Health {
     }
 
     /// A segment that recovery could not read. The log's true end is then unknown.
-    pub fn unreadable(&self) -> Option<&Latch> {
+    pub fn unreadable(&self) -> Option<&LogFailure> {
         self.failure().filter(|_| self.unreadable)
     }
 
@@ -39,13 +39,13 @@ impl Health {
     }
 
     /// Keeps the first failure. The log can resume only if all its failures were `transient`.
-    pub fn fail(&mut self, failure: Latch, transient: bool) {
+    pub fn fail(&mut self, failure: LogFailure, transient: bool) {
         self.resumable = transient && (self.resumable || !self.is_failed());
         self.failure.get_or_insert_with(|| Box::new(failure));
     }
 
     pub fn fail_unreadable(&mut self, segment: &SegmentId, source: DiskError) {
-        self.failure = Some(Box::new(Latch { segment: segment.clone(), position: Position(0), source }));
+        self.failure = Some(Box::new(LogFailure { segment: segment.clone(), position: Position(0), source }));
         self.unreadable = true;
     }
 

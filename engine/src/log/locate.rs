@@ -1,7 +1,7 @@
 //! Finds the segment that holds an offset or a time.
 
 use super::Log;
-use crate::error::{Latch, ReadError};
+use crate::error::{LogFailure, ReadError};
 use crate::id::Offset;
 use crate::segment::active::Active;
 use crate::segment::time::Time;
@@ -68,7 +68,7 @@ pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> 
     }
 }
 
-fn unread_error(unread: &Latch) -> ReadError {
-    let Latch { segment, position, source } = unread.clone();
+fn unread_error(unread: &LogFailure) -> ReadError {
+    let LogFailure { segment, position, source } = unread.clone();
     ReadError::Disk { segment, position, source }
 }

@@ -4,7 +4,7 @@ use super::acks::{Ledger, Ticket};
 use super::rate::Rate;
 use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
 use crate::batch::Batch;
-use crate::error::{AppendError, Latch};
+use crate::error::{AppendError, LogFailure};
 use crate::format::batch::HEADER_BYTES;
 use crate::id::{LogId, Offset};
 use crate::scheduler::observer::Arrival;
@@ -418,19 +418,19 @@ impl<A> Pipeline<A> {
         self.losses.note(from);
     }
 
-    pub(super) fn notify_waiters(&mut self, log: &LogId, failure: Option<&Latch>) {
+    pub(super) fn notify_waiters(&mut self, log: &LogId, failure: Option<&LogFailure>) {
         let outcome = |receipt: &Receipt| match failure {
             _ if self.losses.void(receipt) => Some(Err(AppendError::Lost { log: log.clone(), first: receipt.first })),
             _ if receipt.end <= self.ends.durable => Some(Ok(())),
             failure => {
-                failure.map(|latch| Err(AppendError::Failed { log: log.clone(), latch: Box::new(latch.clone()) }))
+                failure.map(|failure| Err(AppendError::Failed { log: log.clone(), failure: Box::new(failure.clone()) }))
             }
         };
-        for Waiting { receipt, answer, admitted } in
+        for Waiting { receipt, reply, admitted } in
             self.waiters.extract_if(.., |waiter| outcome(&waiter.receipt).is_some())
         {
             drop(admitted);
-            answer.give(outcome(&receipt).expect("only waiters with an outcome are extracted"));
+            reply.give(outcome(&receipt).expect("only waiters with an outcome are extracted"));
         }
         if self.waiters.is_empty() && self.waiters.capacity() > SPARE_SLOTS_MAX {
             self.waiters = Vec::new();

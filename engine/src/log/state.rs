@@ -173,7 +173,9 @@ impl<A> Log<A> {
 
     /// The error for appends, if the log has failed.
     pub fn failure_error(&self) -> Option<AppendError> {
-        self.health.failure().map(|latch| AppendError::Latched { log: self.id.clone(), latch: Box::new(latch.clone()) })
+        self.health
+            .failure()
+            .map(|failure| AppendError::Latched { log: self.id.clone(), failure: Box::new(failure.clone()) })
     }
 
     pub fn publish_bounds(&self) {

@@ -2,7 +2,7 @@
 
 use super::state::State;
 use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason, ScrubAt, ScrubCursor};
-use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
+use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, StoreIncarnation, Topic, Uid};
 use crate::policy::{Bound, Cleanup, Levels, Policy, PolicyName};
 use proptest::prelude::*;
 use strandline_disk::Position;
@@ -73,7 +73,7 @@ fn group_of_a_log() -> impl Strategy<Value = Vec<Edit>> {
             let released =
                 |reason| Edit::Released { segment: segment.clone(), uid, generation, reason, hold_until_ms: first };
             let edit = match kind {
-                0 => Edit::Opened { life: Life(first) },
+                0 => Edit::Opened { store_incarnation: StoreIncarnation(first) },
                 1 | 2 => Edit::LogCreated { log },
                 3 | 4 => prepared(&segment, uid, generation, flag),
                 5 | 6 => Edit::Live { segment, base: Offset(first), opened_at_ms: second },

@@ -3,7 +3,7 @@
 use super::segment_map::SegmentMap;
 use super::state::{LogRecord, SegmentRecord, Stage, State};
 use crate::format::manifest::{self as format, Edit, FramePlace};
-use crate::format::remote_entry::{RemoteEntry, UploadState};
+use crate::format::remote_edit::{RemoteEdit, UploadState};
 use crate::id::{Seq, StoreId};
 use crate::remote::Location;
 use std::ops::RangeInclusive;
@@ -139,15 +139,15 @@ fn place(store: StoreId) -> FramePlace {
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
         let entries = log.snapshot(id).chain(log.replication_edits(id));
-        Vec::from_iter(entries.chain(log.upload_entries(id, |_| false)))
+        Vec::from_iter(entries.chain(log.upload_edits(id, |_| false)))
     });
-    let opened = std::iter::once(Edit::Opened { life: state.life });
+    let opened = std::iter::once(Edit::Opened { store_incarnation: state.store_incarnation });
     let keys = state.keys.iter().map(|record| Edit::Key(Box::new(record.clone())));
     let mut entries = opened.chain(logs).chain(state.policy_edits()).chain(keys);
     std::iter::from_fn(move || {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for entry in entries.by_ref() {
-            let is_boundary = matches!(&entry, Edit::Prepared { uid, .. } | Edit::Remote(RemoteEntry::Moved { uid, .. })
+            let is_boundary = matches!(&entry, Edit::Prepared { uid, .. } | Edit::Remote(RemoteEdit::Moved { uid, .. })
                 if uid.0.is_multiple_of(UIDS_PER_PAGE));
             bytes += entry.encoded_bytes();
             page.push(entry);

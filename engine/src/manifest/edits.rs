@@ -18,14 +18,14 @@ pub(super) type EditResult = Result<(), ManifestError>;
 /// An atomic group of edits, and the channel for its result.
 pub(super) struct Submitted {
     pub(super) edits: Vec<Edit>,
-    pub(super) answer: oneshot::Sender<EditResult>,
+    pub(super) reply: oneshot::Sender<EditResult>,
 }
 
 struct EditQueue {
     queue: SegQueue<Submitted>,
     gone: AtomicBool,
     /// The write error after which all edits are rejected.
-    latched: OnceLock<DiskError>,
+    failure: OnceLock<DiskError>,
     doorbell: Doorbell,
     /// Each [`PendingEdit`] holds a clone.
     pending: Arc<()>,
@@ -54,14 +54,14 @@ impl Edits {
         &self,
         edits: Vec<Edit>,
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
-        let (answer, receiver) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let pending = PendingEdit { receiver, _count: self.0.pending.clone() };
         if edits.is_empty() {
             // No commit would carry an empty group, and it is trivially durable.
-            let _ = answer.send(Ok(()));
+            let _ = reply.send(Ok(()));
             return pending;
         }
-        self.0.queue.push(Submitted { edits, answer });
+        self.0.queue.push(Submitted { edits, reply });
         // Pairs with the fence in `Inbox::drop`, which sets `gone` and then drains the queue. Either that drain sees
         // this push, or the load below sees `gone`.
         fence(Ordering::SeqCst);
@@ -82,8 +82,8 @@ impl Edits {
     /// that they refer to may change until the next open has read the manifest.
     #[must_use]
     pub fn refusal(&self) -> Option<ManifestError> {
-        let latched = self.0.latched.get().map(|source| ManifestError::Latched(source.clone()));
-        latched.or_else(|| self.0.gone.load(Ordering::Relaxed).then_some(ManifestError::Gone))
+        let failure = self.0.failure.get().map(|source| ManifestError::ReadOnly(source.clone()));
+        failure.or_else(|| self.0.gone.load(Ordering::Relaxed).then_some(ManifestError::Gone))
     }
 }
 
@@ -115,7 +115,7 @@ impl Inbox {
         let shared = EditQueue {
             queue: SegQueue::new(),
             gone: AtomicBool::new(false),
-            latched: OnceLock::new(),
+            failure: OnceLock::new(),
             doorbell,
             pending: Arc::default(),
         };
@@ -127,13 +127,13 @@ impl Inbox {
     }
 
     /// Rejects all further edits. A caller that gets its response after this also sees the failure.
-    pub(super) fn latch(&self, source: &DiskError) {
-        let _ = self.shared.latched.set(source.clone());
+    pub(super) fn fail(&self, source: &DiskError) {
+        let _ = self.shared.failure.set(source.clone());
     }
 
     /// The write error after which all edits are rejected, if any.
-    pub(super) fn latched(&self) -> Option<&DiskError> {
-        self.shared.latched.get()
+    pub(super) fn failure(&self) -> Option<&DiskError> {
+        self.shared.failure.get()
     }
 
     /// Also counts groups that other threads have just submitted.
@@ -186,18 +186,18 @@ mod tests {
         let mut taken = [0; 4];
         let mut completed = 0;
         while completed < 400 {
-            for Submitted { edits, answer } in inbox.waiting().drain(..) {
+            for Submitted { edits, reply } in inbox.waiting().drain(..) {
                 let [Edit::Gone { uid }] = edits[..] else { panic!("{edits:?}") };
                 let (producer, number) = ((uid.0 >> 64) as usize, uid.0 as u64);
                 assert_eq!(taken[producer], number);
                 taken[producer] += 1;
                 completed += 1;
-                answer.send(Ok(())).expect("a waiting receiver");
+                reply.send(Ok(())).expect("a waiting receiver");
             }
         }
         for producer in threads {
-            let answers = producer.join().expect("a producer");
-            assert!(answers.into_iter().all(|answer| answer.now_or_never() == Some(Ok(()))));
+            let replies = producer.join().expect("a producer");
+            assert!(replies.into_iter().all(|reply| reply.now_or_never() == Some(Ok(()))));
         }
         assert!(inbox.is_empty());
     }
@@ -226,8 +226,8 @@ mod tests {
         let queued = edits.submit(group(2));
         drop(inbox);
         let later = edits.submit(group(3));
-        for answer in [taken.now_or_never(), queued.now_or_never(), later.now_or_never()] {
-            assert_eq!(answer, Some(Err(ManifestError::Gone)));
+        for reply in [taken.now_or_never(), queued.now_or_never(), later.now_or_never()] {
+            assert_eq!(reply, Some(Err(ManifestError::Gone)));
         }
     }
 

@@ -4,7 +4,7 @@ use super::state::{LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
 use crate::format::manifest::Edit;
 use crate::format::manifest::ReleaseReason;
 use crate::format::object::Objects;
-use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, UploadState};
+use crate::format::remote_edit::{Claim, Deletion, RemoteEdit, UploadState};
 use crate::id::{LogId, Offset, SegmentId, Topic, Uid};
 use crate::remote::Location;
 use std::collections::BTreeMap;
@@ -87,10 +87,10 @@ impl SegmentRecord {
 }
 
 impl LogRecord {
-    pub(super) fn upload_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Edit> {
+    pub(super) fn upload_edits(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Edit> {
         self.segments.iter().filter(|(_, record)| record.tier.location != Location::Local).map(move |(seq, record)| {
             let (segment, SegmentRecord { uid, tier, .. }) = (SegmentId { log: id.clone(), seq: *seq }, *record);
-            Edit::Remote(RemoteEntry::Moved { segment, uid, tier, releases_file: is_released(uid) })
+            Edit::Remote(RemoteEdit::Moved { segment, uid, tier, releases_file: is_released(uid) })
         })
     }
 }
@@ -98,12 +98,12 @@ impl LogRecord {
 impl State {
     /// Uploads run concurrently with the shards, so an entry is ignored if its file has since been replaced, deleted or
     /// evicted.
-    pub fn apply_remote(&mut self, entry: &RemoteEntry) {
+    pub fn apply_remote(&mut self, entry: &RemoteEdit) {
         match entry {
-            RemoteEntry::Claim(claim) => self.remote.claim = Some(claim.clone()),
-            RemoteEntry::Deleting(deletion) => _ = self.remote.deletions.insert(deletion.objects.uid, *deletion),
-            RemoteEntry::Deleted(uid) => _ = self.remote.deletions.remove(uid),
-            RemoteEntry::Moved { segment, uid, tier, releases_file } => {
+            RemoteEdit::Claim(claim) => self.remote.claim = Some(claim.clone()),
+            RemoteEdit::Deleting(deletion) => _ = self.remote.deletions.insert(deletion.objects.uid, *deletion),
+            RemoteEdit::Deleted(uid) => _ = self.remote.deletions.remove(uid),
+            RemoteEdit::Moved { segment, uid, tier, releases_file } => {
                 let record = self.sealed(segment).ok().filter(|record| record.uid == *uid && !record.is_remote());
                 let Some(record) = record else { return };
                 record.tier = *tier;
@@ -123,22 +123,21 @@ impl State {
         log.and_then(|log| log.segments.get(&released.segment.seq)).is_some_and(|record| record.uid == uid)
     }
 
-    pub(super) fn remote_entries(&self) -> impl Iterator<Item = Edit> {
-        let tiers =
-            self.logs.iter().flat_map(|(id, log)| log.upload_entries(id, |uid| self.released.contains_key(&uid)));
-        let claim = self.remote.claim.clone().map(RemoteEntry::Claim);
-        let deletions = self.remote.deletions.values().copied().map(RemoteEntry::Deleting);
+    pub(super) fn remote_edits(&self) -> impl Iterator<Item = Edit> {
+        let tiers = self.logs.iter().flat_map(|(id, log)| log.upload_edits(id, |uid| self.released.contains_key(&uid)));
+        let claim = self.remote.claim.clone().map(RemoteEdit::Claim);
+        let deletions = self.remote.deletions.values().copied().map(RemoteEdit::Deleting);
         claim.into_iter().chain(deletions).map(Edit::Remote).chain(tiers)
     }
 
     /// Whether the entry needs more checkpoint space. An upload's first entry reserves the space for all later ones, so
     /// a full manifest can still evict and delete.
-    pub(super) fn remote_grows(&self, entry: &RemoteEntry) -> bool {
+    pub(super) fn remote_grows(&self, entry: &RemoteEdit) -> bool {
         match entry {
-            RemoteEntry::Claim(claim) => self.remote.claim.as_ref().is_none_or(|old| old.url.len() < claim.url.len()),
-            RemoteEntry::Moved { tier, .. } => tier.location == Location::Uploading,
-            RemoteEntry::Deleting(_) => true,
-            RemoteEntry::Deleted(_) => false,
+            RemoteEdit::Claim(claim) => self.remote.claim.as_ref().is_none_or(|old| old.url.len() < claim.url.len()),
+            RemoteEdit::Moved { tier, .. } => tier.location == Location::Uploading,
+            RemoteEdit::Deleting(_) => true,
+            RemoteEdit::Deleted(_) => false,
         }
     }
 }

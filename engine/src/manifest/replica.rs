@@ -83,6 +83,6 @@ impl LogRecord {
 impl State {
     /// The checkpoint's edits of replication and tiered storage. Unlike the others, they take space only once they exist.
     pub(super) fn optional_edits(&self) -> impl Iterator<Item = Edit> {
-        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_entries())
+        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_edits())
     }
 }

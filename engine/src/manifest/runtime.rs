@@ -144,7 +144,7 @@ impl<D: Disk> Manifest<D> {
     /// Starts a background checkpoint soon, and reports when it has finished.
     pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditResult> {
         let (sender, receiver) = oneshot::channel();
-        self.checkpoint_waiters.extend(self.inbox.latched().is_none().then_some(sender));
+        self.checkpoint_waiters.extend(self.inbox.failure().is_none().then_some(sender));
         self.checkpoint_at = Position(0);
         receiver
     }
@@ -206,9 +206,9 @@ impl<D: Disk> Manifest<D> {
         if !self.may_stage() {
             return None;
         }
-        if let Some(source) = self.inbox.latched() {
-            let error = ManifestError::Latched(source.clone());
-            self.inbox.waiting().drain(..).for_each(|submitted| drop(submitted.answer.send(Err(error.clone()))));
+        if let Some(source) = self.inbox.failure() {
+            let error = ManifestError::ReadOnly(source.clone());
+            self.inbox.waiting().drain(..).for_each(|submitted| drop(submitted.reply.send(Err(error.clone()))));
             return None;
         }
         let step = self.plan_switch().or_else(|| self.plan_checkpoint()).or_else(|| self.plan_edits())?;
@@ -250,7 +250,7 @@ impl<D: Disk> Manifest<D> {
             Done::Checkpointed(result) => {
                 (self.checkpoint, self.grow_from_ns) = (None, self.disk.now().boot_ns + GROW_RETRY_NS);
                 self.checkpoint_waiters.clear();
-                return result.err().iter().for_each(|source| self.inbox.latch(source));
+                return result.err().iter().for_each(|source| self.inbox.fail(source));
             }
         };
         self.is_writing = false;
@@ -258,12 +258,12 @@ impl<D: Disk> Manifest<D> {
             // Publish before responding, so a caller can read its change. No edit was applied since the step began.
             Ok(()) => self.policies.publish(&self.state.policies),
             Err(source) => {
-                self.inbox.latch(source);
+                self.inbox.fail(source);
                 self.in_commit.append(&mut self.checkpoint_waiters);
             }
         }
-        let answer = result.map_err(ManifestError::Disk);
-        self.in_commit.drain(..).for_each(|waiting| drop(waiting.send(answer.clone())));
+        let reply = result.map_err(ManifestError::Disk);
+        self.in_commit.drain(..).for_each(|waiting| drop(waiting.send(reply.clone())));
     }
 
     /// Takes as many groups of edits as fit one frame. Rejects a group for which the region has no space.
@@ -283,12 +283,12 @@ impl<D: Disk> Manifest<D> {
                     break;
                 }
                 Err(error) => {
-                    let _ = submitted.answer.send(Err(error));
+                    let _ = submitted.reply.send(Err(error));
                     continue;
                 }
             }
             batch.extend(submitted.edits);
-            self.in_commit.push(submitted.answer);
+            self.in_commit.push(submitted.reply);
         }
         batch
     }

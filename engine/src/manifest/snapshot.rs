@@ -18,7 +18,7 @@ impl State {
         let logs: usize = self.logs.iter().map(|(id, log)| log.reserved_bytes(id)).sum();
         let released: usize = self.released.values().map(|released| released_bytes(&released.segment)).sum();
         let clock = Edit::ClockSure { wall_ms: 0 }.encoded_bytes();
-        Edit::Opened { life: self.life }.encoded_bytes()
+        Edit::Opened { store_incarnation: self.store_incarnation }.encoded_bytes()
             + clock
             + SCRUBBED_BYTES_MAX
             + logs
@@ -70,7 +70,7 @@ impl State {
 
     /// Like [`State::snapshot`], but lazy. Collected edits take far more memory than their encoding.
     pub fn edits(&self) -> impl Iterator<Item = Edit> {
-        let mut first = vec![Edit::Opened { life: self.life }];
+        let mut first = vec![Edit::Opened { store_incarnation: self.store_incarnation }];
         first.extend(self.clock_sure_ms.map(|wall_ms| Edit::ClockSure { wall_ms }));
         first.extend(self.scrub.clone().map(Edit::Scrubbed));
         let of_logs = self.logs.iter().flat_map(|(id, log)| log.snapshot(id));

@@ -2,8 +2,8 @@
 
 use super::segment_map::SegmentMap;
 use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
-use crate::format::remote_entry::UploadState;
-use crate::id::{Cleaned, Cut, Epoch, Generation, Life, LogId, Offset, SegmentId, Seq, Uid};
+use crate::format::remote_edit::UploadState;
+use crate::id::{Cleaned, Cut, Epoch, Generation, LogId, Offset, SegmentId, Seq, StoreIncarnation, Uid};
 use crate::policy::Policies;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use strandline_disk::Position;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// How often the store has been opened.
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     /// The logs.
     /// A copy of the state shares the records until they change.
     pub logs: BTreeMap<LogId, Arc<LogRecord>>,
@@ -165,7 +165,7 @@ impl State {
     /// A description of how the edit contradicts the state, which is then unchanged.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), String> {
         match edit {
-            Edit::Opened { life } => self.life = *life,
+            Edit::Opened { store_incarnation } => self.store_incarnation = *store_incarnation,
             Edit::LogCreated { log } => {
                 if self.logs.contains_key(log) {
                     return Err(format!("log {log} is created twice"));

@@ -6,8 +6,8 @@ use loom::thread;
 
 const FALLBACK: u64 = u64::MAX;
 
-impl Unanswered for u64 {
-    fn unanswered() -> u64 {
+impl NoResponse for u64 {
+    fn no_response() -> u64 {
         FALLBACK
     }
 }
@@ -33,20 +33,20 @@ impl Called {
 }
 
 #[test]
-fn loom_an_answer_reaches_a_thread_that_waits() {
+fn loom_a_response_reaches_a_thread_that_waits() {
     loom::model(|| {
-        let (answer, pending) = pair();
-        let sender = thread::spawn(move || answer.give(7_u64));
+        let (reply, pending) = pair();
+        let sender = thread::spawn(move || reply.give(7_u64));
         assert_eq!(pending.wait(), 7);
         sender.join().expect("the sender");
     });
 }
 
 #[test]
-fn loom_an_answer_reaches_a_task_that_polls() {
+fn loom_a_response_reaches_a_task_that_polls() {
     loom::model(|| {
-        let (answer, pending) = pair();
-        let sender = thread::spawn(move || answer.give(7_u64));
+        let (reply, pending) = pair();
+        let sender = thread::spawn(move || reply.give(7_u64));
         assert_eq!(loom::future::block_on(pending), 7);
         sender.join().expect("the sender");
     });
@@ -55,9 +55,9 @@ fn loom_an_answer_reaches_a_task_that_polls() {
 #[test]
 fn loom_a_callback_runs_exactly_once() {
     loom::model(|| {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let called = Called::new();
-        let sender = thread::spawn(move || answer.give(7_u64));
+        let sender = thread::spawn(move || reply.give(7_u64));
         pending.on_ready(called.callback());
         sender.join().expect("the sender");
         assert_eq!(called.sum(), 7);
@@ -67,8 +67,8 @@ fn loom_a_callback_runs_exactly_once() {
 #[test]
 fn loom_a_dropped_sender_delivers_the_fallback() {
     loom::model(|| {
-        let (answer, pending) = pair::<u64>();
-        let sender = thread::spawn(move || drop(answer));
+        let (reply, pending) = pair::<u64>();
+        let sender = thread::spawn(move || drop(reply));
         assert_eq!(pending.wait(), FALLBACK);
         sender.join().expect("the sender");
     });
@@ -77,8 +77,8 @@ fn loom_a_dropped_sender_delivers_the_fallback() {
 #[test]
 fn loom_sending_to_a_dropped_receiver_is_harmless() {
     loom::model(|| {
-        let (answer, pending) = pair();
-        let sender = thread::spawn(move || answer.give(7_u64));
+        let (reply, pending) = pair();
+        let sender = thread::spawn(move || reply.give(7_u64));
         drop(pending);
         sender.join().expect("the sender");
     });

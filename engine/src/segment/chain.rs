@@ -6,7 +6,7 @@
 use super::scan::Expected;
 use crate::format::batch::BatchHeader;
 use crate::format::segment::DATA_START;
-use crate::id::{Cut, Epoch, Life, Offset};
+use crate::id::{Cut, Epoch, Offset, StoreIncarnation};
 use strandline_disk::Position;
 
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub(super) struct Chain {
     /// Where the next batch starts, in the file and in the log.
     pub position: Position,
     pub next: Offset,
-    life: Life,
+    store_incarnation: StoreIncarnation,
     epoch: Epoch,
     pub batches: u64,
     pub durable_to: Offset,
@@ -31,7 +31,7 @@ impl Chain {
             cut: expected.cut.filter(|cut| expected.base <= cut.end),
             position: DATA_START,
             next: expected.base,
-            life: Life(0),
+            store_incarnation: StoreIncarnation(0),
             epoch: Epoch(0),
             batches: 0,
             durable_to: Offset(0),
@@ -59,14 +59,14 @@ impl Chain {
         header.first >= self.next
             && self.limit.is_none_or(|end| header.end <= end)
             && !self.cut.is_some_and(|cut| cut.drops(header.first, header.epoch))
-            && header.life >= self.life
+            && header.store_incarnation >= self.store_incarnation
             && header.epoch >= self.epoch
     }
 
     #[inline]
     pub fn push(&mut self, position: Position, header: &BatchHeader) {
         (self.position, self.next) = (position.plus(header.total_length()), header.end);
-        (self.life, self.epoch) = (header.life, header.epoch);
+        (self.store_incarnation, self.epoch) = (header.store_incarnation, header.epoch);
         self.durable_to = self.durable_to.max(header.durable_to);
         self.batches += u64::from(!header.is_mark());
     }

@@ -1,7 +1,7 @@
 //! Applies a compaction filter to one batch. Records keep their offsets; the batch keeps its span, times and metadata.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
-use super::filter::{CompactionFilter, Sifted};
+use super::filter::{CompactionFilter, FilterCounts};
 use crate::format::batch::{BatchHeader, Codec, Flags};
 use crate::format::checksum::crc32c;
 use crate::format::codec::{pack, unpack};
@@ -45,7 +45,7 @@ pub fn filter_batch(
     batch: &BatchHeader,
     payload: &[u8],
     layout: Option<&dyn BatchLayout>,
-    stats: &mut Sifted,
+    stats: &mut FilterCounts,
 ) -> Filtered {
     stats.batches = stats.batches.saturating_add(1);
     let unpacked = match batch.codec {
@@ -276,7 +276,7 @@ mod tests {
         ) {
             let (kept, values): (Vec<bool>, Vec<_>) = records.into_iter().unzip();
             let (before, payload) = batch(&values, codec);
-            let mut stats = Sifted::default();
+            let mut stats = FilterCounts::default();
             let filtered = filter_batch(&mut KeepIndexes::new(&kept), &before, &payload, None, &mut stats);
             let indexes: Vec<usize> = (0..kept.len()).filter(|index| kept[*index]).collect();
             prop_assert_eq!((stats.records, stats.records_gone), (kept.len() as u64, (kept.len() - indexes.len()) as u64));
@@ -314,7 +314,7 @@ mod tests {
         let foreign = BatchHeader { flags: Flags { is_foreign: true, ..good.flags }, ..good };
         let lying = BatchHeader { records: 1, ..good };
         for header in [foreign, lying] {
-            let (mut filter, mut stats) = (KeepIndexes::new(&[false, false]), Sifted::default());
+            let (mut filter, mut stats) = (KeepIndexes::new(&[false, false]), FilterCounts::default());
             assert_eq!(filter_batch(&mut filter, &header, &payload, None, &mut stats), Filtered::Whole(header));
             assert_eq!((filter.opaque, filter.next, stats.opaque, stats.records_gone), (1, 0, 1, 0));
         }
@@ -356,7 +356,7 @@ mod tests {
             (batch.header(Offset(7)), batch.into_payload())
         };
         let (header, payload) = foreign(3);
-        let mut stats = Sifted::default();
+        let mut stats = FilterCounts::default();
         let mut filter = KeepIndexes::new(&[false, true, true]);
         let filtered = filter_batch(&mut filter, &header, &payload, Some(&Lines), &mut stats);
         let Filtered::Part(left, payload) = filtered else { panic!("{filtered:?}") };

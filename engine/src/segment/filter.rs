@@ -39,7 +39,7 @@ pub type SharedFilter = Arc<Mutex<dyn CompactionFilter>>;
 
 /// Statistics of a compaction scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sifted {
+pub struct FilterCounts {
     /// Bytes that were read.
     pub bytes: u64,
     /// Batches scanned.
@@ -67,11 +67,11 @@ pub enum Merge {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rewritten {
     /// Nothing needed removing, so the segments are unchanged.
-    Unchanged(Sifted),
+    Unchanged(FilterCounts),
     /// The segments were replaced by one file.
     Done {
         /// The scan statistics.
-        sifted: Sifted,
+        sifted: FilterCounts,
         /// The resulting segment, which has the id of the first input.
         segment: SegmentId,
         /// The last input merged. Merging stops early where the clock went backwards between two inputs.

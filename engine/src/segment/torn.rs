@@ -3,7 +3,7 @@
 use super::active::PreparedFile;
 use super::scan::Scanned;
 use super::source::SegmentSource;
-use crate::id::{Life, StoreId};
+use crate::id::{StoreId, StoreIncarnation};
 use crate::layout;
 use std::ops::Range;
 use strandline_disk::{
@@ -28,26 +28,29 @@ pub async fn discard<D: Disk>(
     disk: &D,
     segment: &PreparedFile,
     found: &Scanned,
-    life: Option<Life>,
+    store_incarnation: Option<StoreIncarnation>,
 ) -> Result<Option<Name>, DiskError> {
     let mut saved = None;
     if found.torn.as_ref().is_some_and(|torn| torn.batches > 0) {
         let directory = transfer::open_directory(disk, &disk.root(), &layout::directory_name(&segment.id)).await?;
-        saved = save(disk, &directory, &segment.file, found, life).await?;
+        saved = save(disk, &directory, &segment.file, found, store_incarnation).await?;
     }
     clear(disk, &segment.file, found).await.map(|()| saved)
 }
 
-/// Copies valid batches past the end to a file named after the store's incarnation `life`, and returns that name.
+/// Copies valid batches past the end to a file named after the store's incarnation `store_incarnation`, and returns that name.
 pub async fn save<D: Disk>(
     disk: &D,
     directory: &Directory,
     file: &File,
     found: &Scanned,
-    life: Option<Life>,
+    store_incarnation: Option<StoreIncarnation>,
 ) -> Result<Option<Name>, DiskError> {
-    let Some((torn, life)) = found.torn.as_ref().filter(|torn| torn.batches > 0).zip(life) else { return Ok(None) };
-    let name = layout::torn_file_name(life);
+    let Some((torn, store_incarnation)) = found.torn.as_ref().filter(|torn| torn.batches > 0).zip(store_incarnation)
+    else {
+        return Ok(None);
+    };
+    let name = layout::torn_file_name(store_incarnation);
     let save = async {
         let to = match transfer::open(disk, directory, &name, OpenFile::New, Access::Buffered).await {
             Err(error) if error.errno == Errno::EXIST => {
@@ -92,7 +95,7 @@ pub(crate) async fn erase_saved<D: Disk>(
 async fn erase_saved_in<D: Disk>(disk: &D, store: StoreId, segment: &Name) -> Result<(), DiskError> {
     let directory = transfer::open_directory(disk, &disk.root(), segment).await?;
     let (saved, others): (Vec<_>, Vec<_>) =
-        names(disk, &directory)?.partition(|name| layout::torn_file_life(name.as_str()).is_some());
+        names(disk, &directory)?.partition(|name| layout::torn_file_incarnation(name.as_str()).is_some());
     if saved.is_empty() {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use crate::error::{ManifestError, OperationError, OrphanError, SnapshotError};
 use crate::id::{LogId, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::pending::Pending;
-use crate::shard::protocol::{Admitted, AuditRequest, Class, Command, PolicyAnswer};
+use crate::shard::protocol::{Admitted, AuditRequest, Class, Command, PolicyResponse};
 use crate::shard::topic_text;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -112,7 +112,7 @@ impl Refusal for OrphanError {
     }
 
     fn is_unknown(&self) -> bool {
-        matches!(self, OrphanError::Verb(error) if error.is_unknown())
+        matches!(self, OrphanError::Operation(error) if error.is_unknown())
     }
 }
 
@@ -122,7 +122,7 @@ impl Refusal for SnapshotError {
     }
 
     fn is_unknown(&self) -> bool {
-        matches!(self, SnapshotError::Verb(error) if error.is_unknown())
+        matches!(self, SnapshotError::Operation(error) if error.is_unknown())
     }
 }
 
@@ -135,8 +135,8 @@ impl Store {
             let (actor, directories, reason) = (audit::text(actor), names.to_vec(), reason.clone());
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
-            let written: Result<Pending<PolicyAnswer>, _> = queue.try_admit(Class::Control).map(|permit| {
-                request(queue, permit, |answer, admitted| Command::Note(AuditRequest { record, answer, admitted }))
+            let written: Result<Pending<PolicyResponse>, _> = queue.try_admit(Class::Control).map(|permit| {
+                request(queue, permit, |reply, admitted| Command::Note(AuditRequest { record, reply, admitted }))
             });
             if !written.is_ok_and(|written| written.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
                 tracing::warn!(event, ?names, "cannot write the audit log");
@@ -192,15 +192,15 @@ impl Store {
         writes.into_iter().find_map(|written| self.await_audit_record(written))
     }
 
-    fn submit_audit_record(&self, record: AuditRecord, permit: Admitted) -> Pending<PolicyAnswer> {
+    fn submit_audit_record(&self, record: AuditRecord, permit: Admitted) -> Pending<PolicyResponse> {
         let record = Box::new(record);
-        request(self.manifest_queue(), permit, |answer, admitted| {
-            Command::Note(AuditRequest { record, answer, admitted })
+        request(self.manifest_queue(), permit, |reply, admitted| {
+            Command::Note(AuditRequest { record, reply, admitted })
         })
     }
 
     /// Returns the error if the record may be missing.
-    fn await_audit_record(&self, written: Pending<PolicyAnswer>) -> Option<DiskError> {
+    fn await_audit_record(&self, written: Pending<PolicyResponse>) -> Option<DiskError> {
         // Without a response, it is unknown whether the record was written.
         let no_response = |_| Some(DiskError::new(OperationKind::Write, "the audit log", Errno::CANCELED));
         let written =

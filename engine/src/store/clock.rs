@@ -5,7 +5,7 @@ use super::log::Log;
 use super::store::Store;
 use crate::error::OperationError;
 use crate::id::SegmentId;
-use crate::pending::{Answer, Pending, Unanswered, pair};
+use crate::pending::{Answer, NoResponse, Pending, pair};
 use crate::shard::clock::StoreClock;
 use crate::shard::protocol::{Admitted, Class, Command, Operation, OperationResult, Queue, Restamped};
 use strandline_disk::Now;
@@ -35,9 +35,9 @@ impl Store {
     /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
     pub fn keep_sure_time(&self, wall_ms: u64) -> Result<(), OperationError> {
         let queue = self.manifest_queue();
-        request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::SureTime {
+        request(queue, queue.try_admit(Class::Maintenance)?, |reply, admitted| Command::SureTime {
             wall_ms,
-            answer,
+            reply,
             admitted,
         })
         .wait()
@@ -60,7 +60,7 @@ impl Store {
     }
 
     fn restamp(&self, segment: &SegmentId) -> OperationResult<Restamped> {
-        self.log_of(segment)?.request(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.request(|reply| Operation::RestampSeal { seq: segment.seq, reply }).wait()
     }
 
     pub(super) fn log_of(&self, segment: &SegmentId) -> OperationResult<Log> {
@@ -69,12 +69,12 @@ impl Store {
     }
 }
 
-pub(super) fn request<T: Unanswered>(
+pub(super) fn request<T: NoResponse>(
     queue: &Queue,
     permit: Admitted,
     command: impl FnOnce(Answer<T>, Admitted) -> Command,
 ) -> Pending<T> {
-    let (answer, pending) = pair();
-    queue.push(command(answer, permit));
+    let (reply, pending) = pair();
+    queue.push(command(reply, permit));
     pending
 }

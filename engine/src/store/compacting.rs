@@ -9,7 +9,7 @@ use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
 use crate::removal::workers::compactor::{CompactRequest, Compacted, CompactionTask, Written};
-use crate::segment::filter::{Merge, Rewritten, SharedFilter, Sifted};
+use crate::segment::filter::{FilterCounts, Merge, Rewritten, SharedFilter};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
 use crate::shard::protocol::{LogInfo, Operation, OperationResult};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Store {
     /// [`OperationError::NoSuchLog`].
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), OperationError> {
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| OperationError::NoSuchLog { log: log.clone() })?;
-        let info: LogInfo = found.request(|answer| Operation::Stats { answer }).wait()?;
+        let info: LogInfo = found.request(|reply| Operation::Stats { reply }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };
         Ok((Compacting { store: self, log: found, basis }, info))
     }
@@ -56,10 +56,10 @@ impl Compacting<'_> {
         from: Offset,
         filter: &SharedFilter,
         keep_going: impl Fn() -> bool,
-    ) -> Result<Option<Sifted>, OperationError> {
+    ) -> Result<Option<FilterCounts>, OperationError> {
         let Some(group) = self.group(segments)? else { return Ok(None) };
         match self.compact(&group, CompactionTask::Sift(group.inputs.clone(), from), filter, &keep_going)? {
-            Some(Compacted::Sifted(sifted)) => Ok(Some(sifted)),
+            Some(Compacted::FilterCounts(sifted)) => Ok(Some(sifted)),
             _ => Ok(None),
         }
     }
@@ -102,7 +102,7 @@ impl Compacting<'_> {
         }
         let written = match self.compact(&group, CompactionTask::Rewrite(group.clone(), merge), filter, &keep_going)? {
             Some(Compacted::Written(written)) => written,
-            Some(Compacted::Sifted(sifted)) => return Ok(Rewritten::Unchanged(sifted)),
+            Some(Compacted::FilterCounts(sifted)) => return Ok(Rewritten::Unchanged(sifted)),
             Some(Compacted::Stopped) => return Ok(Rewritten::Stopped),
             None => return Ok(Rewritten::Changed),
         };
@@ -126,14 +126,14 @@ impl Compacting<'_> {
     /// # Errors
     /// [`OperationError::Manifest`].
     pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), OperationError> {
-        self.log.request(|answer| Operation::KeepCleaned { cleaned, answer }).wait()
+        self.log.request(|reply| Operation::KeepCleaned { cleaned, reply }).wait()
     }
 
     fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, OperationError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
         // The shard rejects the file if a flush failed while it was written, so wait for the flushes in flight.
         self.store.common().flushes.wait_blocking();
-        let swapped = self.log.request(|answer| Operation::Swap { group, written, answer }).wait()?;
+        let swapped = self.log.request(|reply| Operation::Swap { group, written, reply }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
         let last = SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -142,7 +142,7 @@ impl Compacting<'_> {
 
     fn group(&self, segments: &[Seq]) -> OperationResult<Option<Group>> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        self.log.request(|answer| Operation::Group { seqs, basis, answer }).wait()
+        self.log.request(|reply| Operation::Group { seqs, basis, reply }).wait()
     }
 
     /// Runs a request on the compaction thread. Returns `None` instead of an error if the segments have changed
@@ -158,8 +158,8 @@ impl Compacting<'_> {
             return Ok(Some(Compacted::Stopped)); // A small segment would finish before the first cancellation check.
         }
         let (stops, filter) = (Arc::new(AtomicBool::new(false)), filter.clone());
-        let (layout, (answer, pending)) = (self.store.config().layout.clone(), pair());
-        let compaction = CompactRequest { wanted, filter, layout, stops: stops.clone(), answer };
+        let (layout, (reply, pending)) = (self.store.config().layout.clone(), pair());
+        let compaction = CompactRequest { wanted, filter, layout, stops: stops.clone(), reply };
         self.store.common().services.compactions.put([compaction]);
         // Wait even after cancellation, so that the filter is no longer in use when this returns.
         let result = wait_while(pending, || {
@@ -183,8 +183,8 @@ impl Compacting<'_> {
     /// new file an orphan. Returns false if cancelled.
     fn register(&self, segment: &SegmentId, keep_going: &impl Fn() -> bool) -> OperationResult<bool> {
         let Some(host) = &self.store.config().host else { return Ok(true) };
-        let (answer, pending) = pair();
-        host.0.register(segment, answer);
+        let (reply, pending) = pair();
+        host.0.register(segment, reply);
         match wait_while(pending, keep_going) {
             Some(Ok(())) => Ok(true),
             Some(Err(Refusal { reason })) => Err(OperationError::Host { segment: segment.clone(), reason }),

@@ -27,8 +27,8 @@ pub struct Rotated {
 
 /// Bypasses admission control. Each caller waits for the response, which bounds the number of these requests.
 pub(super) fn change_keys(queue: &Queue, change: KeyChange) -> Pending<OperationResult<u64>> {
-    let (answer, pending) = pair();
-    queue.push(Command::Keys { change, answer, admitted: None });
+    let (reply, pending) = pair();
+    queue.push(Command::Keys { change, reply, admitted: None });
     pending
 }
 
@@ -85,7 +85,7 @@ impl Log {
         {
             self.queue.push(Command::Keys {
                 change: KeyChange::Create(log.topic.clone()),
-                answer: pair().0,
+                reply: pair().0,
                 admitted: Some(admitted),
             });
         }
@@ -137,7 +137,7 @@ impl Log {
     /// if the future is dropped. `first` is the queue of the first shard.
     pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> OperationResult<()> {
         let (topic, first) = (self.id().topic.clone(), first.clone());
-        let delete = || self.request(|answer| crate::shard::protocol::Operation::Delete { answer });
+        let delete = || self.request(|reply| crate::shard::protocol::Operation::Delete { reply });
         let Some(keyring) = self.keyring() else { return delete().await };
         let deleting = keyring.topics.delete(&topic).await;
         if keyring.of_topic(&topic).iter().any(|stored| !stored.is_marked)
@@ -145,11 +145,11 @@ impl Log {
         {
             tracing::warn!(%error, %topic, "a crash during this deletion would leave the topic's key: delete the topic again then");
         }
-        let (answer, pending) = pair();
-        let answer = deleting.until(answer);
+        let (reply, pending) = pair();
+        let reply = deleting.until(reply);
         delete().on_ready(move |deleted| match deleted {
-            Ok(()) => first.push(Command::DestroyKeys { topic, answer }),
-            Err(error) => answer.give(Err(error)),
+            Ok(()) => first.push(Command::DestroyKeys { topic, reply }),
+            Err(error) => reply.give(Err(error)),
         });
         pending.await
     }
@@ -233,8 +233,8 @@ impl Store {
         if self.reopen_state.keyring.of_topic(topic).is_empty() {
             return Ok(());
         }
-        let (answer, pending) = pair();
-        self.manifest_queue().push(Command::DestroyKeys { topic: topic.clone(), answer });
+        let (reply, pending) = pair();
+        self.manifest_queue().push(Command::DestroyKeys { topic: topic.clone(), reply });
         pending.await
     }
 }

@@ -120,8 +120,8 @@ impl Log {
     async fn batches_at(&self, offset: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
         let read = std::pin::pin!(self.read_stored(offset, ReadOptions { bytes, past_durable: true }));
         if offset < self.eviction().evicted_end() {
-            let (answer, timeout) = pair();
-            self.queue.push(Command::Sleep { duration: BUCKET_WAIT, answer });
+            let (reply, timeout) = pair();
+            self.queue.push(Command::Sleep { duration: BUCKET_WAIT, reply });
             let Either::Left((Ok(read), _)) = select(read, timeout).await else { return Ok(Vec::new()) };
             return Ok(read.batches);
         }

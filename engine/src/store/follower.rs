@@ -7,7 +7,7 @@ use crate::log::SharedLog;
 use crate::log::footprint::Footprint;
 use crate::log::waiters::{Waiter, WaiterKey};
 use crate::pending::{block_on, block_until};
-use crate::shard::protocol::{ReadAnswer, ReadBatches};
+use crate::shard::protocol::{ReadBatches, ReadResponse};
 use antidote::Mutex;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
@@ -113,7 +113,7 @@ impl Follower {
     /// The position does not move on an error; use [`Follower::seek`] to skip [`ReadError::Corrupt`] data. If the log
     /// was truncated below the position, even if it has grown back, the error is [`ReadError::OutOfRange`] with the
     /// truncation point as its `end`.
-    pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
+    pub async fn next(&mut self, bytes: usize) -> ReadResponse {
         loop {
             poll_fn(|context| self.poll_ready(context)).await;
             let read = self.next_after_recovery(bytes).await?;
@@ -127,7 +127,7 @@ impl Follower {
     ///
     /// # Errors
     /// As [`Follower::next`].
-    pub async fn next_available(&mut self, bytes: usize) -> ReadAnswer {
+    pub async fn next_available(&mut self, bytes: usize) -> ReadResponse {
         loop {
             let end = self.readable_end();
             let read = self.log.read_when_room(self.position, self.options(bytes)).await;
@@ -139,7 +139,7 @@ impl Follower {
     }
 
     /// Like [`Follower::next_available`], but waits while the store is reopened.
-    async fn next_after_recovery(&mut self, bytes: usize) -> ReadAnswer {
+    async fn next_after_recovery(&mut self, bytes: usize) -> ReadResponse {
         loop {
             match self.next_available(bytes).await {
                 Err(ReadError::ShardGone) if self.log.queue.outlives_shard() => {
@@ -154,7 +154,7 @@ impl Follower {
     ///
     /// # Errors
     /// As [`Follower::next`].
-    pub fn next_blocking(&mut self, bytes: usize, timeout: Option<Duration>) -> ReadAnswer {
+    pub fn next_blocking(&mut self, bytes: usize, timeout: Option<Duration>) -> ReadResponse {
         // A deadline that overflows `Instant` counts as no deadline.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
@@ -189,7 +189,7 @@ impl Follower {
     /// Moves past a read that started when the log was readable up to `end`. `None` if it may have raced with a
     /// truncation and must be repeated.
     #[inline]
-    fn advance(&mut self, end: Offset, read: ReadAnswer) -> Result<Option<ReadBatches>, ReadError> {
+    fn advance(&mut self, end: Offset, read: ReadResponse) -> Result<Option<ReadBatches>, ReadError> {
         self.exhausted_at = None;
         if self.check_truncation()? {
             return Ok(None);
@@ -254,7 +254,7 @@ impl Follower {
         if self.is_idle() { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<ReadAnswer> {
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<ReadResponse> {
         loop {
             let read = if let Some(reading) = self.stream.reading.get_mut() {
                 let (advanced, read) = ready!(reading.as_mut().poll(context));
@@ -303,7 +303,7 @@ impl Drop for Registration {
 #[derive(Default)]
 struct StreamState {
     /// A copy of the follower, reading. The mutex only keeps `Follower` `Sync`.
-    reading: Mutex<Option<BoxFuture<'static, (Follower, ReadAnswer)>>>,
+    reading: Mutex<Option<BoxFuture<'static, (Follower, ReadResponse)>>>,
     has_failed: bool,
 }
 
@@ -320,9 +320,9 @@ impl std::fmt::Debug for StreamState {
 }
 
 impl Stream for Follower {
-    type Item = ReadAnswer;
+    type Item = ReadResponse;
 
-    fn poll_next(mut self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ReadAnswer>> {
+    fn poll_next(mut self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ReadResponse>> {
         if self.stream.has_failed {
             return Poll::Ready(None);
         }

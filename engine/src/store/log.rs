@@ -14,16 +14,16 @@ use crate::log::{AppendPosition, Level, Receipt, SharedLog};
 use crate::pending::{Answer, Observer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
-    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, ReadBatches, Refused, SeekAnswer,
-    Unverified, decrypted, failed_append, offset_of, verified,
+    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawResponse, ReadBatches, ReadResponse, Refused,
+    SeekResponse, Unverified, decrypted, failed_append, offset_of, verified,
 };
 use std::sync::Arc;
 
 /// A pending read. Payload checksums are verified on the thread that takes the result.
-pub type Reading = Unfinished<RawAnswer, ReadAnswer>;
+pub type Reading = Unfinished<RawResponse, ReadResponse>;
 
 /// A pending offset lookup by time.
-pub type Seeking = Unfinished<SeekAnswer, Result<Offset, ReadError>>;
+pub type Seeking = Unfinished<SeekResponse, Result<Offset, ReadError>>;
 
 /// A pending append.
 pub type Appending = Pending<Result<Receipt, AppendError>>;
@@ -333,19 +333,19 @@ impl Log {
     /// Resolves when an acknowledged append is durable. `now` forces a flush instead of waiting for `flush_interval` or
     /// `flush_bytes`.
     pub fn until_durable(&self, receipt: &Receipt, now: bool) -> Pending<Result<(), AppendError>> {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         if receipt.level == Level::Durable {
-            answer.give(Ok(()));
+            reply.give(Ok(()));
             return pending;
         }
         match self.queue.admit(Class::Wait) {
             Ok(admitted) => {
                 let (log, receipt) = (self.number, *receipt);
-                self.queue.push(Command::UntilDurable { log, receipt, now, answer, admitted });
+                self.queue.push(Command::UntilDurable { log, receipt, now, reply, admitted });
             }
-            Err(Refused::Closed) => answer.give(Err(AppendError::Closed)),
+            Err(Refused::Closed) => reply.give(Err(AppendError::Closed)),
             Err(Refused::Overloaded(outstanding)) => {
-                answer.give(Err(AppendError::Overloaded { outstanding, limit: self.queue.limit() }));
+                reply.give(Err(AppendError::Overloaded { outstanding, limit: self.queue.limit() }));
             }
         }
         pending
@@ -388,7 +388,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::read`].
-    pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
+    pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadResponse {
         match self.read_cached(offset, options) {
             Some(read) => read,
             None => Box::pin(self.unless_offline(self.read_as(offset, options, decrypted)))
@@ -398,11 +398,16 @@ impl Log {
     }
 
     /// Like [`Log::read_when_room`], but leaves batches encrypted.
-    pub(super) async fn read_stored(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
+    pub(super) async fn read_stored(&self, offset: Offset, options: ReadOptions) -> ReadResponse {
         self.read_as(offset, options, verified).await
     }
 
-    async fn read_as(&self, offset: Offset, options: ReadOptions, finish: fn(RawAnswer) -> ReadAnswer) -> ReadAnswer {
+    async fn read_as(
+        &self,
+        offset: Offset,
+        options: ReadOptions,
+        finish: fn(RawResponse) -> ReadResponse,
+    ) -> ReadResponse {
         match self.start_read(offset, options, None, finish).await {
             Err(ReadError::Overloaded { .. }) => {
                 let admitted = self.queue.wait_for_admission(Class::Read).await.ok_or(ReadError::Closed)?;
@@ -415,7 +420,7 @@ impl Log {
     /// A read that needs neither the shard nor a channel, if the tail cache has it.
     #[inline]
     #[must_use]
-    pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadAnswer> {
+    pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadResponse> {
         let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
         let batches = self.shared.read(offset, options.bytes.clamp(1, self.read_bytes_max), options.past_durable)?;
         let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
@@ -435,7 +440,7 @@ impl Log {
         offset: Offset,
         options: ReadOptions,
         admitted: Option<Admitted>,
-        finish: fn(RawAnswer) -> ReadAnswer,
+        finish: fn(RawResponse) -> ReadResponse,
     ) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
@@ -452,26 +457,26 @@ impl Log {
             }
             return Unfinished::ready(Ok(read), finish);
         }
-        let (mut answer, pending) = pair::<RawAnswer>();
+        let (mut reply, pending) = pair::<RawResponse>();
         if let Some(keyring) = self.keyring() {
             let ((inner, encrypted), keys, log) =
                 (pair(), Decryptor::new(keyring, &self.id.topic), self.shared.clone());
-            let outer = std::mem::replace(&mut answer, inner);
-            encrypted.on_ready(move |read: RawAnswer| outer.give(read.map(|read| read.with_keys(keys, log))));
+            let outer = std::mem::replace(&mut reply, inner);
+            encrypted.on_ready(move |read: RawResponse| outer.give(read.map(|read| read.with_keys(keys, log))));
         }
         if let Some(limit) = limit {
             let (inner, unlimited) = pair();
-            let outer = std::mem::replace(&mut answer, inner);
+            let outer = std::mem::replace(&mut reply, inner);
             unlimited.on_ready(move |read| outer.give(read.map(|read| read.below(offset, limit))));
         }
 
         let log = self.number;
-        self.submit_read(answer, admitted, |answer, admitted| Command::Read {
+        self.submit_read(reply, admitted, |reply, admitted| Command::Read {
             log,
             offset,
             bytes,
             past_durable,
-            answer,
+            reply,
             admitted,
         });
         Unfinished::new(pending, finish).observed(self.queue.faults.clone(), offset.0)
@@ -486,24 +491,24 @@ impl Log {
 
     /// Like [`Log::offset_at`], ignoring the records before `from`.
     pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let log = self.number;
-        self.submit_read(answer, None, |answer, admitted| Command::Seek { log, time, from, answer, admitted });
+        self.submit_read(reply, None, |reply, admitted| Command::Seek { log, time, from, reply, admitted });
         Unfinished::new(pending, offset_of)
     }
 
     /// Queues a read command, or completes it with an error if the queue is full or closed.
     fn submit_read<T>(
         &self,
-        answer: Answer<Result<T, ReadError>>,
+        reply: Answer<Result<T, ReadError>>,
         admitted: Option<Admitted>,
         command: impl FnOnce(Answer<Result<T, ReadError>>, Admitted) -> Command,
     ) {
         match admitted.map_or_else(|| self.queue.admit(Class::Read), Ok) {
-            Ok(admitted) => self.queue.push(command(answer, admitted)),
-            Err(Refused::Closed) => answer.give(Err(ReadError::Closed)),
+            Ok(admitted) => self.queue.push(command(reply, admitted)),
+            Err(Refused::Closed) => reply.give(Err(ReadError::Closed)),
             Err(Refused::Overloaded(outstanding)) => {
-                answer.give(Err(ReadError::Overloaded { outstanding, limit: self.queue.limit() }));
+                reply.give(Err(ReadError::Overloaded { outstanding, limit: self.queue.limit() }));
             }
         }
     }

@@ -76,7 +76,7 @@ impl Store {
     }
 
     pub(super) fn commit(&self, entries: Vec<Edit>) -> Result<(), OperationError> {
-        let commit = |answer, admitted| Command::Commit { entries, answer, admitted };
+        let commit = |reply, admitted| Command::Commit { entries, reply, admitted };
         self.manifest_queue().request(Class::Control, commit).wait()
     }
 
@@ -98,7 +98,7 @@ impl Store {
     /// The non-blocking form of [`Store::edit_policies`]. Edits apply in the order of the calls.
     pub fn submit_policy_edits(&self, edits: Vec<PolicyEdit>) -> Pending<Result<(), OperationError>> {
         let entries = edits.into_iter().map(Edit::Policy).collect();
-        self.manifest_queue().request(Class::Control, |answer, admitted| Command::Commit { entries, answer, admitted })
+        self.manifest_queue().request(Class::Control, |reply, admitted| Command::Commit { entries, reply, admitted })
     }
 
     /// The definitions and bindings that may have changed since a snapshot of the stored policies, if that is known.
@@ -170,7 +170,7 @@ impl Store {
     pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Latest>, OperationError> {
         let mut all = BTreeMap::new();
         for queue in self.queues() {
-            let command = |answer, admitted| Command::Timestamps { logs: logs.clone(), answer, admitted };
+            let command = |reply, admitted| Command::Timestamps { logs: logs.clone(), reply, admitted };
             all.extend(queue.request(Class::Maintenance, command).wait()?);
         }
         Ok(all)

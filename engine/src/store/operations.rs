@@ -14,17 +14,17 @@ impl Log {
     /// Durably fences the log, rejecting queued and future appends. [`Log::follow`] may still repair it up to `until`
     /// (by default its end). Returns that repair limit.
     pub fn fence(&self, until: Option<Offset>) -> PendingOperation<Offset> {
-        self.request(|answer| Operation::Fence { until, answer })
+        self.request(|reply| Operation::Fence { until, reply })
     }
 
     /// Durably removes the fence.
     pub fn unfence(&self) -> PendingOperation<()> {
-        self.request(|answer| Operation::Unfence { answer })
+        self.request(|reply| Operation::Unfence { reply })
     }
 
     /// Flushes and seals the active segment; the next append starts a new one. If already sealed, reports that seal.
     pub fn seal(&self) -> PendingOperation<Sealed> {
-        self.request(|answer| Operation::Seal { at: None, answer })
+        self.request(|reply| Operation::Seal { at: None, reply })
     }
 
     /// Truncates the log at `end`, fences it there and seals it. Reports how much was dropped.
@@ -32,13 +32,13 @@ impl Log {
     /// After an error, the log may be truncated but not fenced, and then accepts appends. Repeating the call drops
     /// those that reach past `end`.
     pub fn seal_at(&self, end: Offset) -> PendingOperation<Sealed> {
-        self.request(|answer| Operation::Seal { at: Some(end), answer })
+        self.request(|reply| Operation::Seal { at: Some(end), reply })
     }
 
     /// Permanently drops all records at or after `end`. The new end and a higher epoch are made durable first. A batch
     /// containing `end` is dropped whole, so the log may end earlier. Appends are rejected during truncation.
     pub fn truncate_to(&self, end: Offset) -> PendingOperation<Truncated> {
-        self.request(|answer| Operation::Truncate { end, answer })
+        self.request(|reply| Operation::Truncate { end, reply })
     }
 
     /// Durably advances the log's start offset to `start` and returns the new start. Earlier records become unreadable.
@@ -63,12 +63,12 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn trim(&self, start: Offset) -> PendingOperation<Offset> {
-        self.request(|answer| Operation::Trim { start, answer })
+        self.request(|reply| Operation::Trim { start, reply })
     }
 
     /// Durably deletes segment `seq`, if it exists. It must be the oldest.
     pub fn delete_segment(&self, seq: Seq) -> PendingOperation<()> {
-        self.request(|answer| Operation::DeleteSegment { seq, end: None, answer })
+        self.request(|reply| Operation::DeleteSegment { seq, end: None, reply })
     }
 
     /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
@@ -76,12 +76,12 @@ impl Log {
     /// A pinned segment is refused with [`OperationError::Host`], unless it and the later closed segments exceed
     /// `pin_bytes_max`. It then expires and the pin moves past it.
     pub fn expire_segment(&self, seq: Seq, end: Offset) -> PendingOperation<()> {
-        self.request(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
+        self.request(|reply| Operation::DeleteSegment { seq, end: Some(end), reply })
     }
 
     /// Trims the log unless it is pinned, and then rewrites its oldest segment without the trimmed batches.
     pub fn shorten(&self, start: Offset) -> PendingOperation<Offset> {
-        self.request(|answer| Operation::Shorten { start, answer })
+        self.request(|reply| Operation::Shorten { start, reply })
     }
 
     /// Makes all earlier appends durable, unless the log has failed, and returns the durable end.
@@ -95,22 +95,22 @@ impl Log {
 
     /// Flushes, then returns the state of the log and its segments.
     pub fn stats(&self) -> PendingOperation<LogInfo> {
-        self.request(|answer| Operation::Stats { answer })
+        self.request(|reply| Operation::Stats { reply })
     }
 
     /// The size at which this log's current segment rolls. Its file may be smaller, since it grows with the data.
     pub fn segment_bytes(&self) -> PendingOperation<u64> {
-        self.request(|answer| Operation::SegmentBytes { answer })
+        self.request(|reply| Operation::SegmentBytes { reply })
     }
 
     /// Verifies the log's local segments, or any one segment, and reports corruption. Appends wait until it finishes.
     pub fn verify(&self, seq: Option<Seq>) -> PendingOperation<Verified> {
-        self.request(|answer| Operation::Verify { seq, answer })
+        self.request(|reply| Operation::Verify { seq, reply })
     }
 
     /// Rebuilds and rewrites a sealed segment's index from its data.
     pub fn rebuild_index(&self, seq: Seq) -> PendingOperation<()> {
-        self.request(|answer| Operation::RebuildIndex { seq, answer })
+        self.request(|reply| Operation::RebuildIndex { seq, reply })
     }
 
     /// Protects records at or after `from` from retention and compaction until the pin is dropped.
@@ -169,8 +169,8 @@ impl Log {
         &self,
         operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
     ) -> PendingOperation<T> {
-        let (answer, pending) = pair();
-        self.submit_operation(operation(answer));
+        let (reply, pending) = pair();
+        self.submit_operation(operation(reply));
         pending
     }
 

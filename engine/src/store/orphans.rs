@@ -8,10 +8,10 @@ use crate::host::{Host, HostForgotten, HostStandings};
 use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::outlined;
-use crate::pending::{Answer, Pending, Unanswered, pair};
+use crate::pending::{Answer, NoResponse, Pending, pair};
 use crate::removal::reclaim::evidence::{self, Evidence};
 use crate::shard::protocol::{
-    Class, Command, HeldRecord, ObservedDirectory, Operation, OrphanAnswer, OrphanRequest, PurgeReport,
+    Class, Command, HeldRecord, ObservedDirectory, Operation, OrphanRequest, OrphanResponse, PurgeReport,
     QuarantineOutcome,
 };
 use std::collections::VecDeque;
@@ -97,9 +97,9 @@ impl Store {
     /// Lists the manifest's segments.
     ///
     /// # Errors
-    /// [`OrphanError::Verb`].
+    /// [`OrphanError::Operation`].
     pub fn listed_segments(&self) -> Result<ListedSegments, OrphanError> {
-        let listed = self.orphan_request(|answer| OrphanRequest::Listed { answer })?;
+        let listed = self.orphan_request(|reply| OrphanRequest::Listed { reply })?;
         let segments = listed
             .segments
             .iter()
@@ -127,7 +127,7 @@ impl Store {
         hold_until_ms: u64,
     ) -> Result<QuarantineOutcome, OrphanError> {
         let directories = vec![(name.to_owned(), seen)];
-        let each = self.orphan_request(|answer| OrphanRequest::Quarantine { directories, hold_until_ms, answer })?;
+        let each = self.orphan_request(|reply| OrphanRequest::Quarantine { directories, hold_until_ms, reply })?;
         each.into_iter().next().unwrap_or(Err(OperationError::Closed.into()))
     }
 
@@ -138,9 +138,9 @@ impl Store {
         hold_until_ms: u64,
     ) -> Vec<Result<QuarantineOutcome, OrphanError>> {
         let (mut directories, mut waiting, mut results) = (directories.into_iter(), VecDeque::new(), Vec::new());
-        let results_of = |(count, pending): (usize, OrphanAnswer<Pending<_>>)| {
+        let results_of = |(count, pending): (usize, OrphanResponse<Pending<_>>)| {
             // If the whole request failed, each of its directories gets the error.
-            let each: OrphanAnswer<Vec<_>> = pending.and_then(Pending::wait);
+            let each: OrphanResponse<Vec<_>> = pending.and_then(Pending::wait);
             each.unwrap_or_else(|error| vec![Err(error); count])
         };
         loop {
@@ -155,7 +155,7 @@ impl Store {
             }
             let count = directories.len();
             let pending =
-                self.start_orphan_request(|answer| OrphanRequest::Quarantine { directories, hold_until_ms, answer });
+                self.start_orphan_request(|reply| OrphanRequest::Quarantine { directories, hold_until_ms, reply });
             waiting.push_back((count, pending));
         }
         results.extend(waiting.into_iter().flat_map(results_of));
@@ -175,12 +175,12 @@ impl Store {
     ) -> Result<QuarantineOutcome, OrphanError> {
         let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(QuarantineOutcome::Absent) };
         let request = || {
-            let (answer, pending) = pair();
-            log.submit_operation(Operation::Quarantine { seq: segment.seq, uid, hold_until_ms, answer });
+            let (reply, pending) = pair();
+            log.submit_operation(Operation::Quarantine { seq: segment.seq, uid, hold_until_ms, reply });
             pending.wait()
         };
         match request() {
-            Err(OrphanError::Verb(OperationError::NotSealed { .. })) => {
+            Err(OrphanError::Operation(OperationError::NotSealed { .. })) => {
                 log.fence(None).wait()?;
                 log.seal().wait()?;
                 request()
@@ -192,9 +192,9 @@ impl Store {
     /// Lists the quarantined orphans.
     ///
     /// # Errors
-    /// [`OrphanError::Verb`].
+    /// [`OrphanError::Operation`].
     pub fn held_orphans(&self) -> Result<Vec<WaitingOrphan>, OrphanError> {
-        let held = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
+        let held = self.orphan_request(|reply| OrphanRequest::Held { reply })?;
         let root_reader = self.root_reader()?;
         Ok(held.into_iter().map(|record| waiting(&root_reader, record)).collect())
     }
@@ -203,16 +203,16 @@ impl Store {
     /// may quarantine it again.
     ///
     /// # Errors
-    /// [`OrphanError::NotHeld`], [`OrphanError::Taken`], [`OrphanError::Verb`].
+    /// [`OrphanError::NotHeld`], [`OrphanError::Taken`], [`OrphanError::Operation`].
     pub fn restore_orphan(&self, uid: Uid) -> Result<String, OrphanError> {
-        self.orphan_request(|answer| OrphanRequest::Restore { uid, answer })
+        self.orphan_request(|reply| OrphanRequest::Restore { uid, reply })
     }
 
     /// Permanently deletes orphans whose quarantine has ended by `now_ms` (Unix time), and waits for the rate-limited
     /// removal. Nothing else ends a quarantine, not even a full disk or a clock jump.
     ///
     /// # Errors
-    /// [`OrphanError::Verb`].
+    /// [`OrphanError::Operation`].
     pub fn remove_held_orphans(&self, now_ms: u64) -> Result<PurgeReport, OrphanError> {
         let (deleted, outcome) = self.remove_held_orphans_while(now_ms, |_| true, || true);
         outcome.map(|()| deleted)
@@ -220,7 +220,7 @@ impl Store {
 
     /// Like [`Store::remove_held_orphans`], for the orphans that `may_delete` accepts, while `keep_going` returns true.
     /// Deletions in progress at cancellation finish in the background and are not reported. Returns the results so far,
-    /// and the [`OrphanError::Verb`] that stopped the work, if any.
+    /// and the [`OrphanError::Operation`] that stopped the work, if any.
     pub fn remove_held_orphans_while(
         &self,
         now_ms: u64,
@@ -239,7 +239,7 @@ impl Store {
         keep_going: &dyn Fn() -> bool,
         deleted: &mut PurgeReport,
     ) -> Result<(), OrphanError> {
-        let mut due = self.orphan_request(|answer| OrphanRequest::Held { answer })?;
+        let mut due = self.orphan_request(|reply| OrphanRequest::Held { reply })?;
         due.retain(|record| record.until_ms <= now_ms && may_delete(record.uid));
         // Consecutive segments tend to be adjacent on disk, so freeing them together needs fewer discards.
         outlined::sort_by(&mut due, |one, other| one.segment.cmp(&other.segment));
@@ -252,7 +252,7 @@ impl Store {
                 && let Some(part) = parts.next()
             {
                 let uids = part.iter().map(|record| record.uid).collect();
-                match self.start_orphan_request(|answer| OrphanRequest::Purge { uids, now_ms, answer }) {
+                match self.start_orphan_request(|reply| OrphanRequest::Purge { uids, now_ms, reply }) {
                     Ok(pending) => waiting.push_back(pending),
                     Err(error) => outcome = Err(error),
                 }
@@ -273,38 +273,38 @@ impl Store {
     /// Calls [`Host::lookup`] for these segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn ask_host(&self, segments: &[SegmentId]) -> Option<Pending<HostStandings>> {
-        self.call_host(|host, answer| host.lookup(segments, answer))
+        self.call_host(|host, reply| host.lookup(segments, reply))
     }
 
     /// Calls [`Host::forget`] for these expired segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn have_host_forget(&self, segments: &[SegmentId]) -> Option<Pending<HostForgotten>> {
-        self.call_host(|host, answer| host.forget(segments, answer))
+        self.call_host(|host, reply| host.forget(segments, reply))
     }
 
     fn paces_orphans(&self) -> bool {
         self.scheduler().is_paced(crate::scheduler::Class::Orphans, self.now().boot_ns)
     }
 
-    fn call_host<T: Unanswered>(&self, request: impl FnOnce(&dyn Host, Answer<T>)) -> Option<Pending<T>> {
+    fn call_host<T: NoResponse>(&self, request: impl FnOnce(&dyn Host, Answer<T>)) -> Option<Pending<T>> {
         let host = self.host()?;
-        let (answer, pending) = pair();
-        request(&*host.0, answer);
+        let (reply, pending) = pair();
+        request(&*host.0, reply);
         Some(pending)
     }
 
-    fn orphan_request<T>(&self, build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest) -> OrphanAnswer<T> {
+    fn orphan_request<T>(&self, build: impl FnOnce(Answer<OrphanResponse<T>>) -> OrphanRequest) -> OrphanResponse<T> {
         self.start_orphan_request(build)?.wait()
     }
 
     fn start_orphan_request<T>(
         &self,
-        build: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest,
-    ) -> Result<Pending<OrphanAnswer<T>>, OrphanError> {
+        build: impl FnOnce(Answer<OrphanResponse<T>>) -> OrphanRequest,
+    ) -> Result<Pending<OrphanResponse<T>>, OrphanError> {
         let queue = self.manifest_queue();
         let admitted = queue.try_admit(Class::Maintenance)?;
-        let (answer, pending) = pair();
-        queue.push(Command::Orphan { request: build(answer), admitted });
+        let (reply, pending) = pair();
+        queue.push(Command::Orphan { request: build(reply), admitted });
         Ok(pending)
     }
 }

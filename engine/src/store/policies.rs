@@ -8,7 +8,7 @@ use crate::pending::{Pending, pair};
 use crate::policy::DefaultRetention;
 use crate::policy::{Fields, Policies, TopicPolicy};
 use crate::shard::policy_of;
-use crate::shard::protocol::{Changed, Class, Command, PolicyAnswer, PolicyChange, PolicyRequest, Refused};
+use crate::shard::protocol::{Changed, Class, Command, PolicyChange, PolicyRequest, PolicyResponse, Refused};
 use std::sync::Arc;
 
 /// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a
@@ -47,7 +47,7 @@ impl PolicyAdmin<'_> {
     /// # Errors
     /// [`PolicyError::Name`], [`PolicyError::Field`], [`PolicyError::TooManyPolicies`],
     /// [`PolicyError::Manifest`].
-    pub fn define(&self, name: &str, fields: impl Into<Fields>, actor: &str) -> PolicyAnswer {
+    pub fn define(&self, name: &str, fields: impl Into<Fields>, actor: &str) -> PolicyResponse {
         self.change(PolicyChange::Define { name: name.to_owned(), fields: fields.into() }, actor).wait()
     }
 
@@ -64,7 +64,7 @@ impl PolicyAdmin<'_> {
     /// # Errors
     /// [`PolicyError::NoSuchPolicy`], [`PolicyError::InUse`], [`PolicyError::BindingsUnavailable`],
     /// [`PolicyError::Manifest`].
-    pub fn delete(&self, name: &str, forced: bool, actor: &str) -> PolicyAnswer {
+    pub fn delete(&self, name: &str, forced: bool, actor: &str) -> PolicyResponse {
         self.change(PolicyChange::Delete { name: name.to_owned(), forced }, actor).wait()
     }
 
@@ -73,7 +73,7 @@ impl PolicyAdmin<'_> {
     /// # Errors
     /// [`PolicyError::NoSuchPolicy`], [`PolicyError::NoSuchTopic`],
     /// [`PolicyError::HostKeepsBindings`], [`PolicyError::BindingsUnavailable`], [`PolicyError::Manifest`].
-    pub fn bind(&self, topic: &Topic, name: &str, actor: &str) -> PolicyAnswer {
+    pub fn bind(&self, topic: &Topic, name: &str, actor: &str) -> PolicyResponse {
         self.change(PolicyChange::Bind { topic: topic.clone(), name: name.to_owned() }, actor).wait()
     }
 
@@ -81,7 +81,7 @@ impl PolicyAdmin<'_> {
     ///
     /// # Errors
     /// [`PolicyError::HostKeepsBindings`], [`PolicyError::BindingsUnavailable`], [`PolicyError::Manifest`].
-    pub fn unbind(&self, topic: &Topic, actor: &str) -> PolicyAnswer {
+    pub fn unbind(&self, topic: &Topic, actor: &str) -> PolicyResponse {
         self.change(PolicyChange::Unbind { topic: topic.clone() }, actor).wait()
     }
 
@@ -89,19 +89,19 @@ impl PolicyAdmin<'_> {
     ///
     /// # Errors
     /// [`PolicyError::Field`], [`PolicyError::Manifest`].
-    pub fn set_global(&self, fields: impl Into<Fields>, actor: &str) -> PolicyAnswer {
+    pub fn set_global(&self, fields: impl Into<Fields>, actor: &str) -> PolicyResponse {
         self.change(PolicyChange::SetGlobal { fields: fields.into() }, actor).wait()
     }
 
     /// Submits a change without waiting. Changes apply in submission order.
-    pub fn change(&self, change: PolicyChange, actor: &str) -> Pending<PolicyAnswer> {
-        let (answer, pending) = pair::<Result<Changed, PolicyError>>();
+    pub fn change(&self, change: PolicyChange, actor: &str) -> Pending<PolicyResponse> {
+        let (reply, pending) = pair::<Result<Changed, PolicyError>>();
         let (queue, actor) = (self.store.manifest_queue(), actor.to_owned());
         match queue.admit(Class::Control) {
-            Ok(admitted) => queue.push(Command::Policy(PolicyRequest { change, actor, answer, admitted })),
-            Err(Refused::Closed) => answer.give(Err(PolicyError::Closed)),
+            Ok(admitted) => queue.push(Command::Policy(PolicyRequest { change, actor, reply, admitted })),
+            Err(Refused::Closed) => reply.give(Err(PolicyError::Closed)),
             Err(Refused::Overloaded(outstanding)) => {
-                answer.give(Err(PolicyError::Overloaded { outstanding, limit: queue.limit() }));
+                reply.give(Err(PolicyError::Overloaded { outstanding, limit: queue.limit() }));
             }
         }
         pending
@@ -135,8 +135,8 @@ impl PolicyAdmin<'_> {
     pub async fn list_async(&self) -> Result<Arc<Policies>, PolicyError> {
         let policies = self.store.node.unstored_policies.load_full().unwrap_or_else(|| self.stored());
         let Some(host) = self.store.host() else { return Ok(policies) };
-        let (answer, pending) = pair();
-        host.0.bindings(answer);
+        let (reply, pending) = pair();
+        host.0.bindings(reply);
         let by_host = pending.await?.map(|bindings| Arc::new(Policies { bindings, ..(*policies).clone() }));
         self.store.key_rules().note_host(by_host.clone());
         Ok(by_host.unwrap_or(policies))

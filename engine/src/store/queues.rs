@@ -37,7 +37,7 @@ impl Log {
 
     /// Trims up to `start` or a pin, unless the log was truncated since `epoch`. Returns the log's start.
     pub fn expire_records(&self, start: Offset, epoch: Epoch) -> PendingOperation<Offset> {
-        self.request(|answer| Operation::ExpireRecords { start, epoch, answer })
+        self.request(|reply| Operation::ExpireRecords { start, epoch, reply })
     }
 
     /// Whether it was at half of its backlog limit when an append last measured it.

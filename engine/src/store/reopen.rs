@@ -82,7 +82,7 @@ impl Store {
         if self.shards.load().iter().any(|shard| shard.thread.is_finished()) {
             return Some("a shard has stopped".to_owned());
         }
-        if let Some(ManifestError::Latched(error)) = self.session().as_ref().and_then(|open| open.edits.refusal()) {
+        if let Some(ManifestError::ReadOnly(error)) = self.session().as_ref().and_then(|open| open.edits.refusal()) {
             return Some(error.to_string());
         }
         let (_, flush) = self.common().failures.since(0)?;
@@ -225,7 +225,7 @@ impl Log {
             epoch: self.shared.lineage.epoch(),
             fence: None,
             pinned: None,
-            failed: Some(crate::error::Latch { segment, position: strandline_disk::Position(0), source }),
+            failed: Some(crate::error::LogFailure { segment, position: strandline_disk::Position(0), source }),
             cleaned: None,
             segment_max_age_ms: None,
             segments: Vec::new(),

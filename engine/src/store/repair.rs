@@ -18,7 +18,7 @@ impl Store {
     /// For a rewritten segment, `published` is the upload from before the rewrite, if the bucket's catalog lists it.
     ///
     /// # Errors
-    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::Latched`],
+    /// [`OperationError::NoSuchLog`], [`OperationError::NoSuchSegment`], [`OperationError::LogFailed`],
     /// [`OperationError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
     pub fn repair_segment(
         &self,
@@ -50,22 +50,22 @@ impl Store {
         let (log, seq) = (self.log_of(segment)?, segment.seq);
         let predecessors = Box::new(Predecessors { published, candidates: self.predecessors(segment)? });
         let request = || {
-            log.request(|answer| Operation::Repair {
+            log.request(|reply| Operation::Repair {
                 seq,
                 loss: Loss::Accepted,
                 predecessors: predecessors.clone(),
-                answer,
+                reply,
             })
             .wait()
         };
         match request() {
             Err(OperationError::NotSealed { .. }) => {
                 // Sealing a corrupt segment may fail, but it stops taking appends either way.
-                if !log.verify(Some(seq)).wait().is_ok_and(|verified| verified.rot.is_empty()) {
+                if !log.verify(Some(seq)).wait().is_ok_and(|verified| verified.corruption.is_empty()) {
                     let _ = log.seal().wait();
                     return request();
                 }
-                Ok(Repaired { rot: Vec::new(), index: None, aside: None })
+                Ok(Repaired { corruption: Vec::new(), index: None, aside: None })
             }
             result => result,
         }

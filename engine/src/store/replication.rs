@@ -85,7 +85,7 @@ impl Log {
     /// Like [`Log::reset`], but keeps `epoch` as that of the record before `start`.
     pub(super) fn reset_in_epoch(&self, start: Offset, epoch: u64) -> PendingOperation<Truncated> {
         self.queue.faults.forget_unverified(self.id());
-        self.request(|answer| Operation::Reset { start, epoch, answer })
+        self.request(|reply| Operation::Reset { start, epoch, reply })
     }
 
     /// On a replica: the request for its leader's [`Log::fetch_for_replica`].
@@ -183,8 +183,8 @@ impl Log {
     }
 
     pub(super) fn change_replica(&self, change: ReplicaChange) -> Pending<Result<Offset, ReplicationError>> {
-        let (answer, pending) = pair();
-        self.submit_operation(Operation::Replica { change, answer });
+        let (reply, pending) = pair();
+        self.submit_operation(Operation::Replica { change, reply });
         pending
     }
 }

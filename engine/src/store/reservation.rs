@@ -53,9 +53,9 @@ impl Log {
             for (first, positions) in by_queue(waiting.iter().map(|index| changes[*index].0)) {
                 let indexes = Vec::from_iter(positions.into_iter().map(|position| waiting[position]));
                 let logs = indexes.iter().map(|index| (changes[*index].0.number, changes[*index].1)).collect();
-                let (answer, response) = pair();
+                let (reply, response) = pair();
                 first.queue.has_reservations.store(true, SeqCst);
-                first.queue.push(Command::Reserve { logs, change, answer });
+                first.queue.push(Command::Reserve { logs, change, reply });
                 requests.push((first, indexes, response));
             }
             waiting.clear();
@@ -87,8 +87,8 @@ impl Log {
         if !self.is_available() {
             return Err(stopped_error(&self.queue));
         }
-        let (answer, response) = pair();
-        self.queue.push(Command::Room { log: self.number, answer });
+        let (reply, response) = pair();
+        self.queue.push(Command::Room { log: self.number, reply });
         let room =
             self.unless_offline(response).await.and_then(Result::ok).ok_or_else(|| stopped_error(&self.queue))??;
         room.check_disk(self.id(), crate::claimant::Claimant::Producer, 0, 0)?;

@@ -41,7 +41,7 @@ impl Log {
     /// Like [`Log::stats`], without waiting for appends or other operations.
     pub async fn inspect(&self) -> Result<LogInfo, OperationError> {
         let logs = Arc::from([self.id().clone()]);
-        let command = |answer, admitted| Command::InventoryOf { logs, answer, admitted };
+        let command = |reply, admitted| Command::InventoryOf { logs, reply, admitted };
         let listed = self.queue.request(Class::Control, command);
         listed.await?.pop().ok_or_else(|| OperationError::NoSuchLog { log: self.id().clone() })
     }
@@ -56,7 +56,7 @@ impl Log {
         if ages.iter().any(|age| age.end == self.latest() && age.age_ms > SealAge::TOLERANCE_MS) {
             self.seal().await?;
         }
-        while self.request(|answer| Operation::Backdate { ages: ages.to_vec(), answer }).await? {}
+        while self.request(|reply| Operation::Backdate { ages: ages.to_vec(), reply }).await? {}
         Ok(())
     }
 

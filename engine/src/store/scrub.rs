@@ -9,7 +9,7 @@ use crate::id::SegmentId;
 use crate::pending::pair;
 use crate::removal::workers::scrubber::ScrubRequest;
 use crate::segment::scrub::{ScrubResult, Target};
-use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
+use crate::shard::protocol::{Class, Command, Corruption, Operation, Scrubbed};
 
 impl Store {
     /// Rereads a segment at `scrub_bytes_per_second` and reports corruption. An active one is read as
@@ -33,8 +33,8 @@ impl Store {
         keep_going: impl Fn() -> bool,
     ) -> Result<Option<Scrubbed>, OperationError> {
         let target = self.target(segment)?;
-        let (answer, pending) = pair();
-        self.common().services.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
+        let (reply, pending) = pair();
+        self.common().services.scrubs.put([ScrubRequest { target: target.clone(), reply }]);
         let Some(found) = wait_while(pending, keep_going) else { return Ok(None) };
         // If the segment was removed, truncated, shrunk or rewritten meanwhile, the result no longer applies.
         match self.target(segment) {
@@ -53,12 +53,12 @@ impl Store {
         for damage in damage.iter().filter(|damage| damage.from < damage.to) {
             self.queue_of(&segment.log).faults.note_corruption(segment, damage.to);
         }
-        let rot = damage.into_iter().map(|damage| Rot::of(segment, damage)).collect();
-        Ok(Some(Scrubbed { bytes, batches, rot, index }))
+        let corruption = damage.into_iter().map(|damage| Corruption::of(segment, damage)).collect();
+        Ok(Some(Scrubbed { bytes, batches, corruption, index }))
     }
 
     fn target(&self, segment: &SegmentId) -> Result<Target, OperationError> {
-        self.log_of(segment)?.request(|answer| Operation::Target { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.request(|reply| Operation::Target { seq: segment.seq, reply }).wait()
     }
 
     /// The progress of the latest scrub round, if any.
@@ -73,9 +73,9 @@ impl Store {
     /// [`OperationError::Manifest`], [`OperationError::Overloaded`], [`OperationError::Closed`], [`OperationError::ShardGone`].
     pub fn keep_scrub_cursor(&self, cursor: ScrubCursor) -> Result<(), OperationError> {
         let queue = self.manifest_queue();
-        request(queue, queue.try_admit(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
+        request(queue, queue.try_admit(Class::Maintenance)?, |reply, admitted| Command::ScrubCursor {
             cursor,
-            answer,
+            reply,
             admitted,
         })
         .wait()

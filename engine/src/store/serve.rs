@@ -97,7 +97,7 @@ pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, Ope
 /// A `Share` without the manifest, which can be sent to another thread.
 struct SendableShare {
     store: StoreId,
-    life: crate::id::Life,
+    store_incarnation: crate::id::StoreIncarnation,
     edits: Edits,
     common: Arc<CommonState>,
     logs: Vec<(LogId, Arc<crate::manifest::state::LogRecord>)>,
@@ -217,8 +217,8 @@ pub(super) fn close_handles(queues: &[Arc<Queue>]) {
 pub(super) fn stop(shards: &[ShardHandle]) -> Vec<Result<(), crate::error::CloseError>> {
     let mut results = Vec::new();
     for shard in shards.iter().rev() {
-        let (answer, pending) = crate::pending::pair();
-        shard.queue.push(crate::shard::protocol::Command::Close { answer });
+        let (reply, pending) = crate::pending::pair();
+        shard.queue.push(crate::shard::protocol::Command::Close { reply });
         shard.thread.join();
         results.push(pending.wait());
     }
@@ -239,7 +239,7 @@ fn open_first_shard(
         Ok(Err(error)) => return fail(ready_tx, error),
         Err(error) => return fail(ready_tx, OpenError::Disk(error)),
     };
-    let Opened { manifest, store, life, logs, released, common, report } = opened;
+    let Opened { manifest, store, store_incarnation, logs, released, common, report } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..config.shards).map(|_| Vec::new()).collect();
     for log in logs {
@@ -248,10 +248,10 @@ fn open_first_shard(
     for (share_tx, logs) in others.into_iter().zip(shares.drain(1..)) {
         let (edits, common) = (edits.clone(), common.clone());
         // A failed shard reports its own error.
-        let _ = share_tx.send(SendableShare { store, life, edits, common, logs });
+        let _ = share_tx.send(SendableShare { store, store_incarnation, edits, common, logs });
     }
     let logs = shares.pop().unwrap_or_default();
-    let share = Share { store, life, edits, manifest: Some(manifest), common, logs };
+    let share = Share { store, store_incarnation, edits, manifest: Some(manifest), common, logs };
     share.common.give(released);
     recover(&disk, config, close_guard, share, report, ready_tx)
 }
@@ -270,11 +270,11 @@ fn open_other_shard(
 ) -> Option<Running> {
     let disk = open_disk(start, ready_tx)?;
     let close_guard = attach(&start.queues[number], &disk);
-    let Ok(SendableShare { store, life, edits, common, logs }) = block_on(share_rx) else {
+    let Ok(SendableShare { store, store_incarnation, edits, common, logs }) = block_on(share_rx) else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return fail(ready_tx, gone);
     };
-    let share: DiskShare = Share { store, life, edits, manifest: None, common, logs };
+    let share: DiskShare = Share { store, store_incarnation, edits, manifest: None, common, logs };
     recover(&disk, &start.config, close_guard, share, OpenReport::default(), ready_tx)
 }
 

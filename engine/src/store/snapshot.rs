@@ -10,7 +10,7 @@ use crate::manifest::segment_map::SegmentMap;
 use crate::manifest::state::{LogRecord, Stage};
 use crate::pending::{Answer, Pending, block_on, pair};
 use crate::remote::Location;
-use crate::shard::protocol::{Class, Command, Operation, OperationResult, SnapshotAnswer, SnapshotRequest};
+use crate::shard::protocol::{Class, Command, Operation, OperationResult, SnapshotRequest, SnapshotResponse};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, HashSet};
 use strandline_disk::Name;
@@ -74,7 +74,7 @@ impl Store {
     /// The first step of [`Store::snapshot`], which links all logs.
     pub fn begin_snapshot(&self, name: &str) -> Result<SnapshotDraft, SnapshotError> {
         let name = parse_name(name)?;
-        self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
+        self.snapshot_request(|reply| SnapshotRequest::Begin { name: name.clone(), reply })?;
         self.update_snapshot(SnapshotDraft { name, logs: BTreeMap::new(), files: HashSet::new() }, &|_| false)
     }
 
@@ -125,14 +125,14 @@ impl Store {
         }
         let mut stale = Vec::from_iter(files);
         crate::outlined::sort(&mut stale);
-        self.snapshot_request(|answer| SnapshotRequest::End { name, logs, stale, answer })?;
+        self.snapshot_request(|reply| SnapshotRequest::End { name, logs, stale, reply })?;
         Ok(snapshot)
     }
 
     /// Seals each log's active segment and then links its rolled segments.
     fn capture(&self, logs: &[LogId], draft: &mut SnapshotDraft) -> OperationResult<()> {
         let handles = block_on(join_all(logs.iter().map(|log| self.find_for_reading(&log.topic, log.range))));
-        let seal = |log: &LogId| self.log_request(log, |answer| Operation::Seal { at: None, answer });
+        let seal = |log: &LogId| self.log_request(log, |reply| Operation::Seal { at: None, reply });
         let sealing = logs.iter().map(seal).collect::<OperationResult<Vec<_>>>()?;
         let mut linking = Vec::new();
         for (log, sealed) in logs.iter().zip(sealing) {
@@ -144,7 +144,7 @@ impl Store {
             }
             let earlier = draft.logs.remove(log).and_then(|captured| captured.record.ok());
             let earlier = earlier.map_or_else(SegmentMap::default, |record| record.segments);
-            let link = |answer| Operation::Link { snapshot: draft.name.clone(), earlier, answer };
+            let link = |reply| Operation::Link { snapshot: draft.name.clone(), earlier, reply };
             linking.push((sealed, self.log_request(log, link)?));
         }
         for ((log, handle), (sealed, linked)) in logs.iter().zip(handles).zip(linking) {
@@ -175,15 +175,15 @@ impl Store {
         operation: impl FnOnce(Answer<OperationResult<T>>) -> Operation,
     ) -> OperationResult<Pending<OperationResult<T>>> {
         let queue = self.queue_of(log);
-        let (admitted, (answer, pending)) = (queue.try_admit(Class::Control)?, pair());
-        queue.push(Command::OfLog { log: log.clone(), operation: operation(answer), admitted });
+        let (admitted, (reply, pending)) = (queue.try_admit(Class::Control)?, pair());
+        queue.push(Command::OfLog { log: log.clone(), operation: operation(reply), admitted });
         Ok(pending)
     }
 
-    fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotRequest) -> SnapshotAnswer {
+    fn snapshot_request(&self, build: impl FnOnce(Answer<SnapshotResponse>) -> SnapshotRequest) -> SnapshotResponse {
         let queue = self.manifest_queue();
-        let (admitted, (answer, pending)) = (queue.try_admit(Class::Control)?, pair());
-        queue.push(Command::Snapshot { request: build(answer), admitted });
+        let (admitted, (reply, pending)) = (queue.try_admit(Class::Control)?, pair());
+        queue.push(Command::Snapshot { request: build(reply), admitted });
         pending.wait()
     }
 }
@@ -204,7 +204,7 @@ impl Snapshot {
 fn is_shortage(error: &OperationError) -> bool {
     match error {
         OperationError::TooManyOpen { .. } => true,
-        OperationError::Latched { latch, .. } => latch.source.is_out_of_descriptors(),
+        OperationError::LogFailed { failure, .. } => failure.source.is_out_of_descriptors(),
         _ => false,
     }
 }

@@ -16,7 +16,8 @@ pub struct Stamp {
     /// The log's incarnation, or 0.
     log: u64,
     /// The store's incarnation, which grows with each open.
-    life: u64,
+    #[serde(rename = "life")]
+    store_incarnation: u64,
     /// The log's own epoch, which grows with each truncation or restore.
     epoch: u64,
     /// Truncations since the store was opened.
@@ -38,7 +39,7 @@ impl Stamp {
     #[must_use]
     pub fn before_restore(self) -> Option<Stamp> {
         let epoch = crate::manifest::catalog::RESTORED_EPOCH_STEP - 1;
-        (self.epoch > epoch).then_some(Stamp { life: u64::MAX, epoch, ..self })
+        (self.epoch > epoch).then_some(Stamp { store_incarnation: u64::MAX, epoch, ..self })
     }
 }
 
@@ -57,7 +58,7 @@ impl Log {
         Stamp {
             store: origin.map_or(0, |origin| origin.store.0 as u64),
             log: lineage.incarnation().map_or(0, NonZeroU64::get),
-            life: *lineage.lives().end(),
+            store_incarnation: *lineage.store_incarnations().end(),
             // Read before `cuts`, since a truncation sets the epoch last.
             epoch: lineage.epoch().0,
             cuts: self.shared.cuts(),
@@ -97,7 +98,8 @@ impl Log {
         if stamp.store != now.store {
             return Some(offset);
         }
-        let cuts = if self.shared.lineage.lives().contains(&stamp.life) { stamp.cuts } else { 0 };
+        let cuts =
+            if self.shared.lineage.store_incarnations().contains(&stamp.store_incarnation) { stamp.cuts } else { 0 };
         let cut = (cuts < now.cuts).then(|| self.shared.lowest_cut_since(cuts)).flatten();
         (stamp.log == now.log).then(|| cut.map_or(offset, |cut| cut.min(offset)))
     }
@@ -106,7 +108,7 @@ impl Log {
     pub fn has_changed_since(&self, stamp: &Stamp, may_have_lost: bool) -> bool {
         let now = self.stamp();
         (stamp.store, stamp.log) == (now.store, now.log)
-            && (stamp.epoch != now.epoch || (may_have_lost && stamp.life != now.life))
+            && (stamp.epoch != now.epoch || (may_have_lost && stamp.store_incarnation != now.store_incarnation))
     }
 
     /// The end of the records that the log had at `stamp` and still has. Every batch records the store incarnation and
@@ -121,7 +123,9 @@ impl Log {
                 Err(error) if error.is_retryable() => return Err(error),
                 Err(_) => None, // What cannot be read counts as new, which skips nothing.
             };
-            match batch.filter(|batch| batch.header().life.0 <= stamp.life && batch.header().epoch.0 <= stamp.epoch) {
+            match batch.filter(|batch| {
+                batch.header().store_incarnation.0 <= stamp.store_incarnation && batch.header().epoch.0 <= stamp.epoch
+            }) {
                 Some(old) => low = old.end(),
                 None => high = probe,
             }
@@ -134,7 +138,8 @@ impl Log {
     pub fn lowest_cut(&self, since: Option<&Stamp>) -> Option<Offset> {
         let now = self.stamp();
         let is_own = |stamp: &&Stamp| {
-            (stamp.store, stamp.log) == (now.store, now.log) && self.shared.lineage.lives().contains(&stamp.life)
+            (stamp.store, stamp.log) == (now.store, now.log)
+                && self.shared.lineage.store_incarnations().contains(&stamp.store_incarnation)
         };
         self.shared.lowest_cut_since(since.filter(is_own).map_or(0, |stamp| stamp.cuts))
     }

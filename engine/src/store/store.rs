@@ -361,14 +361,14 @@ impl Store {
 
     /// Like [`Store::log_with_async`], for a log that the node has placed on this store.
     pub async fn open_claimed(&self, id: LogId, options: LogOptions) -> Result<Log, LogError> {
-        let (mut answer, pending) = pair();
+        let (mut reply, pending) = pair();
         let keyring = &self.reopen_state.keyring;
         if keyring.is_active() {
-            answer = keyring.topics.open(&id.topic).await.until(answer);
+            reply = keyring.topics.open(&id.topic).await.until(reply);
         }
         let queue = self.queue_of(&id);
         match queue.admit(Class::Control) {
-            Ok(admitted) => queue.push(Command::OpenLog { log: id.clone(), options, answer, admitted }),
+            Ok(admitted) => queue.push(Command::OpenLog { log: id.clone(), options, reply, admitted }),
             Err(Refused::Closed) => return Err(LogError::Closed),
             Err(Refused::Overloaded(outstanding)) => {
                 return Err(LogError::Overloaded { outstanding, limit: queue.limit() });

@@ -9,7 +9,7 @@ use crate::encryption::{KeyId, Keyring, StoredKey};
 use crate::error::{OpenError, OperationError, ReadError};
 use crate::format::manifest::Edit;
 use crate::format::object::Objects;
-use crate::format::remote_entry::RemoteEntry;
+use crate::format::remote_edit::RemoteEdit;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{LogId, Offset, SegmentId, StoreId, Topic};
 use crate::layout;
@@ -89,7 +89,7 @@ impl Tiers {
     /// Like [`Tiers::state`]. With `only`, it copies just that log, the policies and the bucket's ownership claim.
     /// Copying everything can stall a shard.
     pub fn state_of(&self, only: Option<LogId>) -> Pending<OperationResult<(StoreId, State)>> {
-        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { only, answer, admitted })
+        self.queues[0].request(Class::Maintenance, |reply, admitted| Command::State { only, reply, admitted })
     }
 
     /// Whether the store has a bucket, or has had one.
@@ -99,18 +99,18 @@ impl Tiers {
     }
 
     /// Commits entries atomically. Evictions must go through [`Tiers::evict`].
-    pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<OperationResult<()>> {
+    pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEdit>) -> Pending<OperationResult<()>> {
         if self.common.has_ended.load(Ordering::SeqCst) {
             return pair().1;
         }
         let entries = Vec::from_iter(entries.into_iter().map(Edit::Remote));
         for entry in &entries {
-            if let Edit::Remote(RemoteEntry::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
+            if let Edit::Remote(RemoteEdit::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
                 let segment = Uploaded { seq: *seq, uid: *uid, tier: *tier };
                 self.queue_of(log).push(Command::Uploading { log: log.clone(), segment });
             }
         }
-        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::Commit { entries, answer, admitted })
+        self.queues[0].request(Class::Maintenance, |reply, admitted| Command::Commit { entries, reply, admitted })
     }
 
     /// Starts reading a segment whose upload `state` records, into buffers from `memory`.
@@ -136,19 +136,19 @@ impl Tiers {
 
     /// Reads and verifies the next part.
     pub fn read_part(&self, export: Export) -> Pending<OperationResult<(Export, Bytes)>> {
-        let (answer, pending) = pair();
-        self.common.services.exports.put([ExportRequest(export, answer)]);
+        let (reply, pending) = pair();
+        self.common.services.exports.put([ExportRequest(export, reply)]);
         pending
     }
 
     /// Releases the local files of uploaded segments, and returns how many.
     pub fn evict(&self, log: &LogId, segments: Vec<Uploaded>) -> Pending<OperationResult<usize>> {
-        self.run(log, |answer| Operation::Evict { segments, answer })
+        self.run(log, |reply| Operation::Evict { segments, reply })
     }
 
     /// Seals the active segment.
     pub fn seal(&self, log: &LogId) -> Pending<OperationResult<Sealed>> {
-        self.run(log, |answer| Operation::Seal { at: None, answer })
+        self.run(log, |reply| Operation::Seal { at: None, reply })
     }
 
     /// The log's current high watermark. The one in the manifest can be a minute old.
@@ -194,12 +194,7 @@ impl Tiers {
     /// if that loses no record.
     pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<OperationResult<Repaired>> {
         let predecessors = Box::new(Predecessors { published, candidates: Vec::new() });
-        self.run(&segment.log, |answer| Operation::Repair {
-            seq: segment.seq,
-            loss: Loss::Refused,
-            predecessors,
-            answer,
-        })
+        self.run(&segment.log, |reply| Operation::Repair { seq: segment.seq, loss: Loss::Refused, predecessors, reply })
     }
 
     /// Restores the topic keys whose files were lost from the bucket's `catalog`, except those of deleted topics.
@@ -232,8 +227,8 @@ impl Tiers {
         let queue = self.queue_of(id);
         while offset < end {
             let admitted = queue.wait_for_admission(Class::Read).await.ok_or(OperationError::Closed)?;
-            let (answer, pending) = pair();
-            queue.push(Command::Read { log, offset, bytes: 1 << 20, past_durable: false, answer, admitted });
+            let (reply, pending) = pair();
+            queue.push(Command::Read { log, offset, bytes: 1 << 20, past_durable: false, reply, admitted });
             offset = match pending.await {
                 Ok(read) if read.batches().iter().any(|batch| batch.key() == Some(key)) => return Ok(true),
                 Ok(read) if read.next() > offset => read.next(),
@@ -250,7 +245,7 @@ impl Tiers {
     }
 
     fn find(&self, log: &LogId) -> Pending<OperationResult<Option<OpenedLog>>> {
-        let command = |answer, admitted| Command::FindLog { log: log.clone(), answer, admitted };
+        let command = |reply, admitted| Command::FindLog { log: log.clone(), reply, admitted };
         self.queue_of(log).request(Class::Maintenance, command)
     }
 
@@ -266,7 +261,7 @@ impl Tiers {
         if self.common.has_ended.load(Ordering::SeqCst) {
             return pair().1;
         }
-        let command = |answer, admitted| Command::OfLog { log: log.clone(), operation: operation(answer), admitted };
+        let command = |reply, admitted| Command::OfLog { log: log.clone(), operation: operation(reply), admitted };
         self.queue_of(log).request(Class::Maintenance, command)
     }
 }

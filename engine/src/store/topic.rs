@@ -75,17 +75,13 @@ impl Store {
     pub async fn list_logs(&self) -> Result<Vec<LogInfo>, OperationError> {
         // Sweeps and metrics scrapes call this, so even an idle store notices when other programs fill the disk.
         self.common().services.note_space_use(false);
-        self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
+        self.collect_inventory(|reply, admitted| Command::Inventory { reply, admitted }).await
     }
 
     /// Like [`Store::inventory`], for those of `logs` that exist.
     pub fn inventory_of(&self, logs: Arc<[LogId]>) -> Result<Inventory, OperationError> {
-        block_on(self.collect_inventory(|answer, admitted| Command::InventoryOf {
-            logs: logs.clone(),
-            answer,
-            admitted,
-        }))
-        .map(by_topic)
+        block_on(self.collect_inventory(|reply, admitted| Command::InventoryOf { logs: logs.clone(), reply, admitted }))
+            .map(by_topic)
     }
 
     async fn collect_inventory(
@@ -128,11 +124,7 @@ impl Store {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
             for LogId { topic, range } in queue
-                .request(Class::Control, |answer, admitted| Command::ListLogs {
-                    topic: only.cloned(),
-                    answer,
-                    admitted,
-                })
+                .request(Class::Control, |reply, admitted| Command::ListLogs { topic: only.cloned(), reply, admitted })
                 .await?
             {
                 topics.entry(topic).or_default().push(range);
@@ -204,9 +196,9 @@ impl Store {
     /// [`OperationError::Known`], [`OperationError::Foreign`], or a disk error.
     pub fn delete_directory(&self, name: &str) -> Result<(), OperationError> {
         self.manifest_queue()
-            .request(Class::Control, |answer, admitted| Command::DeleteDirectory {
+            .request(Class::Control, |reply, admitted| Command::DeleteDirectory {
                 name: name.to_owned(),
-                answer,
+                reply,
                 admitted,
             })
             .wait()
@@ -249,17 +241,17 @@ impl Store {
     /// from the topic's policy. Does not wait for other operations on the log. Fails with [`OperationError::NoSuchLog`] or
     /// [`OperationError::SegmentMaxAgeTooShort`].
     pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> PendingOperation<()> {
-        self.queue_of(log).request(Class::Maintenance, |answer, admitted| Command::SegmentMaxAge {
+        self.queue_of(log).request(Class::Maintenance, |reply, admitted| Command::SegmentMaxAge {
             log: log.clone(),
             age,
-            answer,
+            reply,
             admitted,
         })
     }
 
     /// Checkpoints the manifest of a format-2 store now, for benchmarks.
     pub fn checkpoint_manifest(&self) -> PendingOperation<()> {
-        self.manifest_queue().request(Class::Control, |answer, admitted| Command::Checkpoint { answer, admitted })
+        self.manifest_queue().request(Class::Control, |reply, admitted| Command::Checkpoint { reply, admitted })
     }
 
     /// Opens a log only if it already exists.
@@ -282,9 +274,9 @@ impl Store {
     /// Like [`Store::find_async`], but creates no topic key.
     pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
         let id = LogId { topic: topic.clone(), range };
-        let found = self.queue_of(&id).request(Class::Maintenance, |answer, admitted| Command::FindLog {
+        let found = self.queue_of(&id).request(Class::Maintenance, |reply, admitted| Command::FindLog {
             log: id.clone(),
-            answer,
+            reply,
             admitted,
         });
         Ok(found.await?.map(|opened| self.handle(id, opened)))

@@ -4,7 +4,7 @@ use super::encryption::change_keys;
 use super::node::ENTRIES_PER_COMMIT;
 use super::{Log, Store};
 use crate::format::manifest::Edit;
-use crate::format::remote_entry::{RemoteEntry, UploadState};
+use crate::format::remote_edit::{RemoteEdit, UploadState};
 use crate::format::segment::SegmentHeader;
 use crate::id::{LogId, SegmentId};
 use crate::layout::{data_file_name, directory_name};
@@ -38,7 +38,8 @@ impl Store {
         let _lock = RootLock::acquire(&source.config().root, Duration::ZERO)?;
         let mut from = crate::view::View::open(&source.config().root)?.read()?.state;
         // The store incarnation in batch headers must never decrease along a log.
-        let mut moved = State { life: own.life.max(from.life), ..State::default() };
+        let mut moved =
+            State { store_incarnation: own.store_incarnation.max(from.store_incarnation), ..State::default() };
         for id in logs {
             moved.logs.insert(id.clone(), from.logs.remove(id).ok_or(format!("the source has no log {id}"))?);
             let keys =
@@ -58,7 +59,7 @@ impl Store {
             self.copy_objects(source, record, owner_epoch).map_err(|error| format!("segment {id}: {error}"))?;
             // Cancel the pending deletion of an earlier copy, which had the same objects.
             if own.remote.deletions.contains_key(&record.uid) {
-                entries.push(Edit::Remote(RemoteEntry::Deleted(record.uid)));
+                entries.push(Edit::Remote(RemoteEdit::Deleted(record.uid)));
             }
         }
         entries.extend(moved.edits().filter_map(|entry| for_import(entry, owner_epoch)));
@@ -145,8 +146,8 @@ impl Store {
 fn for_import(entry: Edit, owner_epoch: u16) -> Option<Edit> {
     match entry {
         Edit::Policy(_) => None,
-        Edit::Remote(RemoteEntry::Moved { segment, uid, tier, .. }) => {
-            let moved = RemoteEntry::Moved {
+        Edit::Remote(RemoteEdit::Moved { segment, uid, tier, .. }) => {
+            let moved = RemoteEdit::Moved {
                 segment,
                 uid,
                 tier: UploadState { term: owner_epoch, ..tier },
@@ -161,6 +162,6 @@ fn for_import(entry: Edit, owner_epoch: u16) -> Option<Edit> {
 impl Log {
     /// Deletes a log that lives on in another store. Its topic's keys stay, since snapshots may need them.
     pub fn delete_copy(&self) -> OperationResult<()> {
-        self.request(|answer| Operation::Delete { answer }).wait()
+        self.request(|reply| Operation::Delete { reply }).wait()
     }
 }

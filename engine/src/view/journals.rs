@@ -43,7 +43,7 @@ impl JournalIndex {
                     Ok(Some(journal)) => damage.extend(index.scan(disk, &name, journal).await?),
                     Ok(None) => damage.push(format!("both headers of journal/{name} are invalid")),
                     Err(error) if error.is_absent() => {}
-                    Err(error) if error.verb == OperationKind::Read => damage.push(error.to_string()),
+                    Err(error) if error.kind == OperationKind::Read => damage.push(error.to_string()),
                     Err(error) => return Err(error),
                 }
             }
@@ -120,7 +120,7 @@ impl JournalIndex {
             if let (Some(JournalFile { file, header }), Some(target)) = (self.files.get(*file), self.targets.get(&uid))
             {
                 let data = SegmentSource::new(disk, file).read(*at..at.plus(entry.length)).await?;
-                let is_intact = entry.verifies(&data, header.life);
+                let is_intact = entry.verifies(&data, header.store_incarnation);
                 patch.add(&mut contents, header, target, (entry, &data), is_intact);
                 is_current &= is_intact;
             }

@@ -190,7 +190,7 @@ impl Log {
     pub async fn flush_async(&self) -> Result<u64> {
         let info = self.inner.unless_offline(self.inner.stats()).await.unwrap_or(Err(OperationError::ShardGone))?;
         match info.failed {
-            Some(latch) => Err(AppendError::Latched { log: info.id, latch: Box::new(latch) }.into()),
+            Some(failure) => Err(AppendError::Latched { log: info.id, failure: Box::new(failure) }.into()),
             None => Ok(info.bounds.end.0),
         }
     }

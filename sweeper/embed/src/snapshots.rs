@@ -161,9 +161,9 @@ impl Strandline {
 fn snapshot_error(drive: &Drive, error: SnapshotError) -> Error {
     match error {
         SnapshotError::Name { .. } | SnapshotError::Taken { .. } => Error::Invalid(error.to_string()),
-        SnapshotError::Verb(_) if !drive.store().is_available() => {
+        SnapshotError::Operation(_) if !drive.store().is_available() => {
             Error::DriveOffline(format!("drive {} is offline", drive.number()))
         }
-        SnapshotError::Verb(error) => error.into(),
+        SnapshotError::Operation(error) => error.into(),
     }
 }

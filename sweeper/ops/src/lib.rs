@@ -1,6 +1,6 @@
 //! Administration for a Strandline store: the `strandline` CLI, the HTTP API and the dashboard.
 //!
-//! Every interface builds an [`request::AdminRequest`] and executes it with [`service::AdminService::answer`].
+//! Every interface builds an [`request::AdminRequest`] and executes it with [`service::AdminService::reply`].
 //! Response types are in [`wire`].
 #![forbid(unsafe_code)]
 

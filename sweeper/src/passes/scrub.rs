@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline::id::SegmentId;
 use strandline::outlined;
-use strandline::{OperationError, Rot, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store};
+use strandline::{Corruption, OperationError, ScrubAt, ScrubCursor, Scrubbed, SegmentState, Store};
 
 /// The cursor is persisted after this many bytes and at the end of a pass, which bounds rereading after a crash.
 const CHECKPOINT_BYTES: u64 = 1 << 30;
@@ -74,7 +74,7 @@ pub struct ScrubReport {
     /// Segments that were removed or changed meanwhile.
     pub changed: usize,
     /// Corrupt regions found.
-    pub rot: Vec<Rot>,
+    pub corruption: Vec<Corruption>,
     /// Segments whose index was rebuilt.
     pub rebuilt: Vec<SegmentId>,
     /// Failed reads and index rebuilds.
@@ -94,7 +94,7 @@ impl fmt::Display for ScrubReport {
         };
         let how = if self.ended { "finished" } else { "in progress" };
         writeln!(f, "scrub started at {begun_ms}, {how}: {segments}, {batches}, {bytes} bytes, {changed} changed")?;
-        for Rot { segment, position, from, to, reason, .. } in &self.rot {
+        for Corruption { segment, position, from, to, reason, .. } in &self.corruption {
             writeln!(f, "{segment} is damaged at {position}: offsets {from} to {to} cannot be read ({reason})")?;
         }
         self.rebuilt.iter().try_for_each(|segment| writeln!(f, "rebuilt the index of {segment}"))?;
@@ -170,7 +170,7 @@ impl Pass for ScrubSweep {
     fn count(report: &ScrubReport, counts: &mut ScrubCounts) {
         counts.segments += report.segments as u64;
         counts.bytes += report.bytes;
-        counts.damaged += report.rot.len() as u64;
+        counts.damaged += report.corruption.len() as u64;
         counts.rebuilt += report.rebuilt.len() as u64;
         counts.failed += report.failures.len() as u64;
         counts.rounds += u64::from(report.ended);
@@ -277,21 +277,21 @@ impl ScrubSweep {
 
 /// Adds a segment's result to the report, and rebuilds its index if only the index is corrupt.
 fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut ScrubReport) {
-    let Scrubbed { bytes, batches, rot, index } = scrubbed;
+    let Scrubbed { bytes, batches, corruption, index } = scrubbed;
     report.segments += 1;
     report.bytes += bytes;
     report.batches += batches;
-    for Rot { position, from, to, reason, .. } in &rot {
+    for Corruption { position, from, to, reason, .. } in &corruption {
         tracing::error!(%segment, %position, %from, %to, reason, "corrupt segment; unless it is uploaded, restore it from a replica or backup");
     }
-    if let Some(why) = index.filter(|_| rot.is_empty()) {
+    if let Some(why) = index.filter(|_| corruption.is_empty()) {
         tracing::warn!(%segment, why, "rebuilding corrupt index");
         match rebuild(store, segment) {
             Ok(()) => report.rebuilt.push(segment.clone()),
             Err(error) => report.failures.push((segment.clone(), error)),
         }
     }
-    report.rot.extend(rot);
+    report.corruption.extend(corruption);
 }
 
 fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), OperationError> {

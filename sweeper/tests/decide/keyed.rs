@@ -5,7 +5,7 @@ use super::common::{log_id, seq};
 use strandline::format::batch::BatchHeader;
 use strandline::format::record::{Record, Records, encode};
 use strandline::id::{SegmentId, Seq};
-use strandline::{CompactionFilter, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted};
+use strandline::{CompactionFilter, FilterCounts, Merge, Offset, OperationError, Rewritten, SharedFilter};
 use strandline_disk::{DiskError, Errno, OperationKind, Position};
 use strandline_sweeper::cleaning::CleanerStorage;
 use strandline_sweeper::decide::{Segment, State};
@@ -95,7 +95,11 @@ impl KeyedLog {
 }
 
 /// Filters a batch. Returns its remaining records with their tombstone horizon, or `None` if none remain.
-fn filter_batch(batch: &KeyedBatch, filter: &mut dyn CompactionFilter, sifted: &mut Sifted) -> Option<KeyedBatch> {
+fn filter_batch(
+    batch: &KeyedBatch,
+    filter: &mut dyn CompactionFilter,
+    sifted: &mut FilterCounts,
+) -> Option<KeyedBatch> {
     sifted.batches += 1;
     sifted.bytes += 100;
     let mut payload = Vec::new();
@@ -133,9 +137,9 @@ fn filter_batch(batch: &KeyedBatch, filter: &mut dyn CompactionFilter, sifted: &
 fn filter_segments(
     segments: &[KeyedSegment],
     filter: &mut dyn CompactionFilter,
-) -> Result<(Sifted, Vec<KeyedBatch>), OperationError> {
+) -> Result<(FilterCounts, Vec<KeyedBatch>), OperationError> {
     filter.restart();
-    let (mut sifted, mut left) = (Sifted::default(), Vec::new());
+    let (mut sifted, mut left) = (FilterCounts::default(), Vec::new());
     for segment in segments {
         left.extend(segment.batches.iter().filter_map(|batch| filter_batch(batch, filter, &mut sifted)));
         if segment.is_damaged {
@@ -151,10 +155,15 @@ fn damaged(segment: &KeyedSegment) -> OperationError {
 }
 
 impl CleanerStorage for KeyedLog {
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
+    fn sift(
+        &mut self,
+        segment: Seq,
+        from: Offset,
+        filter: &SharedFilter,
+    ) -> Result<Option<FilterCounts>, OperationError> {
         let true = self.step() else { return Ok(None) };
         let Some(at) = self.position(&[segment]) else { return Ok(None) };
-        let (segment, mut filter) = (&self.segments[at], filter.lock());
+        let (segment, mut filter) = (&self.segments[at], filter.lock().expect("whole"));
         let mut sifted = FilterCounts::default();
         for batch in segment.batches.iter().filter(|batch| batch.header.end > from) {
             filter_batch(batch, &mut *filter, &mut sifted);

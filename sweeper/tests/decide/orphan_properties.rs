@@ -158,7 +158,7 @@ proptest! {
         let aborted = explain(request, &responses).expect_err("an incomplete response");
         match aborted {
             Aborted::Failed(error) => prop_assert!(fails && error.to_string().contains("15 s")),
-            Aborted::Partial { unanswered, first } => prop_assert!(!fails && unanswered == 1 && first == ids[skip]),
+            Aborted::Partial { no_response, first } => prop_assert!(!fails && no_response == 1 && first == ids[skip]),
         }
     }
 

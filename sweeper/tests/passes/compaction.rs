@@ -183,7 +183,7 @@ fn a_log_can_be_truncated_to_an_offset_that_compaction_removed() {
     assert_eq!((log(&store, "t").bounds().end, records(&store, "t", 0)), (Offset(7), 0));
     put(&store, "t", &[(1, true)]);
     assert_eq!((log(&store, "t").bounds().end, records(&store, "t", 0)), (Offset(8), 1));
-    assert!(log(&store, "t").verify(None).wait().expect("verified").rot.is_empty());
+    assert!(log(&store, "t").verify(None).wait().expect("verified").corruption.is_empty());
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn a_panicking_compaction_filter_changes_nothing_and_removal_continues() {
     let seqs: Vec<_> = info.segments.iter().take(2).map(|one| one.seq).collect();
     let rewrite = |filter: SharedFilter| compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true);
     let panicked = rewrite(Arc::new(Mutex::new(Panics)));
-    assert!(matches!(panicked, Err(OperationError::SievePanicked { offset: Offset(0), .. })), "{panicked:?}");
+    assert!(matches!(panicked, Err(OperationError::FilterPanicked { offset: Offset(0), .. })), "{panicked:?}");
     assert!(matches!(rewrite(Arc::new(Mutex::new(KeepAll))), Ok(Rewritten::Done { .. })));
     assert_eq!(records(&store, "t", 0), 20);
 }

@@ -266,7 +266,10 @@ fn a_segment_that_is_pinned_or_not_the_oldest_is_kept() {
     let uid = |seq| listed.segments.iter().find(|(segment, _)| *segment == id("mine", seq)).expect("listed").1;
     let quarantine = |seq, uid| store.give_up_segment(&id("mine", seq), uid, 5);
     let refused = quarantine(1, uid(1)).expect_err("there is an older one");
-    assert_eq!(refused, OrphanError::Verb(OperationError::NotOldest { segment: id("mine", 1), oldest: id("mine", 0) }));
+    assert_eq!(
+        refused,
+        OrphanError::Operation(OperationError::NotOldest { segment: id("mine", 1), oldest: id("mine", 0) })
+    );
     assert!(matches!(quarantine(0, uid(1)), Err(OrphanError::Changed { .. })));
     let pin = log.pin(strandline::Offset(0)).expect("a pin");
     assert_eq!(quarantine(0, uid(0)), Err(OrphanError::Pinned { segment: id("mine", 0) }));

@@ -50,21 +50,21 @@ fn a_round_reports_corruption_rebuilds_indexes_and_removes_nothing() {
     let mut sweep = ScrubSweep::default();
     let whole = round(&store, &mut sweep);
     assert_eq!((whole.segments, whole.ended), (all, true), "{whole}");
-    assert_eq!((whole.rot.len(), whole.rebuilt.len(), whole.failures.len()), (0, 0, 0), "{whole}");
+    assert_eq!((whole.corruption.len(), whole.rebuilt.len(), whole.failures.len()), (0, 0, 0), "{whole}");
     store.close().expect("a clean close");
     flip(root.path(), "a", 1, |_| 4_096 + 100);
     flip(root.path(), "b", 0, |length| length - 4_096);
     let store = Store::open(config(root.path())).expect("a store");
     let report = round(&store, &mut sweep);
-    assert_eq!(report.rot.len(), 1, "{report}");
-    assert_eq!((&report.rot[0].segment, report.rot[0].position.0), (&segment("a", 1), 4_096), "{report}");
+    assert_eq!(report.corruption.len(), 1, "{report}");
+    assert_eq!((&report.corruption[0].segment, report.corruption[0].position.0), (&segment("a", 1), 4_096), "{report}");
     assert_eq!(report.rebuilt, [segment("b", 0)], "{report}");
     assert!(report.to_string().contains("a-r0-s1 is damaged at byte 4096"), "{report}");
     let scrubbed = store.counters().scrub;
     assert_eq!((scrubbed.segments, scrubbed.damaged, scrubbed.indexes), (all as u64, 1, 1));
     // The rebuilt index is intact. The corrupt data remains, and is reported again.
     let again = round(&store, &mut sweep);
-    assert_eq!((again.rot, again.rebuilt), (report.rot, vec![]));
+    assert_eq!((again.corruption, again.rebuilt), (report.corruption, vec![]));
     assert_eq!(["a", "b"].iter().map(|name| segments(&store, name)).sum::<usize>(), all);
     let refused = store.scrub(&segment("nobody", 0));
     assert!(matches!(refused, Err(OperationError::NoSuchLog { .. })), "{refused:?}");

@@ -115,8 +115,13 @@ pub fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
 }
 
 fn repair(store: &Store, segment: &SegmentId) -> Fallible<()> {
-    let lost = store.repair_segment(segment, None, "test")?.done.rot.into_iter().find(|rot| rot.from < rot.to);
-    lost.map_or(Ok(()), |rot| Err(format!("a repair lost {rot:?}").into()))
+    let lost = store
+        .repair_segment(segment, None, "test")?
+        .done
+        .corruption
+        .into_iter()
+        .find(|corruption| corruption.from < corruption.to);
+    lost.map_or(Ok(()), |corruption| Err(format!("a repair lost {corruption:?}").into()))
 }
 
 /// Finishes the repairs that a cut interrupted, and checks that a restore contains every segment marked as uploaded.

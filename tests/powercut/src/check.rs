@@ -195,8 +195,8 @@ pub fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
 /// Checks that verification finds no corruption in the log.
 pub fn verify(log: &Log) -> Result<(), String> {
     let verified = log.verify(None).wait().map_err(|error| format!("verifying: {error}"))?;
-    match verified.rot.first() {
-        Some(rot) => Err(format!("verifying finds {rot:?}")),
+    match verified.corruption.first() {
+        Some(corruption) => Err(format!("verifying finds {corruption:?}")),
         None => Ok(()),
     }
 }

@@ -111,7 +111,7 @@ mod tests {
             Promise::Placed,
             Promise::GoesOn,
             Promise::Apart,
-            Promise::Lives,
+            Promise::Survives,
             Promise::Mounts,
         ];
         let mut rows = 0;
@@ -136,7 +136,7 @@ mod tests {
     fn a_defect_must_cause_an_expected_violation() {
         let expected = [Promise::Kept.text()];
         assert!(judge(&expected, &BTreeSet::new()).is_err());
-        assert!(judge(&expected, &BTreeSet::from([Promise::Lives, Promise::Mounts])).is_err(), "another kind");
+        assert!(judge(&expected, &BTreeSet::from([Promise::Survives, Promise::Mounts])).is_err(), "another kind");
         assert!(judge(&expected, &BTreeSet::from([Promise::Kept, Promise::Readable])).is_ok());
         assert!(expected_violations(None, Tier::T3).is_err());
     }

@@ -11,7 +11,7 @@ pub struct Step {
     /// The disk's event count before the request was submitted.
     pub begun: u64,
     /// The disk's event count when the request was acknowledged as durable, if it was.
-    pub answered: Option<u64>,
+    pub responded: Option<u64>,
     pub what: Request,
 }
 
@@ -71,7 +71,7 @@ pub enum LogState {
 pub fn allowed_states(steps: &[Step], log: usize, position: u64) -> Vec<LogState> {
     let mut allowed_states = vec![LogState::Absent];
     for step in steps.iter().filter(|step| step.log == log && step.begun < position) {
-        let acknowledged = step.answered.is_some_and(|answered| answered <= position);
+        let acknowledged = step.responded.is_some_and(|responded| responded <= position);
         match &step.what {
             Request::Create { start } => {
                 let created = LogState::Present { start: (*start, *start), batches: Vec::new(), min_end: *start };
@@ -218,8 +218,8 @@ mod tests {
         Held { first: number * 2, end: number * 2 + 2, number }
     }
 
-    fn step(begun: u64, answered: u64, what: Request) -> Step {
-        Step { log: 0, begun, answered: Some(answered), what }
+    fn step(begun: u64, responded: u64, what: Request) -> Step {
+        Step { log: 0, begun, responded: Some(responded), what }
     }
 
     /// A log, three appends, a trim, a truncation to two batches, a deletion.

@@ -51,18 +51,18 @@ pub struct Span {
     /// The event count before the request. For a background operation, at the last poll before it was seen.
     pub begun: u64,
     /// The event count when the operation returned or was first seen.
-    pub answered: u64,
+    pub responded: u64,
 }
 
 impl Span {
     /// Whether a cut before event `position` falls strictly within the interval.
     pub fn is_cut_at(&self, position: u64) -> bool {
-        self.begun < position && position < self.answered
+        self.begun < position && position < self.responded
     }
 
     /// Whether any cut can fall within the interval.
     pub fn can_be_cut(&self) -> bool {
-        self.begun + 1 < self.answered
+        self.begun + 1 < self.responded
     }
 }
 
@@ -72,9 +72,9 @@ mod tests {
 
     #[test]
     fn a_cut_interrupts_an_operation_only_strictly_within_its_span() {
-        let span = Span { operation: Operation::Trim, begun: 4, answered: 6 };
+        let span = Span { operation: Operation::Trim, begun: 4, responded: 6 };
         assert!(span.can_be_cut() && span.is_cut_at(5));
         assert!(!span.is_cut_at(4) && !span.is_cut_at(6));
-        assert!(!Span { answered: 5, ..span }.can_be_cut());
+        assert!(!Span { responded: 5, ..span }.can_be_cut());
     }
 }

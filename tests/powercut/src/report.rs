@@ -49,7 +49,7 @@ pub struct Report {
     /// Always 0; kept for readers of the JSON line.
     pub barrier_refused: u64,
     /// The coverage of each operation other than appends.
-    pub verbs: BTreeMap<Operation, Exercised>,
+    pub operations: BTreeMap<Operation, Exercised>,
     /// Journal frames with several entries.
     pub barriers: u64,
     /// How often a journal wrapped.
@@ -117,7 +117,7 @@ impl Report {
             commit,
             workloads: 0,
             barrier_refused: 0,
-            verbs: OPERATIONS.into_iter().map(|operation| (operation, Exercised::default())).collect(),
+            operations: OPERATIONS.into_iter().map(|operation| (operation, Exercised::default())).collect(),
             barriers: 0,
             laps: 0,
             again: 0,
@@ -167,7 +167,7 @@ impl Report {
 
     /// The operations that no cut interrupted.
     fn missed(&self) -> impl Iterator<Item = Operation> {
-        self.verbs.iter().filter(|(_, exercised)| exercised.cut == 0).map(|(operation, _)| *operation)
+        self.operations.iter().filter(|(_, exercised)| exercised.cut == 0).map(|(operation, _)| *operation)
     }
 
     /// Counts the operations that a cut at `position` interrupts.
@@ -175,7 +175,7 @@ impl Report {
         let interrupted: BTreeSet<Operation> =
             spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
         for operation in interrupted {
-            self.verbs.entry(operation).or_default().cut += 1;
+            self.operations.entry(operation).or_default().cut += 1;
         }
     }
 
@@ -200,7 +200,7 @@ impl fmt::Display for Report {
         }
         line(f, "all | | ", &self.total)?;
         write!(f, "\n{}", header("verb | done | cut in flight"))?;
-        for (operation, Exercised { done, cut }) in &self.verbs {
+        for (operation, Exercised { done, cut }) in &self.operations {
             writeln!(f, "| {} | {done} | {cut} |", format!("{operation:?}").to_lowercase())?;
         }
         writeln!(f, "journal laps: {}", self.laps)?;
@@ -225,7 +225,7 @@ mod tests {
     fn of(cuts: u64, dropped: u64) -> Report {
         let mut report = Report::new(FileSystem::Ext4, 7, None);
         report.add(Io::Direct, Sync::Dsync, Mode::Drop, Counts { cuts, dropped, ..Counts::default() });
-        report.verbs.values_mut().for_each(|exercised| exercised.cut = 1);
+        report.operations.values_mut().for_each(|exercised| exercised.cut = 1);
         report
     }
 
@@ -240,7 +240,7 @@ mod tests {
         for operation in OPERATIONS {
             let never_cut = |cuts| {
                 let mut report = of(cuts, 1);
-                report.verbs.insert(operation, Exercised { done: 9, cut: 0 });
+                report.operations.insert(operation, Exercised { done: 9, cut: 0 });
                 report
             };
             assert!(never_cut(400).verdict(true).is_err(), "{operation:?}");

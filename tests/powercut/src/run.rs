@@ -77,10 +77,10 @@ impl<'a> Run<'a> {
             DiskServer::start(&temp_dir.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
         let mut report = Report::new(options.fs, options.seed.unwrap_or(1), options.sabotage);
         if matches!(options.sync, Some(Sync::Dsync | Sync::File)) {
-            report.verbs.remove(&Operation::Checkpoint); // These use no journal.
+            report.operations.remove(&Operation::Checkpoint); // These use no journal.
         }
         if options.sabotage.is_some() {
-            report.verbs.retain(|operation, _| ![Operation::Tier, Operation::Repair].contains(operation));
+            report.operations.retain(|operation, _| ![Operation::Tier, Operation::Repair].contains(operation));
         }
         Ok(Run { options, interrupt, report, server, temp_dir })
     }
@@ -162,7 +162,7 @@ impl<'a> Run<'a> {
         self.report.barriers += worked.barriers;
         self.report.laps += worked.laps;
         for (operation, done) in &worked.done {
-            self.report.verbs.entry(*operation).and_modify(|exercised| exercised.done += done);
+            self.report.operations.entry(*operation).and_modify(|exercised| exercised.done += done);
         }
         let recorded = recorded.ok_or_else(|| RunError::Workload("its disk kept no record".to_owned()))?;
         Ok(Work { shape, recorded, worked })
@@ -280,7 +280,7 @@ impl<'a> Run<'a> {
         match outcome {
             Outcome::Finished(Ok(checked)) => Ok((checked, repair_events)),
             Outcome::Finished(Err(why)) => Err(RunError::Workload(why)),
-            Outcome::Died(why) => Ok(violated(Promise::Lives, why)),
+            Outcome::Died(why) => Ok(violated(Promise::Survives, why)),
         }
     }
 
@@ -341,7 +341,7 @@ fn shape(options: &Options, number: u64) -> Shape {
 fn plan_cuts(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<PlannedCut> {
     let mut random = Random::salted(work.shape.seed, 500);
     let length = work.recorded.events.len();
-    let ack_positions: Vec<u64> = work.worked.steps.iter().filter_map(|step| step.answered).collect();
+    let ack_positions: Vec<u64> = work.worked.steps.iter().filter_map(|step| step.responded).collect();
     let of = |operation| {
         let spans = work.worked.spans.iter().filter(move |span| span.operation == operation && span.can_be_cut());
         spans.copied().collect::<Vec<_>>()
@@ -355,8 +355,8 @@ fn plan_cuts(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<PlannedCut> {
                 _ if number % 3 == 2 && !in_flight.is_empty() => {
                     // Workloads are short, so the rotation of operations continues across them.
                     let turn = (work.shape.seed.wrapping_mul(cuts) + number) / 3;
-                    let Span { begun, answered, .. } = random.pick(&in_flight[turn as usize % in_flight.len()]);
-                    (begun + 1 + random.below_u64(answered - begun - 1)) as usize
+                    let Span { begun, responded, .. } = random.pick(&in_flight[turn as usize % in_flight.len()]);
+                    (begun + 1 + random.below_u64(responded - begun - 1)) as usize
                 }
                 0 => anywhere,
                 1 if !ack_positions.is_empty() => random.pick(&ack_positions) as usize,

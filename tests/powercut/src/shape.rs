@@ -69,7 +69,7 @@ impl Defect {
         match self {
             Defect::SkipFlush => Sabotage::SkipFlush,
             Defect::SkipDirectorySync => Sabotage::SkipDirectorySync,
-            Defect::AckBeforeCompletion => Sabotage::AnswerBeforeCompletion,
+            Defect::AckBeforeCompletion => Sabotage::RespondBeforeCompletion,
             Defect::RecordBeforeEdit => Sabotage::RecordBeforeEdit,
             Defect::KeepDeadTail => Sabotage::KeepDeadTail,
             Defect::RollBeforeFlush => Sabotage::RollBeforeFlush,

@@ -90,7 +90,7 @@ impl Watch {
         ];
         for ((operation, was), (_, is)) in self.last.into_iter().zip(now) {
             if is > was {
-                self.spans.push(Span { operation, begun: self.since, answered: after });
+                self.spans.push(Span { operation, begun: self.since, responded: after });
             }
         }
         (self.last, self.since) = (now, before);

@@ -248,14 +248,14 @@ impl Workload {
     fn begin(&self, log: usize, what: Request) -> Result<usize, String> {
         let begun = self.now()?;
         let mut steps = lock(&self.steps);
-        steps.push(Step { log, begun, answered: None, what });
+        steps.push(Step { log, begun, responded: None, what });
         Ok(steps.len() - 1)
     }
 
     /// Records that a request was acknowledged as durable.
     fn end(&self, step: usize) -> Result<(), String> {
         let now = self.now()?;
-        lock(&self.steps)[step].answered = Some(now);
+        lock(&self.steps)[step].responded = Some(now);
         Ok(())
     }
 
@@ -263,8 +263,8 @@ impl Workload {
     fn span<T>(&self, operation: Operation, does: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
         let begun = self.now()?;
         let done = does()?;
-        let answered = self.now()?;
-        lock(&self.spans).push(Span { operation, begun, answered });
+        let responded = self.now()?;
+        lock(&self.spans).push(Span { operation, begun, responded });
         Ok(done)
     }
 
@@ -272,8 +272,8 @@ impl Workload {
     fn span_if(&self, operation: Operation, does: impl FnOnce() -> Result<bool, String>) -> Result<(), String> {
         let begun = self.now()?;
         if does()? {
-            let answered = self.now()?;
-            lock(&self.spans).push(Span { operation, begun, answered });
+            let responded = self.now()?;
+            lock(&self.spans).push(Span { operation, begun, responded });
         }
         Ok(())
     }
@@ -376,7 +376,7 @@ impl Writer {
             self.random.pick(&[Level::Durable, Level::Durable, Level::Durable, Level::Written, Level::Accepted]);
         let step = self.shared.begin(log, Request::Append(held))?;
         let (shared, ack_sender) = (self.shared.clone(), self.ack_sender.clone());
-        let answered = move |receipt: Result<Receipt, AppendError>| {
+        let responded = move |receipt: Result<Receipt, AppendError>| {
             let end = match receipt {
                 Err(error) => Err(format!("append {number} of log {log}: {error}")),
                 Ok(receipt) if receipt.first.0 != first => Err(format!("append {number} of log {log}: {receipt:?}")),
@@ -386,7 +386,7 @@ impl Writer {
             // The receiver is gone if its thread has failed.
             let _ = ack_sender.send(end);
         };
-        self.log.append_with(batch, level).map_err(context("an append"))?.on_ready(answered);
+        self.log.append_with(batch, level).map_err(context("an append"))?.on_ready(responded);
         self.batches.push(held);
         (self.end, self.number) = (end, number + 1);
         self.outstanding.push(if level == Level::Durable { end } else { 0 });

@@ -210,13 +210,13 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
 struct RejectingHost;
 
 impl Host for RejectingHost {
-    fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
+    fn register(&self, segment: &SegmentId, reply: Answer<Result<(), Refusal>>) {
         let result = if segment.log.topic.as_bytes() == b"unwanted" {
             Err(Refusal { reason: "no such topic".to_owned() })
         } else {
             Ok(())
         };
-        answer.give(result);
+        reply.give(result);
     }
 }
 
@@ -235,10 +235,10 @@ fn a_segment_that_the_host_rejects_is_not_created() {
 struct RevokingHost(std::sync::atomic::AtomicBool);
 
 impl Host for RevokingHost {
-    fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
+    fn register(&self, segment: &SegmentId, reply: Answer<Result<(), Refusal>>) {
         let gone = self.0.load(std::sync::atomic::Ordering::Relaxed);
         let reason = format!("segment {segment} was given up");
-        answer.give(if gone { Err(Refusal { reason }) } else { Ok(()) });
+        reply.give(if gone { Err(Refusal { reason }) } else { Ok(()) });
     }
 }
 

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::config::Sabotage;
-use strandline::pending::{Pending, Unanswered, pair};
+use strandline::pending::{NoResponse, Pending, pair};
 use strandline::simulation::{
-    AppendAnswer, AppendPosition, Class, Command, LogNumber, OpenedLog, Queue, Shard, verified,
+    AppendPosition, AppendResponse, Class, Command, LogNumber, OpenedLog, Queue, Shard, verified,
 };
 use strandline::{
-    AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadAnswer,
-    ReadError, Record, Store, Topic,
+    AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadError,
+    ReadResponse, Record, Store, Topic,
 };
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimDisk, SimWorld, Times};
 use strandline_disk::{Disk, Errno, OperationKind};
@@ -44,20 +44,20 @@ impl Machine {
 
     pub(super) fn turn_until<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..100_000 {
-            if let Some(answer) = pending.try_take() {
-                return answer;
+            if let Some(reply) = pending.try_take() {
+                return reply;
             }
             self.shard.turn().expect("the ring works");
         }
         panic!("100,000 turns brought no response")
     }
 
-    pub(super) fn request<T: Unanswered>(
+    pub(super) fn request<T: NoResponse>(
         &mut self,
         command: impl FnOnce(strandline::pending::Answer<T>, &Arc<Queue>) -> Command,
     ) -> T {
-        let (answer, pending) = pair();
-        let command = command(answer, &self.queue);
+        let (reply, pending) = pair();
+        let command = command(reply, &self.queue);
         self.queue.push(command);
         self.turn_until(pending)
     }
@@ -68,49 +68,49 @@ impl Machine {
 
     fn opened(&mut self, name: &str) -> Result<OpenedLog, LogError> {
         let log = LogId { topic: Topic::new(name).expect("a topic"), range: RangeNumber::default() };
-        self.request(|answer, queue| Command::OpenLog {
+        self.request(|reply, queue| Command::OpenLog {
             log,
             options: strandline::LogOptions::default(),
-            answer,
+            reply,
             admitted: queue.admit(Class::Control).expect("capacity"),
         })
     }
 
-    pub(super) fn append(&mut self, log: LogNumber) -> AppendAnswer {
+    pub(super) fn append(&mut self, log: LogNumber) -> AppendResponse {
         self.append_at(log, Level::Durable)
     }
 
-    pub(super) fn append_at(&mut self, log: LogNumber, level: Level) -> AppendAnswer {
+    pub(super) fn append_at(&mut self, log: LogNumber, level: Level) -> AppendResponse {
         self.append_of(1, log, level, AppendPosition::Next)
     }
 
-    fn append_of(&mut self, bytes: usize, log: LogNumber, level: Level, place: AppendPosition) -> AppendAnswer {
+    fn append_of(&mut self, bytes: usize, log: LogNumber, level: Level, place: AppendPosition) -> AppendResponse {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 32 << 10 });
         builder.push(&Record { value: Some(&vec![b'v'; bytes]), ..Record::default() }).expect("fits");
         let batch = builder.build().expect("a record");
         self.turn_until(self.queue.append(log, batch, level, place).expect("capacity"))
     }
 
-    pub(super) fn read(&mut self, log: LogNumber) -> ReadAnswer {
+    pub(super) fn read(&mut self, log: LogNumber) -> ReadResponse {
         let (offset, bytes) = (Offset(0), 1);
         let past_durable = false;
-        verified(self.request(|answer, queue| {
+        verified(self.request(|reply, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
-            Command::Read { log, offset, bytes, past_durable, answer, admitted }
+            Command::Read { log, offset, bytes, past_durable, reply, admitted }
         }))
     }
 
     pub(super) fn close(&mut self) -> Result<(), CloseError> {
-        self.request(|answer, _| Command::Close { answer })
+        self.request(|reply, _| Command::Close { reply })
     }
 }
 
 pub(super) fn on_commit() -> FaultTrigger {
-    FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned())
+    FaultTrigger::KindOnPath(OperationKind::Write, "journal/".to_owned())
 }
 
-pub(super) fn on_data(verb: OperationKind) -> FaultTrigger {
-    FaultTrigger::VerbOnPath(verb, "data.".to_owned())
+pub(super) fn on_data(kind: OperationKind) -> FaultTrigger {
+    FaultTrigger::KindOnPath(kind, "data.".to_owned())
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
     // Fail every write, since the next one may only be zero-filling the journal.
     machine.fail(on_commit(), Errno::IO, Times::Forever);
     let failed = machine.append(log).expect_err("its write failed");
-    assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
-    let latched = machine.append(log).expect_err("the log has failed");
+    assert!(matches!(&failed, AppendError::Failed { failure, .. } if failure.source.errno == Errno::IO), "{failed}");
+    let failed = machine.append(log).expect_err("the log has failed");
     assert!(
-        matches!(&latched, AppendError::Latched { latch, .. } if latch.source.verb.is_a(OperationKind::Write)),
-        "{latched}"
+        matches!(&failed, AppendError::Latched { failure, .. } if failure.source.kind.is_a(OperationKind::Write)),
+        "{failed}"
     );
     machine.append(other).expect("the other log goes on");
     assert_eq!(machine.read(log).expect("what was acknowledged stays readable").next, Offset(1));
@@ -139,7 +139,7 @@ fn a_failed_write_fails_only_its_log_and_close_reports_it() {
 fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
     let mut machine = Machine::new();
     let OpenedLog { number: log, shared } = machine.opened("full").expect("a log");
-    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
+    machine.fail(FaultTrigger::Kind(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
     let mut append = |bytes, place| machine.append_of(bytes, log, Level::Durable, place);
     while append(20 << 10, AppendPosition::Next).is_ok() {}
     let before = AppendPosition::Behind(shared.refusals());
@@ -155,12 +155,12 @@ fn a_small_append_does_not_overtake_a_large_one_that_ran_out_of_space() {
 #[test]
 fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
     let mut machine = Machine::new();
-    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Once);
+    machine.fail(FaultTrigger::Kind(OperationKind::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
     let full = machine.append(log).expect_err("full");
     assert!(matches!(&full, AppendError::DiskFull { source, .. } if source.is_full()), "{full}");
     machine.world.jump_clock(0);
-    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::IO, Times::Once);
+    machine.fail(FaultTrigger::Kind(OperationKind::Allocate), Errno::IO, Times::Once);
     let log = machine.log("broken").expect("a log");
     let broken = machine.append(log).expect_err("the disk failed");
     assert!(matches!(&broken, AppendError::Prepare { source, .. } if source.errno == Errno::IO), "{broken}");
@@ -171,20 +171,20 @@ fn a_failed_segment_preparation_reports_its_cause_and_is_retried() {
 #[test]
 fn an_accepted_append_that_cannot_be_written_is_reported_as_lost() {
     let mut machine = Machine::new();
-    machine.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Once);
+    machine.fail(FaultTrigger::Kind(OperationKind::Allocate), Errno::NOSPC, Times::Once);
     let log = machine.log("full").expect("a log");
     let receipt = machine.append_at(log, Level::Accepted).expect("it is in memory");
     assert_eq!((receipt.first, receipt.level), (Offset(0), Level::Accepted));
-    let lost = machine.request(|answer, queue| {
+    let lost = machine.request(|reply, queue| {
         let admitted = queue.admit(Class::Control).expect("capacity");
-        Command::UntilDurable { log, receipt, now: true, answer, admitted }
+        Command::UntilDurable { log, receipt, now: true, reply, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { first: Offset(0), .. })), "{lost:?}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
     assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is reused");
-    let lost = machine.request(|answer, queue| {
+    let lost = machine.request(|reply, queue| {
         let admitted = queue.admit(Class::Control).expect("capacity");
-        Command::UntilDurable { log, receipt, now: true, answer, admitted }
+        Command::UntilDurable { log, receipt, now: true, reply, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { .. })), "it stays lost after its offset is reused: {lost:?}");
 }
@@ -215,7 +215,7 @@ fn a_failed_read_reports_a_disk_error_and_harms_nothing() {
 #[test]
 fn a_manifest_write_error_fails_log_creation() {
     let mut machine = Machine::new();
-    machine.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
+    machine.fail(FaultTrigger::KindOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
     let failed = machine.log("a").expect_err("its edit is not durable");
     assert!(matches!(&failed, LogError::Manifest(source) if source.errno == Errno::IO), "{failed}");
     assert_eq!(machine.log("b").expect_err("until the store is opened again"), failed);
@@ -225,7 +225,7 @@ fn a_manifest_write_error_fails_log_creation() {
 fn a_disk_error_during_open_is_reported() {
     let world = SimWorld::new(1);
     world.inject(Fault {
-        when: FaultTrigger::Verb(OperationKind::Write),
+        when: FaultTrigger::Kind(OperationKind::Write),
         what: FaultEffect::Errno(Errno::ROFS),
         times: Times::Forever,
     });
@@ -236,12 +236,12 @@ fn a_disk_error_during_open_is_reported() {
 #[test]
 fn a_dead_shard_fails_pending_log_opens() {
     let machine = Machine::new();
-    let (answer, pending) = pair();
+    let (reply, pending) = pair();
     let log = LogId { topic: Topic::new("a").expect("a topic"), range: RangeNumber::default() };
     machine.queue.push(Command::OpenLog {
         log,
         options: strandline::LogOptions::default(),
-        answer,
+        reply,
         admitted: machine.queue.admit(Class::Control).expect("capacity"),
     });
     machine.queue.abandon();

@@ -6,7 +6,9 @@ use strandline::format::batch::{BatchHeader, Codec, HEADER_BYTES};
 use strandline::format::checksum::crc32c;
 use strandline::format::journal::{Entry, FrameBuilder, JournalHeader};
 use strandline::format::manifest::{Edit, ReleaseReason};
-use strandline::id::{Epoch, Generation, Life, LogId, Offset, RangeNumber, SegmentId, Seq, StoreId, Topic, Uid};
+use strandline::id::{
+    Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, StoreId, StoreIncarnation, Topic, Uid,
+};
 use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline_disk::Position;
@@ -205,7 +207,7 @@ fn file(batches: u64) -> Vec<u8> {
             store_time_ms: 1_700_000_000_000 + number,
             durable_to: first,
             epoch: Epoch(number / 6),
-            life: Life(3),
+            store_incarnation: StoreIncarnation(3),
             records: 2,
             codec: Codec::None,
             uncompressed_bytes: payload.len() as u32,
@@ -232,7 +234,7 @@ fn journal() {
         let (capacity, frame_bytes) = (32 << 10, 8 << 10);
         let header = JournalHeader {
             store: STORE,
-            life: Life(3),
+            store_incarnation: StoreIncarnation(3),
             salt: 7,
             capacity,
             frame_bytes,
@@ -323,7 +325,7 @@ fn history() -> Vec<Edit> {
         sealed_at_ms: 8,
     };
     vec![
-        Edit::Opened { life: Life(2) },
+        Edit::Opened { store_incarnation: StoreIncarnation(2) },
         Edit::LogCreated { log: log.clone() },
         prepared(0),
         live(0, 0),

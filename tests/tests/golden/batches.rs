@@ -5,7 +5,7 @@ use super::{Golden, golden};
 use std::sync::Arc;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, DecodeError, Flags, ForeignBatch, StoredBatch};
 use strandline::format::batch::{BatchHeader, Codec, HEADER_BYTES, PAYLOAD_BYTES_MAX};
-use strandline::id::{Epoch, Life, Offset};
+use strandline::id::{Epoch, Offset, StoreIncarnation};
 use strandline::{Header, Record};
 use strandline_disk::Position;
 
@@ -49,7 +49,7 @@ fn context() -> BatchHeader {
         store_time_ms: 1_700_000_000_123,
         durable_to: Offset(999_990),
         epoch: Epoch(5),
-        life: Life(17),
+        store_incarnation: StoreIncarnation(17),
         ..BatchHeader::default()
     }
 }

@@ -5,7 +5,7 @@ use super::{Golden, golden};
 use strandline::format::manifest::{
     Edit, Frame, FramePlace, PolicyEdit, ReleaseReason, ScrubAt, ScrubCursor, decode_frame, encode_frame,
 };
-use strandline::id::{Cleaned, Epoch, Generation, Life, Offset};
+use strandline::id::{Cleaned, Epoch, Generation, Offset, StoreIncarnation};
 use strandline::policy::{Bound, Cleanup, Levels, Policy, PolicyName};
 use strandline_disk::Position;
 
@@ -22,7 +22,7 @@ pub fn all() -> Vec<Golden> {
         hold_until_ms: 1_700_086_400_000,
     };
     vec![
-        frame("edit-opened", [Edit::Opened { life: Life(17) }]),
+        frame("edit-opened", [Edit::Opened { store_incarnation: StoreIncarnation(17) }]),
         frame("edit-log-created", [Edit::LogCreated { log: log() }]),
         frame(
             "edit-prepared",
@@ -61,7 +61,10 @@ pub fn all() -> Vec<Golden> {
         ),
         frame("edit-gone", [Edit::Gone { uid: UID }]),
         // Several edits, with an odd length that needs padding.
-        frame("frame-of-two", [Edit::Opened { life: Life(18) }, Edit::LogCreated { log: log() }]),
+        frame(
+            "frame-of-two",
+            [Edit::Opened { store_incarnation: StoreIncarnation(18) }, Edit::LogCreated { log: log() }],
+        ),
         frame("frame-of-none", []),
     ]
     .into_iter()

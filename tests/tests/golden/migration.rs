@@ -93,16 +93,16 @@ fn contents(world: &SimWorld, config: &CheckedConfig) -> (Policies, BTreeMap<Log
     let (mut shard, report) =
         drive(&disk, strandline::simulation::open(disk.clone(), config.clone(), queue.clone())).expect("a store");
     assert_eq!((report.damaged, report.strays), (Vec::new(), Vec::new()));
-    let (answer, inventory) = pair();
-    queue.push(Command::Inventory { answer, admitted: queue.admit(Class::Control).expect("admitted") });
+    let (reply, inventory) = pair();
+    queue.push(Command::Inventory { reply, admitted: queue.admit(Class::Control).expect("admitted") });
     let mut bounds = BTreeMap::new();
     for info in wait(&mut shard, inventory).expect("an inventory") {
-        let (answer, opened) = pair();
+        let (reply, opened) = pair();
         let admitted = queue.admit(Class::Control).expect("admitted");
-        queue.push(Command::OpenLog { log: info.id.clone(), options: LogOptions::default(), answer, admitted });
+        queue.push(Command::OpenLog { log: info.id.clone(), options: LogOptions::default(), reply, admitted });
         let log = Log::simulated(info.id.clone(), wait(&mut shard, opened).expect("a log"), config, queue.clone());
         if !info.segments.iter().any(|segment| segment.is_remote()) {
-            assert!(wait(&mut shard, log.verify(None)).expect("verified").rot.is_empty(), "{}", info.id);
+            assert!(wait(&mut shard, log.verify(None)).expect("verified").corruption.is_empty(), "{}", info.id);
         }
         bounds.insert(info.id, info.bounds);
     }

@@ -99,7 +99,7 @@ fn check_log(log: &Log, start: u64, offsets: Range<u64>) {
         }
     }
     assert_eq!(found, offsets.collect::<Vec<_>>(), "{}", log.id());
-    assert!(log.verify(None).wait().expect("verified").rot.is_empty(), "{}", log.id());
+    assert!(log.verify(None).wait().expect("verified").corruption.is_empty(), "{}", log.id());
 }
 
 fn check(archive: &str) {

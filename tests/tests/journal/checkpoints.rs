@@ -88,9 +88,9 @@ fn after_a_failed_checkpoint_everything_is_written_again_from_memory() {
         (OperationKind::Barrier, FaultEffect::FailedSyncDropsDevice),
         (OperationKind::Truncate, FaultEffect::Errno(Errno::NOSPC)),
     ];
-    for (verb, effect) in faults {
+    for (kind, effect) in faults {
         let mut sim = unsynced(world_with(true));
-        inject(&sim.world, verb, COMMIT, effect, Times::Once);
+        inject(&sim.world, kind, COMMIT, effect, Times::Once);
         sim.crash_points = Some(Vec::new());
         keep_busy(&mut sim, 3_200);
         assert_eq!(sim.world.faults_fired(), 1);
@@ -196,8 +196,8 @@ fn overtakes_a_flush(world: SimWorld, cache: WriteCache, laps: usize) -> bool {
         sim.wrap_journal(1);
     }
     sim.commit(&[0, 1], 1);
-    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
-        inject(&sim.world, verb, SEGMENT, FaultEffect::Delay(2_000), Times::Once);
+    for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
+        inject(&sim.world, kind, SEGMENT, FaultEffect::Delay(2_000), Times::Once);
     }
     let _verified = sim.logs[0].verify(None);
     sim.until("the flush starts", |sim| sim.world.faults_fired() > 0);

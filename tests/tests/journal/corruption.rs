@@ -24,7 +24,7 @@ fn a_corrupt_frame_is_reported_with_its_logs_and_the_rest_is_recovered() {
     // A flipped byte in a batch or in the frame's header, or an unreadable block.
     for (flipped, affected) in [(Some(FRAME_HEADER_BYTES as u64 + 500), 0..1), (Some(5), 0..2), (None, 0..2)] {
         let (world, ring) = (sim.killed(), ring(&sim.world));
-        flipped.map_or_else(|| world.spoil(&ring, frame), |at| world.rot(&ring, frame + at, 1));
+        flipped.map_or_else(|| world.spoil(&ring, frame), |at| world.corrupt(&ring, frame + at, 1));
         let mut next = sim.reopen(world);
         let damage = next.damage();
         assert!(damage.contains("corrupt frame"), "{damage}");
@@ -73,7 +73,7 @@ fn one_bad_header_or_a_bad_block_past_the_end_is_harmless() {
     let ring = ring(&sim.world);
     for at in [0, BLOCK as u64, frames(&sim.world)[4].0 + 2 * BLOCK as u64] {
         let (corrupt, unreadable) = (sim.killed(), sim.killed());
-        corrupt.rot(&ring, at + 40, 1);
+        corrupt.corrupt(&ring, at + 40, 1);
         unreadable.spoil(&ring, at);
         assert_eq!([corrupt, unreadable].map(|world| sim.reopen(world).check()), [Ok(()), Ok(())], "at {at}");
     }
@@ -97,7 +97,7 @@ fn logs_reject_appends_while_their_journal_is_unreadable() {
     let ring = ring(&sim.world);
     for blocks in [vec![0], vec![0, BLOCK as u64], vec![frames(&sim.world)[4].0]] {
         let world = sim.killed();
-        world.rot(&ring, BLOCK as u64, 1);
+        world.corrupt(&ring, BLOCK as u64, 1);
         blocks.iter().for_each(|at| world.spoil(&ring, *at));
         let mut failed = sim.reopen(world);
         assert!(failed.damage().contains(&ring));

@@ -63,7 +63,7 @@ fn a_rotation_survives_a_crash_at_any_step_and_a_damaged_copy() {
     sim.commit(&[0, 1], 1);
     let world = sim.killed();
     copy_keys(&world);
-    paths(&world, KEYS).iter().zip([0, BLOCK as u64]).for_each(|(path, at)| world.rot(path, at + 40, 1));
+    paths(&world, KEYS).iter().zip([0, BLOCK as u64]).for_each(|(path, at)| world.corrupt(path, at + 40, 1));
     let (mut steps, new) = (0, MasterKey::new([2; 32]).id());
     for turns in 1.. {
         let config = with_masters(&[2, 1]).check().expect("valid options");
@@ -138,15 +138,15 @@ fn a_key_outlives_a_manifest_that_merely_lacks_its_topic() {
 
 #[test]
 fn appends_wait_for_a_key_that_cannot_be_stored_and_never_fall_back_to_plaintext() {
-    for (verb, errno) in [
+    for (kind, errno) in [
         (OperationKind::DurableWrite, Errno::NOSPC),
         (OperationKind::Rename, Errno::IO),
         (OperationKind::Open, Errno::MFILE),
     ] {
         let mut sim = Sim::new(with_masters(&[1]), 0);
-        inject(&sim.world, verb, KEYS, FaultEffect::Errno(errno), Times::Forever);
+        inject(&sim.world, kind, KEYS, FaultEffect::Errno(errno), Times::Forever);
         sim.create();
-        assert!(matches!(sim.append(0, 100), Err(AppendError::Key { .. })), "{verb:?}");
+        assert!(matches!(sim.append(0, 100), Err(AppendError::Key { .. })), "{kind:?}");
         sim.world.clear_faults();
         sim.until("the key is stored", |sim| sim.append(0, 100).is_ok());
         assert_eq!(paths(&sim.world, KEYS).len(), 1);
@@ -162,8 +162,8 @@ fn a_failed_rewrap_is_reported_and_can_be_repeated() {
     inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
     let mut sim = Sim::open(world, with_masters(&[2, 1]), sim.histories.clone());
     assert!(sim.machine.running().report.warnings.iter().any(|warning| warning.contains("incomplete")));
-    let (answer, rewrapped) = strandline::pending::pair();
-    sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, answer, admitted: None });
+    let (reply, rewrapped) = strandline::pending::pair();
+    sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, reply, admitted: None });
     assert_eq!(sim.wait(rewrapped), Ok(1));
     Sim::open(sim.power_cut(), with_masters(&[2]), sim.histories.clone()).check().expect("the new key is enough");
 }
@@ -228,8 +228,8 @@ fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step()
     inject(&world, OperationKind::DurableWrite, KEYS, FaultEffect::Errno(Errno::NOSPC), Times::Once);
     let mut sim = Sim::open(world, with_masters(&[2, 1]), sim.histories.clone());
     sim.crash_points = Some(Vec::new());
-    let (answer, rewrapped) = strandline::pending::pair();
-    sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, answer, admitted: None });
+    let (reply, rewrapped) = strandline::pending::pair();
+    sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, reply, admitted: None });
     assert_eq!(sim.wait(rewrapped), Ok(1));
     sim.check_crash_points().expect("a key at every step");
     assert!(sim.world.read_file("backup") == old);

@@ -121,11 +121,11 @@ fn a_crash_at_any_turn_of_an_erasure_loses_nothing() {
 
 #[test]
 fn a_failed_rewrite_or_unlink_is_retried() {
-    for (verb, path) in
+    for (kind, path) in
         [(OperationKind::Open, "data.1"), (OperationKind::Write, "data.1"), (OperationKind::Unlink, SEGMENT)]
     {
         let mut sim = trimmed(erasing(large_journal(config())), 5, 5);
-        inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
+        inject(&sim.world, kind, path, FaultEffect::Errno(Errno::IO), Times::Once);
         assert_erased_in_time(&mut sim);
         assert_eq!(sim.world.faults_fired(), 1);
         assert_kept(&mut sim);

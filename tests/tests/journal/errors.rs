@@ -30,12 +30,12 @@ fn with_records(mut sim: Sim) -> Sim {
 }
 
 /// Like `journalled_logs`, after a failed write-back moved log 0's batches to a rescue file and the journal wrapped.
-fn rescued(verb: OperationKind, what: FaultEffect) -> Sim {
-    let mut sim = match verb {
+fn rescued(kind: OperationKind, what: FaultEffect) -> Sim {
+    let mut sim = match kind {
         OperationKind::DurableWrite => with_records(Sim::write_through(small_journal(config()), 2)),
         _ => journalled_logs(),
     };
-    inject(&sim.world, verb, SEGMENT, what, Times::Once);
+    inject(&sim.world, kind, SEGMENT, what, Times::Once);
     sim.advance_secs(31);
     assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
     sim.wrap_journal(1);
@@ -63,7 +63,7 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
         sim.assert_durable();
         sim.machine.tolerant = true;
         sim.machine.close().expect("the close ends");
-        assert_eq!(["DurableWrite ", "Sync "].map(|verb| traced(&sim.world, &["start", verb, SEGMENT])), [1, 0]);
+        assert_eq!(["DurableWrite ", "Sync "].map(|kind| traced(&sim.world, &["start", kind, SEGMENT])), [1, 0]);
         sim.reopen(without(sim.power_cut(), RESCUE)).check_log(0).expect_err("the rescue file is needed");
 
         let mut next = sim.reopen(sim.power_cut());
@@ -75,18 +75,18 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
 
 #[test]
 fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
-    for (verb, what) in SEGMENT_FAULTS {
+    for (kind, what) in SEGMENT_FAULTS {
         let mut sim = Sim::new(large_journal(config()), 2);
         sim.commit(&[0, 1], 40);
         sim.world.keep_trace(true);
-        inject(&sim.world, verb, SEGMENT, what, Times::Once);
+        inject(&sim.world, kind, SEGMENT, what, Times::Once);
         sim.advance_secs(31);
         assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.write_back(0);
         sim.advance_secs(60);
         sim.assert_durable();
-        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == OperationKind::Sync));
+        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(kind == OperationKind::Sync));
     }
 }
 
@@ -161,7 +161,7 @@ fn the_journal_is_used_again_after_it_ran_out_of_space() {
     inject(&sim.world, OperationKind::Write, RING, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
     sim.crash_points = Some(Vec::new());
     let error = sim.append(0, 900).expect_err("no space");
-    assert!(matches!(&error, AppendError::Failed { latch, .. } if latch.source.is_full()), "{error}");
+    assert!(matches!(&error, AppendError::Failed { failure, .. } if failure.source.is_full()), "{error}");
     sim.commit(&[1], 2);
     assert_eq!(in_segments(&sim.world, 1), 5);
     sim.world.clear_faults();
@@ -222,9 +222,9 @@ fn an_error_during_replay_fails_one_log_and_keeps_the_journal() {
         (OperationKind::Write, FaultEffect::Errno(Errno::NOSPC)),
         (OperationKind::Open, FaultEffect::Errno(Errno::ACCESS)),
     ];
-    for (verb, what) in SEGMENT_FAULTS.into_iter().chain(others) {
+    for (kind, what) in SEGMENT_FAULTS.into_iter().chain(others) {
         let world = sim.power_cut();
-        inject(&world, verb, SEGMENT, what, Times::Once);
+        inject(&world, kind, SEGMENT, what, Times::Once);
         let mut failed = sim.reopen(world);
         assert!(failed.damage().contains(SEGMENT), "{}", failed.damage());
         assert!(matches!(failed.append(0, 900), Err(AppendError::Latched { .. })));

@@ -233,7 +233,7 @@ impl Sim {
     /// Verifies a log, which writes it back first.
     pub fn write_back(&mut self, log: usize) {
         let verified = self.wait(self.logs[log].verify(None)).expect("verified");
-        assert!(verified.rot.is_empty(), "{verified:?}");
+        assert!(verified.corruption.is_empty(), "{verified:?}");
     }
 
     pub fn truncate(&mut self, log: usize, end: usize) {
@@ -243,8 +243,8 @@ impl Sim {
     }
 
     pub fn delete(&mut self, log: usize) {
-        let (answer, deleted) = strandline::pending::pair();
-        assert!(self.machine.running().try_submit(log, Operation::Delete { answer }));
+        let (reply, deleted) = strandline::pending::pair();
+        assert!(self.machine.running().try_submit(log, Operation::Delete { reply }));
         self.wait(deleted).expect("a deletion");
         self.histories[log] = History::default();
     }
@@ -339,8 +339,8 @@ pub fn serials(batches: &[StoredBatch]) -> Vec<i64> {
     records.map(|record| record.expect("a record").timestamp_ms.expect("a timestamp")).collect()
 }
 
-pub fn inject(world: &SimWorld, verb: OperationKind, path: &str, what: FaultEffect, times: Times) {
-    world.inject(Fault { when: FaultTrigger::VerbOnPath(verb, path.into()), what, times });
+pub fn inject(world: &SimWorld, kind: OperationKind, path: &str, what: FaultEffect, times: Times) {
+    world.inject(Fault { when: FaultTrigger::KindOnPath(kind, path.into()), what, times });
 }
 
 /// The number of trace lines that contain all of `parts`.

@@ -37,8 +37,8 @@ impl TwoShards {
     /// Fails a flush of the other shard, and runs ours before the other has seen that.
     fn fail_other_flush(&mut self) {
         let path = format!("t{}-r0-s0/", self.other_log);
-        for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
-            inject(&self.sim.world, verb, &path, FaultEffect::FailedSyncDropsDevice, Times::Once);
+        for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
+            inject(&self.sim.world, kind, &path, FaultEffect::FailedSyncDropsDevice, Times::Once);
         }
         let _failing = self.sim.send(self.other_log, 16_300);
         self.turn_until_traced(1 - self.ours, &["land", &path, ": Err"]);
@@ -100,8 +100,8 @@ fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() 
             sim.write_back(1);
             sim.write_back(2);
             sim.advance_secs(0);
-            for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
-                inject(&sim.world, verb, "t1-r0-s0/", FaultEffect::Delay(2_000), Times::Once);
+            for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
+                inject(&sim.world, kind, "t1-r0-s0/", FaultEffect::Delay(2_000), Times::Once);
             }
             let slow = sim.send(1, BYPASS_BYTES);
             sim.until("the slow flush has begun", |sim| sim.world.faults_fired() > 0);

@@ -20,11 +20,11 @@ fn with_a_torn_tail() -> (Sim, SimWorld) {
 
 #[test]
 fn a_torn_tail_that_cannot_be_saved_or_cleared_leaves_the_log_readable_and_deletable() {
-    for (verb, path) in
+    for (kind, path) in
         [(OperationKind::Open, "torn."), (OperationKind::Write, "torn."), (OperationKind::Write, SEGMENT)]
     {
         let (sim, world) = with_a_torn_tail();
-        inject(&world, verb, path, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
+        inject(&world, kind, path, FaultEffect::Errno(Errno::NOSPC), Times::Forever);
         let mut sim = sim.reopen(world);
         assert!(sim.world.faults_fired() > 0);
         assert_eq!((sim.check(), sim.logs[0].latest()), (Ok(()), Offset(3)), "{path}");

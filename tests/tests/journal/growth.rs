@@ -67,15 +67,15 @@ fn frames_that_await_a_sync_are_durable_in_the_journal_that_has_them() {
 
 #[test]
 fn without_space_for_a_larger_journal_the_small_one_goes_on() {
-    for verb in [OperationKind::Open, OperationKind::Allocate, OperationKind::Write] {
+    for kind in [OperationKind::Open, OperationKind::Allocate, OperationKind::Write] {
         let mut sim = growing();
-        inject(&sim.world, verb, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
+        inject(&sim.world, kind, "journal/new.", FaultEffect::Errno(Errno::NOSPC), Times::Forever);
         sim.commit(&[0, 1], 60);
-        assert_eq!((sizes_kib(&sim), sim.world.faults_fired()), (vec![64], 1), "{verb:?}");
+        assert_eq!((sizes_kib(&sim), sim.world.faults_fired()), (vec![64], 1), "{kind:?}");
         sim.assert_durable();
         sim.world.clear_faults();
         sim.advance_secs(11);
         sim.commit(&[0, 1], 30);
-        assert_eq!(sizes_kib(&sim), [1_024], "{verb:?}");
+        assert_eq!(sizes_kib(&sim), [1_024], "{kind:?}");
     }
 }

@@ -51,18 +51,18 @@ fn a_durable_append_behind_plain_frames_survives_a_crash_at_any_turn() {
 
 #[test]
 fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
-    for (verb, path) in [(OperationKind::Sync, RING), (OperationKind::DurableWrite, "manifest")] {
+    for (kind, path) in [(OperationKind::Sync, RING), (OperationKind::DurableWrite, "manifest")] {
         let mut sim = busy();
         // Just after a commit, the edit would wait for its flush slot.
         sim.world.let_pass(1);
-        inject(&sim.world, verb, path, FaultEffect::Errno(Errno::IO), Times::Once);
+        inject(&sim.world, kind, path, FaultEffect::Errno(Errno::IO), Times::Once);
         let append = send_at(&mut sim, 0, Level::Written);
-        let _edit = (verb != OperationKind::Sync).then(|| sim.logs[1].fence(None));
+        let _edit = (kind != OperationKind::Sync).then(|| sim.logs[1].fence(None));
         let receipt = sim.wait(append).expect("written");
         let durable = sim.wait(sim.logs[0].until_durable(&receipt, true));
         assert!(matches!(durable, Err(AppendError::Failed { .. })), "{path}: {durable:?}");
         assert_eq!((sim.world.faults_fired(), sim.logs[0].latest()), (1, Offset(2)));
-        if verb == OperationKind::Sync {
+        if kind == OperationKind::Sync {
             sim.append(1, 900).expect("the other log continues");
         }
         sim.reopen(sim.power_cut()).check().expect("nothing durable is lost");

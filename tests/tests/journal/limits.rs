@@ -66,8 +66,8 @@ fn an_idle_log_does_not_pin_the_journal() {
 /// Sends 200 records of 1,000 bytes while write-back hangs, and returns how many are acknowledged meanwhile.
 fn acknowledged_without_write_back(options: Options) -> u64 {
     let mut sim = Sim::write_through(options, 4);
-    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
-        inject(&sim.world, verb, "/data.", FaultEffect::Delay(5_000), Times::Forever);
+    for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
+        inject(&sim.world, kind, "/data.", FaultEffect::Delay(5_000), Times::Forever);
     }
     let mut appends = Vec::new();
     for index in 0..200 {

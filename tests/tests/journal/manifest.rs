@@ -4,7 +4,7 @@ use crate::fixture::*;
 use crate::view::export;
 use strandline::error::ManifestError;
 use strandline::format::manifest::Edit;
-use strandline::id::{Life, StoreId};
+use strandline::id::{StoreId, StoreIncarnation};
 use strandline::manifest::flush_watch::FlushWatch;
 use strandline::manifest::{Manifest, load};
 use strandline::view::View;
@@ -56,9 +56,10 @@ impl Driver {
         let (disk, name) = (world.open(), Name::new(layout::MANIFEST_DIRECTORY).expect("a name"));
         let directory = drive(&disk, transfer::open_directory(&disk, &disk.root(), &name)).expect("a directory");
         let load::Loaded { manifest, damage } = drive(&disk, load::load(&disk, &directory, STORE)).expect("a manifest");
-        let (logs, life) = (manifest.state().logs.len(), Life(manifest.state().life.0 + 1));
+        let (logs, store_incarnation) =
+            (manifest.state().logs.len(), StoreIncarnation(manifest.state().store_incarnation.0 + 1));
         let mut driver = Driver { world, disk, manifest, damage, logs };
-        driver.commit(vec![Edit::Opened { life }], &mut |_| {}).expect("a checkpoint");
+        driver.commit(vec![Edit::Opened { store_incarnation }], &mut |_| {}).expect("a checkpoint");
         driver
     }
 

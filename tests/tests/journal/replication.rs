@@ -68,20 +68,20 @@ pub fn compact(sim: &mut Sim) {
     sim.wait(log(sim).seal()).expect("sealed");
     let info = sim.wait(log(sim).stats()).expect("stats");
     for segment in info.segments {
-        let ((answer, group), basis) = (pair(), Basis { epoch: info.epoch, to: segment.end });
-        assert!(sim.machine.running().try_submit(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
+        let ((reply, group), basis) = (pair(), Basis { epoch: info.epoch, to: segment.end });
+        assert!(sim.machine.running().try_submit(0, Operation::Group { seqs: vec![segment.seq], basis, reply }));
         let Some(group) = sim.wait(group).expect("a response") else { continue };
-        let ((answer, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
+        let ((reply, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
         sim.machine.running().compaction_queue().put([CompactRequest {
             wanted,
             filter: Arc::new(Mutex::new(KeepMultiples)),
             layout: None,
             stops: Arc::default(),
-            answer,
+            reply,
         }]);
         let Compacted::Written(written) = sim.wait(result).expect("compacted") else { continue };
-        let (answer, swapped) = pair();
-        assert!(sim.machine.running().try_submit(0, Operation::Swap { group, written, answer }));
+        let (reply, swapped) = pair();
+        assert!(sim.machine.running().try_submit(0, Operation::Swap { group, written, reply }));
         sim.wait(swapped).expect("swapped");
     }
 }

@@ -101,7 +101,7 @@ fn a_damaged_or_unreadable_checkpoint_only_costs_a_scan() {
         let world = whole.snapshot();
         for path in paths(&world, CHECKPOINTS) {
             match position % 3 {
-                0 => world.rot(&path, position, 4),
+                0 => world.corrupt(&path, position, 4),
                 1 => world.truncate_file(&path, position),
                 _ => world.spoil(&path, position),
             }
@@ -112,11 +112,11 @@ fn a_damaged_or_unreadable_checkpoint_only_costs_a_scan() {
 
 #[test]
 fn a_checkpoint_that_cannot_be_written_affects_no_append() {
-    for (verb, errno) in
+    for (kind, errno) in
         [(OperationKind::Open, Errno::NOSPC), (OperationKind::Write, Errno::NOSPC), (OperationKind::Write, Errno::IO)]
     {
         let mut sim = Sim::new(options(), 1);
-        inject(&sim.world, verb, CHECKPOINTS, FaultEffect::Errno(errno), Times::Forever);
+        inject(&sim.world, kind, CHECKPOINTS, FaultEffect::Errno(errno), Times::Forever);
         sim.commit(&[0; 10], 40);
         let (sim, world) = closed(sim);
         sim.reopen(world).assert_durable();
@@ -129,7 +129,7 @@ fn corruption_before_a_checkpoint_is_reported_by_the_read_that_meets_it() {
     let killed = live.killed();
     let (sim, clean) = closed(live);
     for world in [killed, clean] {
-        world.rot(SEGMENT, 100_000, 1);
+        world.corrupt(SEGMENT, 100_000, 1);
         let mut sim = sim.reopen(world);
         sim.append(0, 10).expect("an append");
         let Err(ReadError::Corrupt { from, to, .. }) = sim.read(0, Offset(0), 64 << 10) else { panic!("not reported") };

@@ -20,8 +20,8 @@ fn rolled(mut sim: Sim, written_back: usize, effect: FaultEffect) -> Sim {
     for count in 0..RECORDS {
         if count == written_back {
             sim.write_back(0);
-            for verb in [OperationKind::Write, OperationKind::DurableWrite] {
-                inject(&sim.world, verb, SEGMENT, effect.clone(), Times::Forever);
+            for kind in [OperationKind::Write, OperationKind::DurableWrite] {
+                inject(&sim.world, kind, SEGMENT, effect.clone(), Times::Forever);
             }
         }
         sim.world.let_pass(2);
@@ -81,8 +81,8 @@ fn failed(errno: Errno) -> Sim {
         sim.append(0, BYTES).expect("an append");
         sim.append(1, 100).expect("an append");
     }
-    for verb in [OperationKind::Write, OperationKind::Sync] {
-        inject(&sim.world, verb, SEGMENT, FaultEffect::Errno(errno), Times::Forever);
+    for kind in [OperationKind::Write, OperationKind::Sync] {
+        inject(&sim.world, kind, SEGMENT, FaultEffect::Errno(errno), Times::Forever);
     }
     for _ in 0..5 {
         sim.advance_secs(1);

@@ -236,7 +236,7 @@ fn an_unreadable_spill_file_fails_the_log_and_is_kept() {
 #[test]
 fn a_corrupt_spilled_record_is_reported_and_its_neighbours_stay() {
     let mut live = spilled();
-    live.world.rot(&spill_file(&live.world), position_of(&live, 0, 0) + 100, 1);
+    live.world.corrupt(&spill_file(&live.world), position_of(&live, 0, 0) + 100, 1);
     let mut replayed = live.reopen(live.killed());
     assert!(replayed.damage().contains("corrupt frame"), "{}", replayed.damage());
     for sim in [&mut live, &mut replayed] {
@@ -257,9 +257,9 @@ fn replay_writes_each_segment_about_once_and_survives_errors() {
     let syncs = traced(&next.world, &["start", "Sync", SEGMENT]);
     assert!(syncs <= 5, "{syncs}");
     next.check().expect("nothing is lost");
-    for (verb, what) in SEGMENT_FAULTS {
+    for (kind, what) in SEGMENT_FAULTS {
         let world = sim.power_cut();
-        inject(&world, verb, SEGMENT, what, Times::Once);
+        inject(&world, kind, SEGMENT, what, Times::Once);
         let mut failed = sim.reopen(world);
         assert!(matches!(failed.append(0, 900), Err(AppendError::Latched { .. })));
         failed.reopen(failed.power_cut()).check().expect("the next open restores everything");
@@ -308,8 +308,8 @@ fn a_deletion_that_fails_keeps_the_backlog() {
     let mut sim = spilled();
     // A write that fails with EIO may still have stored the deletion.
     inject(&sim.world, OperationKind::Write, "manifest", FaultEffect::Errno(Errno::ROFS), Times::Forever);
-    let (answer, deleted) = strandline::pending::pair();
-    assert!(sim.machine.running().try_submit(0, strandline::simulation::Operation::Delete { answer }));
+    let (reply, deleted) = strandline::pending::pair();
+    assert!(sim.machine.running().try_submit(0, strandline::simulation::Operation::Delete { reply }));
     sim.wait(deleted).expect_err("the manifest cannot be written");
     (0..2).for_each(|_| sim.advance_secs(31));
     sim.assert_durable();

@@ -184,8 +184,8 @@ fn appends_do_not_wait_for_the_manifest_commit_of_an_expiry() {
     sim.wait(sim.logs[0].seal()).expect("a seal");
     sim.commit(&[0], 1);
     sim.advance_secs(0);
-    for verb in [OperationKind::Write, OperationKind::DurableWrite] {
-        inject(&sim.world, verb, "manifest/", FaultEffect::Delay(300), Times::Forever);
+    for kind in [OperationKind::Write, OperationKind::DurableWrite] {
+        inject(&sim.world, kind, "manifest/", FaultEffect::Delay(300), Times::Forever);
     }
     let mut expiry = sim.logs[0].expire_segment(Default::default(), Offset(1));
     let (_, mut append) = sim.send(0, 900);

@@ -85,7 +85,7 @@ fn a_view_reports_a_damaged_journal() {
     sim.commit(&[0], 5);
     let (ring, frame) = (ring(&sim.world), frames(&sim.world)[2].0);
     let [corrupt, headless, short] = [(); 3].map(|()| sim.killed());
-    corrupt.rot(&ring, frame + 500, 1);
+    corrupt.corrupt(&ring, frame + 500, 1);
     headless.zero(&ring, 0..8192);
     short.truncate_file(&ring, frame);
     for (world, words) in [(corrupt, "corrupt frame"), (headless, "both headers"), (short, "is truncated")] {

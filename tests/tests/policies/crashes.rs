@@ -89,7 +89,7 @@ fn rt_13_acknowledged_changes_survive_a_crash_at_any_turn() {
 
 #[test]
 fn an_acknowledgement_before_the_manifest_write_is_detected() {
-    let sabotage = Some(Sabotage::AnswerPolicyBeforeEdit);
+    let sabotage = Some(Sabotage::RespondToPolicyBeforeEdit);
     // Use a new definition, so that the defect does not show in the response itself.
     let broken = crash_everywhere(1, &define("new", age(1)), sabotage);
     assert!(broken.is_err(), "a crash at every turn did not notice the defect");
@@ -143,7 +143,7 @@ fn policy_responses_are_correct_whichever_disk_operation_fails() {
 #[test]
 fn a_change_succeeds_and_reports_a_failed_audit_write() {
     let mut fixture = populated(3, None);
-    fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
+    fixture.fail(FaultTrigger::KindOnPath(OperationKind::Write, "audit".to_owned()), Errno::NOSPC, Times::Once);
     let changed = fixture.apply(define("new", age(5))).expect("the change itself is done");
     assert_eq!(changed.unaudited.map(|error| error.errno), Some(Errno::NOSPC));
     fixture.apply_ok(define("next", age(6)));
@@ -158,7 +158,7 @@ fn an_io_error_during_a_change_also_fails_unflushed_appends() {
     for (seed, file) in [(7, "manifest"), (8, "audit")] {
         let mut fixture = populated(seed, None);
         let log = fixture.log("t", 0).expect("a log");
-        fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, file.to_owned()), Errno::IO, Times::Once);
+        fixture.fail(FaultTrigger::KindOnPath(OperationKind::Write, file.to_owned()), Errno::IO, Times::Once);
         // Do not wait here: in an idle turn the simulated clock would advance to the log's own flush.
         let written = fixture.begin_append(log, Level::Written);
         match fixture.apply(define("new", age(5))) {
@@ -174,7 +174,7 @@ fn an_io_error_during_a_change_also_fails_unflushed_appends() {
 #[test]
 fn a_full_disk_blocks_neither_a_change_nor_its_audit_line() {
     let mut fixture = populated(4, None);
-    fixture.fail(FaultTrigger::Verb(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
+    fixture.fail(FaultTrigger::Kind(OperationKind::Allocate), Errno::NOSPC, Times::Forever);
     for n in 0..600 {
         fixture.apply_ok(define("short", age(n)));
     }

@@ -9,10 +9,10 @@ use strandline::format::manifest::RegionHeader;
 use strandline::manifest::PublishedPolicies;
 use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
-use strandline::pending::{Answer, Pending, Unanswered, pair};
+use strandline::pending::{Answer, NoResponse, Pending, pair};
 use strandline::policy::FieldValue;
 use strandline::simulation::{
-    AppendAnswer, AppendPosition, Class, Command, LogNumber, Operation, PolicyAnswer, PolicyRequest, Queue, Shard,
+    AppendPosition, AppendResponse, Class, Command, LogNumber, Operation, PolicyRequest, PolicyResponse, Queue, Shard,
 };
 use strandline::{
     AppendError, BatchBuilder, Fields, Level, LogId, LogOptions, OpenError, OperationError, Policies, PolicyChange,
@@ -114,14 +114,14 @@ impl PolicyFixture {
     }
 
     /// Submits a change without waiting for it.
-    pub fn begin(&self, change: PolicyChange) -> Pending<PolicyAnswer> {
-        let (answer, pending) = pair();
+    pub fn begin(&self, change: PolicyChange) -> Pending<PolicyResponse> {
+        let (reply, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("capacity");
-        self.queue.push(Command::Policy(PolicyRequest { change, actor: "tester".to_owned(), answer, admitted }));
+        self.queue.push(Command::Policy(PolicyRequest { change, actor: "tester".to_owned(), reply, admitted }));
         pending
     }
 
-    pub fn apply(&mut self, change: PolicyChange) -> PolicyAnswer {
+    pub fn apply(&mut self, change: PolicyChange) -> PolicyResponse {
         let pending = self.begin(change);
         self.turn_until(pending)
     }
@@ -141,8 +141,8 @@ impl PolicyFixture {
 
     pub fn turn_until<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..100_000 {
-            if let Some(answer) = pending.try_take() {
-                return answer;
+            if let Some(reply) = pending.try_take() {
+                return reply;
             }
             self.shard.turn().expect("the ring works");
         }
@@ -153,39 +153,39 @@ impl PolicyFixture {
         self.world.inject(Fault { when, what: FaultEffect::Errno(errno), times });
     }
 
-    fn command<T: Unanswered>(&mut self, command: impl FnOnce(Answer<T>, &Arc<Queue>) -> Command) -> T {
-        let (answer, pending) = pair();
-        self.queue.push(command(answer, &self.queue));
+    fn command<T: NoResponse>(&mut self, command: impl FnOnce(Answer<T>, &Arc<Queue>) -> Command) -> T {
+        let (reply, pending) = pair();
+        self.queue.push(command(reply, &self.queue));
         self.turn_until(pending)
     }
 
     /// Creates or opens a partition.
     pub fn log(&mut self, name: &str, range: u32) -> Option<LogNumber> {
         let log = LogId { topic: topic(name), range: RangeNumber::new(range).expect("small") };
-        let opened = self.command(|answer, queue| {
+        let opened = self.command(|reply, queue| {
             let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("capacity"));
-            Command::OpenLog { log, options, answer, admitted }
+            Command::OpenLog { log, options, reply, admitted }
         });
         opened.ok().map(|opened| opened.number)
     }
 
-    pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendAnswer> {
+    pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendResponse> {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1_000 });
         builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits");
         self.queue.append(log, builder.build().expect("a record"), level, AppendPosition::Next).expect("capacity")
     }
 
     pub fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
-        self.command(|answer, queue| {
+        self.command(|reply, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
-            Command::UntilDurable { log, receipt, now: true, answer, admitted }
+            Command::UntilDurable { log, receipt, now: true, reply, admitted }
         })
     }
 
     pub fn delete_log(&mut self, log: LogNumber) -> Result<(), OperationError> {
-        self.command(|answer, queue| {
+        self.command(|reply, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
-            Command::Operation { log, operation: Operation::Delete { answer }, admitted }
+            Command::Operation { log, operation: Operation::Delete { reply }, admitted }
         })
     }
 

@@ -69,12 +69,12 @@ fn a_compacted_topic_rejects_records_without_a_key_and_explains_why() {
 struct BindingsHost(Mutex<Option<BTreeMap<Topic, PolicyName>>>);
 
 impl Host for BindingsHost {
-    fn register(&self, _: &SegmentId, answer: Answer<Result<(), Refusal>>) {
-        answer.give(Ok(()));
+    fn register(&self, _: &SegmentId, reply: Answer<Result<(), Refusal>>) {
+        reply.give(Ok(()));
     }
 
-    fn bindings(&self, answer: Answer<HostBindings>) {
-        answer.give(Ok(self.0.lock().expect("no panic").clone()));
+    fn bindings(&self, reply: Answer<HostBindings>) {
+        reply.give(Ok(self.0.lock().expect("no panic").clone()));
     }
 }
 

@@ -85,7 +85,7 @@ fn policies_beyond_the_limit_or_the_manifests_capacity_are_rejected() {
 
     let mut fixture = PolicyFixture::new(5);
     fixture.fail(
-        FaultTrigger::VerbOnPath(OperationKind::Allocate, "manifest/".to_owned()),
+        FaultTrigger::KindOnPath(OperationKind::Allocate, "manifest/".to_owned()),
         Errno::NOSPC,
         Times::Forever,
     ); // No growth.
@@ -101,11 +101,11 @@ fn policies_beyond_the_limit_or_the_manifests_capacity_are_rejected() {
 #[test]
 fn a_manifest_that_cannot_be_written_changes_no_policy() {
     let mut fixture = PolicyFixture::new(6);
-    fixture.fail(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
+    fixture.fail(FaultTrigger::KindOnPath(OperationKind::Write, "manifest".to_owned()), Errno::IO, Times::Once);
     let first = fixture.refused(define("short", age(1)));
     assert!(matches!(first, PolicyError::Manifest(_)), "{first}");
-    let latched = fixture.refused(define("short", age(1)));
-    assert!(matches!(latched, PolicyError::Manifest(_)), "{latched}");
+    let failed = fixture.refused(define("short", age(1)));
+    assert!(matches!(failed, PolicyError::Manifest(_)), "{failed}");
     assert_eq!(fixture.audit_lines().iter().map(|line| line.1.as_str()).collect::<Vec<_>>(), ["unknown", "refused"]);
 }
 
@@ -117,17 +117,17 @@ struct BindingsHost {
 }
 
 impl Host for BindingsHost {
-    fn register(&self, _: &SegmentId, answer: Answer<Result<(), Refusal>>) {
-        answer.give(Ok(()));
+    fn register(&self, _: &SegmentId, reply: Answer<Result<(), Refusal>>) {
+        reply.give(Ok(()));
     }
 
-    fn bindings(&self, answer: Answer<HostBindings>) {
+    fn bindings(&self, reply: Answer<HostBindings>) {
         if self.is_unavailable.load(Ordering::Relaxed) {
-            return answer.give(Err(BindingsUnavailable { reason: "a split is moving topics".to_owned() }));
+            return reply.give(Err(BindingsUnavailable { reason: "a split is moving topics".to_owned() }));
         }
         let bindings = self.bindings.lock().expect("no panic").clone();
         // Respond from another thread, as a real host does.
-        std::thread::spawn(move || answer.give(Ok(Some(bindings)))).join().expect("answered");
+        std::thread::spawn(move || reply.give(Ok(Some(bindings)))).join().expect("answered");
     }
 }
 

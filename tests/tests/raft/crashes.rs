@@ -131,9 +131,9 @@ impl Incarnation {
 
     async fn groups(&self) -> Groups<Types> {
         let log = strandline::LogId { topic: Topic::new("raft").expect("a valid name"), range: RangeNumber::default() };
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("free space");
-        self.queue.push(Command::OpenLog { log: log.clone(), options: LogOptions::default(), answer, admitted });
+        self.queue.push(Command::OpenLog { log: log.clone(), options: LogOptions::default(), reply, admitted });
         let opened = pending.await.expect("a log");
         let config = self.config.clone().check().expect("a configuration");
         let log = Log::simulated(log, opened, &config, self.queue.clone());
@@ -206,7 +206,7 @@ fn cut_power(after: usize, loss: Loss, faults: FaultPlan) -> Result<usize, Strin
         if let Some(turns) = faults.full_after {
             is_done = incarnation.drive(&mut work, turns).await.is_some();
             let what = FaultEffect::Errno(Errno::NOSPC);
-            world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Allocate), what, times: Times::Forever });
+            world.inject(Fault { when: FaultTrigger::Kind(OperationKind::Allocate), what, times: Times::Forever });
         }
         if !is_done {
             let _ = incarnation.drive(&mut work, after).await;
@@ -270,14 +270,14 @@ fn a_store_that_skips_flushes_is_detected() {
 #[test]
 fn after_a_failed_append_only_stored_state_is_reported() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    for (verb, errno) in [(OperationKind::Allocate, Errno::NOSPC), (OperationKind::Write, Errno::IO)] {
+    for (kind, errno) in [(OperationKind::Allocate, Errno::NOSPC), (OperationKind::Write, Errno::IO)] {
         let world = SimWorld::new(1);
         let incarnation = Incarnation::begin(&world, None);
         let work = async {
             let mut group = incarnation.groups().await.group(0);
             run_step(&mut group, &Step::Append(0..2), 1).await.expect("stored");
             world.inject(Fault {
-                when: FaultTrigger::Verb(verb),
+                when: FaultTrigger::Kind(kind),
                 what: FaultEffect::Errno(errno),
                 times: Times::Forever,
             });
@@ -288,7 +288,7 @@ fn after_a_failed_append_only_stored_state_is_reported() {
             world.clear_faults();
             let _refused = group.save_committed(Some(id(1, end + 7))).await;
             let _refused = group.save_vote(&Vote::new(9, 1)).await;
-            assert_eq!(group.get_log_state().await.expect("a state").last_log_id, Some(id(1, end - 1)), "{verb:?}");
+            assert_eq!(group.get_log_state().await.expect("a state").last_log_id, Some(id(1, end - 1)), "{kind:?}");
             assert_eq!(group.read_committed().await.expect("a commit"), None);
             read_state(group).await
         };
@@ -302,7 +302,7 @@ fn after_a_failed_append_only_stored_state_is_reported() {
         };
         let (committed, found) = runtime.block_on(incarnation.drive(read_back, usize::MAX)).expect("no power cut");
         // A write that failed may have reached the disk even so.
-        assert!(reported.entries.iter().all(|(index, text)| found.entries.get(index) == Some(text)), "{verb:?}");
-        assert_eq!((committed, found.vote, reported.vote), (None, None, None), "{verb:?}");
+        assert!(reported.entries.iter().all(|(index, text)| found.entries.get(index) == Some(text)), "{kind:?}");
+        assert_eq!((committed, found.vote, reported.vote), (None, None, None), "{kind:?}");
     }
 }

@@ -41,7 +41,7 @@ fn check_sealed(segment: &Path, base: Offset) -> (Offset, u64) {
     let mut scan = Scan::new(header.uid, DATA_START, 64 << 20);
     let fed = scan.feed(&bytes[BLOCK..], &mut |position, batch| {
         assert_eq!(batch.first, end);
-        assert!(batch.durable_to <= batch.first && batch.life.0 >= 1);
+        assert!(batch.durable_to <= batch.first && batch.store_incarnation.0 >= 1);
         (end, records) = (batch.end, records + u64::from(batch.records));
         if !batch.is_mark() {
             index.note(position, batch);

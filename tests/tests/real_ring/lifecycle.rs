@@ -99,7 +99,7 @@ fn lifecycle(config: &Config) -> Capabilities {
         wanted.push(b"behind it".to_vec());
         assert!(values(&log) == wanted, "incarnation {incarnation}");
         assert!(store.counters().rolls >= 3, "{:?}", store.counters());
-        assert!(log.verify(None).wait().expect("verified").rot.is_empty(), "incarnation {incarnation}");
+        assert!(log.verify(None).wait().expect("verified").corruption.is_empty(), "incarnation {incarnation}");
         // One incarnation in three is dropped instead of closed.
         if incarnation == 1 { drop(store) } else { store.close().expect("a clean close") }
     }

@@ -105,8 +105,8 @@ fn a_size_limit_lowered_under_an_open_segment_fails_appends_until_it_is_raised()
         limit_files(Some(64 << 10));
         let refused = first_refusal(&log);
         println!("{refused}");
-        let AppendError::Failed { latch, .. } = &refused else { panic!("{refused}") };
-        assert_eq!(latch.source.errno, Errno::FBIG, "{refused}");
+        let AppendError::Failed { failure, .. } = &refused else { panic!("{refused}") };
+        assert_eq!(failure.source.errno, Errno::FBIG, "{refused}");
         assert!(refused.to_string().contains("raise the limit on the size of files"), "{refused}");
         assert!(refused.to_string().contains("resume when space is freed"), "{refused}");
         assert!(values(&log).starts_with(&kept), "reads go on");

@@ -54,8 +54,8 @@ fn assert_has_records(log: &Log, count: u64) {
 /// The errno behind an append error, whichever step failed.
 fn errno_of(error: &AppendError) -> Option<Errno> {
     match error {
-        AppendError::DiskFull { source, .. } | AppendError::Rouse { source, .. } => Some(source.errno),
-        AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => Some(latch.source.errno),
+        AppendError::DiskFull { source, .. } | AppendError::Reopen { source, .. } => Some(source.errno),
+        AppendError::Failed { failure, .. } | AppendError::Latched { failure, .. } => Some(failure.source.errno),
         AppendError::DiskAlmostFull { .. } => Some(Errno::NOSPC),
         _ => None,
     }

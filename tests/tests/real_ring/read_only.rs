@@ -95,7 +95,7 @@ fn a_file_system_that_becomes_read_only_refuses_appends_serves_reads_and_loses_n
             println!("{refused}");
             // A write or the next segment's preparation fails first. After a failed write the log stays failed.
             let source = match &refused {
-                AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => &latch.source,
+                AppendError::Failed { failure, .. } | AppendError::Latched { failure, .. } => &failure.source,
                 AppendError::Prepare { source, .. } => source,
                 other => panic!("append {number}: {other}"),
             };

@@ -1,7 +1,7 @@
 //! Shared helpers that open a store with some logs, and parse the simulated disks' I/O trace.
 
 use strandline::config::Config;
-use strandline::pending::{Answer, Pending, Unanswered, pair};
+use strandline::pending::{Answer, NoResponse, Pending, pair};
 use strandline::simulation::{Admitted, Class, Command, LogNumber, Operation as LogOperation};
 use strandline_disk::OperationKind;
 use strandline_tests::harness::{Machine, Step};
@@ -25,16 +25,16 @@ pub fn opened(seed: u64, config: Config, logs: usize) -> Machine {
 
 /// Seals a log's active segment. Bypasses the model, whose check of a seal inspects the whole disk.
 pub fn seal(machine: &mut Machine, log: usize) {
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(log, LogOperation::Seal { at: None, answer }), "the queue is full");
-    drop(answer_of(machine, pending).expect("sealed"));
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(log, LogOperation::Seal { at: None, reply }), "the queue is full");
+    drop(response_of(machine, pending).expect("sealed"));
 }
 
 /// Turns until the response arrives.
-pub fn answer_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
+pub fn response_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     for _ in 0..10_000 {
-        if let Some(answer) = pending.try_take() {
-            return answer;
+        if let Some(reply) = pending.try_take() {
+            return reply;
         }
         machine.turn().expect("a turn");
     }
@@ -42,16 +42,16 @@ pub fn answer_of<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
 }
 
 /// Sends a command to a log's shard, or to the first shard if the log is not open. Bypasses the model.
-pub fn send<T: Unanswered>(
+pub fn send<T: NoResponse>(
     machine: &mut Machine,
     log: usize,
     command: impl FnOnce(LogNumber, Answer<T>, Admitted) -> Command,
 ) -> Pending<T> {
     let running = machine.running();
     let (shard, number) = running.opened.get(&log).map_or((0, LogNumber(0)), |(shard, log)| (*shard, log.number));
-    let (answer, pending) = pair();
+    let (reply, pending) = pair();
     let admitted = running.queues[shard].admit(Class::Control).expect("queue capacity");
-    running.queues[shard].push(command(number, answer, admitted));
+    running.queues[shard].push(command(number, reply, admitted));
     pending
 }
 
@@ -75,12 +75,12 @@ impl Operation {
         self.line.split(' ').nth(index).expect("a number, a verb and a path")
     }
 
-    pub fn is(&self, verb: OperationKind) -> bool {
-        self.word(1) == format!("{verb:?}") || (verb == OperationKind::Write && self.word(1) == "DurableWrite")
+    pub fn is(&self, kind: OperationKind) -> bool {
+        self.word(1) == format!("{kind:?}") || (kind == OperationKind::Write && self.word(1) == "DurableWrite")
     }
 
-    pub fn is_any(&self, verbs: &[OperationKind]) -> bool {
-        verbs.iter().any(|verb| self.is(*verb))
+    pub fn is_any(&self, kinds: &[OperationKind]) -> bool {
+        kinds.iter().any(|kind| self.is(*kind))
     }
 
     /// The path that it operates on.

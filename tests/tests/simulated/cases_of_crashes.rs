@@ -34,7 +34,7 @@ fn append_and_cut(seed: u64, level: Level) -> (Level, bool) {
     let mut machine = opened(seed, small(), 1);
     machine.run(&[append(0), Step::Idle]).expect("an append before it");
     machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("queue capacity");
-    machine.apply(Step::Answer).expect("a response");
+    machine.apply(Step::Respond).expect("a response");
     let reached = machine.running().receipts[&0].level;
     machine.crash(|world| world.power_failure(Loss::DropAll)).expect("a crash");
     machine.model.power_failed();
@@ -73,44 +73,44 @@ const ROLLS: [(OperationKind, &str); 8] = [
 ];
 
 /// Fills a log while an operation that a roll or seal needs fails. Returns how often the fault fired.
-fn roll_under(seed: u64, (verb, path): (OperationKind, &str), errno: Errno, times: Times) -> Checked<u64> {
+fn roll_under(seed: u64, (kind, path): (OperationKind, &str), errno: Errno, times: Times) -> Checked<u64> {
     let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, 2);
     machine.apply(Step::Reopen)?;
     if path.ends_with("s0") {
         // Fill the segment, so that only its index and footer remain to be written.
-        (0..9).try_for_each(|_| machine.run(&[big(0), Step::Answer]))?;
+        (0..9).try_for_each(|_| machine.run(&[big(0), Step::Respond]))?;
         machine.apply(Step::Idle)?;
     }
     machine.world.inject(Fault {
-        when: FaultTrigger::VerbOnPath(verb, path.to_owned()),
+        when: FaultTrigger::KindOnPath(kind, path.to_owned()),
         what: FaultEffect::Errno(errno),
         times,
     });
     machine.tolerant = true;
     if path.ends_with("s0") {
         // Seal with nothing in flight, since a failed durable write, like a failed flush, fails in-flight writes too.
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Respond])?;
     }
     for _ in 0..30 {
-        machine.run(&[big(0), append(1), Step::Answer])?;
+        machine.run(&[big(0), append(1), Step::Respond])?;
         let read = machine.read(0, Offset(0), 100)?;
-        assert!(read.is_ok_and(|read| !read.batches.is_empty()), "{verb:?} {errno:?}: what is there can be read");
+        assert!(read.is_ok_and(|read| !read.batches.is_empty()), "{kind:?} {errno:?}: what is there can be read");
     }
     let fault_count = machine.world.faults_fired();
     machine.world.clear_faults();
     // A failed flush may lose data of any file, so logs with writes in flight fail until the next open (CR-21).
-    if [OperationKind::Sync, OperationKind::SyncDirectory].contains(&verb) {
+    if [OperationKind::Sync, OperationKind::SyncDirectory].contains(&kind) {
         machine.apply(KILL)?;
     } else {
-        assert_eq!(machine.model.logs[1].held.len(), 30, "{verb:?} {errno:?}: the other log does not notice");
+        assert_eq!(machine.model.logs[1].held.len(), 30, "{kind:?} {errno:?}: the other log does not notice");
         // Creating the segment is retried after a delay, without a reopen.
         machine.apply(Step::Turn(6_000))?;
     }
     let end = machine.model.logs[0].end();
-    machine.run(&[big(0), big(0), Step::Answer])?;
-    assert_eq!(machine.model.logs[0].end(), end.plus(2), "{verb:?} {errno:?} {times:?}: the log goes on by itself");
+    machine.run(&[big(0), big(0), Step::Respond])?;
+    assert_eq!(machine.model.logs[0].end(), end.plus(2), "{kind:?} {errno:?} {times:?}: the log goes on by itself");
     machine.tolerant = false;
-    machine.run(&[Step::Idle, KILL, big(0), Step::Answer, Step::Reopen])?;
+    machine.run(&[Step::Idle, KILL, big(0), Step::Respond, Step::Reopen])?;
     Ok(fault_count)
 }
 
@@ -134,7 +134,7 @@ fn cr_08_a_failed_roll_or_seal_leaves_the_log_readable_and_it_resumes() {
 fn cut_after_each_append(machine: &mut Machine, rounds: usize) {
     for round in 0..rounds {
         let log = round % 2;
-        machine.run(&[Step::OpenLog(log), Step::Answer, big(log), Step::Answer]).expect("an append");
+        machine.run(&[Step::OpenLog(log), Step::Respond, big(log), Step::Respond]).expect("an append");
         let (world, model) = (&machine.world, &machine.model);
         for segment in state_on(world, &machine.config).segments() {
             let is_there = segment.record.opening().is_none() || world.durable_file(&segment.path).is_some();
@@ -155,8 +155,10 @@ fn cr_17_the_names_of_a_new_segment_are_durable_before_anything_in_it_is_acknowl
     }
     // Now with recycled segments, for which nothing else syncs the root.
     let mut machine = opened(18, small(), 2);
-    (0..80).try_for_each(|round| machine.run(&[big(round % 2), Step::Answer])).expect("appends");
-    machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]).expect("a trim");
+    (0..80).try_for_each(|round| machine.run(&[big(round % 2), Step::Respond])).expect("appends");
+    machine
+        .run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Respond, Step::Idle])
+        .expect("a trim");
     start_trace(&machine);
     cut_after_each_append(&mut machine, 60);
     let used_again = started(&machine)
@@ -185,7 +187,7 @@ fn cr_18_a_log_whose_flush_fails_when_the_store_closes_is_not_left_as_clean() {
         let mut machine = opened(18, small(), 2);
         machine.run(&[append(0), append(1), Step::Idle]).expect("appends");
         machine.run(&[Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level }]).expect("queue capacity");
-        machine.apply(Step::Answer).expect("an append");
+        machine.apply(Step::Respond).expect("an append");
         let clean = clean_after_a_failed_close(&mut machine);
         assert_eq!(clean, [false, true], "{level:?}");
         machine.open().expect("an open");
@@ -235,9 +237,9 @@ fn cr_18_a_clean_log_is_durably_dirty_before_it_is_written_and_loading_it_leaves
         });
         // Delay the manifest, so that a data write that did not wait for it would complete first.
         let (when, what) =
-            (FaultTrigger::VerbOnPath(OperationKind::Write, "manifest/".to_owned()), FaultEffect::Delay(100));
+            (FaultTrigger::KindOnPath(OperationKind::Write, "manifest/".to_owned()), FaultEffect::Delay(100));
         machine.world.inject(Fault { when, what, times: Times::Forever });
-        machine.run(&[append(0), Step::Answer, append(0), Step::Answer]).expect("appends");
+        machine.run(&[append(0), Step::Respond, append(0), Step::Respond]).expect("appends");
         machine.observer = None;
         assert!(writes.get() > 0, "no write was seen");
         machine.apply(KILL).expect("an open");
@@ -262,12 +264,12 @@ fn killed(config: Config, segments: usize) -> Machine {
     let mut machine = opened(20, Config { manifest_bytes: 1 << 20, spare_bytes_max: 0, ..config }, LOGS);
     for log in 0..LOGS {
         for _ in 0..segments {
-            machine.run(&[append(log), Step::Answer]).expect("a segment");
+            machine.run(&[append(log), Step::Respond]).expect("a segment");
             seal(&mut machine, log);
         }
     }
     machine.apply(Step::Idle).expect("all are sealed");
-    let appends: Vec<Step> = (0..LOGS).map(append).chain([Step::Answer]).collect();
+    let appends: Vec<Step> = (0..LOGS).map(append).chain([Step::Respond]).collect();
     machine.run(&appends).expect("appends");
     // A segment that the manifest still lists as prepared is read twice: once to adopt it, once to recover it.
     let is_announced = |machine: &Machine| {
@@ -286,7 +288,7 @@ fn opening(machine: &mut Machine) -> Opening {
     start_trace(machine);
     assert!(machine.start(None).expect("it opens"));
     let of_segments = started(machine).into_iter().filter(|one| one.path().starts_with('t'));
-    let count = |verb| of_segments.clone().filter(|one| one.is(verb)).count();
+    let count = |kind| of_segments.clone().filter(|one| one.is(kind)).count();
     let (opens, reads) = (count(OperationKind::Open), count(OperationKind::Read));
     let report = &machine.running().report;
     assert!(report.damaged.is_empty() && !report.took.is_zero(), "{report:?}");
@@ -306,10 +308,10 @@ fn cr_19_opening_after_a_kill_scans_only_the_last_segment_of_each_log() {
         let path = format!("t{log}-r0-s0/data.0");
         let bytes = machine.world.read_file(&path).expect("the first segment");
         let footer = SegmentFooter::decode(&bytes[bytes.len() - BLOCK..]).expect("it is sealed");
-        machine.world.rot(&path, footer.index_at.0 + 3, 0xff);
+        machine.world.corrupt(&path, footer.index_at.0 + 3, 0xff);
     }
     assert_eq!(opening(&mut machine), many, "with a bad index in each log");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("the log");
     start_trace(&machine);
     assert!(machine.read(0, Offset(0), 1).expect("a response").is_ok_and(|read| !read.batches.is_empty()));
     let mut touched = started(&machine);
@@ -327,16 +329,16 @@ fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end()
         assert!(machine.start(None).expect("it opens"));
         let mut of_each = HashMap::<(String, OperationKind), usize>::new();
         for one in started(&machine).iter().filter(|one| one.path().contains("-r0-")) {
-            for verb in [OperationKind::Open, OperationKind::Read, OperationKind::OpenDirectory]
+            for kind in [OperationKind::Open, OperationKind::Read, OperationKind::OpenDirectory]
                 .into_iter()
-                .filter(|verb| one.is(*verb))
+                .filter(|kind| one.is(*kind))
             {
-                *of_each.entry((one.path().to_owned(), verb)).or_default() += 1;
+                *of_each.entry((one.path().to_owned(), kind)).or_default() += 1;
             }
         }
         assert!(of_each.len() >= 2 * LOGS, "{of_each:?}");
         assert!(
-            of_each.iter().all(|((_, verb), times)| *verb != OperationKind::OpenDirectory && *times <= most),
+            of_each.iter().all(|((_, kind), times)| *kind != OperationKind::OpenDirectory && *times <= most),
             "{of_each:?}"
         );
     }
@@ -366,7 +368,7 @@ fn recover_and_check(image: SimWorld, model: &Model, config: &CheckedConfig, gon
 fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_served() {
     let mut machine = opened(27, Config { spare_bytes_max: 0, ..small() }, 1);
     for _ in 0..3 {
-        machine.run(&[append(0), Step::Answer]).expect("a segment");
+        machine.run(&[append(0), Step::Respond]).expect("a segment");
         seal(&mut machine, 0);
     }
     machine.run(&[append(0), Step::Idle]).expect("an active segment");
@@ -383,7 +385,7 @@ fn cr_27_a_trimmed_segment_that_reappears_after_a_crash_is_removed_and_never_ser
         Ok(())
     }));
     let run =
-        outcome(|| machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle]));
+        outcome(|| machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Respond, Step::Idle]));
     run.unwrap_or_else(|text| panic!("{text}"));
     assert!(came_back.get() > 0, "no crash brought back what had been unlinked");
 }

@@ -31,7 +31,7 @@ fn with_segments(seed: u64, config: Config, segments: usize) -> Machine {
 fn with_segments_of(seed: u64, config: Config, segments: usize, of_each: Step) -> Machine {
     let mut machine = opened(seed, config, 2);
     for _ in 0..segments {
-        machine.run(&[of_each, Step::Answer]).expect("a segment");
+        machine.run(&[of_each, Step::Respond]).expect("a segment");
         seal(&mut machine, 0);
     }
     machine.run(&[append(0), append(1), Step::Idle]).expect("an active segment");
@@ -125,7 +125,7 @@ fn dl_02_slow_appends_throttle_removal() {
     machine.apply(TRIM).expect("a trim");
     until_removed(&mut machine, 1, |_| {});
     let before = machine.running().removed().rate;
-    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(40), times: Times::Forever });
     let mut rates = vec![before];
     for _ in 0..4_000 {
@@ -150,20 +150,20 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::OpenLog(2), Step::Idle]).expect("logs");
     let (shard, remover) = rings(&mut machine);
     let here = "t1-r0-s0";
-    if let Some(verb) = gone {
-        let when = FaultTrigger::VerbOnPath(verb, here.to_owned());
+    if let Some(kind) = gone {
+        let when = FaultTrigger::KindOnPath(kind, here.to_owned());
         machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOENT), times: Times::Forever });
     }
-    for verb in [OperationKind::Sync, OperationKind::DurableWrite] {
+    for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
         machine.world.inject(Fault {
-            when: FaultTrigger::Verb(verb),
+            when: FaultTrigger::Kind(kind),
             what: FaultEffect::Delay(20),
             times: Times::Forever,
         });
     }
     start_trace(&machine);
     machine
-        .run(&[written(1), written(2), Step::Answer, flush(1), flush(2), written(1), written(2), Step::Turn(turns)])
+        .run(&[written(1), written(2), Step::Respond, flush(1), flush(2), written(1), written(2), Step::Turn(turns)])
         .expect("a flush");
     let is_flush = |one: &Operation| one.is_any(&[OperationKind::Sync, OperationKind::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
@@ -172,7 +172,7 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -
         let again = [written(2), flush(2), Step::Turn(1)];
         machine.run(if round % 6 == 0 { &again } else { &again[2..] }).expect("no flush fails");
     }
-    machine.run(&[append(0), append(2), Step::Answer, Step::Idle]).expect("no log has failed");
+    machine.run(&[append(0), append(2), Step::Respond, Step::Idle]).expect("no log has failed");
     each_start(&machine, |one, in_flight| {
         let still = in_flight.iter().find(|other| other.disk == shard && other.path().starts_with(here));
         let is_removal = one.disk == remover && one.path().starts_with(here);
@@ -181,7 +181,7 @@ fn flush_and_delete(config: Config, turns: usize, gone: Option<OperationKind>) -
     let removed = machine.running().removed();
     assert_eq!((removed.failures, removed.waiting), (0, 0), "{turns} turns, {gone:?}");
     machine.world.clear_faults();
-    machine.run(&[Step::Reopen, append(0), append(2), Step::Answer]).expect("it opens again");
+    machine.run(&[Step::Reopen, append(0), append(2), Step::Respond]).expect("it opens again");
     met.min(1)
 }
 
@@ -214,14 +214,21 @@ fn dl_07_racing_truncations_trims_deletions_and_shrinks_leave_a_valid_outcome() 
             let mut machine = opened(turns as u64, small(), 1);
             let run = outcome(|| {
                 for _ in 0..2 {
-                    machine.run(&[batches, Step::Answer])?;
+                    machine.run(&[batches, Step::Respond])?;
                     seal(&mut machine, 0);
                 }
                 let op_step = |op| Step::Operation { log: 0, op };
-                machine.run(&[batches, Step::Answer, op_step(first), Step::Turn(turns), op_step(second), append(0)])?;
-                machine.run(&[Step::Answer, Step::Idle])?;
+                machine.run(&[
+                    batches,
+                    Step::Respond,
+                    op_step(first),
+                    Step::Turn(turns),
+                    op_step(second),
+                    append(0),
+                ])?;
+                machine.run(&[Step::Respond, Step::Idle])?;
                 rewritten += machine.world.files().iter().filter(|(path, _)| path.ends_with("/data.1")).count();
-                machine.run(&[Step::OpenLog(0), Step::Answer, fill, Step::Idle, fill, Step::Idle, Step::Reopen])
+                machine.run(&[Step::OpenLog(0), Step::Respond, fill, Step::Idle, fill, Step::Idle, Step::Reopen])
             });
             run.unwrap_or_else(|text| panic!("{first:?}, {turns} turns, {second:?}: {text}"));
             assert_eq!(machine.running().report.strays, [""; 0], "{first:?}, {turns} turns, {second:?}");
@@ -237,17 +244,17 @@ fn dl_09_a_file_being_shrunk_or_removed_is_open_only_on_the_removers_ring() {
         let (shard, remover) = rings(&mut machine);
         let read = |per_mille| Step::Read { log: 0, per_mille, bytes: 60_000 };
         // Readers have files open, and one read is in flight during the trim.
-        machine.run(&[read(0), read(300), read(700), Step::Answer]).expect("reads");
-        for verb in REMOVAL {
+        machine.run(&[read(0), read(300), read(700), Step::Respond]).expect("reads");
+        for kind in REMOVAL {
             // Long enough to be seen between two turns.
             machine.world.inject(Fault {
-                when: FaultTrigger::Verb(verb),
+                when: FaultTrigger::Kind(kind),
                 what: FaultEffect::Delay(2),
                 times: Times::Forever,
             });
         }
         let slow = Fault {
-            when: FaultTrigger::Verb(OperationKind::Read),
+            when: FaultTrigger::Kind(OperationKind::Read),
             what: FaultEffect::Delay(5_000),
             times: Times::Once,
         };
@@ -311,10 +318,10 @@ fn dl_10_appends_beside_the_removal_of_a_thousand_segments_wait_for_none_of_it()
 /// The I/O of a clean close, with this many sealed segments and recently appended logs.
 fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>) {
     let mut machine = with_segments(11, config(), segments);
-    let logs: Vec<Step> = (2..8).map(Step::OpenLog).chain([Step::Answer]).chain((2..8).map(append)).collect();
+    let logs: Vec<Step> = (2..8).map(Step::OpenLog).chain([Step::Respond]).chain((2..8).map(append)).collect();
     machine.run(&logs).expect("logs");
     machine.run(&[Step::Idle]).expect("idle");
-    let busy: Vec<Step> = (2..2 + dirty).map(append).chain([Step::Answer]).collect();
+    let busy: Vec<Step> = (2..2 + dirty).map(append).chain([Step::Respond]).collect();
     machine.run(&busy).expect("appends");
     start_trace(&machine);
     let before = machine.world.operations();
@@ -350,9 +357,9 @@ fn dl_04_dl_14_a_roll_waits_for_no_file_no_allocation_and_no_directory() {
         let mut machine = opened(14, config(), 1);
         machine.world.set_write_zeroes(write_zeroes);
         machine.run(&[Step::Reopen, append(0), Step::Idle]).expect("an active segment and its successor");
-        for verb in CREATION {
+        for kind in CREATION {
             machine.world.inject(Fault {
-                when: FaultTrigger::Verb(verb),
+                when: FaultTrigger::Kind(kind),
                 what: FaultEffect::Delay(DELAY),
                 times: Times::Forever,
             });

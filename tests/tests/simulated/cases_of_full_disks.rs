@@ -52,7 +52,7 @@ fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one()
         machine.world.set_capacity(used(&machine.world) + FREE_SEGMENTS * SEGMENT + SEGMENT / 4);
         start_trace(&machine);
         for _ in 0..24 {
-            let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
+            let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Respond]).collect();
             machine.run(&all).expect("a full disk violates no invariant");
         }
         let made: Vec<u64> = started(&machine).iter().filter_map(allocates).collect();
@@ -65,7 +65,7 @@ fn df_01_allocations_are_one_segment_each_and_logs_run_out_of_space_one_by_one()
         machine.world.set_capacity(u64::MAX);
         machine.apply(Step::Turn(20_000)).expect("turns");
         let ends: Vec<_> = machine.model.logs.iter().map(|log| log.end()).collect();
-        let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
+        let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Respond]).collect();
         machine.run(&all).expect("free space again");
         for (log, end) in machine.model.logs.iter().zip(ends) {
             assert_eq!(log.end(), end.plus(1), "{}: no log has failed", log.id);
@@ -109,7 +109,7 @@ fn df_08_a_recycled_file_needs_no_read_or_allocation_and_filling_delays_no_appen
     let mut machine = opened(8, small(), 1);
     let round = [big(0), Step::Idle];
     (0..44).try_for_each(|_| machine.run(&round)).expect("appends");
-    machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim(0), Step::Respond, Step::Idle]).expect("a trim");
     start_trace(&machine);
     let segments = opened_segments(&machine).len();
     (0..24).try_for_each(|_| machine.run(&round)).expect("appends");
@@ -127,7 +127,7 @@ fn df_08_a_recycled_file_needs_no_read_or_allocation_and_filling_delays_no_appen
     let mut machine = opened(9, Config { spare_bytes_max: 0, ..small() }, 1);
     let alone = (0..5).map(|_| turns_of_an_append(&mut machine, 0)).max().expect("some");
     machine.apply(Step::Idle).expect("idle");
-    let slow = FaultTrigger::VerbOnPath(OperationKind::Write, "t0-r0-s2".to_owned());
+    let slow = FaultTrigger::KindOnPath(OperationKind::Write, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(3_000), times: Times::Once });
     let (mut beside, mut most) = (0, 0);
     for _ in 0..60 {
@@ -179,11 +179,11 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     machine.run(&[Step::Reopen, Step::OpenLog(0), Step::Idle]).expect("a log");
     let large = Step::Append { log: 0, batches: 1, records: 1, bytes: 50_000 };
     (0..120).try_for_each(|_| machine.run(&[large, Step::Idle])).expect("appends");
-    machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim(0), Step::Respond, Step::Idle]).expect("a trim");
     let before = spares(&machine);
     start_trace(&machine);
     // Slow down file creation, so that each segment is full before its successor exists.
-    let when = FaultTrigger::VerbOnPath(OperationKind::CreateDirectory, "t0-".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::CreateDirectory, "t0-".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(2_000), times: Times::Forever });
     let (mut slowest, mut empty) = (0, 0);
     for _ in 0..300 {
@@ -201,7 +201,7 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
     let unfilled = disk.segments().iter().filter(|segment| !segment.record.written).count();
     assert!(unfilled >= 8 && slowest < 80, "{unfilled} were used as they were, an append took {slowest} turns");
     start_trace(&machine);
-    machine.run(&[trim(0), Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim(0), Step::Respond, Step::Idle]).expect("a trim");
     assert!(spares(&machine) >= 10, "{} spare files", spares(&machine));
     let filled = started(&machine);
     let mut filled = filled.iter().filter(|one| one.is(OperationKind::Rename));
@@ -211,13 +211,13 @@ fn df_11_a_burst_that_empties_the_pool_uses_new_files_and_the_pool_refills_after
 #[test]
 fn df_12_an_idle_log_does_not_retain_another_logs_files() {
     let mut machine = opened(12, Config { spare_bytes_max: 0, ..small() }, 2);
-    machine.run(&[append(0), Step::Answer]).expect("an append");
-    (0..90).try_for_each(|_| machine.run(&[big(1), Step::Answer])).expect("appends");
+    machine.run(&[append(0), Step::Respond]).expect("an append");
+    (0..90).try_for_each(|_| machine.run(&[big(1), Step::Respond])).expect("appends");
     let files =
         |machine: &Machine, of: &str| machine.world.files().iter().filter(|(path, _)| path.starts_with(of)).count();
     assert!(files(&machine, "t1-") >= 8, "{}", files(&machine, "t1-"));
     let before = files(&machine, "t0-");
-    machine.run(&[trim(1), Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim(1), Step::Respond, Step::Idle]).expect("a trim");
     assert!(files(&machine, "t1-") <= 2, "its active segment and the next one");
     assert_eq!(files(&machine, "t0-"), before);
     machine.apply(Step::Reopen).expect("the record that never moved is there");
@@ -225,7 +225,7 @@ fn df_12_an_idle_log_does_not_retain_another_logs_files() {
 
 #[test]
 fn df_14_a_slow_allocation_delays_neither_its_own_log_nor_others() {
-    for verb in [
+    for kind in [
         OperationKind::CreateDirectory,
         OperationKind::Open,
         OperationKind::Allocate,
@@ -234,22 +234,22 @@ fn df_14_a_slow_allocation_delays_neither_its_own_log_nor_others() {
     ] {
         let mut machine = opened(14, Config { spare_bytes_max: 0, ..small() }, 3);
         machine.journal = (1 << 20, 1 << 20); // Write-back does wait for a slow sync, so it must not be needed.
-        if matches!(verb, OperationKind::Sync | OperationKind::SyncDirectory) {
+        if matches!(kind, OperationKind::Sync | OperationKind::SyncDirectory) {
             machine.world.report_write_through(); // With a volatile cache, commits wait for every flush.
         }
         machine.apply(Step::Reopen).expect("a larger journal");
         let alone = (0..30).map(|number| turns_of_an_append(&mut machine, 1 + number % 2)).max().expect("some");
         machine.apply(Step::Idle).expect("idle");
-        let when = FaultTrigger::VerbOnPath(verb, "t0-r0-s1".to_owned());
+        let when = FaultTrigger::KindOnPath(kind, "t0-r0-s1".to_owned());
         machine.world.inject(Fault { when, what: FaultEffect::Delay(5_000), times: Times::Once });
-        machine.run(&[big(0), Step::Answer].repeat(6)).expect("half a segment");
+        machine.run(&[big(0), Step::Respond].repeat(6)).expect("half a segment");
         let (mut beside, mut most) = (0, 0);
         for number in 0..60 {
             most = most.max(turns_of_an_append(&mut machine, number % 3));
-            let is_slow = |line: &String| Operation::of(line).is(verb) && line.contains("t0-r0-s1");
+            let is_slow = |line: &String| Operation::of(line).is(kind) && line.contains("t0-r0-s1");
             beside += usize::from(machine.world.pending().iter().any(is_slow));
         }
-        assert!(beside >= 30 && most <= alone + 10, "{verb:?}: {beside} beside it, up to {most} turns, {alone} alone");
+        assert!(beside >= 30 && most <= alone + 10, "{kind:?}: {beside} beside it, up to {most} turns, {alone} alone");
     }
 }
 
@@ -266,10 +266,10 @@ fn cp_10_concurrent_rolls_leave_the_free_space_that_compaction_needs() {
         let capacity = used(&machine.world) + HARD + SEGMENT;
         machine.world.set_capacity(capacity);
         for _ in 0..24 {
-            let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();
+            let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Respond]).collect();
             machine.run(&all).expect("a full disk violates no invariant");
         }
-        machine.run(&[Step::Answer, Step::Idle]).expect("idle");
+        machine.run(&[Step::Respond, Step::Idle]).expect("idle");
         let free = capacity - used(&machine.world);
         assert!(free >= HARD - SEGMENT, "seed {seed}: {free} bytes are left");
     }

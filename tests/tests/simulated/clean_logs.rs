@@ -20,7 +20,7 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
 fn closed(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
-    let history = [Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 30, 5_500), append(1, 1, 300)];
+    let history = [Step::OpenLog(0), Step::OpenLog(1), Step::Respond, append(0, 30, 5_500), append(1, 1, 300)];
     machine.run(&history).and_then(|()| machine.apply(Step::Idle)).expect("appends");
     machine.close().expect("a clean close");
     machine
@@ -52,7 +52,7 @@ fn cr_19_a_clean_log_opens_without_a_scan_and_loses_nothing() {
     let report = machine.running().report.clone();
     assert_eq!((report.logs, report.logs_clean, report.logs_recovered, report.scanned_bytes), (2, 2, 0, 0));
     let crash = Step::Kill { again_after: None };
-    machine.run(&[append(0, 12, 5_500), append(1, 2, 100), Step::Answer, crash]).expect("they go on");
+    machine.run(&[append(0, 12, 5_500), append(1, 2, 100), Step::Respond, crash]).expect("they go on");
     assert_eq!(machine.running().report.logs_recovered, 2, "they are no longer clean");
 
     // A missing active segment is not detected until it is read.
@@ -78,7 +78,7 @@ fn crash_within(machine: &Machine, edits: &[Edit]) {
                 machine.open()?;
                 machine.run(&[append(0, 9, 5_500), append(1, 1, 90), Step::Turn(turns % 7)])?;
                 machine.apply(Step::PowerFailure { loss, again_after: Some(turns) })?;
-                machine.run(&[append(0, 2, 500), Step::Answer, Step::Reopen])
+                machine.run(&[append(0, 2, 500), Step::Respond, Step::Reopen])
             };
             outcome(run).unwrap_or_else(|text| panic!("{edits:?}, {turns} turns, {loss:?}: {text}"));
         }
@@ -131,7 +131,7 @@ fn reopened(machine: &Machine) -> (Reopened, SegmentFile) {
     let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("idle");
     let on = machine.world.open();
     (
-        drive(&on, reopen_segment(&on, (&closed, &dormant), 1_024, Some(disk.state().life)))
+        drive(&on, reopen_segment(&on, (&closed, &dormant), 1_024, Some(disk.state().store_incarnation)))
             .expect("a disk without faults"),
         segment,
     )
@@ -164,7 +164,7 @@ fn corruption_in_a_clean_log_fences_it_on_reopen_and_nothing_is_overwritten() {
     assert!(all.last().expect("batches").1.is_mark() && all.len() > 2, "{all:?}");
     for (at, header) in all {
         let machine = Machine::on(machine.world.snapshot(), machine.config.clone(), machine.model.clone());
-        machine.world.rot(&segment.path, at.0 + 30, 0x10);
+        machine.world.corrupt(&segment.path, at.0 + 30, 0x10);
         let before = machine.world.read_file(&segment.path);
         let (reopened, _) = reopened(&machine);
         let Reopened::Damaged { closed, edit: fenced, messages, .. } = reopened else { panic!("{at}: {reopened:?}") };

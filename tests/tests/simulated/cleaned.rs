@@ -1,6 +1,6 @@
 //! A log's compaction checkpoint is durable, and never covers data that was not compacted.
 
-use super::cases::answer_of;
+use super::cases::response_of;
 use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::manifest::ManifestError;
 use strandline::pending::{Pending, pair};
@@ -17,11 +17,11 @@ const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 fn sealed(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     for _ in 0..2 {
-        machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle]).expect("a segment");
+        machine.run(&[APPEND, Step::Respond, SEAL, Step::Respond, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
+    machine.run(&[APPEND, Step::Respond, Step::Idle]).expect("an active segment");
     machine
 }
 
@@ -30,18 +30,18 @@ fn up_to(to: u64) -> Cleaned {
 }
 
 fn begin_saving(machine: &mut Machine, cleaned: Cleaned) -> Pending<OperationResult<()>> {
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(0, Operation::KeepCleaned { cleaned, answer }), "the queue is full");
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(0, Operation::KeepCleaned { cleaned, reply }), "the queue is full");
     pending
 }
 
 fn save(machine: &mut Machine, cleaned: Cleaned) -> OperationResult<()> {
     let pending = begin_saving(machine, cleaned);
-    answer_of(machine, pending)
+    response_of(machine, pending)
 }
 
 fn saved_checkpoint(machine: &mut Machine) -> Option<Cleaned> {
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("the log");
     machine.info(0).expect("a response").expect("statistics").cleaned
 }
 
@@ -51,13 +51,13 @@ fn the_compaction_checkpoint_is_old_or_new_after_a_crash_at_any_turn() {
     assert_eq!(saved_checkpoint(&mut machine), None, "it was never compacted");
     save(&mut machine, up_to(6)).expect("saved");
     let pending = begin_saving(&mut machine, up_to(12));
-    let (answer, snapshots) = snapshots(&mut machine, pending);
-    assert_eq!((answer, saved_checkpoint(&mut machine)), (Ok(()), Some(up_to(12))));
+    let (reply, snapshots) = snapshots(&mut machine, pending);
+    assert_eq!((reply, saved_checkpoint(&mut machine)), (Ok(()), Some(up_to(12))));
     let mut seen = [false; 2];
-    let images = crash_everywhere(&machine, 1, snapshots, |found, answered| {
+    let images = crash_everywhere(&machine, 1, snapshots, |found, responded| {
         let kept = saved_checkpoint(found);
         seen[usize::from(kept == Some(up_to(12)))] = true;
-        kept == Some(up_to(12)) || (!answered && kept == Some(up_to(6)))
+        kept == Some(up_to(12)) || (!responded && kept == Some(up_to(6)))
     });
     assert!(images > 20 && seen == [true; 2], "{images} images, {seen:?}");
 }
@@ -65,11 +65,11 @@ fn the_compaction_checkpoint_is_old_or_new_after_a_crash_at_any_turn() {
 #[test]
 fn saving_the_compaction_checkpoint_reports_its_outcome_under_any_fault() {
     fail_everywhere(sealed, |machine, k| {
-        let answer = save(machine, up_to(12));
+        let reply = save(machine, up_to(12));
         machine.world.clear_faults();
         machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
-        match (answer, saved_checkpoint(machine)) {
+        match (reply, saved_checkpoint(machine)) {
             (Ok(()), found) => assert_eq!(found, Some(up_to(12)), "operation {k:?}"),
             (Err(OperationError::Manifest(ManifestError::Disk(_))), found) => {
                 assert!(found.is_none_or(|found| found == up_to(12)), "operation {k:?}: {found:?}");
@@ -101,7 +101,7 @@ fn a_pass_overtaken_by_a_truncation_does_not_mark_newer_records_as_compacted() {
     save(&mut machine, up_to(12)).expect("saved");
     let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Back(10)) };
     machine
-        .run(&[cut, Step::Answer, APPEND, APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle])
+        .run(&[cut, Step::Respond, APPEND, APPEND, Step::Respond, SEAL, Step::Respond, Step::Idle])
         .expect("other records");
     let cut_at = Offset(8);
     assert_eq!(saved_checkpoint(&mut machine), Some(up_to(12).below(cut_at)), "the truncation lowers the checkpoint");

@@ -1,6 +1,6 @@
 //! A wrong wall clock triggers no roll, and durable clock state changes atomically under a crash at any turn.
 
-use super::cases::{answer_of, send};
+use super::cases::{response_of, send};
 use std::time::Duration;
 use strandline::config::Config;
 use strandline::id::Seq;
@@ -28,7 +28,7 @@ const BACK: Step = Step::Jump(-(YEAR as i64));
 pub(super) fn opened(seed: u64, config: Config) -> Machine {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer, APPEND, Step::Idle]).expect("an append");
+    machine.run(&[Step::OpenLog(0), Step::Respond, APPEND, Step::Idle]).expect("an append");
     machine
 }
 
@@ -56,32 +56,32 @@ fn advance_ms(machine: &mut Machine, ms: u64) {
 }
 
 fn begin_saving(machine: &mut Machine, wall_ms: u64) -> Pending<OperationResult<()>> {
-    send(machine, 0, |_, answer, admitted| Command::SureTime { wall_ms, answer, admitted })
+    send(machine, 0, |_, reply, admitted| Command::SureTime { wall_ms, reply, admitted })
 }
 
 fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<OperationResult<Restamped>> {
     let seq = Seq::new(seq).expect("small");
-    send(machine, 0, |log, answer, admitted| Command::Operation {
+    send(machine, 0, |log, reply, admitted| Command::Operation {
         log,
-        operation: Operation::RestampSeal { seq, answer },
+        operation: Operation::RestampSeal { seq, reply },
         admitted,
     })
 }
 
 fn save(machine: &mut Machine, wall_ms: u64) -> OperationResult<()> {
     let pending = begin_saving(machine, wall_ms);
-    answer_of(machine, pending)
+    response_of(machine, pending)
 }
 
 fn restamp(machine: &mut Machine, seq: u32) -> OperationResult<Restamped> {
     let pending = begin_restamping(machine, seq);
-    answer_of(machine, pending)
+    response_of(machine, pending)
 }
 
 /// Segment 0 was sealed while the clock was a year ahead, and segment 1 is active.
 fn sealed_in_the_future(seed: u64) -> Machine {
     let mut machine = opened(seed, small());
-    machine.run(&[FORWARD, SEAL, Step::Answer, BACK, APPEND, Step::Idle]).expect("a wrong clock");
+    machine.run(&[FORWARD, SEAL, Step::Respond, BACK, APPEND, Step::Idle]).expect("a wrong clock");
     machine
 }
 
@@ -102,22 +102,22 @@ fn stored_times(world: &SimWorld, machine: &Machine) -> (Option<u64>, Option<u64
 /// Waits for a response. Also returns a snapshot of every turn until shortly after it, each with whether the response
 /// had arrived.
 pub(super) fn snapshots<T>(machine: &mut Machine, mut pending: Pending<T>) -> (T, Vec<(SimWorld, bool)>) {
-    let (mut answer, mut behind, mut snapshots) = (None, 0, Vec::new());
+    let (mut reply, mut behind, mut snapshots) = (None, 0, Vec::new());
     machine.world.keep_moments(true);
     while behind < 5 {
         for index in machine.running().next_round() {
             machine.world.keep_moments(true);
             machine.running().turn_shard(index).expect("the ring works");
-            answer = answer.or_else(|| pending.try_take());
-            let known = answer.is_some();
+            reply = reply.or_else(|| pending.try_take());
+            let known = reply.is_some();
             snapshots.extend(machine.world.take_moment().map(|moment| (moment, known)));
             snapshots.push((machine.world.snapshot(), known));
         }
-        behind += usize::from(answer.is_some());
+        behind += usize::from(reply.is_some());
         assert!(snapshots.len() < 1_000, "1,000 snapshots are enough");
     }
     machine.world.keep_moments(false);
-    (answer.expect("a response"), snapshots)
+    (reply.expect("a response"), snapshots)
 }
 
 /// Crashes each snapshot in every way, and recovers it twice. `is_right` receives the recovered machine, and whether
@@ -129,7 +129,7 @@ pub(super) fn crash_everywhere(
     mut is_right: impl FnMut(&mut Machine, bool) -> bool,
 ) -> usize {
     let mut images = 0;
-    for (turn, (world, answered)) in snapshots.into_iter().enumerate() {
+    for (turn, (world, responded)) in snapshots.into_iter().enumerate() {
         let killed = world.snapshot();
         killed.kill();
         let crashed = LOSSES.map(|loss| world.crash_image(seed + turn as u64, loss));
@@ -137,7 +137,10 @@ pub(super) fn crash_everywhere(
             let mut found = Machine::on(image, machine.config.clone(), machine.model.clone());
             for _ in 0..2 {
                 found.open().expect("it opens, and holds what it did");
-                assert!(is_right(&mut found, answered), "seed {seed}, turn {turn}, way {which}, answered: {answered}");
+                assert!(
+                    is_right(&mut found, responded),
+                    "seed {seed}, turn {turn}, way {which}, answered: {responded}"
+                );
                 found.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
             }
             images += 1;
@@ -253,13 +256,13 @@ fn the_trusted_time_is_old_or_new_after_a_crash_at_any_turn() {
         old.into_iter().for_each(|old| save(&mut machine, old).expect("saved"));
         let new = machine.world.now().wall_ms;
         let pending = begin_saving(&mut machine, new);
-        let (answer, snapshots) = snapshots(&mut machine, pending);
-        assert_eq!((answer, machine.running().clock().sure_ms()), (Ok(()), Some(new)));
+        let (reply, snapshots) = snapshots(&mut machine, pending);
+        assert_eq!((reply, machine.running().clock().sure_ms()), (Ok(()), Some(new)));
         let mut seen = [false; 2];
-        let images = crash_everywhere(&machine, seed, snapshots, |found, answered| {
+        let images = crash_everywhere(&machine, seed, snapshots, |found, responded| {
             let kept = found.running().clock().sure_ms();
             seen[usize::from(kept == Some(new))] = true;
-            kept == Some(new) || (!answered && kept == old)
+            kept == Some(new) || (!responded && kept == old)
         });
         assert!(images > 20 && seen == [true; 2], "{images} images, {seen:?}");
     }
@@ -292,18 +295,18 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
         let old = sealed_at_ms(&mut machine);
         assert!(old > machine.world.now().wall_ms + 300 * DAY);
         let pending = begin_restamping(&mut machine, 0);
-        let (answer, snapshots) = snapshots(&mut machine, pending);
-        let restamped = answer.expect("restamped");
+        let (reply, snapshots) = snapshots(&mut machine, pending);
+        let restamped = reply.expect("restamped");
         let new = restamped.sealed_at_ms;
         let now_ms = machine.world.now().wall_ms;
         assert!(restamped.before_ms == old && (now_ms - HOUR..=now_ms).contains(&new), "{restamped:?}");
         assert_eq!(sealed_at_ms(&mut machine), new, "the inventory says so at once");
         assert_eq!(stored_times(&machine.world, &machine).1, Some(new), "and so does the manifest");
         let mut seen = [false; 2];
-        let images = crash_everywhere(&machine, seed, snapshots, |found, answered| {
+        let images = crash_everywhere(&machine, seed, snapshots, |found, responded| {
             let recovered_ms = sealed_at_ms(found);
             seen[usize::from(recovered_ms == new)] = true;
-            recovered_ms == new || (!answered && recovered_ms == old)
+            recovered_ms == new || (!responded && recovered_ms == old)
         });
         assert!(images > 20 && seen == [true; 2], "{images} images, {seen:?}");
     }
@@ -313,15 +316,15 @@ fn a_seal_time_that_was_restamped_is_the_old_or_the_new_one_after_a_crash_at_any
 fn restamping_a_seal_reports_its_outcome_under_any_fault() {
     fail_everywhere(sealed_in_the_future, |machine, k| {
         let old = sealed_at_ms(machine);
-        let answer = restamp(machine, 0);
-        if !matches!(&answer, Ok(_) | Err(OperationError::Manifest(ManifestError::Disk(_)))) {
-            panic!("operation {k:?}: {answer:?}");
+        let reply = restamp(machine, 0);
+        if !matches!(&reply, Ok(_) | Err(OperationError::Manifest(ManifestError::Disk(_)))) {
+            panic!("operation {k:?}: {reply:?}");
         }
         machine.world.clear_faults();
         machine.crash(|world| world.power_failure(Loss::DropAll)).expect("every request has a response");
         machine.open().expect("an open");
         let found = sealed_at_ms(machine);
-        match answer {
+        match reply {
             Ok(restamped) => assert_eq!(found, restamped.sealed_at_ms, "operation {k:?}"),
             Err(_) => assert!(found == old || found < old - 300 * DAY, "operation {k:?}: {found}"),
         }
@@ -333,9 +336,9 @@ fn restamping_a_seal_reports_its_outcome_under_any_fault() {
 fn a_clock_that_is_a_year_behind_does_not_backdate_seals_or_truncations() {
     const CUT: Step = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(500)) };
     let hours: [&[Step]; 3] = [
-        &[BACK, APPEND, SEAL, Step::Answer, FORWARD],
-        &[BACK, Step::Reopen, APPEND, SEAL, Step::Answer, FORWARD],
-        &[SEAL, Step::Answer, BACK, CUT, Step::Answer, FORWARD],
+        &[BACK, APPEND, SEAL, Step::Respond, FORWARD],
+        &[BACK, Step::Reopen, APPEND, SEAL, Step::Respond, FORWARD],
+        &[SEAL, Step::Respond, BACK, CUT, Step::Respond, FORWARD],
     ];
     for hour in hours {
         let mut machine = opened(40, small());
@@ -382,7 +385,7 @@ fn an_invalid_restamp_is_rejected_with_the_seal_time_and_advice() {
 fn a_seal_time_is_restamped_only_if_it_is_more_than_ten_minutes_ahead() {
     for (ahead_ms, restamped) in [(10 * MINUTE, false), (10 * MINUTE + 1, true)] {
         let mut machine = opened(31, small());
-        machine.run(&[SEAL, Step::Answer, Step::Idle]).expect("a seal");
+        machine.run(&[SEAL, Step::Respond, Step::Idle]).expect("a seal");
         // Simulate a tolerated backward step of the clock, after larger ones that were confirmed.
         let sealed_ms = sealed_at_ms(&mut machine);
         let now = machine.world.now();

@@ -26,11 +26,17 @@ const APPEND: Step = Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }
 fn sealed(seed: u64, config: Config) -> Checked<Machine> {
     let mut machine = Machine::new(seed, config);
     machine.open()?;
-    machine.run(&[Step::OpenLog(0), Step::Answer])?;
+    machine.run(&[Step::OpenLog(0), Step::Respond])?;
     for _ in 0..5 {
-        machine.run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer, Step::Idle])?;
+        machine.run(&[
+            APPEND,
+            Step::Respond,
+            Step::Operation { log: 0, op: LogOp::Seal },
+            Step::Respond,
+            Step::Idle,
+        ])?;
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle])?;
+    machine.run(&[APPEND, Step::Respond, Step::Idle])?;
     Ok(machine)
 }
 
@@ -42,7 +48,7 @@ fn segments(machine: &Machine) -> usize {
 fn segments_merge_and_the_released_files_are_removed() {
     let mut machine = sealed(1, small()).expect("segments");
     let before = segments(&machine);
-    machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged");
+    machine.run(&[MERGE, Step::Respond, Step::Idle]).expect("merged");
     let swapped = machine.running().compacted.clone();
     assert_eq!(swapped.len(), 1);
     assert!(swapped[0].bytes_after <= swapped[0].bytes_before, "{swapped:?}");
@@ -50,7 +56,7 @@ fn segments_merge_and_the_released_files_are_removed() {
     // This signals to an older release that offsets may have gaps.
     assert_eq!(machine.info(0).expect("a response").expect("statistics").cleaned, Some(Cleaned::default()));
     // A merged segment can be merged again.
-    machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged again");
+    machine.run(&[MERGE, Step::Respond, Step::Idle]).expect("merged again");
     assert_eq!((segments(&machine), machine.running().compacted.len()), (before - 4, 2));
     let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     checker::released_files_are_removed(&disk).expect("all of it is gone");
@@ -64,14 +70,14 @@ fn crash_everywhere(seed: u64, config: Config, script: &[Step]) -> Checked<usize
         machine.observer = Some(crash_at_every_turn(machine.config.clone(), 2, count.clone()));
         machine.run(script)?;
         machine.observer = None;
-        machine.run(&[Step::Answer, Step::PowerFailure { loss: Loss::DropAll, again_after: None }])
+        machine.run(&[Step::Respond, Step::PowerFailure { loss: Loss::DropAll, again_after: None }])
     })?;
     Ok(count.get())
 }
 
 #[test]
 fn cp_08_a_crash_at_any_turn_leaves_the_old_segments_or_the_new_one() {
-    let count = crash_everywhere(2, small(), &[MERGE, Step::Answer, APPEND, Step::Answer, Step::Idle]);
+    let count = crash_everywhere(2, small(), &[MERGE, Step::Respond, APPEND, Step::Respond, Step::Idle]);
     assert!(count.as_ref().is_ok_and(|count| *count > 20), "{count:?}");
 }
 
@@ -121,7 +127,7 @@ fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
                 }
                 Ok(())
             }));
-            machine.run(&[Step::Merge { log: 0, place: 0, count: 2 }, Step::Answer, Step::Idle])
+            machine.run(&[Step::Merge { log: 0, place: 0, count: 2 }, Step::Respond, Step::Idle])
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
     }
@@ -154,9 +160,9 @@ fn dl_07_operations_during_a_merge_complete_and_lose_nothing_else() {
         for turns in 0..60 {
             let run = outcome(|| {
                 let mut machine = sealed(3, small())?;
-                machine.run(&[MERGE, Step::Turn(turns), Step::Operation { log: 0, op }, APPEND, Step::Answer])?;
+                machine.run(&[MERGE, Step::Turn(turns), Step::Operation { log: 0, op }, APPEND, Step::Respond])?;
                 merged += machine.running().compacted.len();
-                machine.run(&[MERGE, Step::Answer, Step::Idle])?;
+                machine.run(&[MERGE, Step::Respond, Step::Idle])?;
                 let disk = Disk::inspect(&machine.world, &machine.config)?;
                 checker::released_files_are_removed(&disk)?;
                 machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
@@ -181,7 +187,7 @@ fn reads_return_the_same_data_before_during_and_after_a_merge() {
             }
             let swapped = machine.running().compacted.len();
             (early, late) = (early + usize::from(swapped == 0), late + swapped);
-            machine.run(&[Step::Answer, Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Answer])
+            machine.run(&[Step::Respond, Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Respond])
         });
         run.unwrap_or_else(|text| panic!("{turns} turns: {text}"));
     }
@@ -195,7 +201,7 @@ fn a_segment_merged_while_the_store_closes_is_still_truncated() {
         let run = outcome(|| {
             let mut machine = sealed(5, small())?;
             let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) };
-            machine.run(&[MERGE, Step::Turn(turns), cut, Step::Reopen, APPEND, Step::Answer])
+            machine.run(&[MERGE, Step::Turn(turns), cut, Step::Reopen, APPEND, Step::Respond])
         });
         run.unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
     }
@@ -228,7 +234,7 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
             let mut machine = sealed(4, small())?;
             machine.submit_compaction(0, (0, 2), Arc::new(Mutex::new(DropThenKeep::default())), Merge::IfSomethingGoes);
             machine.run(&[Step::Turn(turns), Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) }])?;
-            machine.run(&[Step::Answer, APPEND, Step::Answer, Step::Idle])?;
+            machine.run(&[Step::Respond, APPEND, Step::Respond, Step::Idle])?;
             merged += machine.running().compacted.len();
             let disk = Disk::inspect(&machine.world, &machine.config)?;
             checker::released_files_are_removed(&disk)?;
@@ -245,13 +251,13 @@ fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
     machine.tolerant = true;
     let truncate = Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) };
     machine.world.inject(Fault {
-        when: FaultTrigger::Verb(OperationKind::Allocate),
+        when: FaultTrigger::Kind(OperationKind::Allocate),
         what: FaultEffect::Errno(Errno::NOSPC),
         times: Times::Once,
     });
-    machine.run(&[truncate, Step::Answer]).expect("refused");
+    machine.run(&[truncate, Step::Respond]).expect("refused");
     machine.tolerant = false;
-    machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("merged");
+    machine.run(&[MERGE, Step::Respond, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
     let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     checker::released_files_are_removed(&disk).expect("all of it is gone");
@@ -261,13 +267,13 @@ fn leftovers_of_a_truncation_that_hit_enospc_do_not_block_compaction() {
 fn large() -> Machine {
     let mut machine = Machine::new(7, Config { segment_bytes: 1 << 20, free_soft_bytes: Some(1 << 20), ..small() });
     machine.open().expect("a store");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     let append = Step::Append { log: 0, batches: 45, records: 1, bytes: 5_000 };
     for _ in 0..3 {
         let seal = Step::Operation { log: 0, op: LogOp::Seal };
-        machine.run(&[append, Step::Answer, seal, Step::Answer, Step::Idle]).expect("a segment");
+        machine.run(&[append, Step::Respond, seal, Step::Respond, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
+    machine.run(&[APPEND, Step::Respond, Step::Idle]).expect("an active segment");
     machine
 }
 
@@ -281,7 +287,7 @@ fn a_replacement_that_cannot_grow_is_written_without_preallocation_or_discarded(
             what: FaultEffect::Errno(errno),
             times: Times::Once,
         });
-        machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("a response");
+        machine.run(&[MERGE, Step::Respond, Step::Idle]).expect("a response");
         assert_eq!((machine.world.faults_fired(), machine.running().compacted.len()), (1, merges));
         let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
         checker::released_files_are_removed(&disk).expect("no leftovers");
@@ -294,7 +300,7 @@ fn a_crash_while_a_replacement_grows_loses_nothing() {
     let mut machine = large();
     let count = Rc::new(Cell::new(0));
     machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
-    machine.run(&[MERGE, Step::Answer]).expect("no loss");
+    machine.run(&[MERGE, Step::Respond]).expect("no loss");
     assert!(count.get() > 20, "{count:?}");
 }
 

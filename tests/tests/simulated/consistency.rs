@@ -25,7 +25,7 @@ impl Fixture {
 
     pub fn start(mut machine: Machine) -> Fixture {
         assert!(machine.start(None).expect("an open"));
-        machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+        machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
         let (opened, queue) = (machine.running().opened[&0].1.clone(), machine.running().queues[0].clone());
         let log = Log::simulated(opened.shared.id.clone(), opened, &machine.config, queue);
         Fixture { machine, log }
@@ -72,8 +72,8 @@ impl Fixture {
     }
 
     /// Injects a fault into operations on the first segment.
-    pub fn inject(&mut self, verb: OperationKind, what: FaultEffect, times: Times) {
-        self.machine.world.inject(Fault { when: FaultTrigger::VerbOnPath(verb, "t0-r0-s0/".into()), what, times });
+    pub fn inject(&mut self, kind: OperationKind, what: FaultEffect, times: Times) {
+        self.machine.world.inject(Fault { when: FaultTrigger::KindOnPath(kind, "t0-r0-s0/".into()), what, times });
     }
 }
 
@@ -113,7 +113,7 @@ fn no_cache_serves_records_that_compaction_removed() {
 #[test]
 fn no_cache_serves_records_that_a_repair_removed() {
     for mut store in with_and_without_cache() {
-        store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 1_500, 1);
+        store.machine.world.corrupt("t0-r0-s0/data.0", BLOCK as u64 + 1_500, 1);
         store.machine.repair(0, Seq::default()).expect("turns").expect("admitted").expect("a repair");
         assert_eq!(store.offsets(), [0, 2, 3, 4, 5, 6, 7]);
     }
@@ -200,7 +200,7 @@ fn reads_of_known_corruption_during_a_truncation_do_not_hang_the_shard() {
     store.fill(0..6);
     store.wait(store.log.seal()).expect("a seal");
     store.fill(6..8);
-    store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 20, 1);
+    store.machine.world.corrupt("t0-r0-s0/data.0", BLOCK as u64 + 20, 1);
     store.machine.idle().expect("no shrink closes the segment later");
     store.wait(store.log.read(Offset(0), 1)).expect_err("a corrupt header");
     store.wait(store.log.verify(None)).expect("the log is open and has no background work");

@@ -29,10 +29,10 @@ const fn append(log: usize, batches: usize, bytes: usize) -> Step {
 pub(super) fn store(seed: u64, bytes: usize) -> Machine {
     let mut machine = Machine::new(seed, never_clean());
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(1, 1, 300)]).expect("logs");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond, append(1, 1, 300)]).expect("logs");
     let batches = 130_000 / bytes;
     for _ in 0..batches.div_ceil(50) {
-        machine.run(&[append(0, 50.min(batches), bytes), Step::Answer]).expect("appends");
+        machine.run(&[append(0, 50.min(batches), bytes), Step::Respond]).expect("appends");
     }
     machine.apply(Step::Idle).expect("durable markers and seals");
     machine.close().expect("a clean close");
@@ -58,7 +58,7 @@ pub(super) fn batches(machine: &Machine, path: &str) -> Vec<(Position, BatchHead
 /// Opens the store and both logs, which must succeed despite any corruption.
 pub(super) fn reopen(machine: &mut Machine) -> OpenReport {
     assert!(machine.start(None).expect("the store opens despite corruption"));
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs open");
     machine.running().report.clone()
 }
 
@@ -105,7 +105,7 @@ pub(super) fn read_each(
 /// Appends to both logs, reopens, and checks that log 1 is unaffected.
 pub(super) fn check_resumes(machine: &mut Machine) {
     let end = machine.model.logs[0].end();
-    machine.run(&[append(0, 2, 500), append(1, 2, 500), Step::Answer]).expect("appends go on");
+    machine.run(&[append(0, 2, 500), append(1, 2, 500), Step::Respond]).expect("appends go on");
     assert!(machine.model.logs[0].end() > end);
     machine.close().expect("a clean close");
     reopen(machine);
@@ -125,7 +125,7 @@ fn cr_02_one_flipped_byte_in_a_sealed_segment_hides_its_batch_and_no_other() {
             let path = "t0-r0-s0/data.0";
             let all = batches(&machine, path);
             let (at, header) = all[all.len() / 2];
-            machine.world.rot(path, at.0 + within as u64, 0x10);
+            machine.world.corrupt(path, at.0 + within as u64, 0x10);
             let before = machine.world.read_file(path);
             reopen(&mut machine);
             let reported = read_each(&mut machine, 0, |held| held.first == header.first, read_bytes);
@@ -167,13 +167,13 @@ fn corruption_below_the_durable_end_fences_the_active_segment_and_the_log_contin
             let mut machine = Machine::new(3, never_clean());
             machine.open().expect("an open");
             machine
-                .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 7, 700), append(1, 1, 9)])
+                .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond, append(0, 7, 700), append(1, 1, 9)])
                 .expect("appends");
             machine.apply(Step::Idle).expect("a marker proves that all was durable");
             machine.kill().expect("a kill");
             let path = "t0-r0-s0/data.0";
             let (at, header) = batches(&machine, path)[index];
-            machine.world.rot(path, at.0 + within as u64, 1);
+            machine.world.corrupt(path, at.0 + within as u64, 1);
             let before = machine.world.read_file(path);
             let report = reopen(&mut machine);
             assert!(
@@ -198,16 +198,16 @@ fn store_times_do_not_go_backwards_after_a_damaged_segment_is_reopened() {
     let mut machine = Machine::new(5, never_clean());
     machine.open().expect("an open");
     machine
-        .run(&[Step::OpenLog(0), Step::Answer, Step::Jump(180_000), append(0, 7, 700), Step::Idle])
+        .run(&[Step::OpenLog(0), Step::Respond, Step::Jump(180_000), append(0, 7, 700), Step::Idle])
         .expect("appends");
     machine.kill().expect("a kill");
     let (at, _) = batches(&machine, "t0-r0-s0/data.0")[3];
-    machine.world.rot("t0-r0-s0/data.0", at.0 + 20, 1);
+    machine.world.corrupt("t0-r0-s0/data.0", at.0 + 20, 1);
     assert!(!reopen(&mut machine).damaged.is_empty());
     machine.kill().expect("a kill");
     machine.world.jump_clock(-180_000);
     reopen(&mut machine);
-    machine.run(&[Step::OpenLog(0), Step::Answer, append(0, 1, 700), Step::Answer, Step::Idle]).expect("an append");
+    machine.run(&[Step::OpenLog(0), Step::Respond, append(0, 1, 700), Step::Respond, Step::Idle]).expect("an append");
     let before = batches(&machine, "t0-r0-s0/data.0").last().expect("intact ones").1.store_time_ms;
     let behind = batches(&machine, "t0-r0-s1/data.0").first().expect("the append").1.store_time_ms;
     assert!(behind >= before, "{behind} behind {before}");
@@ -218,7 +218,7 @@ fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
     let mut machine = Machine::new(4, direct(never_clean()));
     machine.open().expect("an open");
     machine
-        .run(&[Step::OpenLog(0), Step::Idle, append(0, 1, 200), Step::Answer, append(0, 1, 250), Step::Answer])
+        .run(&[Step::OpenLog(0), Step::Idle, append(0, 1, 200), Step::Respond, append(0, 1, 250), Step::Respond])
         .expect("appends");
     machine.kill().expect("a kill");
     machine.world.land_strays();
@@ -235,7 +235,7 @@ fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
         assert_eq!(lost.first, header.first);
         machine.open().unwrap_or_else(|violation| panic!("cut at {cut}: {violation}"));
         assert!(machine.running().report.damaged.is_empty(), "cut at {cut}: {:?}", machine.running().report);
-        machine.run(&[append(0, 1, 400), Step::Answer, Step::Reopen]).unwrap_or_else(|v| panic!("cut at {cut}: {v}"));
+        machine.run(&[append(0, 1, 400), Step::Respond, Step::Reopen]).unwrap_or_else(|v| panic!("cut at {cut}: {v}"));
         assert_eq!(
             machine.model.logs[0].held.last().map(|held| held.first),
             Some(lost.first),
@@ -247,7 +247,7 @@ fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
 #[test]
 fn cr_06_cr_10_cr_11_an_index_that_is_damaged_cut_or_missing_is_built_again_from_the_data() {
     let damage: [fn(&Machine, &str, &SegmentFooter, u64); 4] = [
-        |machine, path, footer, _| machine.world.rot(path, footer.index_at.0 + 40, 0xff),
+        |machine, path, footer, _| machine.world.corrupt(path, footer.index_at.0 + 40, 0xff),
         |machine, path, footer, _| machine.world.zero(path, footer.index_at.0 + 33..footer.index_at.0 + 4096),
         |machine, path, _, size| machine.world.zero(path, size - BLOCK as u64..size),
         |machine, path, footer, _| machine.world.truncate_file(path, footer.index_at.0 + 37),
@@ -271,7 +271,7 @@ fn cr_13_a_zero_tail_is_a_clean_end_a_stale_one_too_and_a_bad_header_before_good
         let mut machine = Machine::new(6, never_clean());
         machine.open().expect("an open");
         machine
-            .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 5, 700), append(1, 9, 700)])
+            .run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond, append(0, 5, 700), append(1, 9, 700)])
             .expect("appends");
         machine.apply(Step::Idle).expect("a durable marker");
         machine.kill().expect("a kill");
@@ -313,7 +313,7 @@ fn cr_20_what_was_found_after_a_kill_is_still_there_after_a_power_cut() {
         machine.world.set_direct(seed % 2 == 0);
         machine.open().expect("an open");
         machine
-            .run(&[Step::OpenLog(0), Step::Answer, append(0, 6, 2_000), Step::Turn(seed as usize % 5)])
+            .run(&[Step::OpenLog(0), Step::Respond, append(0, 6, 2_000), Step::Turn(seed as usize % 5)])
             .expect("appends");
         machine.apply(Step::Kill { again_after: None }).expect("a kill");
         let found = machine.model.logs[0].held.len();
@@ -370,8 +370,8 @@ fn a_missing_sealed_segment_is_reported_and_the_rest_keeps_working() {
 #[test]
 fn a_manifest_copy_that_is_damaged_missing_or_cut_is_replaced_from_the_other() {
     let corrupt: [fn(&Machine, &str); 4] = [
-        |machine, copy| (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 4096 + 50, 0xff)),
-        |machine, copy| (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 9, 0xff)),
+        |machine, copy| (0..2).for_each(|half| machine.world.corrupt(copy, half * (32 << 10) + 4096 + 50, 0xff)),
+        |machine, copy| (0..2).for_each(|half| machine.world.corrupt(copy, half * (32 << 10) + 9, 0xff)),
         |machine, copy| machine.world.remove_file(copy),
         |machine, copy| machine.world.truncate_file(copy, 5_000),
     ];
@@ -402,7 +402,7 @@ fn both_manifest_copies_damaged_at_one_place_are_a_typed_refusal_and_nothing_is_
     machine.run(&[append(0, 30, 5_500), Step::Idle]).expect("rolls");
     machine.kill().expect("a kill");
     for copy in ["manifest/a", "manifest/b"] {
-        (0..2).for_each(|half| machine.world.rot(copy, half * (32 << 10) + 4096 + 40, 0xff));
+        (0..2).for_each(|half| machine.world.corrupt(copy, half * (32 << 10) + 4096 + 40, 0xff));
     }
     let before: Vec<_> = machine.world.files().into_iter().map(|(path, _)| machine.world.read_file(&path)).collect();
     match open(&machine.world, &machine.config, None, || Ok(())).expect("a response") {
@@ -430,7 +430,7 @@ fn a_manifest_that_lost_both_headers_of_its_newest_page_is_refused_and_the_page_
     let page = newest_page(&machine);
     let world = machine.world.snapshot();
     for copy in ["manifest/a", "manifest/b"] {
-        machine.world.rot(copy, page + 33, 0xff);
+        machine.world.corrupt(copy, page + 33, 0xff);
     }
     let before: Vec<_> = machine.world.files().into_iter().map(|(path, _)| machine.world.read_file(&path)).collect();
     match open(&machine.world, &machine.config, None, || Ok(())).expect("a response") {
@@ -443,7 +443,7 @@ fn a_manifest_that_lost_both_headers_of_its_newest_page_is_refused_and_the_page_
     // One header of the two is enough.
     for copy in ["manifest/a", "manifest/b"] {
         let mut machine = Machine::on(world.snapshot(), machine.config.clone(), machine.model.clone());
-        machine.world.rot(copy, page + 33, 0xff);
+        machine.world.corrupt(copy, page + 33, 0xff);
         machine.open().unwrap_or_else(|violation| panic!("{copy}: {violation}"));
     }
 }

@@ -63,53 +63,53 @@ fn a_crash_at_any_turn_of_the_first_append_keeps_what_was_acknowledged() {
     crash_everywhere(
         2,
         &CREATE_LOG,
-        &[append(1, 300), Step::Answer, append(2, 3_000), Step::Turn(1), append(3, 100), Step::Idle],
+        &[append(1, 300), Step::Respond, append(2, 3_000), Step::Turn(1), append(3, 100), Step::Idle],
     );
 }
 
 #[test]
 fn a_crash_at_any_turn_of_a_roll_and_a_seal_keeps_what_was_acknowledged() {
     let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(7, 5_500), Step::Idle]).collect();
-    let roll = [append(2, 5_500), Step::Turn(2), append(3, 400), Step::Answer, append(1, 100), Step::Idle];
+    let roll = [append(2, 5_500), Step::Turn(2), append(3, 400), Step::Respond, append(1, 100), Step::Idle];
     crash_everywhere(3, &fill, &roll);
     // Again without a preceding durable marker or idle period, and with a successor that is not ready.
-    let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
-    crash_everywhere(4, &fill, &[append(12, 5_500), Step::Answer, Step::Idle]);
+    let fill: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Respond]).collect();
+    crash_everywhere(4, &fill, &[append(12, 5_500), Step::Respond, Step::Idle]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_the_creation_of_a_log_leaves_the_log_or_none() {
-    crash_everywhere(5, &CREATE_LOG, &[Step::OpenLog(1), append(1, 200), Step::OpenLog(2), Step::Answer, Step::Idle]);
+    crash_everywhere(5, &CREATE_LOG, &[Step::OpenLog(1), append(1, 200), Step::OpenLog(2), Step::Respond, Step::Idle]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_closing_and_opening_keeps_what_was_acknowledged() {
     let before: Vec<Step> =
-        CREATE_LOG.into_iter().chain([append(11, 5_500), Step::Idle, append(3, 500), Step::Answer]).collect();
-    crash_everywhere(6, &before, &[append(2, 900), Step::Reopen, append(1, 700), Step::Answer, Step::Reopen]);
+        CREATE_LOG.into_iter().chain([append(11, 5_500), Step::Idle, append(3, 500), Step::Respond]).collect();
+    crash_everywhere(6, &before, &[append(2, 900), Step::Reopen, append(1, 700), Step::Respond, Step::Reopen]);
 }
 
 #[test]
 fn a_crash_at_any_turn_of_a_recovery_keeps_what_was_acknowledged() {
-    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Answer]).collect();
+    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(8, 5_500), Step::Respond]).collect();
     for turns in [1, 3, 6, 12] {
         let script =
-            [append(4, 5_500), Step::Turn(turns), Step::Kill { again_after: None }, append(1, 99), Step::Answer];
+            [append(4, 5_500), Step::Turn(turns), Step::Kill { again_after: None }, append(1, 99), Step::Respond];
         crash_everywhere(7 + turns as u64, &before, &script);
     }
 }
 
 #[test]
 fn a_crash_at_any_turn_of_writing_a_durable_marker_keeps_what_was_acknowledged() {
-    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(1, 500), Step::Answer]).collect();
-    crash_everywhere(20, &before, &[Step::Idle, append(1, 500), Step::Answer, Step::Idle]);
+    let before: Vec<Step> = CREATE_LOG.into_iter().chain([append(1, 500), Step::Respond]).collect();
+    crash_everywhere(20, &before, &[Step::Idle, append(1, 500), Step::Respond, Step::Idle]);
 }
 
 #[test]
 fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
     // Moving the clock back and forth by an hour makes every other append roll, for many edits with little data.
     let roll =
-        [Step::Jump(3_600_000), append(1, 60), Step::Answer, Step::Jump(-3_600_000), append(1, 60), Step::Answer];
+        [Step::Jump(3_600_000), append(1, 60), Step::Respond, Step::Jump(-3_600_000), append(1, 60), Step::Respond];
     let mut probe = Machine::new(21, small());
     probe.open().and_then(|()| probe.run(&CREATE_LOG)).expect("a fault-free run");
     let (start, mut rolls) = (current_region(&probe.world), 0);
@@ -129,7 +129,7 @@ fn a_crash_while_the_manifest_switches_regions_leaves_one_or_the_other() {
 #[test]
 fn a_roll_may_be_torn_at_any_sector() {
     let mut machine = Machine::new(30, small());
-    let before = [Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 2_000), Step::Answer];
+    let before = [Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 2_000), Step::Respond];
     machine.open().and_then(|()| machine.run(&before)).expect("a fault-free run");
     let (config, mut turn) = (machine.config.clone(), 0);
     let sample = Sample::one_in(7);
@@ -141,7 +141,7 @@ fn a_roll_may_be_torn_at_any_sector() {
         }
         Ok(())
     }));
-    let roll = [append(3, 5_500), Step::Answer, append(6, 5_500), append(5, 700), Step::Answer];
+    let roll = [append(3, 5_500), Step::Respond, append(6, 5_500), append(5, 700), Step::Respond];
     outcome(|| machine.run(&roll)).unwrap_or_else(|text| panic!("{text}"));
 }
 
@@ -161,15 +161,15 @@ fn tear_two_rolls(first: u64, second: u64) -> Checked {
     let mut machine = Machine::new(31, direct(small()));
     machine.open()?;
     // Fill the segment until a batch of 5,500 bytes no longer fits, but small ones do.
-    machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 3_000), Step::Answer])?;
+    machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 3_000), Step::Respond])?;
     for kept in [first, second] {
         machine.apply(append(1, 5_500))?;
         machine.turn_until_in_flight(&["Write t0-r0-s1/data.0 at 0..", "durably"])?;
         machine.crash(|world| world.power_failure(Loss::Subset(kept)))?;
         machine.open()?;
-        machine.run(&[append(1, 100), Step::Answer, Step::Idle])?;
+        machine.run(&[append(1, 100), Step::Respond, Step::Idle])?;
     }
-    machine.run(&[append(1, 5_500), Step::Answer, Step::Reopen])
+    machine.run(&[append(1, 5_500), Step::Respond, Step::Reopen])
 }
 
 /// The edit that makes a segment live may follow the edit that prepares its successor. The manifest then lists segments
@@ -181,7 +181,7 @@ fn a_roll_is_found_also_when_the_manifest_knows_a_later_file_already() {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle])?;
         // The manifest records that the log is dirty here, and the roll below.
-        machine.run(&[append(1, 60), Step::Answer, append(2, 5_500)])?;
+        machine.run(&[append(1, 60), Step::Respond, append(2, 5_500)])?;
         machine.turn_until_in_flight(&["Write manifest/a"])?;
         machine.crash(|world| world.power_failure(Loss::DropAll))?;
         let segment = SegmentId { log: machine.model.logs[0].id.clone(), seq: Seq::new(2).expect("small") };
@@ -236,14 +236,21 @@ fn a_nonzero_start_offset_survives_a_crash_at_any_turn() {
         while request.try_take().is_none() {
             machine.apply(Step::Turn(1))?;
         }
-        machine.run(&[Step::OpenLog(0), Step::Answer, append(2, 300), Step::Answer, append(3, 5_500), Step::Answer])?;
+        machine.run(&[
+            Step::OpenLog(0),
+            Step::Respond,
+            append(2, 300),
+            Step::Respond,
+            append(3, 5_500),
+            Step::Respond,
+        ])?;
         machine.run(&[
             Step::Operation { log: 0, op: LogOp::Truncate(At::Start) },
-            Step::Answer,
+            Step::Respond,
             append(1, 90),
             Step::Reopen,
         ])?;
-        machine.run(&[append(1, 90), Step::Answer])
+        machine.run(&[append(1, 90), Step::Respond])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
     assert!(count.get() > 100, "{} crash images", count.get());

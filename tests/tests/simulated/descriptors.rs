@@ -41,10 +41,10 @@ pub fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machin
     let mut machine = Machine::new(seed, config);
     machine.open()?;
     for log in 0..logs {
-        machine.run(&[Step::OpenLog(log), Step::Answer])?;
+        machine.run(&[Step::OpenLog(log), Step::Respond])?;
     }
     (0..logs).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Turn(1)]))?;
-    machine.apply(Step::Answer)?;
+    machine.apply(Step::Respond)?;
     Ok(machine)
 }
 
@@ -86,7 +86,7 @@ fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
         machine.open()?;
         let mut random = Random::new(seed);
         (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Turn(random.below(3))]))?;
-        machine.apply(Step::Answer)?;
+        machine.apply(Step::Respond)?;
         for round in 0..120 {
             let log = random.below(LOGS);
             machine.apply(append(log, 1 + random.below(3), random.pick(&[60, 700, 5_500])))?;
@@ -98,17 +98,17 @@ fn sc_04_more_logs_than_descriptors_lose_nothing_and_stay_within_the_budget() {
                 4 => machine.apply(Step::Operation { log: other, op: LogOp::Verify })?,
                 5 => machine.apply(Step::Operation { log: other, op: LogOp::Truncate(At::Back(2)) })?,
                 6 => machine.apply(Step::Operation { log: other, op: LogOp::Seal })?,
-                7 => machine.apply(Step::Answer)?,
+                7 => machine.apply(Step::Respond)?,
                 8 => machine.apply(Step::Turn(40))?,
                 _ => {}
             }
             assert!(open_descriptors(&mut machine) <= BUDGET, "round {round}: {}", open_descriptors(&mut machine));
             if round % 40 == 39 {
                 assert_eq!(shortages(&mut machine), 0, "it stays within its budget");
-                machine.run(&[Step::Answer, [Step::Reopen, Step::Kill { again_after: None }][round % 2]])?;
+                machine.run(&[Step::Respond, [Step::Reopen, Step::Kill { again_after: None }][round % 2]])?;
             }
         }
-        machine.run(&[Step::Answer, Step::Reopen])?;
+        machine.run(&[Step::Respond, Step::Reopen])?;
         read_all(&mut machine)?;
         assert_eq!(shortages(&mut machine), 0, "it stays within its budget");
         assert!(machine.running().report.damaged.is_empty());
@@ -128,7 +128,7 @@ fn started_by_an_append(config: Config, logs: usize) -> Vec<String> {
     machine.apply(Step::Idle).expect("idle");
     let before = machine.model.logs[0].end();
     machine.world.keep_trace(true);
-    machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
+    machine.run(&[append(0, 1, 300), Step::Respond]).expect("an append");
     let trace: Vec<String> = machine.world.trace().into_iter().filter(|line| line.starts_with("start ")).collect();
     assert!(trace.iter().any(|line| line.contains("Open") && line.contains("t0-r0-s0/data.0")), "{trace:?}");
     assert!(trace.iter().all(|line| !line.contains("manifest")), "the manifest is not touched: {trace:?}");
@@ -154,9 +154,9 @@ fn an_evicted_active_segment_resumes_in_a_new_block_without_a_read() {
 fn corruption_in_the_last_block_of_an_idle_log_is_found_before_it_is_overwritten() {
     let mut machine = store_with_logs(4, closing_idle_files(), 3).expect("logs");
     machine.apply(Step::Idle).expect("idle");
-    machine.world.rot("t0-r0-s0/data.0", 4096 + 40, 0x10);
+    machine.world.corrupt("t0-r0-s0/data.0", 4096 + 40, 0x10);
     machine.tolerant = true;
-    machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on in another segment");
+    machine.run(&[append(0, 1, 300), Step::Respond]).expect("it goes on in another segment");
     assert!(machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s") && path != "t0-r0-s0/data.0"));
     let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::Corrupt { from: Offset(0), .. })), "{read:?}");
@@ -174,13 +174,13 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
             for log in 0..14 {
                 machine.run(&[append(log, 1, 5_500), Step::Turn(2), read((log + 7) % 14)])?;
             }
-            machine.run(&[Step::Answer, Step::Turn(8), append(3, 14, 5_500), append(4, 1, 90), Step::Answer])?;
+            machine.run(&[Step::Respond, Step::Turn(8), append(3, 14, 5_500), append(4, 1, 90), Step::Respond])?;
             machine.run(&[
                 Step::Operation { log: 5, op: LogOp::Truncate(At::Back(2)) },
-                Step::Answer,
+                Step::Respond,
                 append(5, 1, 90),
             ])?;
-            machine.run(&[Step::Answer, Step::Reopen, append(0, 1, 90), Step::Answer])
+            machine.run(&[Step::Respond, Step::Reopen, append(0, 1, 90), Step::Respond])
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
     }
@@ -193,31 +193,31 @@ fn a_crash_at_any_turn_of_evicting_and_reopening_files_keeps_what_was_acknowledg
 fn script() -> Vec<Step> {
     let mut script: Vec<Step> = (0..14).flat_map(|log| [append(log, 1, 5_500), Step::Turn(1)]).collect();
     script.extend((0..14).map(read));
-    script.extend([Step::Answer, append(0, 14, 5_500), Step::Answer, read(0)]);
+    script.extend([Step::Respond, append(0, 14, 5_500), Step::Respond, read(0)]);
     script.extend([
         Step::Operation { log: 1, op: LogOp::Verify },
         Step::Operation { log: 2, op: LogOp::Truncate(At::Back(2)) },
     ]);
-    script.extend([Step::Answer, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Answer]);
+    script.extend([Step::Respond, Step::Reopen, append(2, 1, 90), append(3, 1, 90), Step::Respond]);
     script
 }
 
 #[test]
 fn a_transient_descriptor_shortage_at_any_open_is_invisible_to_callers() {
     let mut fault_count = 0;
-    for verb in [OperationKind::Open, OperationKind::OpenDirectory] {
+    for kind in [OperationKind::Open, OperationKind::OpenDirectory] {
         for errno in [Errno::MFILE, Errno::NFILE] {
             for k in 1.. {
                 let run = outcome(|| {
                     let mut machine = store_with_logs(k, few_descriptors(), 14)?;
                     let what = FaultEffect::Errno(errno);
-                    machine.world.inject(Fault { when: FaultTrigger::KthOf(verb, k), what, times: Times::Once });
+                    machine.world.inject(Fault { when: FaultTrigger::KthOf(kind, k), what, times: Times::Once });
                     machine.run(&script())?;
                     let fired = machine.world.faults_fired();
                     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })?;
                     Ok(fired)
                 });
-                let fired = run.unwrap_or_else(|text| panic!("{verb:?} {k}, {errno:?}: {text}"));
+                let fired = run.unwrap_or_else(|text| panic!("{kind:?} {k}, {errno:?}: {text}"));
                 fault_count += fired;
                 if fired == 0 {
                     break;
@@ -242,7 +242,7 @@ fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_th
     let read = machine.read(1, Offset(0), 100).expect("a response");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: BUDGET, .. })), "{read:?}");
     let (given, mut verified) = pair();
-    assert!(machine.running().try_submit(2, strandline::simulation::Operation::Verify { seq: None, answer: given }));
+    assert!(machine.running().try_submit(2, strandline::simulation::Operation::Verify { seq: None, reply: given }));
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("a response");
     assert!(matches!(&verified, Err(OperationError::TooManyOpen { .. })), "{verified:?}");
@@ -252,7 +252,7 @@ fn appends_and_reads_report_descriptor_exhaustion_and_recover_without_failing_th
     machine.world.set_descriptors(left + 3);
     machine.tolerant = false;
     for log in 0..LOGS {
-        machine.run(&[append(log, 1, 300), Step::Answer]).unwrap_or_else(|violation| panic!("log {log}: {violation}"));
+        machine.run(&[append(log, 1, 300), Step::Respond]).unwrap_or_else(|violation| panic!("log {log}: {violation}"));
     }
     read_all(&mut machine).expect("all of it");
     machine.world.set_descriptors(usize::MAX);
@@ -270,7 +270,7 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
         let path = format!("t{failed}-r0-s0/");
         let what = FaultEffect::Errno(Errno::IO);
         machine.world.inject(Fault {
-            when: FaultTrigger::VerbOnPath(OperationKind::Write, path),
+            when: FaultTrigger::KindOnPath(OperationKind::Write, path),
             what,
             times: Times::Once,
         });
@@ -290,7 +290,7 @@ fn an_append_fails_with_too_many_open_if_no_file_can_be_evicted_and_its_log_does
     // The rejected log has not failed. It was rejected only because no file could be evicted.
     machine.kill().expect("every request has a response");
     assert!(machine.start(None).expect("an open"));
-    machine.run(&[Step::OpenLog(failed), Step::Answer]).expect("it is there");
+    machine.run(&[Step::OpenLog(failed), Step::Respond]).expect("it is there");
     let pending = submit_append(&mut machine, failed, 900_000, 300);
     await_append(&mut machine, pending).expect("the log never failed");
 }
@@ -302,7 +302,7 @@ fn a_wait_for_a_descriptor_does_not_time_out_because_the_machine_stalls() {
         let all: Vec<Step> = (0..LOGS).map(|log| append(log, 1, 300)).collect();
         machine.run(&all).expect("all are submitted");
         machine
-            .run(&[Step::Turn(turns), Step::LetPass(3_600_000), Step::Answer])
+            .run(&[Step::Turn(turns), Step::LetPass(3_600_000), Step::Respond])
             .unwrap_or_else(|violation| panic!("after {turns} turns: {violation}"));
     }
 }
@@ -315,11 +315,11 @@ fn concurrent_appends_to_logs_with_open_read_handles_make_progress() {
             let mut machine = store_with_logs(seed, few_descriptors(), LOGS)?;
             machine.apply(Step::Reopen)?;
             (0..LOGS).try_for_each(|log| machine.apply(Step::OpenLog(log)))?;
-            machine.apply(Step::Answer)?;
+            machine.apply(Step::Respond)?;
             read_all(&mut machine)?;
             let all: Vec<Step> = (0..LOGS).map(|log| append(log, 1, 300)).collect();
             machine.run(&all)?;
-            machine.apply(Step::Answer)
+            machine.apply(Step::Respond)
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
     }
@@ -343,7 +343,7 @@ fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_s
         // One log stays busy, and keeps its descriptors.
         for _ in 0..seconds {
             machine.world.let_pass(1_000);
-            machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
+            machine.run(&[append(0, 1, 300), Step::Respond]).expect("an append");
         }
         assert!((1..=3 + own).contains(&open_descriptors(&mut machine)), "{}", open_descriptors(&mut machine));
         read_all(&mut machine).expect("all of it");
@@ -364,11 +364,11 @@ fn scarce_descriptors_delay_the_durable_marker() {
         let config = Config { idle_mark_after, descriptors_max: Some(most), ..direct(small()) };
         let mut machine = store_with_logs(9, config, LOGS).expect("logs");
         // Reopens the files that were evicted while others were created.
-        (0..LOGS).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Answer])).expect("appends");
+        (0..LOGS).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Respond])).expect("appends");
         machine.world.let_pass(5_000);
         machine.apply(Step::Turn(40)).expect("idle");
         let written_ns = now_ns(&mut machine);
-        machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
+        machine.run(&[append(0, 1, 300), Step::Respond]).expect("an append");
         let (mut marked_ns, written) = (written_ns, commits(&mut machine));
         // At the end of an idle turn, time jumps to the next timer.
         while commits(&mut machine) == written {
@@ -383,7 +383,7 @@ fn scarce_descriptors_delay_the_durable_marker() {
 #[test]
 fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
     let mut machine = store_with_logs(8, few_descriptors(), LOGS).expect("logs");
-    let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
+    let slow = FaultTrigger::KindOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(200), times: Times::Once });
     let verify = Step::Operation { log: 0, op: LogOp::Verify };
     machine.apply(verify).expect("queue capacity");
@@ -393,7 +393,7 @@ fn a_log_is_not_marked_clean_while_it_is_being_reopened() {
     assert_eq!(machine.world.faults_fired(), 1, "the file had been evicted");
     // Meanwhile, the log has been idle long enough to be marked clean.
     machine.world.let_pass(2 * machine.config.idle_clean_after.as_millis() as u64);
-    machine.run(&[Step::Answer, append(0, 1, 300), Step::Answer]).expect("an append");
+    machine.run(&[Step::Respond, append(0, 1, 300), Step::Respond]).expect("an append");
     machine
         .apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
         .expect("what was acknowledged is there");
@@ -404,14 +404,14 @@ fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_s
     let mut machine = store_with_logs(5, few_descriptors(), 0)?;
     machine.journal = (1 << 20, 1 << 20);
     machine.apply(Step::Reopen)?;
-    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer]))?;
+    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Respond]))?;
     (0..LOGS).try_for_each(|log| machine.apply(append(log, 1, 300)))?;
     machine.await_responses()?;
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty());
     machine.world.set_descriptors(0);
-    machine.run(&[append(0, 1, 300), Step::Answer, Step::Read { log: 0, per_mille: 999, bytes: 1 }, Step::Answer])?;
+    machine.run(&[append(0, 1, 300), Step::Respond, Step::Read { log: 0, per_mille: 999, bytes: 1 }, Step::Respond])?;
     machine.tolerant = true;
-    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer])?;
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Respond])?;
     assert!(machine.info(0)?.expect("statistics").failed.is_some(), "write-back cannot open the segment");
     machine.world.set_descriptors(usize::MAX);
     machine.tolerant = false;
@@ -419,9 +419,9 @@ fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_s
         Step::LetPass(200),
         Step::Turn(100),
         Step::Operation { log: 0, op: LogOp::Seal },
-        Step::Answer,
+        Step::Respond,
         append(0, 1, 300),
-        Step::Answer,
+        Step::Respond,
     ])?;
     machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }
@@ -430,7 +430,7 @@ fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_s
 fn first_appends_to_more_logs_than_descriptors_wait_for_a_slow_disk() {
     let mut machine = Machine::new(7, few_descriptors());
     machine.open().expect("opened");
-    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer])).expect("logs");
+    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Respond])).expect("logs");
     machine.tolerant = true;
     machine.world.set_speed(1 << 30, 10_000, Duration::from_secs(3));
     let appends = Vec::from_iter((0..LOGS).map(|log| submit_append(&mut machine, log, 700_000 + log as u64, 300)));

@@ -132,12 +132,12 @@ fn cr_04_every_completion_is_checked_and_a_failed_write_fails_the_log() {
             let mut machine = faults::begin(4, setup, None).expect("a start");
             // A failed durable write also fails logs with unflushed writes, so the other log must have none.
             machine.apply(Step::Idle).expect("idle");
-            let path = FaultTrigger::VerbOnPath(OperationKind::Write, path.to_owned());
+            let path = FaultTrigger::KindOnPath(OperationKind::Write, path.to_owned());
             machine.world.inject(Fault { when: path, what, times: Times::Once });
             let failed = submit_append(&mut machine, 0, 1, 300);
             let error = await_append(&mut machine, failed).expect_err("the write failed");
             assert!(
-                matches!(&error, AppendError::Failed { latch, .. } if latch.segment.to_string() == "t0-r0-s0"),
+                matches!(&error, AppendError::Failed { failure, .. } if failure.segment.to_string() == "t0-r0-s0"),
                 "{error}"
             );
             let later = submit_append(&mut machine, 0, 2, 300);
@@ -154,12 +154,12 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
     for (setup, path) in PATHS {
         for what in [FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice] {
             let mut machine = faults::begin(5, setup, None).expect("a start");
-            for verb in [OperationKind::Write, OperationKind::Barrier] {
-                let when = FaultTrigger::VerbOnPath(verb, path.to_owned());
+            for kind in [OperationKind::Write, OperationKind::Barrier] {
+                let when = FaultTrigger::KindOnPath(kind, path.to_owned());
                 machine.world.inject(Fault { when, what: what.clone(), times: Times::Once });
             }
             machine.tolerant = true;
-            machine.run(&[append(0, 1, 300), Step::Answer]).expect("a response");
+            machine.run(&[append(0, 1, 300), Step::Respond]).expect("a response");
             assert!(machine.model.logs[0].failed, "the sync failed");
             machine.world.clear_faults();
             for serial in 2..5 {
@@ -167,7 +167,7 @@ fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
                 await_append(&mut machine, later).expect_err("the log stays failed, though the disk works again");
             }
             machine
-                .run(&[Step::Reopen, append(0, 1, 300), Step::Answer, Step::Reopen])
+                .run(&[Step::Reopen, append(0, 1, 300), Step::Respond, Step::Reopen])
                 .expect("acknowledged records stay");
         }
     }
@@ -205,10 +205,10 @@ fn an_unrecoverable_segment_returns_an_error_and_never_the_end_of_the_log() {
     machine.apply(Step::Idle).expect("idle");
     let end = machine.model.logs[0].end();
     machine.kill().expect("a kill");
-    let path = FaultTrigger::VerbOnPath(OperationKind::Read, "t0-r0-s0/".to_owned());
+    let path = FaultTrigger::KindOnPath(OperationKind::Read, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: path, what: FaultEffect::Errno(Errno::IO), times: Times::Forever });
     assert!(machine.start(None).expect("the store opens"));
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs open");
     for offset in [0, 1, end.0 - 1] {
         let read = machine.read(0, Offset(offset), 100).expect("a response");
         assert!(matches!(read, Err(ReadError::Disk { .. })), "offset {offset}: {read:?}");
@@ -229,11 +229,11 @@ fn many_large_reads_share_a_small_arena_and_all_complete() {
     // The size that is left after OS limits have halved the arena repeatedly.
     machine.world.set_pool_bytes(64 << 10);
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer, append(0, 60, 5_500), Step::Answer]).expect("appends");
+    machine.run(&[Step::OpenLog(0), Step::Respond, append(0, 60, 5_500), Step::Respond]).expect("appends");
     let reads: Vec<Step> =
         (0..64).map(|number| Step::Read { log: 0, per_mille: number * 15, bytes: 1 << 20 }).collect();
     machine.run(&reads).expect("queue capacity");
-    machine.run(&[append(0, 10, 5_500), Step::Answer]).expect("all requests complete");
+    machine.run(&[append(0, 10, 5_500), Step::Respond]).expect("all requests complete");
 }
 
 /// The manifest may list a file although its edit returned an error. When the next process uses that segment, its
@@ -251,10 +251,10 @@ fn cr_17_a_segment_whose_edit_failed_but_persisted_survives_a_power_failure() {
             machine.turn()?;
         }
         // One copy gets the edit, and the other hits ENOSPC.
-        let write = FaultTrigger::VerbOnPath(OperationKind::DurableWrite, "manifest/b".to_owned());
+        let write = FaultTrigger::KindOnPath(OperationKind::DurableWrite, "manifest/b".to_owned());
         machine.world.inject(Fault { when: write, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Forever });
         // Fill the active segment, so that creating its successor is retried, and kill the process during that.
-        machine.run(&[append(0, 2, 5_500), Step::Answer])?;
+        machine.run(&[append(0, 2, 5_500), Step::Respond])?;
         machine.world.let_pass(200);
         machine.run(&[append(0, 4, 5_500), Step::Turn(seed as usize % 30)])?;
         fault_count += machine.world.faults_fired();
@@ -262,7 +262,7 @@ fn cr_17_a_segment_whose_edit_failed_but_persisted_survives_a_power_failure() {
         machine.crash(SimWorld::kill)?;
         machine.tolerant = false;
         machine.open()?;
-        machine.run(&[Step::OpenLog(0), append(0, 6, 5_500), Step::Answer, append(0, 6, 5_500), Step::Answer])?;
+        machine.run(&[Step::OpenLog(0), append(0, 6, 5_500), Step::Respond, append(0, 6, 5_500), Step::Respond])?;
         rolled += machine.running().queues[0].counters.rolls.load(Ordering::Relaxed);
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
     });

@@ -52,7 +52,7 @@ fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_acknow
                     append(0, 2, 300, Level::Written),
                     Step::UntilDurable { log: 0, now: true },
                     append(1, 1, 300, Level::Durable),
-                    Step::Answer,
+                    Step::Respond,
                 ])
             });
             run.unwrap_or_else(|text| panic!("{sync:?}, {small_commits:?}: {text}"));
@@ -87,7 +87,7 @@ fn a_log_that_is_always_busy_never_starves_its_neighbours() {
                         assert!(turns < TURNS_FOR_A_NEIGHBOUR, "{turns} turns, and no answer");
                     }
                 }
-                machine.apply(Step::Answer)
+                machine.apply(Step::Respond)
             });
             run.unwrap_or_else(|text| panic!("{sync:?}, {hot} busy logs: {text}"));
         }

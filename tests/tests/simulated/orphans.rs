@@ -7,7 +7,7 @@ use strandline::config::{Config, Sabotage};
 use strandline::format::segment::{SegmentHeader, SegmentState};
 use strandline::id::Uid;
 use strandline::pending::{Answer, Pending, pair};
-use strandline::simulation::{Class, Command, OrphanAnswer, OrphanRequest};
+use strandline::simulation::{Class, Command, OrphanRequest, OrphanResponse};
 use strandline::{Evidence, FileHeader, ObservedDirectory, OrphanError, PurgeReport, QuarantineOutcome};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{BLOCK, Disk as _, Errno, Name, OperationKind};
@@ -54,10 +54,10 @@ fn orphaned(seed: u64, config: Config) -> (Machine, Orphan) {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 30, records: 2, bytes: 5_500 };
-    machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Idle]).expect("appends");
+    machine.run(&[Step::OpenLog(0), Step::Respond, append, Step::Idle]).expect("appends");
     let bytes = machine.world.read_file(FILE).expect("there");
     let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
-    machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim, Step::Respond, Step::Idle]).expect("a trim");
     machine.world.put_file(FILE, &bytes);
     let seen = seen(&machine.world);
     let uid = seen.evidence.header().expect("a live one").uid;
@@ -82,26 +82,26 @@ fn copies(machine: &Machine, orphan: &Orphan) -> [Orphan; 2] {
 
 fn submit<T>(
     machine: &mut Machine,
-    request: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanRequest,
-) -> Pending<OrphanAnswer<T>> {
+    request: impl FnOnce(Answer<OrphanResponse<T>>) -> OrphanRequest,
+) -> Pending<OrphanResponse<T>> {
     let queue = machine.running().queues[0].clone();
-    let (answer, pending) = pair();
+    let (reply, pending) = pair();
     let admitted = queue.admit(Class::Control).expect("queue capacity");
-    queue.push(Command::Orphan { request: request(answer), admitted });
+    queue.push(Command::Orphan { request: request(reply), admitted });
     pending
 }
 
-fn wait_for<T>(machine: &mut Machine, mut pending: Pending<OrphanAnswer<T>>) -> Checked<OrphanAnswer<T>> {
+fn wait_for<T>(machine: &mut Machine, mut pending: Pending<OrphanResponse<T>>) -> Checked<OrphanResponse<T>> {
     for _ in 0..10_000 {
-        if let Some(answer) = pending.try_take() {
-            return Ok(answer);
+        if let Some(reply) = pending.try_take() {
+            return Ok(reply);
         }
         machine.turn()?;
     }
     panic!("no response");
 }
 
-fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<QuarantineOutcome>> {
+fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanResponse<QuarantineOutcome>> {
     let each = quarantine_all(machine, &[orphan])?;
     Ok(each.and_then(|mut each| each.remove(0)))
 }
@@ -109,20 +109,20 @@ fn quarantine(machine: &mut Machine, orphan: &Orphan) -> Checked<OrphanAnswer<Qu
 fn quarantine_all(
     machine: &mut Machine,
     orphans: &[&Orphan],
-) -> Checked<OrphanAnswer<Vec<OrphanAnswer<QuarantineOutcome>>>> {
+) -> Checked<OrphanResponse<Vec<OrphanResponse<QuarantineOutcome>>>> {
     let directories = orphans.iter().map(|orphan| (orphan.name.to_owned(), orphan.seen.clone())).collect();
-    let pending = submit(machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: u64::MAX, answer });
+    let pending = submit(machine, |reply| OrphanRequest::Quarantine { directories, hold_until_ms: u64::MAX, reply });
     wait_for(machine, pending)
 }
 
-fn restore(machine: &mut Machine, uid: Uid) -> Checked<OrphanAnswer<String>> {
-    let pending = submit(machine, |answer| OrphanRequest::Restore { uid, answer });
+fn restore(machine: &mut Machine, uid: Uid) -> Checked<OrphanResponse<String>> {
+    let pending = submit(machine, |reply| OrphanRequest::Restore { uid, reply });
     wait_for(machine, pending)
 }
 
-fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanAnswer<PurgeReport>> {
+fn purge(machine: &mut Machine, uids: &[Uid]) -> Checked<OrphanResponse<PurgeReport>> {
     let uids = uids.to_vec();
-    let pending = submit(machine, |answer| OrphanRequest::Purge { uids, now_ms: u64::MAX, answer });
+    let pending = submit(machine, |reply| OrphanRequest::Purge { uids, now_ms: u64::MAX, reply });
     wait_for(machine, pending)
 }
 
@@ -186,7 +186,7 @@ fn watch(machine: &mut Machine, orphans: &[&Orphan], may_be_gone: bool) -> Rc<Ce
                 ensure(nothing, "what was purged is gone", || format!("{left:?} {:?}", disk.state().released))?;
             }
             // The log must accept appends, without reusing the orphan's directory.
-            machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])?;
+            machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Respond, Step::Reopen])?;
             count_here.set(count_here.get() + 1);
         }
         Ok(())
@@ -297,7 +297,7 @@ fn a_large_file_in_the_trash_is_truncated_in_steps_and_finished_after_a_crash() 
     orphan.seen = seen(&machine.world);
     assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
     let uids = vec![orphan.uid];
-    drop(submit(&mut machine, |answer| OrphanRequest::Purge { uids, now_ms: u64::MAX, answer }));
+    drop(submit(&mut machine, |reply| OrphanRequest::Purge { uids, now_ms: u64::MAX, reply }));
     machine.turn_until_in_flight(&["Truncate", "trash", "data.0"]).expect("it is cut");
     machine.crash(|world| world.kill()).expect("a crash");
     machine.open().expect("an open");
@@ -322,11 +322,11 @@ fn an_orphan_that_is_moved_before_the_manifest_knows_is_noticed() {
 #[test]
 fn an_orphan_that_could_not_be_moved_is_not_listed_as_pending_removal() {
     let (mut machine, orphan) = orphaned(15, small());
-    let when = FaultTrigger::Verb(OperationKind::Rename);
+    let when = FaultTrigger::Kind(OperationKind::Rename);
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::BUSY), times: Times::Once });
     let failed = quarantine(&mut machine, &orphan).expect("turns");
     assert!(failed.is_err(), "{failed:?}");
-    let listed = submit(&mut machine, |answer| OrphanRequest::Listed { answer });
+    let listed = submit(&mut machine, |reply| OrphanRequest::Listed { reply });
     let listed = wait_for(&mut machine, listed).expect("turns").expect("a response");
     assert_eq!(listed.leaving, [], "an orphan sweep would skip it");
     assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
@@ -337,9 +337,9 @@ fn an_orphan_that_could_not_be_moved_is_not_listed_as_pending_removal() {
 fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
     let mut fault_count = 0;
     for k in 1..60 {
-        for verb in ["quarantine", "restore", "purge"] {
+        for kind in ["quarantine", "restore", "purge"] {
             let (mut machine, orphan) = orphaned(4, small());
-            if verb != "quarantine" {
+            if kind != "quarantine" {
                 assert_eq!(quarantine(&mut machine, &orphan).expect("turns"), Ok(QuarantineOutcome::Held(orphan.uid)));
             }
             machine.tolerant = true;
@@ -347,7 +347,7 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
                 Fault { when: FaultTrigger::KthOperation(k), what: FaultEffect::Errno(Errno::IO), times: Times::Once };
             let fired = machine.world.faults_fired();
             machine.world.inject(fault);
-            let attempt = |machine: &mut Machine| match verb {
+            let attempt = |machine: &mut Machine| match kind {
                 "quarantine" => quarantine(machine, &orphan).expect("turns").map(drop),
                 "restore" => restore(machine, orphan.uid).expect("turns").map(drop),
                 _ => purge(machine, &[orphan.uid]).expect("turns").map(drop),
@@ -358,26 +358,26 @@ fn after_any_fault_an_orphan_is_in_one_place_and_a_retry_succeeds() {
             if first.is_err() {
                 // A failed manifest rejects edits until the next open. Everything else can be retried at once.
                 let again = attempt(&mut machine);
-                eprintln!("{verb}, operation {k}: {first:?}, then {again:?}");
+                eprintln!("{kind}, operation {k}: {first:?}, then {again:?}");
             }
             machine.crash(|world| world.kill()).expect("a crash");
             machine.tolerant = false;
-            machine.open().unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
+            machine.open().unwrap_or_else(|broken| panic!("{kind}, operation {k}: {broken}"));
             machine.idle().expect("the background");
             let location =
-                location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{verb}, operation {k}: {broken}"));
-            assert!(location.is_some() || verb == "purge", "{verb}, operation {k}");
+                location_of(&machine, &orphan).unwrap_or_else(|broken| panic!("{kind}, operation {k}: {broken}"));
+            assert!(location.is_some() || kind == "purge", "{kind}, operation {k}");
             if location == Some("home") {
                 let orphan = Orphan { seen: seen(&machine.world), ..orphan.clone() };
                 assert_eq!(
                     quarantine(&mut machine, &orphan).expect("turns"),
                     Ok(QuarantineOutcome::Held(orphan.uid)),
-                    "{verb} {k}"
+                    "{kind} {k}"
                 );
             }
             let gone = purge(&mut machine, &[orphan.uid]).expect("turns").expect("a response");
-            assert_eq!(gone.kept, [], "{verb}, operation {k}");
-            assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None, "{verb}, operation {k}");
+            assert_eq!(gone.kept, [], "{kind}, operation {k}");
+            assert_eq!(location_of(&machine, &orphan).expect("nowhere"), None, "{kind}, operation {k}");
         }
     }
     assert!(fault_count > 20, "{fault_count}");
@@ -394,15 +394,14 @@ fn segment_creation_and_quarantine_of_the_same_directory_exclude_each_other() {
         machine.apply(Step::OpenLog(0)).expect("a log");
         machine.apply(Step::Turn(turns)).expect("turns");
         let directories = vec![(NAME.to_owned(), ObservedDirectory { evidence: Evidence::Empty, ctime_ms })];
-        let pending =
-            submit(&mut machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: 5, answer });
+        let pending = submit(&mut machine, |reply| OrphanRequest::Quarantine { directories, hold_until_ms: 5, reply });
         let append = Step::Append { log: 0, batches: 3, records: 2, bytes: 900 };
-        machine.run(&[Step::Answer, append, Step::Answer]).unwrap_or_else(|broken| panic!("{turns} turns: {broken}"));
-        let answer = wait_for(&mut machine, pending).expect("turns").expect("an answer of each").remove(0);
-        let expected = matches!(answer, Ok(_) | Err(OrphanError::Known { .. } | OrphanError::Changed { .. }));
-        assert!(expected, "{turns} turns: {answer:?}");
+        machine.run(&[Step::Respond, append, Step::Respond]).unwrap_or_else(|broken| panic!("{turns} turns: {broken}"));
+        let reply = wait_for(&mut machine, pending).expect("turns").expect("an answer of each").remove(0);
+        let expected = matches!(reply, Ok(_) | Err(OrphanError::Known { .. } | OrphanError::Changed { .. }));
+        assert!(expected, "{turns} turns: {reply:?}");
         let cut = Step::PowerFailure { loss: Loss::KeepAll, again_after: None };
-        machine.apply(cut).unwrap_or_else(|broken| panic!("{turns} turns: {answer:?}: {broken}"));
+        machine.apply(cut).unwrap_or_else(|broken| panic!("{turns} turns: {reply:?}: {broken}"));
     }
 }
 
@@ -418,13 +417,13 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
     };
     machine.world.keep_trace(true);
     let directories = names.iter().map(|name| (name.clone(), seen_at(&machine.world, name))).collect();
-    let request = submit(&mut machine, |answer| OrphanRequest::Quarantine { directories, hold_until_ms: 1, answer });
-    let answers = wait_for(&mut machine, request).expect("a turn").expect("no failure");
-    let uid_of = |answer| match answer {
+    let request = submit(&mut machine, |reply| OrphanRequest::Quarantine { directories, hold_until_ms: 1, reply });
+    let replies = wait_for(&mut machine, request).expect("a turn").expect("no failure");
+    let uid_of = |reply| match reply {
         Ok(QuarantineOutcome::Held(uid)) => uid,
         other => panic!("{other:?}"),
     };
-    let uids: Vec<Uid> = answers.into_iter().map(uid_of).collect();
+    let uids: Vec<Uid> = replies.into_iter().map(uid_of).collect();
     let (moves, syncs) = (starts(&machine, &["Rename"]), starts(&machine, &["SyncDirectory"]));
     assert!(moves == COUNT && syncs <= COUNT / 8, "{syncs} syncs for {moves} moves");
 
@@ -446,15 +445,15 @@ fn os_15_many_orphans_are_moved_and_emptied_together() {
 fn many_orphans(count: usize) -> (Machine, Vec<String>) {
     let mut machine = Machine::new(15, Config { manifest_bytes: 1 << 20, ..small() });
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     let append = Step::Append { log: 0, batches: 11, records: 1, bytes: 5_500 };
-    (0..count + 2).for_each(|_| machine.run(&[append, Step::Answer]).expect("a segment"));
+    (0..count + 2).for_each(|_| machine.run(&[append, Step::Respond]).expect("a segment"));
     machine.apply(Step::Idle).expect("all are sealed");
     let names: Vec<String> = (0..count).map(|number| format!("t0-r0-s{number}")).collect();
     let file = |name: &String| format!("{name}/data.0");
     let bytes: Vec<Vec<u8>> = names.iter().map(|name| machine.world.read_file(&file(name)).expect("there")).collect();
     let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) };
-    machine.run(&[trim, Step::Answer, Step::Idle]).expect("a trim");
+    machine.run(&[trim, Step::Respond, Step::Idle]).expect("a trim");
     names.iter().zip(&bytes).for_each(|(name, bytes)| machine.world.put_file(&file(name), bytes));
     (machine, names)
 }

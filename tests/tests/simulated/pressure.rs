@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline::simulation::{AppendAnswer, AppendPosition};
+use strandline::simulation::{AppendPosition, AppendResponse};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
@@ -37,7 +37,7 @@ fn filled(seed: u64, config: Config) -> Machine {
         machine.open()?;
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle])?;
         fill(&mut machine, 14)?;
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) }, Step::Respond, Step::Idle])?;
         fill(&mut machine, 4)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -69,8 +69,8 @@ fn leave_free(machine: &Machine, free: u64) {
 
 /// Makes log 1 create a segment, so that the store checks free space.
 fn trigger_space_check(machine: &mut Machine) -> Checked {
-    machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Answer])?;
-    machine.run(&[HALF_A_SEGMENT, Step::Answer, Step::Idle])
+    machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Respond])?;
+    machine.run(&[HALF_A_SEGMENT, Step::Respond, Step::Idle])
 }
 
 fn spares(world: &SimWorld) -> usize {
@@ -86,14 +86,14 @@ fn released(machine: &Machine) -> usize {
 }
 
 /// Appends without the model, and returns the response.
-fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
+fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendResponse {
     let queue = machine.running().queues[0].clone();
     let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40 | serial, 1, bytes));
     let mut pending = queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity");
     loop {
         machine.turn().expect("a turn");
-        if let Some(answer) = pending.try_take() {
-            return answer;
+        if let Some(reply) = pending.try_take() {
+            return reply;
         }
     }
 }
@@ -120,7 +120,7 @@ fn df_07_below_the_soft_threshold_the_pool_is_freed_and_accepts_no_files() {
         assert_eq!(machine.running().pressure().stage, Stage::Soft);
         assert_eq!(spares(&machine.world), 0);
         assert_eq!(machine.running().report.strays, [""; 0]);
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Respond, Step::Idle])?;
         assert_eq!((spares(&machine.world), released(&machine)), (0, 0), "what expires goes to the file system");
         fill(&mut machine, 2)
     });
@@ -129,7 +129,7 @@ fn df_07_below_the_soft_threshold_the_pool_is_freed_and_accepts_no_files() {
     until(&mut machine, Stage::Calm);
     let run = outcome(|| {
         fill(&mut machine, 4)?;
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(2)) }, Step::Respond, Step::Idle])?;
         assert!(spares(&machine.world) > 0, "the pool takes files in again");
         machine.apply(Step::Reopen)
     });
@@ -156,9 +156,9 @@ fn below_the_hard_watermark_only_appends_are_rejected() {
     let spare = spares(&machine.world) as u64 * SEGMENT;
     machine.world.set_capacity(used(&machine.world).saturating_sub(spare) + HARD / 2);
     let run = outcome(|| {
-        machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Seal }, Step::Respond])?;
         machine.run(&[HALF_A_SEGMENT, Step::Turn(2)])?;
-        machine.apply(Step::Answer)
+        machine.apply(Step::Respond)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
     until(&mut machine, Stage::Hard);
@@ -171,10 +171,10 @@ fn below_the_hard_watermark_only_appends_are_rejected() {
     assert_eq!((used(&machine.world), machine.world.files().len()), (bytes, operations), "nothing was tried");
     let run = outcome(|| {
         assert!(machine.read(0, Offset(u64::MAX >> 2), 100)?.is_err());
-        machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Answer])?;
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Respond])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Respond, Step::Idle])?;
         assert_eq!(released(&machine), 0, "its files are gone");
-        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Answer, Step::Idle])
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Respond, Step::Idle])
     });
     run.unwrap_or_else(|text| panic!("{text}"));
     machine.world.set_capacity(u64::MAX);
@@ -193,13 +193,13 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
         machine.open()?;
         assert_eq!(machine.running().pressure().stage, Stage::Hard, "before the first append");
         assert!(matches!(append(&mut machine, 1, 300), Err(AppendError::DiskAlmostFull { .. })));
-        machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Read { log: 0, per_mille: 999, bytes: 1_000 }, Step::Respond, Step::Idle])?;
         assert_eq!(spares(&machine.world), 0, "the pool went first");
         // Whatever filled the disk takes the freed space too.
         machine.world.set_capacity(used(&machine.world));
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Respond, Step::Idle])?;
         assert_eq!(released(&machine), 0);
-        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 1, op: LogOp::Delete }, Step::Respond, Step::Idle])?;
         assert_eq!(released(&machine), 0);
         leave_free(&machine, 2 * SOFT);
         until(&mut machine, Stage::Calm);
@@ -212,11 +212,11 @@ fn df_02_a_store_with_no_byte_free_opens_reads_trims_deletes_and_comes_back_by_i
 fn removal_that_hits_enospc_spends_the_reserve_unlinks_in_place_and_restores_the_reserve() {
     let mut machine = filled(5, config());
     assert_eq!(reserve(&machine.world), RESERVE);
-    let rename = FaultTrigger::VerbOnPath(OperationKind::Rename, "t0-r0".to_owned());
+    let rename = FaultTrigger::KindOnPath(OperationKind::Rename, "t0-r0".to_owned());
     machine.world.inject(Fault { when: rename, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Forever });
     machine.world.keep_trace(true);
     let run = outcome(|| {
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Answer])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(1)) }, Step::Respond])?;
         machine.apply(Step::Idle)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -318,7 +318,7 @@ fn an_idle_store_with_enough_space_does_not_poll_the_disk() {
 fn a_failing_free_space_query_stops_nothing() {
     let mut machine = filled(10, config());
     machine.world.inject(Fault {
-        when: FaultTrigger::Verb(OperationKind::Space),
+        when: FaultTrigger::Kind(OperationKind::Space),
         what: FaultEffect::Errno(Errno::IO),
         times: Times::Forever,
     });
@@ -338,11 +338,11 @@ fn hit_full_disk(seed: u64) -> Option<Machine> {
     machine.world.set_copy_on_write(copies);
     machine.open().expect("an open");
     let big = Step::Append { log: 0, batches: 3, records: 2, bytes: 4_000 };
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle, big, Step::Answer]).expect("appends");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Idle, big, Step::Respond]).expect("appends");
     leave_free(&machine, if copies { 2 * 4096 } else { 5 * 4096 });
     machine.tolerant = true;
     for _ in 0..200 {
-        machine.run(&[big, Step::Answer]).unwrap_or_else(|violation| panic!("{violation:?}"));
+        machine.run(&[big, Step::Respond]).unwrap_or_else(|violation| panic!("{violation:?}"));
         if machine.model.logs[0].waiting.iter().any(|sent| sent.failed) {
             return Some(machine);
         }
@@ -355,7 +355,7 @@ fn append_until_resumed(machine: &mut Machine) -> Checked<Option<u64>> {
     let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 700 };
     let end = machine.running().opened[&0].1.shared.bounds().end;
     for refused in 0..60 {
-        machine.run(&[append, Step::Answer, Step::Turn(600)])?;
+        machine.run(&[append, Step::Respond, Step::Turn(600)])?;
         if machine.model.logs[0].held.last().is_some_and(|held| held.acknowledged && held.end() > end) {
             return Ok(Some(refused));
         }
@@ -373,9 +373,9 @@ fn a_log_whose_write_hit_enospc_resumes_when_space_is_free() {
         healed += 1;
         machine.tolerant = false;
         fill(&mut machine, 3)?;
-        machine.run(&[Step::Operation { log: 0, op: LogOp::Truncate(At::Back(3)) }, Step::Answer, Step::Idle])?;
+        machine.run(&[Step::Operation { log: 0, op: LogOp::Truncate(At::Back(3)) }, Step::Respond, Step::Idle])?;
         machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })?;
-        machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Answer, Step::Reopen])
+        machine.run(&[Step::Append { log: 0, batches: 2, records: 2, bytes: 900 }, Step::Respond, Step::Reopen])
     });
     assert!(healed >= 10, "only {healed} logs went on");
 }
@@ -388,14 +388,14 @@ fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space(
     machine.run(&[Step::OpenLog(0), Step::Idle, append, Step::Idle]).expect("appends");
     let next = machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s1/"));
     assert!(next, "the next segment is not begun: the test proves nothing");
-    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
     machine.tolerant = true;
-    machine.run(&[append, Step::Answer]).expect("refused");
+    machine.run(&[append, Step::Respond]).expect("refused");
     assert!(machine.model.logs[0].waiting.iter().any(|sent| sent.failed), "no write failed");
     assert!(append_until_resumed(&mut machine).expect("appends").is_some(), "the log does not go on");
     machine.tolerant = false;
-    machine.run(&[append, Step::Answer, Step::Reopen]).expect("all is there");
+    machine.run(&[append, Step::Respond, Step::Reopen]).expect("all is there");
 }
 
 /// Only the next open can tell what the failed flush lost, so the log must not resume as it does after ENOSPC alone.
@@ -407,15 +407,15 @@ fn a_log_whose_flush_fails_after_enospc_stays_failed_until_the_next_open() {
         machine.open().expect("an open");
         let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
         let written = Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level: Level::Written };
-        machine.run(&[Step::OpenLog(0), append, Step::Answer, Step::Idle, written, Step::Answer]).expect("appends");
-        for (verb, path, errno) in
+        machine.run(&[Step::OpenLog(0), append, Step::Respond, Step::Idle, written, Step::Respond]).expect("appends");
+        for (kind, path, errno) in
             [(OperationKind::Write, "t0-r0-s0/", Errno::NOSPC), (OperationKind::Sync, "", Errno::IO)]
         {
-            let when = FaultTrigger::VerbOnPath(verb, path.to_owned());
+            let when = FaultTrigger::KindOnPath(kind, path.to_owned());
             machine.world.inject(Fault { when, what: FaultEffect::Errno(errno), times: Times::Once });
         }
         machine.tolerant = true;
-        machine.run(&[Step::UntilDurable { log: 0, now: true }, append, Step::Answer, Step::Idle]).expect("refused");
+        machine.run(&[Step::UntilDurable { log: 0, now: true }, append, Step::Respond, Step::Idle]).expect("refused");
         if machine.world.faults_fired() < 2 {
             continue;
         }
@@ -451,7 +451,7 @@ fn a_crash_at_any_turn_of_resuming_after_a_full_disk_keeps_what_was_acknowledged
             machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
             let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
             for _ in 0..4 {
-                machine.run(&[append, Step::Answer, Step::Turn(30)])?;
+                machine.run(&[append, Step::Respond, Step::Turn(30)])?;
                 machine.apply(Step::Idle)?;
             }
             Ok(())
@@ -484,14 +484,14 @@ fn any_operation_may_fail_while_resuming_after_a_full_disk() {
                 let run = outcome(|| {
                     let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
                     for _ in 0..4 {
-                        machine.run(&[append, Step::Answer, Step::Turn(600)])?;
+                        machine.run(&[append, Step::Respond, Step::Turn(600)])?;
                     }
                     fault_count += machine.world.faults_fired().min(1);
                     machine.world.clear_faults();
                     machine.tolerant = false;
                     let loss = [Loss::DropAll, Loss::KeepAll, Loss::Random][(k as usize + number) % 3];
                     machine.apply(Step::PowerFailure { loss, again_after: None })?;
-                    machine.run(&[append, Step::Answer, Step::Reopen, Step::Idle])
+                    machine.run(&[append, Step::Respond, Step::Reopen, Step::Idle])
                 });
                 run.unwrap_or_else(|text| panic!("operation {k}, {what:?}, seed {seed}: {text}"));
                 runs += 1;
@@ -510,32 +510,32 @@ fn cp_10_compaction_may_use_the_space_denied_to_appends_and_a_full_disk_only_del
     until(&mut machine, Stage::Hard);
     assert!(matches!(append(&mut machine, 1, 300), Err(AppendError::DiskAlmostFull { .. })));
     machine.tolerant = true;
-    machine.run(&[Step::Answer, MERGE, Step::Answer, Step::Idle]).expect("merged");
+    machine.run(&[Step::Respond, MERGE, Step::Respond, Step::Idle]).expect("merged");
     assert_eq!(machine.running().compacted.len(), 1);
     // With no free block, the compaction fails before it writes anything, and the store keeps working.
     leave_free(&machine, 0);
-    machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("refused");
+    machine.run(&[MERGE, Step::Respond, Step::Idle]).expect("refused");
     assert_eq!(machine.running().compacted.len(), 1);
     // Deleting whole segments needs no space, and frees some.
     let before = used(&machine.world);
     machine
-        .run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(3)) }, Step::Answer, Step::Idle])
+        .run(&[Step::Operation { log: 0, op: LogOp::Trim(At::Back(3)) }, Step::Respond, Step::Idle])
         .expect("trimmed");
     assert!(used(&machine.world) < before);
-    machine.run(&[Step::Reopen, Step::Answer]).expect("a full disk opens, and nothing is lost");
+    machine.run(&[Step::Reopen, Step::Respond]).expect("a full disk opens, and nothing is lost");
 }
 
 #[test]
 fn cp_10_a_compaction_needs_only_the_space_of_the_records_that_it_keeps() {
     let mut machine = filled(11, Config { spare_bytes_max: 0, ..config() });
-    machine.run(&[Step::Answer, Step::Idle]).expect("idle");
+    machine.run(&[Step::Respond, Step::Idle]).expect("idle");
     // There is never enough space to preallocate the size of all inputs.
     machine.world.inject(Fault {
-        when: FaultTrigger::Verb(OperationKind::Allocate),
+        when: FaultTrigger::Kind(OperationKind::Allocate),
         what: FaultEffect::Errno(Errno::NOSPC),
         times: Times::Forever,
     });
-    machine.run(&[Step::Merge { log: 0, place: 0, count: 2 }, Step::Answer, Step::Idle]).expect("merged");
+    machine.run(&[Step::Merge { log: 0, place: 0, count: 2 }, Step::Respond, Step::Idle]).expect("merged");
     assert!(machine.world.faults_fired() > 0);
     assert_eq!(machine.running().compacted.len(), 1);
     machine.world.clear_faults();

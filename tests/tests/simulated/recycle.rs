@@ -25,7 +25,7 @@ fn fill(machine: &mut Machine) -> Checked {
 /// A machine with spare files.
 fn recycled(seed: u64, config: Config) -> Machine {
     let mut machine = machine(seed, config);
-    fill(&mut machine).and_then(|()| machine.run(&[TRIM, Step::Answer, Step::Idle])).expect("a trim");
+    fill(&mut machine).and_then(|()| machine.run(&[TRIM, Step::Respond, Step::Idle])).expect("a trim");
     machine
 }
 
@@ -109,7 +109,7 @@ fn foreign_files_in_the_pool_are_left_alone_and_reported() {
     let mut machine = recycled(5, small());
     machine.close().expect("a clean close");
     let found = spares(&machine.world);
-    machine.world.rot(&found[0].0, 20, 0xff);
+    machine.world.corrupt(&found[0].0, 20, 0xff);
     machine.world.put_file("spare/notes", b"by an operator");
     assert!(machine.start(None).expect("an open"));
     let directory = found[0].0.trim_end_matches("/data.0").to_owned();
@@ -128,9 +128,9 @@ fn a_crash_at_any_turn_of_recycling_and_reuse_keeps_what_was_acknowledged() {
     let run = outcome(|| {
         fill(&mut machine)?;
         machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
-        machine.run(&[TRIM, Step::Answer, Step::Idle])?;
+        machine.run(&[TRIM, Step::Respond, Step::Idle])?;
         let append = Step::Append { log: 0, batches: 3, records: 2, bytes: 5_500 };
-        (0..8).try_for_each(|_| machine.run(&[append, Step::Answer]))
+        (0..8).try_for_each(|_| machine.run(&[append, Step::Respond]))
     });
     if let Err(text) = run {
         panic!("{text}");
@@ -195,7 +195,7 @@ fn a_file_that_a_kill_left_in_the_pool_stays_when_it_is_used_and_the_power_fails
     let (config, count) = (machine.config.clone(), used.clone());
     let run = outcome(|| {
         let append = Step::Append { log: 0, batches: 10, records: 2, bytes: 5_500 };
-        machine.run(&[append, Step::Answer, append, Step::Idle, TRIM, Step::Answer])?;
+        machine.run(&[append, Step::Respond, append, Step::Idle, TRIM, Step::Respond])?;
         machine.observer = Some(Box::new(move |world, model| {
             let image = world.snapshot();
             image.kill();
@@ -224,16 +224,16 @@ fn use_spares(machine: &mut Machine) -> Checked {
 #[test]
 fn a_spare_directory_reused_on_a_retry_does_not_return_to_the_pool_after_a_power_cut() {
     let mut fired = 0;
-    for verb in [OperationKind::OpenDirectory, OperationKind::Open, OperationKind::Read, OperationKind::DurableWrite] {
+    for kind in [OperationKind::OpenDirectory, OperationKind::Open, OperationKind::Read, OperationKind::DurableWrite] {
         for segment in 3..9 {
             let mut machine = recycled(18, Config { spare_bytes_max: 64 << 10, ..small() });
             machine.tolerant = true;
-            let when = FaultTrigger::VerbOnPath(verb, format!("t0-r0-s{segment}"));
+            let when = FaultTrigger::KindOnPath(kind, format!("t0-r0-s{segment}"));
             machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::NOSPC), times: Times::Once });
             fill(&mut machine).expect("appends");
             fired += machine.world.faults_fired();
             cut_power_without_faults(&mut machine)
-                .unwrap_or_else(|violation| panic!("{verb:?}, segment {segment}: {violation}"));
+                .unwrap_or_else(|violation| panic!("{kind:?}, segment {segment}: {violation}"));
         }
     }
     assert!(fired > 4, "{fired} faults");
@@ -252,12 +252,12 @@ fn crash_under_first_name(back: u64) -> bool {
     let mut machine = machine(21, small());
     fill(&mut machine).expect("appends");
     let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Back(back)) };
-    machine.run(&[cut, Step::Answer, Step::Idle]).expect("a truncation");
+    machine.run(&[cut, Step::Respond, Step::Idle]).expect("a truncation");
     let rewritten = |world: &SimWorld| world.files().iter().any(|(path, _)| path.ends_with("/data.1"));
     let first_name = |(path, _): &(String, u64)| Some(format!("{}/data.0", path.strip_suffix("/data.1")?));
     let Some(path) = machine.world.files().iter().find_map(first_name) else { return false };
     fill(&mut machine).expect("appends");
-    machine.run(&[TRIM, Step::Answer]).expect("a trim");
+    machine.run(&[TRIM, Step::Respond]).expect("a trim");
     for _ in 0..10_000 {
         if !rewritten(&machine.world) {
             break;

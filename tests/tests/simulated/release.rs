@@ -20,7 +20,7 @@ fn closed(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
     let append = Step::Append { log: 0, batches: 30, records: 2, bytes: 5_500 };
-    machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Idle]).expect("appends");
+    machine.run(&[Step::OpenLog(0), Step::Respond, append, Step::Idle]).expect("appends");
     machine.close().expect("a clean close");
     machine
 }
@@ -67,7 +67,7 @@ fn a_released_segment_is_removed_after_the_open_and_forgotten_then() {
     assert_eq!(open_and_idle(&mut machine).expect("an open"), []);
     let gone = |path: &String| path.starts_with("t0-r0-s0/");
     assert_eq!(paths(&machine), before.into_iter().filter(|path| !gone(path)).collect::<Vec<_>>());
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("the log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("the log");
     let read = machine.read(0, Offset(0), 100).expect("a response");
     assert!(matches!(read, Err(strandline::ReadError::OutOfRange { earliest, .. }) if earliest.0 > 0), "{read:?}");
     machine.close().expect("a clean close");
@@ -108,7 +108,7 @@ fn a_released_file_with_a_corrupt_header_is_identified_by_its_batches_or_else_ke
     let mut machine = closed(4);
     let uid = first(&machine).record.uid;
     release(&machine, 0);
-    machine.world.rot(FIRST, 20, 0xff);
+    machine.world.corrupt(FIRST, 20, 0xff);
     let world = machine.world.snapshot();
     assert_eq!(open_and_idle(&mut machine).expect("an open"), []);
     assert!(machine.world.read_file(FIRST).is_none());

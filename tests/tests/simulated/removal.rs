@@ -38,7 +38,7 @@ fn filled(seed: u64, config: Config) -> Machine {
 
 fn trim(machine: &mut Machine) -> Checked {
     machine.world.keep_trace(true);
-    machine.run(&[TRIM, Step::Answer, Step::Idle])
+    machine.run(&[TRIM, Step::Respond, Step::Idle])
 }
 
 /// The trace lines that contain all of `parts`, in order.
@@ -79,7 +79,7 @@ fn os_11_enoent_counts_as_removed() {
     for what in [OperationKind::Unlink, OperationKind::RemoveDirectory, OperationKind::OpenDirectory] {
         let mut machine = filled(3, config());
         let absent = FaultEffect::Errno(Errno::NOENT);
-        let when = FaultTrigger::VerbOnPath(what, "t0-r0-s0".to_owned());
+        let when = FaultTrigger::KindOnPath(what, "t0-r0-s0".to_owned());
         machine.world.inject(Fault { when, what: absent, times: Times::Once });
         trim(&mut machine).expect("a trim");
         assert_eq!(released(&machine), 0, "{what:?}");
@@ -89,10 +89,10 @@ fn os_11_enoent_counts_as_removed() {
 #[test]
 fn a_failing_removal_is_retried_and_blocks_no_other() {
     let mut machine = filled(4, config());
-    let when = FaultTrigger::VerbOnPath(OperationKind::Unlink, "t0-r0-s0/data.0".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Unlink, "t0-r0-s0/data.0".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::ACCESS), times: Times::Forever });
     machine.world.keep_trace(true);
-    machine.run(&[TRIM, Step::Answer]).expect("a trim");
+    machine.run(&[TRIM, Step::Respond]).expect("a trim");
     // The unlink is retried forever, so the disk never becomes idle.
     for _ in 0..300 {
         machine.turn().expect("a turn");
@@ -110,11 +110,11 @@ fn a_failing_removal_is_retried_and_blocks_no_other() {
 #[test]
 fn a_hard_linked_file_is_only_unlinked() {
     let mut machine = filled(5, Config { spare_bytes_max: 1 << 30, ..config() });
-    let when = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/data.0".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Open, "t0-r0-s0/data.0".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::MLINK), times: Times::Once });
     trim(&mut machine).expect("a trim");
-    for verb in ["Truncate", "Write", "Rename"] {
-        assert_eq!(trace_lines(&machine, &[verb, "t0-r0-s0/data.0"]), [""; 0]);
+    for kind in ["Truncate", "Write", "Rename"] {
+        assert_eq!(trace_lines(&machine, &[kind, "t0-r0-s0/data.0"]), [""; 0]);
     }
     assert!(!exists(&machine, "t0-r0-s0/data.0"));
     assert_eq!(released(&machine), 0);
@@ -126,7 +126,7 @@ fn a_crash_at_any_turn_of_a_removal_in_steps_keeps_what_was_acknowledged() {
     let mut machine = filled(6, config());
     let run = outcome(|| {
         machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
-        machine.run(&[TRIM, Step::Answer, Step::Idle])
+        machine.run(&[TRIM, Step::Respond, Step::Idle])
     });
     if let Err(text) = run {
         panic!("{text}");
@@ -151,7 +151,7 @@ fn what_closing_interrupts_is_finished_after_the_next_open() {
     assert!(!exists(&machine, "t0-r0-s0/data.0"));
     let mut machine = filled(8, config());
     let run = outcome(|| {
-        machine.run(&[TRIM, Step::Answer, Step::Reopen])?;
+        machine.run(&[TRIM, Step::Respond, Step::Reopen])?;
         assert!(released(&machine) > 0 || !exists(&machine, "t0-r0-s0/data.0"));
         machine.apply(Step::Idle)
     });
@@ -174,21 +174,21 @@ fn a_failed_flush_of_the_remover_fails_logs_with_writes_in_flight() {
             while machine.world.faults_fired() == 0 {
                 machine.run(&[append, Step::Turn(1)])?;
             }
-            machine.run(&[append, Step::Answer])
+            machine.run(&[append, Step::Respond])
         });
         run.unwrap_or_else(|text| panic!("{text}"));
         let queue = machine.running().queues[0].clone();
         let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
         let mut pending = queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity");
-        let answer = loop {
+        let reply = loop {
             machine.turn().expect("a turn");
-            if let Some(answer) = pending.try_take() {
-                break answer;
+            if let Some(reply) = pending.try_take() {
+                break reply;
             }
         };
         assert!(
-            matches!((fails, &answer), (true, Err(AppendError::Latched { .. })) | (false, Ok(_))),
-            "{fails}: {answer:?}"
+            matches!((fails, &reply), (true, Err(AppendError::Latched { .. })) | (false, Ok(_))),
+            "{fails}: {reply:?}"
         );
     }
 }

@@ -37,9 +37,9 @@ fn a_seal_that_hit_enospc_does_not_block_retention_even_if_the_disk_stays_full()
     for times in [Times::Once, Times::Forever] {
         let mut store = unsealed(times);
         // Every retention pass starts with an inventory.
-        let (queue, (answer, inventory)) = (store.machine.running().queues[0].clone(), pair());
+        let (queue, (reply, inventory)) = (store.machine.running().queues[0].clone(), pair());
         queue.push(Command::Inventory {
-            answer,
+            reply,
             admitted: queue.try_admit(strandline::simulation::Class::Maintenance).expect("admitted"),
         });
         store.wait(inventory).expect("an inventory");
@@ -85,7 +85,7 @@ fn a_durable_truncation_takes_effect_even_if_clearing_fails() {
 
 #[test]
 fn a_failed_reopen_of_an_idle_log_is_retried_unless_a_flush_failed() {
-    for (verb, errno) in [
+    for (kind, errno) in [
         (OperationKind::Open, Errno::IO),
         (OperationKind::Read, Errno::NOMEM),
         (OperationKind::Write, Errno::NOSPC),
@@ -95,12 +95,15 @@ fn a_failed_reopen_of_an_idle_log_is_retried_unless_a_flush_failed() {
         store.fill(0..2);
         let mut store = reopened(store);
         // Garbage past the end makes the reopen write.
-        store.machine.world.rot("t0-r0-s0/data.0", 8_000, 1);
-        store.inject(verb, FaultEffect::Errno(errno), Times::Forever);
+        store.machine.world.corrupt("t0-r0-s0/data.0", 8_000, 1);
+        store.inject(kind, FaultEffect::Errno(errno), Times::Forever);
         let failed = store.append(&[2]);
-        assert!(matches!(failed, Err(AppendError::Rouse { .. } | AppendError::Latched { .. })), "{verb:?}: {failed:?}");
+        assert!(
+            matches!(failed, Err(AppendError::Reopen { .. } | AppendError::Latched { .. })),
+            "{kind:?}: {failed:?}"
+        );
         store.machine.world.clear_faults();
-        assert_eq!(store.append(&[2]).is_err(), (verb, errno) == (OperationKind::Write, Errno::IO), "{verb:?} {errno}");
+        assert_eq!(store.append(&[2]).is_err(), (kind, errno) == (OperationKind::Write, Errno::IO), "{kind:?} {errno}");
     }
 }
 
@@ -111,9 +114,9 @@ fn a_manifest_checkpoint_that_only_the_page_cache_has_is_made_durable_before_the
         machine.world.set_direct(false);
         machine.open().expect("an open");
         let append = Step::Append { log: 0, batches: 2, records: 2, bytes: 300 };
-        machine.run(&[Step::OpenLog(0), Step::Answer, append, Step::Answer]).expect("appends");
+        machine.run(&[Step::OpenLog(0), Step::Respond, append, Step::Respond]).expect("appends");
         machine.close().expect("a close");
-        let when = FaultTrigger::VerbOnPath(OperationKind::DurableWrite, "manifest/".into());
+        let when = FaultTrigger::KindOnPath(OperationKind::DurableWrite, "manifest/".into());
         machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDirty, times: Times::Forever });
         machine.start(None).expect_err("the headers of the checkpoint are not flushed");
         machine.world.clear_faults();
@@ -132,7 +135,7 @@ fn a_checkpoint_that_is_corrupt_in_both_copies_is_not_taken_for_an_empty_manifes
     let mut machine = Machine::new(3, small());
     machine.open().and(machine.close()).expect("a store");
     for copy in ["manifest/a", "manifest/b"] {
-        machine.world.rot(copy, 4_096 + 8, 1);
+        machine.world.corrupt(copy, 4_096 + 8, 1);
     }
     let opened = open(&machine.world, &machine.config, None, || Ok(()));
     assert!(matches!(opened, Ok(Opening::Refused(OpenError::ManifestDamaged { .. }))), "{opened:?}");

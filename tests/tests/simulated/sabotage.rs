@@ -121,8 +121,8 @@ fn a_write_before_the_manifest_knows_that_its_log_is_dirty_is_noticed() {
 
 #[test]
 fn an_acknowledgement_before_the_write_has_completed_is_noticed() {
-    disk(Lie::AnswerBeforeCompletion, Tier::T1);
+    disk(Lie::RespondBeforeCompletion, Tier::T1);
     for tier in [Tier::T1, Tier::T1b, Tier::T5] {
-        engine(Sabotage::AnswerBeforeCompletion, tier);
+        engine(Sabotage::RespondBeforeCompletion, tier);
     }
 }

@@ -1,12 +1,12 @@
 //! Scrubbing rereads a segment in the background. It reports exactly the real damage with positions, and never writes.
 
-use super::cases::{answer_of, send};
+use super::cases::{response_of, send};
 use super::clock::{crash_everywhere, fail_everywhere, snapshots};
 use strandline::config::Config;
 use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
 use strandline::simulation::{
-    Command, IoSize, Operation, OperationResult, ScrubAnswer, ScrubRequest, ScrubResult, SegmentSource, Target,
+    Command, IoSize, Operation, OperationResult, ScrubRequest, ScrubResponse, ScrubResult, SegmentSource, Target,
     batch_limit, scan,
 };
 use strandline::{Damage, LogId, OperationError, ScrubAt, ScrubCursor};
@@ -24,31 +24,31 @@ const SEAL: Step = Step::Operation { log: 0, op: LogOp::Seal };
 fn sealed(seed: u64, config: Config) -> Machine {
     let mut machine = Machine::new(seed, config);
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     for _ in 0..2 {
-        machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer, Step::Idle]).expect("a segment");
+        machine.run(&[APPEND, Step::Respond, SEAL, Step::Respond, Step::Idle]).expect("a segment");
     }
-    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
+    machine.run(&[APPEND, Step::Respond, Step::Idle]).expect("an active segment");
     machine
 }
 
 fn target(machine: &mut Machine, seq: u32) -> OperationResult<Target> {
-    let (answer, pending) = pair();
+    let (reply, pending) = pair();
     let seq = Seq::new(seq).expect("small");
-    assert!(machine.running().try_submit(0, Operation::Target { seq, answer }), "the queue is full");
-    answer_of(machine, pending)
+    assert!(machine.running().try_submit(0, Operation::Target { seq, reply }), "the queue is full");
+    response_of(machine, pending)
 }
 
-fn begin(machine: &mut Machine, target: Target) -> Pending<ScrubAnswer> {
-    let (answer, pending) = pair();
-    machine.running().scrubs().put([ScrubRequest { target, answer }]);
+fn begin(machine: &mut Machine, target: Target) -> Pending<ScrubResponse> {
+    let (reply, pending) = pair();
+    machine.running().scrubs().put([ScrubRequest { target, reply }]);
     pending
 }
 
-fn scrub(machine: &mut Machine, seq: u32) -> ScrubAnswer {
+fn scrub(machine: &mut Machine, seq: u32) -> ScrubResponse {
     let target = target(machine, seq).expect("it is sealed");
     let pending = begin(machine, target);
-    answer_of(machine, pending)
+    response_of(machine, pending)
 }
 
 /// A segment's path, and the position and length of each of its batches.
@@ -70,7 +70,7 @@ fn an_intact_segment_is_read_to_its_end_and_nothing_is_written() {
     let trace = machine.world.trace();
     let starts: Vec<_> = trace.iter().filter(|line| line.starts_with("start")).collect();
     assert!(!starts.is_empty(), "{trace:#?}");
-    let reads = |line: &str| ["Read", "Open", "Sleep"].iter().any(|verb| line.contains(verb));
+    let reads = |line: &str| ["Read", "Open", "Sleep"].iter().any(|kind| line.contains(kind));
     assert!(starts.iter().all(|line| reads(line)), "{starts:#?}");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     assert!(found.bytes > 3 * 3_000, "{} bytes", found.bytes);
@@ -82,13 +82,13 @@ fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
     for pause in [Step::Idle, Step::Reopen] {
         let mut machine = sealed(1, small());
         machine
-            .run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer])
+            .run(&[APPEND, Step::Respond, Step::Operation { log: 0, op: LogOp::Verify }, Step::Respond])
             .expect("written back");
-        machine.run(&[pause, Step::OpenLog(0), Step::Answer]).expect("a log");
+        machine.run(&[pause, Step::OpenLog(0), Step::Respond]).expect("a log");
         let (path, batches) = batch_positions(&machine, 2);
         let found = scrub(&mut machine, 2).expect("read");
         assert_eq!((found.batches, found.damage, found.index), (6, vec![], None), "{pause:?}");
-        machine.world.rot(&path, batches[1].0.0 + 500, 1);
+        machine.world.corrupt(&path, batches[1].0.0 + 500, 1);
         let found = scrub(&mut machine, 2).expect("read");
         assert_eq!(Vec::from_iter(found.damage.iter().map(|damage| damage.position)), [batches[1].0], "{pause:?}");
     }
@@ -103,12 +103,12 @@ fn a_flipped_bit_is_reported_with_its_position_and_the_file_is_unchanged() {
     let (mut in_header, mut in_batches, mut in_index) = (0, 0, 0);
     for byte in (0..size).step_by(61) {
         let world = whole.world.snapshot();
-        world.rot(&path, byte, 4);
+        world.corrupt(&path, byte, 4);
         let mut machine = Machine::on(world, whole.config.clone(), whole.model.clone());
         machine.tolerant = true;
         machine.world.power_failure(Loss::KeepAll);
         machine.start(None).expect("it opens");
-        machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+        machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
         let before = machine.world.read_file(&path);
         let ScrubResult { damage, index, .. } = scrub(&mut machine, 0).expect("read");
         assert_eq!(machine.world.read_file(&path), before, "byte {byte}");
@@ -146,12 +146,12 @@ fn a_segment_removed_or_truncated_during_a_scrub_is_never_taken_for_damaged() {
                 machine.turn().expect("a turn");
             }
             let early = pending.try_take();
-            machine.run(&[Step::Operation { log: 0, op }, Step::Answer]).expect("done");
+            machine.run(&[Step::Operation { log: 0, op }, Step::Respond]).expect("done");
             // New segments reuse the released files.
             for _ in 0..3 {
-                machine.run(&[APPEND, Step::Answer, SEAL, Step::Answer]).expect("a segment");
+                machine.run(&[APPEND, Step::Respond, SEAL, Step::Respond]).expect("a segment");
             }
-            let found = early.unwrap_or_else(|| answer_of(&mut machine, pending));
+            let found = early.unwrap_or_else(|| response_of(&mut machine, pending));
             let now = target(&mut machine, 0);
             let is_same = now.as_ref() == Ok(&before);
             changed += usize::from(!is_same);
@@ -174,12 +174,12 @@ fn any_operation_may_fail_during_a_scrub_and_the_log_continues() {
         |machine, k| {
             let target = target(machine, 0).expect("it is sealed");
             let pending = begin(machine, target);
-            let answer = answer_of(machine, pending);
+            let reply = response_of(machine, pending);
             // An unreadable part of the disk counts as damage for as long as it is unreadable.
             let unread = |damage: &Damage| damage.reason.contains("cannot be read");
-            assert!(answer.iter().flat_map(|found| &found.damage).all(unread), "operation {k:?}: {answer:?}");
+            assert!(reply.iter().flat_map(|found| &found.damage).all(unread), "operation {k:?}: {reply:?}");
             machine.world.clear_faults();
-            machine.run(&[APPEND, Step::Answer]).expect("appends go on");
+            machine.run(&[APPEND, Step::Respond]).expect("appends go on");
             assert!(scrub(machine, 0).expect("read").damage.is_empty(), "operation {k:?}");
         },
     );
@@ -192,7 +192,7 @@ fn concurrent_scrub_requests_run_one_after_the_other() {
     let targets = [0, 1, 0].map(|seq| target(&mut machine, seq).expect("it is sealed"));
     let pending = targets.map(|target| begin(&mut machine, target));
     for pending in pending {
-        let found = answer_of(&mut machine, pending).expect("read");
+        let found = response_of(&mut machine, pending).expect("read");
         assert_eq!((found.damage, found.index), (vec![], None));
     }
 }
@@ -210,12 +210,12 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     };
     let mut machine = Machine::new(6, config);
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     let append = Step::Append { log: 0, batches: 5, records: 1, bytes: 33_000 };
     for _ in 0..8 {
-        machine.run(&[append, Step::Answer]).expect("appends");
+        machine.run(&[append, Step::Respond]).expect("appends");
     }
-    machine.run(&[SEAL, Step::Answer, Step::Idle, APPEND, Step::Answer, Step::Idle]).expect("a seal");
+    machine.run(&[SEAL, Step::Respond, Step::Idle, APPEND, Step::Respond, Step::Idle]).expect("a seal");
     let (path, batches) = batch_positions(&machine, 0);
     let size = machine.world.read_file(&path).expect("it is there").len() as u64;
     let data_end = batches.last().map_or(0, |(at, length)| at.0 + length);
@@ -227,25 +227,25 @@ fn a_shrunk_segment_is_scrubbed_up_to_its_own_index() {
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     // With only the footer damaged, all data is readable and the footer can be rebuilt.
     machine.close().expect("a clean close");
-    machine.world.rot(&path, size - 100, 1);
-    machine.world.rot(&path, size - BLOCK as u64, 1);
+    machine.world.corrupt(&path, size - 100, 1);
+    machine.world.corrupt(&path, size - BLOCK as u64, 1);
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     let found = scrub(&mut machine, 0).expect("read");
     assert!(found.damage.is_empty() && found.index.is_some(), "{found:?}");
     for held in machine.model.logs[0].held.clone() {
         let read = machine.read(0, held.first, 1).expect("a response").expect("it is intact");
         assert_eq!(read.batches[0].first(), held.first);
     }
-    let (answer, pending) = pair();
+    let (reply, pending) = pair();
     assert!(
-        machine.running().try_submit(0, Operation::RebuildIndex { seq: Seq::default(), answer }),
+        machine.running().try_submit(0, Operation::RebuildIndex { seq: Seq::default(), reply }),
         "the queue is full"
     );
-    answer_of(&mut machine, pending).expect("built again");
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(0, Operation::Verify { seq: None, answer }), "the queue is full");
-    assert_eq!(answer_of(&mut machine, pending).expect("verified").rot, []);
+    response_of(&mut machine, pending).expect("built again");
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(0, Operation::Verify { seq: None, reply }), "the queue is full");
+    assert_eq!(response_of(&mut machine, pending).expect("verified").corruption, []);
     assert_eq!(scrub(&mut machine, 0).expect("read").index, None);
 }
 
@@ -260,11 +260,11 @@ fn long_with(scrub_bytes_per_second: u64) -> Machine {
     let limits = Config { batch_bytes_max: 64 << 10, commit_bytes_max: 128 << 10, arena_bytes: 8 << 20, ..small };
     let mut machine = Machine::new(7, Config { segment_bytes: 4 << 20, ..limits });
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
     for bytes in (0..20).map(|number| 500 + number * 1_900) {
-        machine.run(&[Step::Append { log: 0, batches: 3, records: 1, bytes }, Step::Answer]).expect("appends");
+        machine.run(&[Step::Append { log: 0, batches: 3, records: 1, bytes }, Step::Respond]).expect("appends");
     }
-    machine.run(&[SEAL, Step::Answer, Step::Idle]).expect("a seal");
+    machine.run(&[SEAL, Step::Respond, Step::Idle]).expect("a seal");
     machine
 }
 
@@ -335,7 +335,7 @@ fn cursor(begun_ms: u64, seq: u32) -> ScrubCursor {
 }
 
 fn begin_saving(machine: &mut Machine, cursor: ScrubCursor) -> Pending<OperationResult<()>> {
-    send(machine, 0, |_, answer, admitted| Command::ScrubCursor { cursor, answer, admitted })
+    send(machine, 0, |_, reply, admitted| Command::ScrubCursor { cursor, reply, admitted })
 }
 
 #[test]
@@ -343,15 +343,15 @@ fn the_scrub_cursor_is_old_or_new_after_a_crash_at_any_turn() {
     let (old, new) = (cursor(5, 0), cursor(6, 1));
     let mut machine = sealed(4, small());
     let pending = begin_saving(&mut machine, old.clone());
-    answer_of(&mut machine, pending).expect("kept");
+    response_of(&mut machine, pending).expect("kept");
     let pending = begin_saving(&mut machine, new.clone());
-    let (answer, snapshots) = snapshots(&mut machine, pending);
-    assert_eq!((answer, machine.running().scrub_cursor()), (Ok(()), Some(new.clone())));
+    let (reply, snapshots) = snapshots(&mut machine, pending);
+    assert_eq!((reply, machine.running().scrub_cursor()), (Ok(()), Some(new.clone())));
     let mut seen = [false; 2];
-    let images = crash_everywhere(&machine, 4, snapshots, |found, answered| {
+    let images = crash_everywhere(&machine, 4, snapshots, |found, responded| {
         let kept = found.running().scrub_cursor();
         seen[usize::from(kept.as_ref() == Some(&new))] = true;
-        kept.as_ref() == Some(&new) || (!answered && kept.as_ref() == Some(&old))
+        kept.as_ref() == Some(&new) || (!responded && kept.as_ref() == Some(&old))
     });
     assert!(images > 20 && seen == [true; 2], "{images} images, {seen:?}");
 }

@@ -56,9 +56,9 @@ fn a_crash_at_any_turn_of_several_shards_keeps_what_was_acknowledged() {
             Step::Operation { log: 1, op: LogOp::Seal },
             Step::Operation { log: 2, op: LogOp::Trim(At::Back(2)) },
             Step::Operation { log: 3, op: LogOp::Delete },
-            Step::Answer,
+            Step::Respond,
             Step::OpenLog(3),
-            Step::Answer,
+            Step::Respond,
         ]);
         script.extend(append(1, 300));
         script.push(Step::Reopen);
@@ -85,13 +85,13 @@ fn a_failed_journal_flush_loses_nothing_that_any_shard_acknowledged() {
             machine.run(&each(Step::OpenLog))?;
             machine.apply(Step::Idle)?;
             machine.tolerant = true;
-            let (when, times) = (FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned()), Times::Once);
+            let (when, times) = (FaultTrigger::KindOnPath(OperationKind::Write, "journal/".to_owned()), Times::Once);
             machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times });
             for _ in 0..4 {
                 machine.run(&append(2, 900))?;
                 machine.apply(Step::Turn(1 + seed as usize % 4))?;
             }
-            machine.apply(Step::Answer)?;
+            machine.apply(Step::Respond)?;
             machine.world.clear_faults();
             machine.tolerant = false;
             let loss = [Loss::DropAll, Loss::KeepAll][seed as usize % 2];
@@ -113,11 +113,11 @@ fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_wri
     machine.tolerant = true;
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     // Leave data in the other shard that stays unflushed until its interval ends.
-    machine.run(&[written(other), Step::Answer]).expect("a written append");
-    let when = FaultTrigger::VerbOnPath(OperationKind::Write, "journal/".to_owned());
+    machine.run(&[written(other), Step::Respond]).expect("a written append");
+    let when = FaultTrigger::KindOnPath(OperationKind::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::FailedSyncDropsDevice, times: Times::Once });
-    machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("a response");
-    machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("a response");
+    machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Respond]).expect("a response");
+    machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Respond]).expect("a response");
     let info = machine.info(other).expect("a response").expect("statistics");
     assert!(info.failed.is_some(), "its unflushed write may be lost, but the log has not failed: {info:?}");
 }

@@ -33,18 +33,18 @@ fn store_with_logs(seed: u64, config: Config, logs: usize) -> Machine {
     let mut machine = Machine::new(seed, config);
     let run = |machine: &mut Machine| -> Checked {
         machine.open()?;
-        (0..logs).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer]))?;
+        (0..logs).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Respond]))?;
         (0..logs).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Turn(1)]))?;
-        machine.apply(Step::Answer)
+        machine.apply(Step::Respond)
     };
     run(&mut machine).expect("logs");
     machine
 }
 
 /// Fails this operation on this path with `errno`, once or from now on.
-fn inject_errno(machine: &mut Machine, verb: OperationKind, path: &str, errno: Errno, times: Times) {
+fn inject_errno(machine: &mut Machine, kind: OperationKind, path: &str, errno: Errno, times: Times) {
     machine.world.inject(Fault {
-        when: FaultTrigger::VerbOnPath(verb, path.to_owned()),
+        when: FaultTrigger::KindOnPath(kind, path.to_owned()),
         what: FaultEffect::Errno(errno),
         times,
     });
@@ -63,8 +63,8 @@ fn finish_appends(machine: &mut Machine) -> usize {
 
 fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
     for _ in 0..10_000 {
-        if let Some(answer) = pending.try_take() {
-            return answer;
+        if let Some(reply) = pending.try_take() {
+            return reply;
         }
         machine.turn().expect("a turn");
     }
@@ -72,8 +72,8 @@ fn wait_for<T>(machine: &mut Machine, mut pending: Pending<T>) -> T {
 }
 
 fn seal(machine: &mut Machine, log: usize) -> OperationResult<Sealed> {
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(log, Operation::Seal { at: None, answer }), "the queue is full");
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(log, Operation::Seal { at: None, reply }), "the queue is full");
     wait_for(machine, pending)
 }
 
@@ -91,7 +91,7 @@ fn an_open_without_descriptors_fails_with_the_segment_name_and_loses_nothing() {
     for (path, damaged) in [("t0-r0-s0/", false), ("t0-r0-s1/", false), ("t0-r0-s0/", true)] {
         // No log is clean yet, so the open scans each.
         let mut machine = store_with_logs(1, if damaged { direct(small()) } else { small() }, 3); // Replay would repair it.
-        machine.run(&[append(0, 6, 5_500), Step::Answer]).expect("appends");
+        machine.run(&[append(0, 6, 5_500), Step::Respond]).expect("appends");
         for _ in 0..40 {
             machine.turn().expect("a turn");
             if files::Disk::inspect(&machine.world, &machine.config)
@@ -106,7 +106,7 @@ fn an_open_without_descriptors_fails_with_the_segment_name_and_loses_nothing() {
         }
         machine.kill().expect("every request has a response");
         if damaged {
-            machine.world.rot("t0-r0-s0/data.0", 4_096 + 40, 0x10);
+            machine.world.corrupt("t0-r0-s0/data.0", 4_096 + 40, 0x10);
             assert!(machine.start(None).expect("an open"));
             assert_eq!(machine.running().report.damaged.len(), 1, "{:?}", machine.running().report);
             machine.kill().expect("no outstanding request");
@@ -123,11 +123,11 @@ fn an_open_without_descriptors_fails_with_the_segment_name_and_loses_nothing() {
         if damaged {
             assert!(machine.start(None).expect("an open"));
             machine.tolerant = true;
-            machine.run(&[Step::OpenLog(0), Step::Answer]).expect("it is there");
+            machine.run(&[Step::OpenLog(0), Step::Respond]).expect("it is there");
         } else {
             machine.open().expect("all is there");
         }
-        machine.run(&[append(0, 1, 300), Step::Answer]).expect("the log continues");
+        machine.run(&[append(0, 1, 300), Step::Respond]).expect("the log continues");
     }
 }
 
@@ -160,18 +160,18 @@ fn a_root_that_cannot_be_inspected_for_lack_of_descriptors_is_not_taken_for_empt
 fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
     let config = Config { idle_close_after: Some(Duration::from_secs(30)), ..small() };
     let mut machine = store_with_logs(3, config, 2);
-    machine.run(&[append(0, 7, 5_000), Step::Answer]).expect("more than half of its segment: it keeps that file");
+    machine.run(&[append(0, 7, 5_000), Step::Respond]).expect("more than half of its segment: it keeps that file");
     machine
         .run(&[Step::LetPass(150), Step::Turn(40)])
         .expect("it writes its durable marker, and closes its preallocated next segment");
     assert!(machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"));
     inject_errno(&mut machine, OperationKind::Open, "t0-r0-s1/", Errno::IO, Times::Forever);
-    machine.run(&[append(0, 14, 5_500), Step::Answer]).expect("the log continues in a new segment");
+    machine.run(&[append(0, 14, 5_500), Step::Respond]).expect("the log continues in a new segment");
     assert!(machine.world.faults_fired() > 0, "the file had been evicted");
     machine.kill().expect("every request has a response");
     // The file still cannot be opened, but nothing needs it.
     machine.open().expect("all is there");
-    machine.run(&[append(0, 1, 300), Step::Answer]).expect("the log continues");
+    machine.run(&[append(0, 1, 300), Step::Respond]).expect("the log continues");
     machine.world.clear_faults();
     machine.run(&[Step::LetPass(60_000), Step::Turn(200)]).expect("removal");
     assert!(!machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0"), "it goes");
@@ -181,7 +181,7 @@ fn a_prepared_segment_that_cannot_be_opened_is_replaced_and_removed() {
 #[test]
 fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
     let mut machine = store_with_logs(4, direct(few_descriptors()), LOGS);
-    let slow = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
+    let slow = FaultTrigger::KindOnPath(OperationKind::Open, "t0-r0-s0/".to_owned());
     machine.world.inject(Fault { when: slow, what: FaultEffect::Delay(600_000), times: Times::Once });
     machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(1)]).expect("it is being opened");
     for _ in 0..20 {
@@ -197,7 +197,7 @@ fn a_read_that_outlasts_a_reopen_and_eviction_caches_nothing_stale() {
         finish_appends(&mut machine);
     }
     assert_eq!(machine.running().reads.len(), 1, "it is still under way");
-    machine.apply(Step::Answer).expect("a response");
+    machine.apply(Step::Respond).expect("a response");
     let (start, end, _) = machine.model.log(0).readable();
     let read = machine.read_all(0, start).expect("all of it").expect("nothing failed");
     assert_eq!(read.last().map(|batch| batch.end()), Some(end));
@@ -240,7 +240,7 @@ fn an_append_does_not_wait_for_the_durable_markers_of_all_recovered_logs() {
     let tight = Config { idle_mark_after: Duration::from_millis(100), ..few_descriptors() };
     machine.config = tight.check().expect("a configuration");
     assert!(machine.start(None).expect("an open"));
-    machine.run(&[Step::OpenLog(LOGS - 1), Step::Answer, Step::LetPass(100), Step::Turn(1)]).expect("a turn");
+    machine.run(&[Step::OpenLog(LOGS - 1), Step::Respond, Step::LetPass(100), Step::Turn(1)]).expect("a turn");
     machine.world.keep_trace(true);
     machine.apply(append(LOGS - 1, 1, 300)).expect("an append");
     let turns = finish_appends(&mut machine);
@@ -260,19 +260,19 @@ fn a_seal_that_hits_enospc_or_emfile_is_retried_and_fails_no_other_log() {
     assert!(machine.world.holders("t0-r0-s0/data.0").is_empty(), "its file is not held open for that");
     // A failed open does not lose another log's unflushed writes.
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
-    machine.run(&[written, Step::Answer]).expect("written");
+    machine.run(&[written, Step::Respond]).expect("written");
     inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.tolerant = false;
-    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
-    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it accepts appends");
+    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Respond]).expect("the log has not failed");
+    machine.run(&[append(1, 1, 300), Step::Respond]).expect("it accepts appends");
     machine.world.clear_faults();
     assert!(!is_sealed(&machine, 0));
     machine.run(&[Step::LetPass(20_000), Step::Turn(60)]).expect("it is tried again");
     assert!(is_sealed(&machine, 0));
     seal(&mut machine, 0).expect("it is sealed");
-    machine.run(&[append(0, 1, 300), Step::Answer, Step::Reopen]).expect("all is there, and closing is clean");
+    machine.run(&[append(0, 1, 300), Step::Respond, Step::Reopen]).expect("all is there, and closing is clean");
 }
 
 #[test]
@@ -299,35 +299,35 @@ fn a_failed_footer_write_is_reported_until_the_next_open_and_holds_no_file() {
 #[test]
 fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
     let mut machine = store_with_logs(11, small(), 1);
-    machine.run(&[append(0, 4, 300), Step::Answer]).expect("appends");
+    machine.run(&[append(0, 4, 300), Step::Respond]).expect("appends");
     inject_errno(&mut machine, OperationKind::Open, "t0-r0-s0/", Errno::MFILE, Times::Forever);
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(0, Operation::Truncate { end: Offset(4), answer }), "the queue is full");
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(0, Operation::Truncate { end: Offset(4), reply }), "the queue is full");
     let refused = wait_for(&mut machine, pending);
     assert!(matches!(&refused, Err(OperationError::TooManyOpen { .. })), "{refused:?}");
     machine.world.clear_faults();
-    machine.run(&[append(0, 1, 300), Step::Answer, Step::Reopen]).expect("nothing was changed");
+    machine.run(&[append(0, 1, 300), Step::Respond, Step::Reopen]).expect("nothing was changed");
 }
 
 #[test]
 fn a_recovered_segment_without_a_footer_reports_its_size() {
     let mut machine = store_with_logs(12, small(), 1);
-    machine.run(&[append(0, 3, 5_500), Step::Answer, Step::Reopen]).expect("appends");
+    machine.run(&[append(0, 3, 5_500), Step::Respond, Step::Reopen]).expect("appends");
     inject_errno(&mut machine, OperationKind::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
     let before = bytes(&mut machine);
     machine.tolerant = true;
     drop(seal(&mut machine, 0).expect_err("no space"));
-    machine.run(&[append(0, 1, 300), Step::Answer]).expect("it goes on in the next one");
+    machine.run(&[append(0, 1, 300), Step::Respond]).expect("it goes on in the next one");
     machine.kill().expect("every request has a response");
     assert!(machine.start(None).expect("an open"));
-    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("it is there");
+    machine.run(&[Step::OpenLog(0), Step::Respond]).expect("it is there");
     assert_eq!(bytes(&mut machine), before);
 }
 
 /// The size of the first log's first segment, as its shard reports it.
 fn bytes(machine: &mut Machine) -> u64 {
-    let (answer, pending) = pair();
-    assert!(machine.running().try_submit(0, Operation::Stats { answer }), "the queue is full");
+    let (reply, pending) = pair();
+    assert!(machine.running().try_submit(0, Operation::Stats { reply }), "the queue is full");
     wait_for(machine, pending).expect("a response").segments[0].byte_size
 }
 
@@ -335,12 +335,12 @@ fn bytes(machine: &mut Machine) -> u64 {
 fn efbig_on_the_manifest_loses_no_unflushed_writes() {
     let mut machine = store_with_logs(10, small(), 2);
     let written = Step::AppendAt { log: 1, batches: 1, records: 1, bytes: 300, level: Level::Written };
-    machine.run(&[written, Step::Answer]).expect("written");
+    machine.run(&[written, Step::Respond]).expect("written");
     machine.tolerant = true;
     inject_errno(&mut machine, OperationKind::Write, "manifest/", Errno::FBIG, Times::Forever);
     let refused = seal(&mut machine, 0);
     assert!(matches!(&refused, Err(OperationError::Manifest(_))), "{refused:?}");
     machine.tolerant = false;
-    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Answer]).expect("the log has not failed");
-    machine.run(&[append(1, 1, 300), Step::Answer]).expect("it accepts appends");
+    machine.run(&[Step::UntilDurable { log: 1, now: true }, Step::Respond]).expect("the log has not failed");
+    machine.run(&[append(1, 1, 300), Step::Respond]).expect("it accepts appends");
 }

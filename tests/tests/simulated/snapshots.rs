@@ -22,14 +22,14 @@ const APPEND: Step = Step::Append { log: 0, batches: 6, records: 2, bytes: 900 }
 fn filled(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("logs");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("logs");
     for _ in 0..2 {
         machine
-            .run(&[APPEND, Step::Answer, Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer, Step::Idle])
+            .run(&[APPEND, Step::Respond, Step::Operation { log: 0, op: LogOp::Seal }, Step::Respond, Step::Idle])
             .expect("a segment");
     }
     let other = Step::Append { log: 1, batches: 2, records: 1, bytes: 300 };
-    machine.run(&[APPEND, other, Step::Answer, Step::Idle]).expect("active segments");
+    machine.run(&[APPEND, other, Step::Respond, Step::Idle]).expect("active segments");
     machine
 }
 
@@ -41,7 +41,7 @@ fn files(world: &SimWorld) -> BTreeMap<String, Vec<u8>> {
 
 /// The next write to a file of this segment fails.
 fn fail_a_write(machine: &mut Machine, segment: &str, errno: Errno) {
-    let when = FaultTrigger::VerbOnPath(OperationKind::Write, segment.to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Write, segment.to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(errno), times: Times::Once });
     machine.tolerant = true;
 }
@@ -99,26 +99,26 @@ fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
     let mut machine = filled(2);
     machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
     let (before, then) = (files(&machine.world), machine.model.clone());
-    let verb = |op| Step::Operation { log: 0, op };
+    let kind = |op| Step::Operation { log: 0, op };
     let changes = [
         APPEND,
-        Step::Answer,
+        Step::Respond,
         Step::Merge { log: 0, place: 0, count: 2 },
-        Step::Answer,
-        verb(LogOp::Truncate(At::PerMille(700))),
-        Step::Answer,
+        Step::Respond,
+        kind(LogOp::Truncate(At::PerMille(700))),
+        Step::Respond,
         APPEND,
-        verb(LogOp::Seal),
-        Step::Answer,
+        kind(LogOp::Seal),
+        Step::Respond,
         Step::Idle,
-        verb(LogOp::Trim(At::Back(0))),
-        Step::Answer,
+        kind(LogOp::Trim(At::Back(0))),
+        Step::Respond,
         Step::Idle,
         Step::Reopen,
         APPEND,
-        Step::Answer,
-        verb(LogOp::Delete),
-        Step::Answer,
+        Step::Respond,
+        kind(LogOp::Delete),
+        Step::Respond,
         Step::Idle,
     ];
     machine.run(&changes).expect("a store goes on");
@@ -129,27 +129,27 @@ fn a_snapshots_files_never_change_whatever_happens_to_the_store() {
 
 #[test]
 fn a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use() {
-    for verb in [OperationKind::Link, OperationKind::CreateDirectory, OperationKind::Rename, OperationKind::Allocate] {
+    for kind in [OperationKind::Link, OperationKind::CreateDirectory, OperationKind::Rename, OperationKind::Allocate] {
         let mut machine = filled(3);
         machine
             .run(&[
                 Step::Operation { log: 0, op: LogOp::Seal },
                 Step::Operation { log: 1, op: LogOp::Seal },
-                Step::Answer,
+                Step::Respond,
                 Step::Idle,
             ])
             .expect("sealed");
         machine.world.inject(Fault {
-            when: FaultTrigger::Verb(verb),
+            when: FaultTrigger::Kind(kind),
             what: FaultEffect::Errno(Errno::NOSPC),
             times: Times::Forever,
         });
         machine.tolerant = true;
         let failed = machine.snapshot("monday", &[0, 1]).expect("no violation");
-        assert!(matches!(failed, Err(SnapshotError::Verb(_))), "{verb:?}: {failed:?}");
+        assert!(matches!(failed, Err(SnapshotError::Operation(_))), "{kind:?}: {failed:?}");
         machine.world.clear_faults();
         machine.tolerant = false;
-        assert!(restored(&machine.world, "monday").is_none(), "{verb:?}: a part of one is none");
+        assert!(restored(&machine.world, "monday").is_none(), "{kind:?}: a part of one is none");
         machine.snapshot("tuesday", &[0, 1]).expect("no violation").expect("another is taken");
         let again = machine.snapshot("tuesday", &[0, 1]).expect("no violation");
         assert_eq!(again, Err(SnapshotError::Taken { name: "tuesday".to_owned() }));
@@ -165,7 +165,7 @@ fn a_segment_whose_footer_write_failed_is_reported_and_not_linked_and_its_log_co
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read as before");
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
-    machine.run(&[APPEND, Step::Answer]).expect("the log has not failed");
+    machine.run(&[APPEND, Step::Respond]).expect("the log has not failed");
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "the footer was written by the open");
     machine.run(&[Step::Idle, Step::Reopen]).expect("the log continues");
 }
@@ -176,11 +176,11 @@ fn a_hard_linked_segment_without_a_footer_is_read_but_not_written() {
     let seal = Step::Operation { log: 0, op: LogOp::Seal };
     // The next successful seal retries this one.
     fail_a_write(&mut machine, "t0-r0-s2", Errno::NOSPC);
-    machine.run(&[seal, Step::Answer]).expect("an error response");
+    machine.run(&[seal, Step::Respond]).expect("an error response");
     hard_link_segment(&machine.world, "t0-r0-s2");
     let before = machine.world.read_file("aside/another").expect("it is there");
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "all of it is read");
-    machine.run(&[APPEND, Step::Answer, seal, Step::Answer, Step::Turn(200)]).expect("the next one is sealed");
+    machine.run(&[APPEND, Step::Respond, seal, Step::Respond, Step::Turn(200)]).expect("the next one is sealed");
     assert!(machine.world.read_file("aside/another").expect("it is there") == before, "the hard link is unchanged");
     assert!(machine.read_all(0, Offset(0)).expect("a response").is_some(), "it is read all the same");
     machine.world.remove_file("aside/another");
@@ -198,12 +198,12 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     let mut machine = filled(6);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
     let seal = Step::Operation { log: 0, op: LogOp::Seal };
-    machine.run(&[seal, Step::Answer, APPEND, Step::Answer, Step::Idle]).expect("the log continues in a new segment");
+    machine.run(&[seal, Step::Respond, APPEND, Step::Respond, Step::Idle]).expect("the log continues in a new segment");
     machine.close().expect("it closes");
     machine.tolerant = false;
-    machine.world.rot("t0-r0-s2/data.0", BLOCK as u64 + 140, 1);
+    machine.world.corrupt("t0-r0-s2/data.0", BLOCK as u64 + 140, 1);
     assert!(machine.start(None).expect("it opens"));
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs");
     for name in ["monday", "tuesday"] {
         assert_eq!(machine.snapshot(name, &[0, 1]), Ok(Ok(Vec::new())), "{name}: nothing is missing");
         let own = restored(&machine.world, name).expect("it is whole");
@@ -214,16 +214,16 @@ fn a_segment_that_the_manifest_knows_to_be_damaged_is_in_every_snapshot() {
     }
     machine.close().expect("a clean close");
     assert!(machine.start(None).expect("it opens"));
-    machine.run(&[Step::OpenLog(0), Step::Answer, APPEND, Step::Answer]).expect("the log has not failed");
+    machine.run(&[Step::OpenLog(0), Step::Respond, APPEND, Step::Respond]).expect("the log has not failed");
 }
 
 #[test]
 fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
     let mut machine = filled(7);
     fail_a_write(&mut machine, "t0-r0-s2", Errno::IO);
-    machine.run(&[APPEND, Step::Answer]).expect("an error response");
+    machine.run(&[APPEND, Step::Respond]).expect("an error response");
     let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
-    let [(0, end, OperationError::Latched { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
+    let [(0, end, OperationError::LogFailed { .. })] = partial_logs[..] else { panic!("{partial_logs:?}") };
     assert_holds_prefix(&machine, end);
     open_again(&mut machine);
     assert_eq!(machine.snapshot("tuesday", &[0, 1]), Ok(Ok(Vec::new())), "nothing is missing any more");
@@ -232,7 +232,7 @@ fn a_snapshot_reports_how_much_of_a_failed_log_it_holds() {
 #[test]
 fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
     let seal = Step::Operation { log: 0, op: LogOp::Seal };
-    let (active, between) = (vec![APPEND, Step::Answer], vec![seal, Step::Answer, APPEND, seal, Step::Answer]);
+    let (active, between) = (vec![APPEND, Step::Respond], vec![seal, Step::Respond, APPEND, seal, Step::Respond]);
     // An idle active segment, a busy one, and a segment without a footer followed by sealed ones.
     for steps in [Vec::new(), active, between] {
         let mut machine = filled(8);
@@ -244,9 +244,9 @@ fn a_snapshot_holds_a_log_up_to_its_first_unreadable_segment() {
         machine.tolerant = true;
         hard_link_segment(&machine.world, "t0-r0-s2");
         assert!(machine.start(None).expect("it opens"));
-        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs");
+        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs");
         let partial_logs = machine.snapshot("monday", &[0, 1]).expect("no violation").expect("a snapshot");
-        let [(0, end, OperationError::Latched { .. } | OperationError::Disk(_))] = partial_logs[..] else {
+        let [(0, end, OperationError::LogFailed { .. } | OperationError::Disk(_))] = partial_logs[..] else {
             panic!("{partial_logs:?}")
         };
         assert_holds_prefix(&machine, end);
@@ -268,47 +268,47 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     let mut machine = filled(10);
     let seal = |log| Step::Operation { log, op: LogOp::Seal };
     // Shrinking one log's segment delays the other's.
-    let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t1-r0-s0".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Truncate, "t1-r0-s0".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(500), times: Times::Once });
-    machine.run(&[seal(1), Step::Answer]).expect("sealed");
+    machine.run(&[seal(1), Step::Respond]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }
-    machine.run(&[seal(0), Step::Answer]).expect("sealed");
-    let (answer, mut pending) = pair::<OperationResult<Linked>>();
+    machine.run(&[seal(0), Step::Respond]).expect("sealed");
+    let (reply, mut pending) = pair::<OperationResult<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
     assert!(
-        machine.running().try_submit(0, Operation::Link { snapshot, earlier: Default::default(), answer }),
+        machine.running().try_submit(0, Operation::Link { snapshot, earlier: Default::default(), reply }),
         "the queue is full"
     );
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");
-    let answered = pending.try_take().expect("a response");
-    assert!(matches!(answered, Err(OperationError::Disk(_))), "nobody had begun that snapshot: {answered:?}");
+    let responded = pending.try_take().expect("a response");
+    assert!(matches!(responded, Err(OperationError::Disk(_))), "nobody had begun that snapshot: {responded:?}");
 }
 
 #[test]
 fn a_snapshot_does_not_wait_for_the_descriptors_that_shrinking_takes() {
     let mut machine = filled(11);
-    let when = FaultTrigger::VerbOnPath(OperationKind::Open, "t0-r0-s2".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Open, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Errno(Errno::MFILE), times: Times::Forever });
     machine.tolerant = true;
     let taken = machine.snapshot("monday", &[0]).expect("a response");
-    assert!(matches!(taken, Err(SnapshotError::Verb(OperationError::TooManyOpen { .. }))), "{taken:?}");
+    assert!(matches!(taken, Err(SnapshotError::Operation(OperationError::TooManyOpen { .. }))), "{taken:?}");
 }
 
 #[test]
 fn no_segment_is_linked_while_it_is_shrunk_even_in_a_failed_log() {
     let mut machine = filled(12);
-    let when = FaultTrigger::VerbOnPath(OperationKind::Truncate, "t0-r0-s2".to_owned());
+    let when = FaultTrigger::KindOnPath(OperationKind::Truncate, "t0-r0-s2".to_owned());
     machine.world.inject(Fault { when, what: FaultEffect::Delay(2_000), times: Times::Once });
-    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Answer]).expect("sealed");
+    machine.run(&[Step::Operation { log: 0, op: LogOp::Seal }, Step::Respond]).expect("sealed");
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }
     fail_a_write(&mut machine, "journal/", Errno::IO);
-    machine.run(&[APPEND, Step::Answer]).expect("an error response");
+    machine.run(&[APPEND, Step::Respond]).expect("an error response");
     assert!(machine.info(0).expect("a response").expect("statistics").failed.is_some(), "the log has failed");
     assert_eq!(machine.snapshot("monday", &[0]), Ok(Ok(Vec::new())), "all that was acknowledged is there");
     let before = files(&machine.world);

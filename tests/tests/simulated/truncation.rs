@@ -72,7 +72,7 @@ fn filled(seed: u64) -> Machine {
     let mut machine = Machine::new(seed, small());
     machine.open().expect("an open");
     // Write more than can be in flight, so that the dropped data extends far past the look-ahead.
-    let fill = [Step::OpenLog(0), Step::Answer, append(8, 5_000), Step::Answer, append(20, 60), Step::Idle];
+    let fill = [Step::OpenLog(0), Step::Respond, append(8, 5_000), Step::Respond, append(20, 60), Step::Idle];
     machine.run(&fill).expect("appends");
     machine.kill().expect("a kill");
     machine
@@ -88,7 +88,7 @@ fn what_a_truncation_dropped_never_comes_back_wherever_the_cut_is() {
         assert_eq!((report.damaged.len(), report.torn_bytes), (0, 0), "cut {pick}: {report:?}");
         let again = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
         let goes_on =
-            [again, append(3, 700), Step::Answer, Step::Kill { again_after: None }, append(1, 9), Step::Answer];
+            [again, append(3, 700), Step::Respond, Step::Kill { again_after: None }, append(1, 9), Step::Respond];
         machine.run(&goes_on).and_then(|()| machine.apply(Step::Reopen)).unwrap_or_else(|v| panic!("cut {pick}: {v}"));
     }
 }
@@ -103,7 +103,7 @@ fn a_recovery_that_dies_while_it_clears_what_was_dropped_is_finished_by_the_next
         machine.crash(|world| world.power_failure(Loss::Random)).expect("a crash");
         machine.open().unwrap_or_else(|violation| panic!("{turns} turns: {violation}"));
         assert_eq!(machine.running().report.damaged, [""; 0], "{turns} turns");
-        machine.run(&[append(9, 5_000), Step::Answer, Step::Reopen]).unwrap_or_else(|v| panic!("{turns} turns: {v}"));
+        machine.run(&[append(9, 5_000), Step::Respond, Step::Reopen]).unwrap_or_else(|v| panic!("{turns} turns: {v}"));
         if opened {
             return;
         }
@@ -120,7 +120,7 @@ fn corruption_right_below_a_truncation_is_damage_and_not_a_torn_write() {
     let disk = Disk::inspect(&machine.world, &machine.config).expect("a manifest");
     let segment = &disk.segments()[0];
     let batches = checker::walk(disk.bytes(&segment.path).expect("its file"), segment.record.uid);
-    machine.world.rot(&segment.path, batches[3].0.0 + 40, 1);
+    machine.world.corrupt(&segment.path, batches[3].0.0 + 40, 1);
     let before = machine.world.read_file(&segment.path);
     assert!(machine.start(None).expect("an open"));
     let damaged = machine.running().report.damaged.join("\n");
@@ -136,12 +136,12 @@ fn random_appends_truncations_and_crashes_keep_every_invariant() {
         let mut machine = Machine::new(seed, workload::config_of(&mut random));
         machine.world.set_direct(!random.chance(1, 4));
         machine.open()?;
-        machine.run(&[Step::OpenLog(0), Step::Answer])?;
+        machine.run(&[Step::OpenLog(0), Step::Respond])?;
         for _ in 0..6 {
             for _ in 0..random.below(6) {
                 let bytes = random.pick(&[60, 300, 3_000, 5_500]);
                 machine.apply(append(1 + random.below(6), bytes))?;
-                let pause = random.pick(&[Step::Turn(3), Step::Answer, Step::Idle]);
+                let pause = random.pick(&[Step::Turn(3), Step::Respond, Step::Idle]);
                 machine.apply(pause)?;
             }
             let loss = workload::loss(&mut random);
@@ -172,13 +172,13 @@ fn a_truncated_future_timestamp_does_not_make_store_times_go_backwards() {
     let mut machine = Machine::new(40, small());
     let run = outcome(|| {
         machine.open()?;
-        machine.run(&[Step::OpenLog(0), Step::Answer, Step::Jump(120_000), append, Step::Answer])?;
-        machine.run(&[Step::Jump(3_600_000), append, Step::Answer, Step::Jump(-3_720_000)])?;
+        machine.run(&[Step::OpenLog(0), Step::Respond, Step::Jump(120_000), append, Step::Respond])?;
+        machine.run(&[Step::Jump(3_600_000), append, Step::Respond, Step::Jump(-3_720_000)])?;
         machine.run(&[
             Step::Operation { log: 0, op: LogOp::Truncate(At::Back(2)) },
-            Step::Answer,
+            Step::Respond,
             append,
-            Step::Answer,
+            Step::Respond,
         ])?;
         machine.run(&[Step::Reopen])
     });
@@ -190,7 +190,7 @@ fn a_truncated_future_timestamp_does_not_make_store_times_go_backwards() {
 fn a_log_truncated_to_its_start_ends_there_although_older_segments_await_release() {
     let mut machine = Machine::new(6, small());
     machine.open().expect("an open");
-    machine.run(&[Step::OpenLog(0), Step::Answer, append(30, 5_500), Step::Idle]).expect("appends");
+    machine.run(&[Step::OpenLog(0), Step::Respond, append(30, 5_500), Step::Idle]).expect("appends");
     machine.close().expect("a clean close");
     let (id, end) = (machine.model.logs[0].id.clone(), machine.model.logs[0].end());
     let group = |state: &State| {
@@ -218,9 +218,9 @@ fn a_log_truncated_to_its_start_ends_there_although_older_segments_await_release
         let model = strandline_tests::harness::Model::default();
         let batch = strandline_tests::harness::machine::batch_of(900 + first.0, 2, 300);
         assert!(machine.running().append((0, 900 + first.0), batch, strandline::Level::Durable, &model));
-        let mut answer = machine.running().appends.pop().expect("the append").answer;
+        let mut reply = machine.running().appends.pop().expect("the append").reply;
         machine.apply(Step::Turn(60)).expect("turns");
-        assert_eq!(answer.try_take().expect("a response").expect("an append").first, first);
+        assert_eq!(reply.try_take().expect("a response").expect("an append").first, first);
         machine.crash(|world| world.kill()).expect("it dies");
     }
 }
@@ -243,10 +243,10 @@ fn sealed_segments_of_many_logs_are_cut_at_once_with_little_memory() {
     for log in 0..LOGS {
         let fill = Step::Append { log, batches: 60, records: 2, bytes: 50_000 };
         let seal = Step::Operation { log, op: LogOp::Seal };
-        machine.run(&[Step::OpenLog(log), Step::Answer, fill, Step::Answer, seal, Step::Answer]).expect("a segment");
+        machine.run(&[Step::OpenLog(log), Step::Respond, fill, Step::Respond, seal, Step::Respond]).expect("a segment");
     }
     let cut = |log| Step::Operation { log, op: LogOp::Truncate(At::PerMille(900)) };
-    let all: Vec<Step> = (0..LOGS).map(cut).chain([Step::Answer, Step::Idle]).collect();
+    let all: Vec<Step> = (0..LOGS).map(cut).chain([Step::Respond, Step::Idle]).collect();
     machine.run(&all).expect("all are cut");
     machine.close().expect("a clean end");
 }

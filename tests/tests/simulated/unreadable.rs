@@ -54,9 +54,9 @@ fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
         let hidden = offsets_in_block(&whole, &path, block);
         machine.tolerant = true;
         assert!(machine.start(None).expect("the store opens"), "block {block}");
-        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
+        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs open");
         let end = machine.model.logs[0].end();
-        machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 50 }, Step::Answer]).expect("a response");
+        machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 50 }, Step::Respond]).expect("a response");
         if machine.model.logs[0].end() > end {
             goes += 1;
             for held in machine.model.logs[0].held.clone() {
@@ -73,7 +73,7 @@ fn a_log_whose_end_is_unreadable_rejects_appends_until_it_is_readable() {
         machine.world.unspoil(&path);
         machine.tolerant = false;
         machine.open().expect("all that was acknowledged is there again");
-        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
+        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs open");
         check_resumes(&mut machine);
     }
     assert!(goes > 0 && waits > 0, "{goes} went on, {waits} waited");
@@ -97,7 +97,7 @@ fn any_other_unreadable_block_is_harmless_or_fails_the_open_until_it_is_readable
                 );
             }
             machine.tolerant = false;
-            machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]).expect("both logs open");
+            machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond]).expect("both logs open");
             assert_eq!(read_each(&mut machine, 0, |_| false, 9_000), [], "{path}, block {block}");
             check_resumes(&mut machine);
         }

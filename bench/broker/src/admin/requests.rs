@@ -42,7 +42,7 @@ pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
 
 /// Executes a request and returns the body of its response. Blocks.
 pub(super) fn handle(service: &AdminService, key: u16, body: &[u8], actor: &str) -> Result<Writer, OpsError> {
-    let response = service.answer(decode_request(key, body).map_err(|error| bad_frame(&error))?, actor)?;
+    let response = service.respond(decode_request(key, body).map_err(|error| bad_frame(&error))?, actor)?;
     let mut out = Writer::default();
     match key {
         LIST => list(&mut out, response)?,

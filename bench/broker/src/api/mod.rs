@@ -195,37 +195,37 @@ async fn handle(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<
         ApiKey::Metadata => {
             let mut response = metadata::handle(broker, frame.decode()?, frame.version, actor, advertised).await;
             metadata::adapt(broker, &mut response, &client.profile, frame);
-            frame.answer(&response)
+            frame.respond(&response)
         }
-        ApiKey::CreateTopics => frame.answer(&create_topics::handle(broker, frame.decode()?, actor).await),
-        ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::handle(broker, frame.decode()?).await),
-        ApiKey::ListOffsets => frame.answer(&list_offsets::handle(broker, frame.decode()?, frame.version).await),
-        ApiKey::InitProducerId => frame.answer(&init_producer::handle(broker, &frame.decode()?)),
-        ApiKey::DeleteTopics => frame.answer(&delete_topics::handle(broker, frame.decode()?, actor).await),
-        ApiKey::CreatePartitions => frame.answer(&create_partitions::handle(broker, frame.decode()?, actor).await),
-        ApiKey::DeleteRecords => frame.answer(&delete_records::handle(broker, frame.decode()?, actor).await),
-        ApiKey::DescribeConfigs => frame.answer(&describe_configs::handle(broker, frame.decode()?).await),
-        ApiKey::AlterConfigs => frame.answer(&alter_configs::handle(broker, frame.decode()?, actor).await),
+        ApiKey::CreateTopics => frame.respond(&create_topics::handle(broker, frame.decode()?, actor).await),
+        ApiKey::OffsetForLeaderEpoch => frame.respond(&leader_epoch::handle(broker, frame.decode()?).await),
+        ApiKey::ListOffsets => frame.respond(&list_offsets::handle(broker, frame.decode()?, frame.version).await),
+        ApiKey::InitProducerId => frame.respond(&init_producer::handle(broker, &frame.decode()?)),
+        ApiKey::DeleteTopics => frame.respond(&delete_topics::handle(broker, frame.decode()?, actor).await),
+        ApiKey::CreatePartitions => frame.respond(&create_partitions::handle(broker, frame.decode()?, actor).await),
+        ApiKey::DeleteRecords => frame.respond(&delete_records::handle(broker, frame.decode()?, actor).await),
+        ApiKey::DescribeConfigs => frame.respond(&describe_configs::handle(broker, frame.decode()?).await),
+        ApiKey::AlterConfigs => frame.respond(&alter_configs::handle(broker, frame.decode()?, actor).await),
         ApiKey::IncrementalAlterConfigs => {
-            frame.answer(&alter_configs::handle_incremental(broker, frame.decode()?, actor).await)
+            frame.respond(&alter_configs::handle_incremental(broker, frame.decode()?, actor).await)
         }
         ApiKey::DescribeLogDirs => {
-            frame.answer(&describe_log_dirs::handle(broker, frame.decode()?, frame.version).await)
+            frame.respond(&describe_log_dirs::handle(broker, frame.decode()?, frame.version).await)
         }
-        ApiKey::DescribeCluster => frame.answer(&describe_cluster::handle(broker, &frame.decode()?, advertised)),
+        ApiKey::DescribeCluster => frame.respond(&describe_cluster::handle(broker, &frame.decode()?, advertised)),
         ApiKey::FindCoordinator => {
-            frame.answer(&find_coordinator::handle(broker, frame.decode()?, frame.version, advertised).await)
+            frame.respond(&find_coordinator::handle(broker, frame.decode()?, frame.version, advertised).await)
         }
-        ApiKey::JoinGroup => frame.answer(&join_group::handle(broker, frame.decode()?, frame, actor).await),
-        ApiKey::SyncGroup => frame.answer(&sync_group::handle(broker, frame.decode()?, frame).await),
-        ApiKey::Heartbeat => frame.answer(&heartbeat::handle(broker, &frame.decode()?)),
-        ApiKey::LeaveGroup => frame.answer(&leave_group::handle(broker, frame.decode()?, frame.version)),
-        ApiKey::OffsetCommit => frame.answer(&offset_commit::handle(broker, frame.decode()?).await),
-        ApiKey::OffsetFetch => frame.answer(&offset_fetch::handle(broker, frame.decode()?, frame.version)),
-        ApiKey::OffsetDelete => frame.answer(&offset_delete::handle(broker, frame.decode()?).await),
-        ApiKey::ListGroups => frame.answer(&list_groups::handle(broker, &frame.decode()?)),
-        ApiKey::DescribeGroups => frame.answer(&describe_groups::handle(broker, frame.decode()?)),
-        ApiKey::DeleteGroups => frame.answer(&delete_groups::handle(broker, frame.decode()?).await),
+        ApiKey::JoinGroup => frame.respond(&join_group::handle(broker, frame.decode()?, frame, actor).await),
+        ApiKey::SyncGroup => frame.respond(&sync_group::handle(broker, frame.decode()?, frame).await),
+        ApiKey::Heartbeat => frame.respond(&heartbeat::handle(broker, &frame.decode()?)),
+        ApiKey::LeaveGroup => frame.respond(&leave_group::handle(broker, frame.decode()?, frame.version)),
+        ApiKey::OffsetCommit => frame.respond(&offset_commit::handle(broker, frame.decode()?).await),
+        ApiKey::OffsetFetch => frame.respond(&offset_fetch::handle(broker, frame.decode()?, frame.version)),
+        ApiKey::OffsetDelete => frame.respond(&offset_delete::handle(broker, frame.decode()?).await),
+        ApiKey::ListGroups => frame.respond(&list_groups::handle(broker, &frame.decode()?)),
+        ApiKey::DescribeGroups => frame.respond(&describe_groups::handle(broker, frame.decode()?)),
+        ApiKey::DeleteGroups => frame.respond(&delete_groups::handle(broker, frame.decode()?).await),
         _ => None,
     };
     Ok(response.unwrap_or_else(|| unsupported::handle(frame)).into())

@@ -27,7 +27,7 @@ pub(super) fn handle(frame: &Frame) -> BytesMut {
     macro_rules! error_response {
         ($($request:ident: $response:ident $(. $with_message:ident)?),* $(,)?) => {
             match frame.api().filter(|_| is_known) {
-                $(Some(ApiKey::$request) => frame.answer_in(&messages::$response::default().with_error_code(error)$(.$with_message(text()))?, version),)*
+                $(Some(ApiKey::$request) => frame.respond_in(&messages::$response::default().with_error_code(error)$(.$with_message(text()))?, version),)*
                 Some(key) => itemized(frame, key, version, text()),
                 _ => None,
             }
@@ -65,25 +65,25 @@ fn itemized(frame: &Frame, key: ApiKey, version: i16, text: Option<StrBytes>) ->
     match key {
         ApiKey::CreateAcls => {
             let results = refused!(messages::create_acls_response::AclCreationResult);
-            frame.answer_in(&messages::CreateAclsResponse::default().with_results(results), version)
+            frame.respond_in(&messages::CreateAclsResponse::default().with_results(results), version)
         }
         ApiKey::DeleteAcls => {
             let results = refused!(messages::delete_acls_response::DeleteAclsFilterResult);
-            frame.answer_in(&messages::DeleteAclsResponse::default().with_filter_results(results), version)
+            frame.respond_in(&messages::DeleteAclsResponse::default().with_filter_results(results), version)
         }
         ApiKey::AlterClientQuotas => {
             let results = refused!(messages::alter_client_quotas_response::EntryData);
-            frame.answer(&messages::AlterClientQuotasResponse::default().with_entries(results))
+            frame.respond(&messages::AlterClientQuotasResponse::default().with_entries(results))
         }
         ApiKey::AlterUserScramCredentials => {
             let results = refused!(messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult);
-            frame.answer(&messages::AlterUserScramCredentialsResponse::default().with_results(results))
+            frame.respond(&messages::AlterUserScramCredentialsResponse::default().with_results(results))
         }
         ApiKey::ElectLeaders => {
             let results = refused!(messages::elect_leaders_response::PartitionResult);
             let topic =
                 messages::elect_leaders_response::ReplicaElectionResult::default().with_partition_result(results);
-            frame.answer(
+            frame.respond(
                 &ElectLeadersResponse::default()
                     .with_error_code(if version > 0 { error } else { 0 })
                     .with_replica_election_results(vec![topic]),
@@ -96,7 +96,7 @@ fn itemized(frame: &Frame, key: ApiKey, version: i16, text: Option<StrBytes>) ->
             let topic = AddPartitionsToTxnTopicResult::default().with_results_by_partition(vec![
                 AddPartitionsToTxnPartitionResult::default().with_partition_error_code(error),
             ]);
-            frame.answer(
+            frame.respond(
                 &messages::AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(vec![topic]),
             )
         }
@@ -106,7 +106,7 @@ fn itemized(frame: &Frame, key: ApiKey, version: i16, text: Option<StrBytes>) ->
             };
             let topic = TxnOffsetCommitResponseTopic::default()
                 .with_partitions(vec![TxnOffsetCommitResponsePartition::default().with_error_code(error)]);
-            frame.answer(&messages::TxnOffsetCommitResponse::default().with_topics(vec![topic]))
+            frame.respond(&messages::TxnOffsetCommitResponse::default().with_topics(vec![topic]))
         }
         _ => None,
     }

@@ -24,8 +24,8 @@ pub(crate) fn handle(frame: &Frame, with_sasl: bool) -> Option<BytesMut> {
     });
     let response = ApiVersionsResponse::default().with_api_keys(supported.collect());
     if is_supported(frame) {
-        return frame.answer(&response);
+        return frame.respond(&response);
     }
     // The protocol requires a version 0 response that still lists the supported versions.
-    frame.answer_in(&response.with_error_code(ResponseError::UnsupportedVersion.code()), 0)
+    frame.respond_in(&response.with_error_code(ResponseError::UnsupportedVersion.code()), 0)
 }

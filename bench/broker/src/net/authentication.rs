@@ -103,15 +103,15 @@ async fn read_token(transport: &Transport, buffer: &mut BytesMut, deadline: Inst
 fn handshake_response(frame: &Frame, refusal: Option<ResponseError>) -> Option<BytesMut> {
     let error = refusal.map_or(0, |error| error.code());
     let mechanisms = vec![StrBytes::from_static_str(MECHANISM)];
-    frame.answer(&SaslHandshakeResponse::default().with_error_code(error).with_mechanisms(mechanisms))
+    frame.respond(&SaslHandshakeResponse::default().with_error_code(error).with_mechanisms(mechanisms))
 }
 
 fn authenticate_response(frame: &Frame, is_known: bool) -> Option<BytesMut> {
     let response = SaslAuthenticateResponse::default();
     if is_known {
-        return frame.answer(&response);
+        return frame.respond(&response);
     }
     let text = StrBytes::from_static_str("invalid username or password");
     let error = ResponseError::SaslAuthenticationFailed.code();
-    frame.answer(&response.with_error_code(error).with_error_message(Some(text)))
+    frame.respond(&response.with_error_code(error).with_error_message(Some(text)))
 }

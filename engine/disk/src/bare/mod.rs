@@ -117,7 +117,7 @@ impl BareRing {
         let piece = (FILL.block as u64).min(1 << length.trailing_zeros());
         let access = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
         let mut fill = BareRing::open_with(paths, access, Shape { block: piece as usize, ..FILL })?;
-        let at = |file: usize, verb| move |errno| DiskError::new(verb, paths[file].display().to_string(), errno);
+        let at = |file: usize, kind| move |errno| DiskError::new(kind, paths[file].display().to_string(), errno);
         for file in 0..paths.len() {
             match rustix::fs::fallocate(&fill.files[file], FallocateFlags::empty(), 0, length) {
                 Err(Errno::OPNOTSUPP) => {} // The writes allocate it.
@@ -297,7 +297,7 @@ impl BareRing {
                 inspect(unsafe { std::slice::from_raw_parts(self.memory_of(slot), self.shape.block) });
                 seen(self.started[slot].elapsed());
                 if result != self.shape.block as i32 {
-                    failed.get_or_insert(DiskError::new(kind.verb(), self.path.as_str(), errno_in(result)));
+                    failed.get_or_insert(DiskError::new(kind.kind(), self.path.as_str(), errno_in(result)));
                 }
                 if failed.is_none()
                     && let Some(address) = addresses.next()
@@ -419,7 +419,7 @@ mod tests {
         let path = directory.path().join("file");
         let mut ring = BareRing::create(&path, 1 << 20, SHAPE).expect("a ring");
         let error = ring.read_loop([0, 1 << 20, 8192].into_iter(), |_| {}).expect_err("a read past the end");
-        assert_eq!((error.verb, error.errno), (OperationKind::Read, Errno::IO));
+        assert_eq!((error.kind, error.errno), (OperationKind::Read, Errno::IO));
         assert_eq!(ring.read_loop([0, 8192].into_iter(), |_| {}).expect("reads").transfers, 2);
     }
 
@@ -457,7 +457,7 @@ mod tests {
         let path = directory.path().join("file");
         std::fs::write(&path, "precious").expect("a file");
         let error = BareRing::create(&path, 1 << 20, SHAPE).err().expect("a refusal");
-        assert_eq!((error.verb, error.errno), (OperationKind::Open, Errno::EXIST));
+        assert_eq!((error.kind, error.errno), (OperationKind::Open, Errno::EXIST));
         assert_eq!(std::fs::read(&path).expect("the file"), b"precious");
     }
 }

@@ -11,7 +11,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) fn verb(self) -> OperationKind {
+    pub(super) fn kind(self) -> OperationKind {
         match self {
             Kind::Read => OperationKind::Read,
             Kind::Write { durable } => OperationKind::of_write(durable),

@@ -183,21 +183,21 @@ impl Base {
         }
         let result = result.map_err(|errno| {
             let about = self.slots.with(token, |operation| {
-                (operation.verb(), operation.path(), self.file_size.translate_errno(operation, errno))
+                (operation.kind(), operation.path(), self.file_size.translate_errno(operation, errno))
             });
-            let (verb, path, errno) = about.unwrap_or_else(|| (OperationKind::Turn, self.root.path().clone(), errno));
+            let (kind, path, errno) = about.unwrap_or_else(|| (OperationKind::Turn, self.root.path().clone(), errno));
             let lacks_inodes = || {
                 rustix::fs::fstatvfs(self.lock.directory()).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)
             };
             if errno == Errno::NOSPC
-                && matches!(verb, OperationKind::Open | OperationKind::CreateDirectory | OperationKind::Link)
+                && matches!(kind, OperationKind::Open | OperationKind::CreateDirectory | OperationKind::Link)
                 && lacks_inodes()
             {
-                return DiskError::new(verb, path, errno)
+                return DiskError::new(kind, path, errno)
                     .with_note("the file system has no free inodes")
                     .with_remedy("delete files to free inodes (`df -i`)");
             }
-            DiskError::new(verb, path, errno)
+            DiskError::new(kind, path, errno)
         });
         self.slots.finish(token, result);
     }

@@ -116,8 +116,8 @@ impl RootReader {
     }
 }
 
-fn failed(verb: OperationKind, path: &[&OsStr], errno: Errno) -> DiskError {
-    DiskError::new(verb, path.join(OsStr::new("/")).to_string_lossy(), errno)
+fn failed(kind: OperationKind, path: &[&OsStr], errno: Errno) -> DiskError {
+    DiskError::new(kind, path.join(OsStr::new("/")).to_string_lossy(), errno)
 }
 
 /// Lists a directory in name order, without `.` and `..`. Reopens it, so that concurrent listings are safe.

@@ -47,7 +47,7 @@ impl World {
             }
             return Err(errno);
         }
-        let skipped = self.lies.skips(op.verb, &op.path);
+        let skipped = self.lies.skips(op.kind, &op.path);
         let (started, fault) = (op.started, op.fault.clone());
         self.check_not_linked(op);
         match &op.effect {

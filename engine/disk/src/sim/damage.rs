@@ -12,7 +12,7 @@ impl SimWorld {
     ///
     /// # Panics
     /// If the file does not exist, as do the other corruption methods.
-    pub fn rot(&self, path: &str, position: u64, xor: u8) {
+    pub fn corrupt(&self, path: &str, position: u64, xor: u8) {
         self.with_file(path, |file| {
             file.damage(position, 1, |_, bytes| bytes.iter_mut().for_each(|byte| *byte ^= xor))
         });

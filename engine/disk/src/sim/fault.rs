@@ -6,7 +6,7 @@ use rustix::io::Errno;
 /// An injected I/O fault.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// The operations to affect. Sleeps are ignored unless selected by `FaultTrigger::Verb(OperationKind::Sleep)`.
+    /// The operations to affect. Sleeps are ignored unless selected by `FaultTrigger::Kind(OperationKind::Sleep)`.
     pub when: FaultTrigger,
     /// The effect.
     pub what: FaultEffect,
@@ -22,11 +22,11 @@ pub enum FaultTrigger {
     /// The k-th operation of this kind; with `Times::Forever`, all from the k-th on.
     KthOf(OperationKind, u64),
     /// Operations of this kind.
-    Verb(OperationKind),
+    Kind(OperationKind),
     /// Operations whose path (the source, for a rename) contains this string.
     PathContains(String),
     /// Operations of this kind whose path contains this string.
-    VerbOnPath(OperationKind, String),
+    KindOnPath(OperationKind, String),
 }
 
 /// How often a fault fires.
@@ -60,13 +60,13 @@ pub enum FaultEffect {
 }
 
 impl FaultEffect {
-    fn fits(&self, verb: OperationKind, durable: bool) -> bool {
+    fn fits(&self, kind: OperationKind, durable: bool) -> bool {
         match self {
             FaultEffect::Errno(_) | FaultEffect::Delay(_) => true,
-            FaultEffect::Short => verb == OperationKind::Read || verb.is_a(OperationKind::Write),
-            FaultEffect::Nothing | FaultEffect::Misdirected => verb.is_a(OperationKind::Write),
+            FaultEffect::Short => kind == OperationKind::Read || kind.is_a(OperationKind::Write),
+            FaultEffect::Nothing | FaultEffect::Misdirected => kind.is_a(OperationKind::Write),
             FaultEffect::FailedSyncDropsDirty | FaultEffect::FailedSyncDropsDevice => {
-                matches!(verb, OperationKind::Sync | OperationKind::Barrier) || durable
+                matches!(kind, OperationKind::Sync | OperationKind::Barrier) || durable
             }
         }
     }
@@ -100,10 +100,10 @@ impl Faults {
     }
 
     /// Counts a starting operation and returns its fault, if any. If several match, the oldest fires.
-    pub(super) fn fire(&mut self, verb: OperationKind, durable: bool, path: &str) -> Option<FaultEffect> {
+    pub(super) fn fire(&mut self, kind: OperationKind, durable: bool, path: &str) -> Option<FaultEffect> {
         let mut effect = None;
         for armed in &mut self.armed {
-            let fires = armed.count(verb, path) && armed.fault.what.fits(verb, durable) && effect.is_none();
+            let fires = armed.count(kind, path) && armed.fault.what.fits(kind, durable) && effect.is_none();
             if fires {
                 armed.spent |= armed.fault.times == Times::Once;
                 effect = Some(armed.fault.what.clone());
@@ -117,13 +117,13 @@ impl Faults {
 
 impl Armed {
     /// Counts the operation if it matches the fault's selector, and returns whether the fault is due.
-    fn count(&mut self, verb: OperationKind, path: &str) -> bool {
+    fn count(&mut self, kind: OperationKind, path: &str) -> bool {
         let (counts, first) = match &self.fault.when {
-            FaultTrigger::KthOperation(k) => (verb != OperationKind::Sleep, *k),
-            FaultTrigger::KthOf(wanted, k) => (verb.is_a(*wanted), *k),
-            FaultTrigger::Verb(wanted) => return verb.is_a(*wanted),
-            FaultTrigger::PathContains(part) => return verb != OperationKind::Sleep && path.contains(part),
-            FaultTrigger::VerbOnPath(wanted, part) => return verb.is_a(*wanted) && path.contains(part),
+            FaultTrigger::KthOperation(k) => (kind != OperationKind::Sleep, *k),
+            FaultTrigger::KthOf(wanted, k) => (kind.is_a(*wanted), *k),
+            FaultTrigger::Kind(wanted) => return kind.is_a(*wanted),
+            FaultTrigger::PathContains(part) => return kind != OperationKind::Sleep && path.contains(part),
+            FaultTrigger::KindOnPath(wanted, part) => return kind.is_a(*wanted) && path.contains(part),
         };
         self.counted += u64::from(counts);
         counts && if self.fault.times == Times::Once { self.counted == first } else { self.counted >= first }

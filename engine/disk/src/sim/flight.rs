@@ -17,7 +17,7 @@ pub(super) struct PendingOp {
     pub(super) disk: u32,
     /// The slot to complete. `None` for a stray, whose process has died or was already given a false completion.
     pub(super) token: Option<Token>,
-    pub(super) verb: OperationKind,
+    pub(super) kind: OperationKind,
     pub(super) path: Arc<str>,
     pub(super) effect: Effect,
     pub(super) fault: Option<FaultEffect>,
@@ -33,7 +33,7 @@ pub(super) struct PendingOp {
 
 impl fmt::Display for PendingOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "#{} {:?} {}{}", self.number, self.verb, self.path, self.effect)?;
+        write!(f, "#{} {:?} {}{}", self.number, self.kind, self.path, self.effect)?;
         self.fault.iter().try_for_each(|fault| write!(f, " ({fault:?})"))?;
         write!(f, " of disk {}", self.disk)
     }

@@ -16,7 +16,7 @@ pub enum Lie {
     /// Directory syncs make nothing durable.
     SkipDirectorySync,
     /// Writes complete on submission and take effect in a later turn, unless a crash comes first.
-    AnswerBeforeCompletion,
+    RespondBeforeCompletion,
 }
 
 /// The enabled violations.
@@ -33,13 +33,13 @@ impl Lies {
     }
 
     /// Whether this operation on `path` silently fails to make data durable.
-    pub(super) fn skips(&self, verb: OperationKind, path: &str) -> bool {
+    pub(super) fn skips(&self, kind: OperationKind, path: &str) -> bool {
         self.0.iter().any(|lie| match lie {
-            Lie::SkipSync => verb != OperationKind::SyncDirectory,
-            Lie::SkipSyncOf(part) => verb != OperationKind::SyncDirectory && path.contains(part),
-            Lie::SkipBarrier => verb == OperationKind::Barrier,
-            Lie::SkipDirectorySync => verb == OperationKind::SyncDirectory,
-            Lie::AnswerBeforeCompletion => false,
+            Lie::SkipSync => kind != OperationKind::SyncDirectory,
+            Lie::SkipSyncOf(part) => kind != OperationKind::SyncDirectory && path.contains(part),
+            Lie::SkipBarrier => kind == OperationKind::Barrier,
+            Lie::SkipDirectorySync => kind == OperationKind::SyncDirectory,
+            Lie::RespondBeforeCompletion => false,
         })
     }
 
@@ -55,6 +55,6 @@ impl Lies {
 
     /// Whether writes complete before they take effect.
     pub(super) fn completes_early(&self) -> bool {
-        self.0.contains(&Lie::AnswerBeforeCompletion)
+        self.0.contains(&Lie::RespondBeforeCompletion)
     }
 }

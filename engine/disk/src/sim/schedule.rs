@@ -17,13 +17,13 @@ const TURN_NS_MAX: usize = 50_000;
 /// A finished operation, for its disk to deliver.
 pub(super) struct Completion {
     pub(super) token: Token,
-    pub(super) verb: OperationKind,
+    pub(super) kind: OperationKind,
     pub(super) path: Arc<str>,
     pub(super) result: Result<Reply, Errno>,
 }
 
 impl World {
-    /// Starts an operation. It completes at once only under [`super::Lie::AnswerBeforeCompletion`].
+    /// Starts an operation. It completes at once only under [`super::Lie::RespondBeforeCompletion`].
     ///
     /// # Panics
     /// If it is a write that shares a block with another in-flight write.
@@ -31,7 +31,7 @@ impl World {
         &mut self,
         disk: u32,
         token: Token,
-        verb: OperationKind,
+        kind: OperationKind,
         path: Arc<str>,
         effect: Effect,
     ) -> Option<Completion> {
@@ -46,8 +46,8 @@ impl World {
             }
             early = self.lies.completes_early().then_some(write.bytes.len());
         }
-        self.operations += u64::from(verb != OperationKind::Sleep);
-        let fault = self.faults.fire(verb, durable, &path);
+        self.operations += u64::from(kind != OperationKind::Sleep);
+        let fault = self.faults.fire(kind, durable, &path);
         let (fault, delay) = match fault {
             Some(super::FaultEffect::Delay(turns)) => (None, turns),
             fault => (fault, 0),
@@ -55,7 +55,7 @@ impl World {
         let early = early.filter(|_| fault.is_none());
         let (number, started) = (self.next_op_number(), self.sequence);
         let kept = if early.is_some() { None } else { Some(token) };
-        let reply = early.map(|moved| Completion { token, verb, path: path.clone(), result: Ok(Reply::Moved(moved)) });
+        let reply = early.map(|moved| Completion { token, kind, path: path.clone(), result: Ok(Reply::Moved(moved)) });
         let due_ns = match effect {
             Effect::Sleep { due_ns } => Some(due_ns),
             _ => self.options.speed.as_mut().and_then(|speed| speed.enqueue(&effect, self.clock.now().boot_ns)),
@@ -64,7 +64,7 @@ impl World {
             number,
             disk,
             token: kept,
-            verb,
+            kind,
             path,
             effect,
             fault,
@@ -74,7 +74,7 @@ impl World {
             applied: Vec::new(),
         };
         let (first, second) = op.effect.numbers();
-        let hashes = [number, u64::from(disk), op.verb as u64, digest(op.path.as_bytes()), first, second];
+        let hashes = [number, u64::from(disk), op.kind as u64, digest(op.path.as_bytes()), first, second];
         self.trace.record(&hashes, || format!("start {op}"));
         self.pending_ops.add(op);
         reply
@@ -150,7 +150,7 @@ impl World {
     fn apply_number(&mut self, number: u64) -> Option<Completion> {
         let mut op = self.pending_ops.take(number)?;
         let result = self.apply(&mut op);
-        let (token, verb, path) = (op.token?, op.verb, op.path);
-        Some(Completion { token, verb, path, result })
+        let (token, kind, path) = (op.token?, op.kind, op.path);
+        Some(Completion { token, kind, path, result })
     }
 }

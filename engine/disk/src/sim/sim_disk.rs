@@ -105,10 +105,10 @@ impl SimDisk {
     }
 
     fn finish(&self, completion: Completion) {
-        let Completion { token, verb, path, result } = completion;
+        let Completion { token, kind, path, result } = completion;
         let success = match result {
             Ok(reply) => Ok(self.success(token, &path, reply)),
-            Err(errno) => Err(DiskError::new(verb, path, errno)),
+            Err(errno) => Err(DiskError::new(kind, path, errno)),
         };
         let was_in_flight = self.0.slots.finish(token, success);
         assert!(was_in_flight, "every operation completes once");
@@ -139,10 +139,10 @@ impl Disk for SimDisk {
         }
         self.close_released();
         let mut world = self.0.world.0.borrow_mut();
-        let (verb, path) = (operation.verb(), operation.path());
+        let (kind, path) = (operation.kind(), operation.path());
         let effect = effect_of(&operation, &world, self.0.disk);
         let (token, future) = self.0.slots.begin(operation);
-        let early = world.start(self.0.disk, token, verb, path, effect);
+        let early = world.start(self.0.disk, token, kind, path, effect);
         drop(world);
         early.into_iter().for_each(|completion| self.finish(completion));
         future

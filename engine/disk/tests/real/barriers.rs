@@ -75,7 +75,7 @@ fn a_failed_barrier_reports_its_operation_and_path() {
     let numbers: Vec<File> =
         (0..8).map(|number| create_file(&other, &other.root(), &format!("f{number}")).expect("created")).collect();
     let error = run(&disk, transfer::barrier(&disk, &numbers[7])).expect_err("this disk has no such file open");
-    assert_eq!((error.verb, &*error.path), (OperationKind::Barrier, "f7"));
+    assert_eq!((error.kind, &*error.path), (OperationKind::Barrier, "f7"));
 }
 
 /// A seccomp filter, which the workers inherit, fails one sync call at a time to show which operations use it.

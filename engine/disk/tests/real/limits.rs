@@ -329,9 +329,9 @@ fn exceeding_the_file_size_limit_fails_without_a_signal_until_it_is_raised() {
         };
         let long = open_file(&disk, &disk.root(), "long").expect("it exists");
         let short = create_file(&disk, &disk.root(), "short").expect("created");
-        let refused = |verb: OperationKind, result: Result<(), DiskError>| {
+        let refused = |kind: OperationKind, result: Result<(), DiskError>| {
             let error = result.expect_err("past the limit");
-            assert_eq!((error.verb, error.errno), (verb, Errno::FBIG), "{how}: {error}");
+            assert_eq!((error.kind, error.errno), (kind, Errno::FBIG), "{how}: {error}");
             assert!(error.is_without_room() && !error.is_full() && !error.is_failed_flush(), "{error}");
             assert!(error.remedy().contains("RLIMIT_FSIZE"), "{}", error.remedy());
         };

@@ -110,7 +110,7 @@ fn a_failed_barrier_drops_unsynced_data_and_the_next_one_succeeds() {
         let (world, disk, file, other) = two_files(1);
         write(&disk, &file, b'n', 0, BLOCK, false);
         write(&disk, &other, b'n', 0, BLOCK, false);
-        world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Barrier), what, times: Times::Once });
+        world.inject(Fault { when: FaultTrigger::Kind(OperationKind::Barrier), what, times: Times::Once });
         assert!(barrier(&disk, &file).is_err());
         barrier(&disk, &file).expect("flushed");
         found.insert((read(&disk, &file, 0, 1)[0], read(&disk, &other, 0, 1)[0]));

@@ -15,7 +15,7 @@ fn assert_survives_crashes(world: &SimWorld, expected: &[u8]) {
 #[test]
 fn corruption_flips_the_given_bits() {
     let world = world_with(1, &[0x0f; 2 * BLOCK]);
-    world.rot("f", 5_000, 0x81);
+    world.corrupt("f", 5_000, 0x81);
     let mut expected = [0x0f; 2 * BLOCK];
     expected[5_000] = 0x8e;
     assert_survives_crashes(&world, &expected);
@@ -26,7 +26,7 @@ fn corruption_also_affects_unsynced_data() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     write(&disk, &open_f(&disk), b'n', 0, BLOCK, false);
-    world.rot("f", 0, 1);
+    world.corrupt("f", 0, 1);
     assert_eq!(world.crash_image(1, Loss::DropAll).read_file("f").expect("it exists")[0], b'o' ^ 1);
     assert_eq!(world.crash_image(1, Loss::KeepAll).read_file("f").expect("it exists")[0], b'n' ^ 1);
 }

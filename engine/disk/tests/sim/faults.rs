@@ -55,7 +55,7 @@ fn a_fault_matches_by_path_and_operation_kind() {
     let file = open_f(&disk);
     let what = FaultEffect::Errno(Errno::NOSPC);
     world.inject(Fault {
-        when: FaultTrigger::VerbOnPath(OperationKind::Write, "oth".into()),
+        when: FaultTrigger::KindOnPath(OperationKind::Write, "oth".into()),
         what,
         times: Times::Forever,
     });
@@ -66,7 +66,7 @@ fn a_fault_matches_by_path_and_operation_kind() {
     world.clear_faults();
     assert_eq!(write_result(&disk, &other, BLOCK), Ok(BLOCK));
     world.inject(once(FaultTrigger::PathContains("other".into()), FaultEffect::Errno(Errno::IO)));
-    world.inject(once(FaultTrigger::Verb(OperationKind::List), FaultEffect::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::Kind(OperationKind::List), FaultEffect::Errno(Errno::IO)));
     assert!(disk.list(&disk.root()).is_err() && disk.list(&disk.root()).is_ok());
     assert!(drive(&disk, transfer::sync(&disk, &other)).is_err());
 }
@@ -78,7 +78,7 @@ fn a_write_that_fails_with_eio_leaves_each_sector_old_or_new() {
         let world = world_with(seed, &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Errno(Errno::IO)));
+        world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Errno(Errno::IO)));
         assert_eq!(write_result(&disk, &file, BLOCK), Err(Errno::IO));
         found.extend(sectors(&world.read_file("f").expect("it exists")));
     }
@@ -92,8 +92,8 @@ fn a_failed_sync_drops_what_was_dirty_and_the_next_one_succeeds() {
         let disk = world.open();
         let file = open_f_buffered(&disk);
         write(&disk, &file, b'n', 0, BLOCK, false);
-        let verb = if durable { OperationKind::Write } else { OperationKind::Sync };
-        world.inject(once(FaultTrigger::Verb(verb), FaultEffect::FailedSyncDropsDirty));
+        let kind = if durable { OperationKind::Write } else { OperationKind::Sync };
+        world.inject(once(FaultTrigger::Kind(kind), FaultEffect::FailedSyncDropsDirty));
         if durable {
             let buffer = filled(&disk, b'n', BLOCK);
             let at = Position(BLOCK as u64);
@@ -120,7 +120,7 @@ fn a_failed_sync_of_a_direct_file_shows_at_once() {
     let disk = world.open();
     let file = open_f(&disk);
     write(&disk, &file, b'n', 0, BLOCK, false);
-    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
+    world.inject(once(FaultTrigger::Kind(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     assert_eq!(read(&disk, &file, 0, BLOCK), [b'o'; BLOCK]);
 }
@@ -131,7 +131,7 @@ fn rewriting_a_page_that_a_failed_sync_dropped_writes_all_of_it() {
     let disk = world.open();
     let file = open_f_buffered(&disk);
     write(&disk, &file, b'n', 0, BLOCK, false);
-    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
+    world.inject(once(FaultTrigger::Kind(OperationKind::Sync), FaultEffect::FailedSyncDropsDirty));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     write(&disk, &file, b'm', 100, 1, true);
     sync(&disk, &file);
@@ -147,7 +147,7 @@ fn a_failed_flush_can_drop_unsynced_data_of_every_file() {
     let file = open_f(&disk);
     let other = open(&disk, &disk.root(), "g", OpenFile::Existing, Access::Auto);
     write(&disk, &other, b'n', 0, BLOCK, false);
-    world.inject(once(FaultTrigger::Verb(OperationKind::Sync), FaultEffect::FailedSyncDropsDevice));
+    world.inject(once(FaultTrigger::Kind(OperationKind::Sync), FaultEffect::FailedSyncDropsDevice));
     assert!(drive(&disk, transfer::sync(&disk, &file)).is_err());
     sync(&disk, &other);
     assert_eq!(read(&disk, &other, 0, BLOCK), [b'o'; BLOCK]);
@@ -161,13 +161,13 @@ fn a_short_transfer_moves_an_aligned_part() {
         let world = world_with(1, b"");
         let disk = world.open();
         let file = open(&disk, &disk.root(), "f", OpenFile::Existing, access);
-        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Short));
+        world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Short));
         let moved = write_result(&disk, &file, length).expect("short is no error");
         assert!(moved > 0 && moved < length && moved.is_multiple_of(unit), "{moved} of {length}");
         assert_eq!(world.files(), [("f".to_owned(), moved as u64)]);
-        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Short));
+        world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Short));
         write(&disk, &file, b'x', 0, length, true);
-        world.inject(once(FaultTrigger::Verb(OperationKind::Read), FaultEffect::Short));
+        world.inject(once(FaultTrigger::Kind(OperationKind::Read), FaultEffect::Short));
         let expected = vec![b'x'; length];
         assert_eq!(read(&disk, &file, 0, length), expected);
         assert_eq!(world.durable_file("f"), Some(expected), "every part of a short durable write is durable");
@@ -180,7 +180,7 @@ fn a_write_may_move_nothing() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
-    world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Nothing));
+    world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Nothing));
     assert_eq!(write_result(&disk, &file, BLOCK), Ok(0));
     assert_eq!(world.read_file("f").expect("it exists"), [b'o'; BLOCK]);
 }
@@ -193,7 +193,7 @@ fn a_misdirected_write_succeeds_but_goes_elsewhere() {
         world.put_file("g", &[b'o'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Misdirected));
+        world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Misdirected));
         write(&disk, &file, b'n', 0, BLOCK, true);
         let all = [world.durable_file("f").expect("it exists"), world.durable_file("g").expect("it exists")].concat();
         let written: Vec<usize> =
@@ -209,7 +209,7 @@ fn a_delayed_operation_completes_after_its_turns() {
     let world = world_with(1, &[b'o'; BLOCK]);
     let disk = world.open();
     let file = open_f(&disk);
-    world.inject(once(FaultTrigger::Verb(OperationKind::Write), FaultEffect::Delay(50)));
+    world.inject(once(FaultTrigger::Kind(OperationKind::Write), FaultEffect::Delay(50)));
     let pending = disk.start(write_operation(&disk, &file, b'n', 0, BLOCK));
     for _ in 0..49 {
         disk.turn(Wait::No).expect("a turn");
@@ -247,8 +247,8 @@ fn a_fault_can_fail_a_stat() {
     let world = world_with(1, b"x");
     let disk = world.open();
     let stat = || disk.stat(&disk.root(), &name("f"));
-    world.inject(once(FaultTrigger::VerbOnPath(OperationKind::Stat, "f".into()), FaultEffect::Errno(Errno::IO)));
+    world.inject(once(FaultTrigger::KindOnPath(OperationKind::Stat, "f".into()), FaultEffect::Errno(Errno::IO)));
     let error = stat().expect_err("the injected fault");
-    assert_eq!((error.verb, &*error.path, error.errno), (OperationKind::Stat, "f", Errno::IO));
+    assert_eq!((error.kind, &*error.path, error.errno), (OperationKind::Stat, "f", Errno::IO));
     assert!(stat().is_ok());
 }

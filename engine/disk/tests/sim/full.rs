@@ -32,7 +32,7 @@ fn free_space_is_reported_and_the_query_can_fail() {
     let disk = world.open();
     assert_eq!(disk.space(), Ok(Space { free: 8 * BLOCK as u64, total: 10 * BLOCK as u64 }));
     let what = FaultEffect::Errno(Errno::IO);
-    world.inject(Fault { when: FaultTrigger::Verb(OperationKind::Space), what, times: Times::Once });
+    world.inject(Fault { when: FaultTrigger::Kind(OperationKind::Space), what, times: Times::Once });
     assert_eq!(disk.space().map_err(|error| error.errno), Err(Errno::IO));
     assert!(disk.space().is_ok());
 }

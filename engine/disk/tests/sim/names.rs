@@ -113,7 +113,7 @@ fn a_file_with_two_names_is_opened_only_to_be_read() {
     unlink(&disk, &root, "g");
     assert!(!open_f(&disk).is_read_only(), "it has one link again");
     world.inject(Fault {
-        when: FaultTrigger::Verb(OperationKind::Link),
+        when: FaultTrigger::Kind(OperationKind::Link),
         what: FaultEffect::Errno(Errno::NOSPC),
         times: Times::Once,
     });

@@ -39,7 +39,7 @@ fn a_write_that_completes_early_can_be_lost_in_a_crash() {
     let (mut applied, mut lost) = (0, 0);
     for seed in 0..100 {
         let world = world_with(seed, &[b'o'; BLOCK]);
-        world.sabotage(Lie::AnswerBeforeCompletion);
+        world.sabotage(Lie::RespondBeforeCompletion);
         let disk = world.open();
         let file = open_f(&disk);
         let content = || world.read_file("f").expect("it exists");

@@ -136,7 +136,7 @@ fn a_write_in_flight_shows_nothing_of_a_new_length_or_extent_before_it_completes
         let file = open_f(&disk);
         drive(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("free space");
         world.inject(Fault {
-            when: FaultTrigger::Verb(OperationKind::Write),
+            when: FaultTrigger::Kind(OperationKind::Write),
             what: FaultEffect::Delay(100),
             times: Times::Once,
         });

@@ -51,7 +51,7 @@ fn a_failed_sync_is_reported_to_all_its_waiters() {
         let world = SimWorld::new(seed);
         let what = FaultEffect::Errno(Errno::IO);
         world.inject(Fault {
-            when: FaultTrigger::Verb(OperationKind::SyncDirectory),
+            when: FaultTrigger::Kind(OperationKind::SyncDirectory),
             what: what.clone(),
             times: Times::Forever,
         });

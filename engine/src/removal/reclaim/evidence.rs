@@ -131,7 +131,7 @@ impl Contents {
     fn entry(&mut self, name: &OsStr, kind: EntryKind) -> NextRead {
         let plain = name.to_str().filter(|_| kind == EntryKind::File).and_then(|text| Name::new(text).ok());
         match plain {
-            Some(plain) if layout::torn_file_life(plain.as_str()).is_some() => self.torn.push(plain),
+            Some(plain) if layout::torn_file_incarnation(plain.as_str()).is_some() => self.torn.push(plain),
             Some(plain)
                 if layout::data_file_generation(plain.as_str()).is_some() && self.data.len() < DATA_FILES_MAX =>
             {

@@ -286,13 +286,13 @@ async fn remove_directory<D: Disk>(
         let entries = disk.list(directory)?;
         let names: Vec<String> = entries.iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
         let is_data = names.iter().any(|name| layout::data_file_generation(name).is_some());
-        let foreign = names.iter().find(|name| layout::torn_file_life(name).is_none());
+        let foreign = names.iter().find(|name| layout::torn_file_incarnation(name).is_none());
         match foreign {
             Some(_) if is_data => {}
             Some(foreign) => tracing::warn!(directory = %name, foreign, "keeping a directory with unrecognized files"),
             None => {
-                for life in names.iter().filter_map(|name| layout::torn_file_life(name)) {
-                    files::remove(disk, directory, &layout::torn_file_name(life)).await?;
+                for store_incarnation in names.iter().filter_map(|name| layout::torn_file_incarnation(name)) {
+                    files::remove(disk, directory, &layout::torn_file_name(store_incarnation)).await?;
                 }
                 left = transfer::remove_directory(disk, parent, name).await;
             }

@@ -17,7 +17,7 @@ use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
-use crate::segment::filter::{FilterCounts, Merge, SharedFilter};
+use crate::segment::filter::{CompactionFilter, FilterCounts, Merge, SharedFilter};
 use crate::segment::group::Group;
 use crate::segment::pacer::{JobPacer, Pace};
 use crate::segment::reader::{SegmentError, SegmentReader};
@@ -61,7 +61,7 @@ pub struct CompactRequest {
     pub layout: Option<SharedLayout>,
     /// Set to cancel the request.
     pub stops: Arc<AtomicBool>,
-    pub answer: Answer<CompactAnswer>,
+    pub reply: Answer<CompactResponse>,
 }
 
 impl fmt::Debug for CompactRequest {
@@ -74,14 +74,14 @@ impl fmt::Debug for CompactRequest {
 #[derive(Debug)]
 pub enum Compacted {
     /// The scan ended without writing: it was read-only, or the group had nothing to remove.
-    Sifted(Sifted),
+    FilterCounts(FilterCounts),
     /// The kept records are durable in a new file, which no log refers to yet.
     Written(Box<Written>),
     /// The task was cancelled.
     Stopped,
 }
 
-pub type CompactAnswer = Result<Compacted, OperationError>;
+pub type CompactResponse = Result<Compacted, OperationError>;
 
 /// The file that is to replace a group.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub struct Written {
     /// The next generation of the group's first segment.
     pub successor: Successor,
     /// The scan statistics.
-    pub sifted: Sifted,
+    pub sifted: FilterCounts,
     /// The number of merged segments. Merging stops early where the clock went backwards between two.
     pub inputs: usize,
     pub footer: SegmentFooter,
@@ -131,10 +131,10 @@ impl<D: Disk> Compactor<D> {
                 return;
             }
             while let Some(request) = inbox.take() {
-                let CompactRequest { wanted, filter, layout, stops, answer } = request;
+                let CompactRequest { wanted, filter, layout, stops, reply } = request;
                 self.layout = layout;
 
-                answer.give(match self.work(wanted, &filter, &stops).await {
+                reply.give(match self.work(wanted, &filter, &stops).await {
                     Ok(done) => Ok(done),
                     Err(Interrupted::Stopped) => Ok(Compacted::Stopped),
                     Err(Interrupted::Failed(error)) => Err(error),
@@ -153,21 +153,21 @@ impl<D: Disk> Compactor<D> {
         match wanted {
             CompactionTask::Sift(targets, from) => {
                 let pass = Pass { from, ..Pass::new(filter, stops) };
-                Ok(Compacted::Sifted(self.scan(&targets, pass).await?.0))
+                Ok(Compacted::FilterCounts(self.scan(&targets, pass).await?.0))
             }
             CompactionTask::Rewrite(group, Merge::Always) => self.rewrite(&group, Pass::new(filter, stops)).await,
             CompactionTask::Erase(group, start) => {
                 let pass = || Pass { erase_below: Some(start), ..Pass::new(filter, stops) };
                 match self.scan(&group.inputs, Pass { stops_at_change: true, ..pass() }).await? {
                     (_, true) => self.rewrite(&group, pass()).await,
-                    (sifted, false) => Ok(Compacted::Sifted(sifted)),
+                    (sifted, false) => Ok(Compacted::FilterCounts(sifted)),
                 }
             }
             CompactionTask::Rewrite(group, Merge::IfSomethingGoes) => {
                 let pass = Pass { stops_at_change: true, ..Pass::new(filter, stops) };
                 let (sifted, changes) = self.scan(&group.inputs, pass).await?;
                 if !changes {
-                    return Ok(Compacted::Sifted(sifted));
+                    return Ok(Compacted::FilterCounts(sifted));
                 }
                 filter.lock().restart();
                 self.rewrite(&group, Pass::new(filter, stops)).await
@@ -176,7 +176,7 @@ impl<D: Disk> Compactor<D> {
     }
 
     /// Passes segments to the filter and writes nothing. Also returns whether the scan stopped early.
-    async fn scan(&mut self, targets: &[Target], mut pass: Pass<'_>) -> Result<(Sifted, bool), Interrupted> {
+    async fn scan(&mut self, targets: &[Target], mut pass: Pass<'_>) -> Result<(FilterCounts, bool), Interrupted> {
         for target in targets {
             let loaded = self.load(target).await?;
             if self.read(target, &loaded, &mut pass, None).await? {
@@ -290,7 +290,7 @@ impl<D: Disk> Compactor<D> {
         group: &Group,
         (successor, file, directory): (&Successor, File, Directory),
         mut pass: Pass<'_>,
-    ) -> Result<(Sifted, usize, SegmentFooter, u64), Interrupted> {
+    ) -> Result<(FilterCounts, usize, SegmentFooter, u64), Interrupted> {
         let Some(first) = group.inputs.first() else { return Err(Interrupted::Stopped) };
         let (base, segment) = (first.base, first.segment.clone());
         let (uid, generation) = (successor.uid, successor.generation);
@@ -398,7 +398,7 @@ impl<D: Disk> Compactor<D> {
 struct Pass<'a> {
     filter: &'a SharedFilter,
     stops: &'a Arc<AtomicBool>,
-    sifted: Sifted,
+    sifted: FilterCounts,
     /// Batches that end at or below this offset are skipped.
     from: Offset,
     /// Whether to stop at the first batch that the filter changes.
@@ -409,7 +409,14 @@ struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     fn new(filter: &'a SharedFilter, stops: &'a Arc<AtomicBool>) -> Pass<'a> {
-        Pass { filter, stops, sifted: Sifted::default(), from: Offset(0), stops_at_change: false, erase_below: None }
+        Pass {
+            filter,
+            stops,
+            sifted: FilterCounts::default(),
+            from: Offset(0),
+            stops_at_change: false,
+            erase_below: None,
+        }
     }
 }
 
@@ -429,5 +436,5 @@ async fn write<D: Disk>(
 }
 
 fn panicked(segment: &SegmentId, offset: Offset) -> Interrupted {
-    Interrupted::Failed(OperationError::SievePanicked { segment: segment.clone(), offset })
+    Interrupted::Failed(OperationError::FilterPanicked { segment: segment.clone(), offset })
 }

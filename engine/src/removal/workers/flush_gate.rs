@@ -95,7 +95,7 @@ mod tests {
     fn nothing_is_computed_during_a_flush_and_endless_flushes_starve_nothing() {
         let world = SimWorld::new(1);
         let disk = world.open();
-        let when = FaultTrigger::VerbOnPath(OperationKind::SyncDirectory, String::new());
+        let when = FaultTrigger::KindOnPath(OperationKind::SyncDirectory, String::new());
         world.inject(Fault { when, what: FaultEffect::Delay(7), times: Times::Forever });
         let scheduler = Arc::new(Scheduler::default());
         scheduler.note_commit(&mut Default::default(), 0, u64::MAX / 2); // Busy throughout.

@@ -54,10 +54,10 @@ fn unregistered_segments(state: &State, release: &FileRelease) -> Vec<SegmentId>
 fn reregister(host: &SharedHost, services: &Arc<StoreServices>, release: FileRelease, segments: &[SegmentId]) {
     let (left, release) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(release))));
     for segment in segments {
-        let (answer, pending) = pair();
-        host.0.register(segment, answer);
+        let (reply, pending) = pair();
+        host.0.register(segment, reply);
         let (left, release, services, segment) = (left.clone(), release.clone(), services.clone(), segment.clone());
-        pending.on_ready(move |answer| match answer {
+        pending.on_ready(move |reply| match reply {
             Ok(()) if left.fetch_sub(1, Ordering::AcqRel) == 1 => {
                 let release = release.lock().take();
                 services.inbox.put(release.map(|release| Outgoing::new(release, &services.pending)));

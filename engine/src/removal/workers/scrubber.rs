@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use strandline_disk::{Disk, DiskError};
 
-pub type ScrubAnswer = Result<ScrubResult, OperationError>;
+pub type ScrubResponse = Result<ScrubResult, OperationError>;
 
 /// A request to verify a segment.
 pub struct ScrubRequest {
     pub target: Target,
-    pub answer: Answer<ScrubAnswer>,
+    pub reply: Answer<ScrubResponse>,
 }
 
 impl fmt::Debug for ScrubRequest {
@@ -81,9 +81,9 @@ impl ScrubTotals {
 pub(super) async fn run<D: Disk>(disk: D, services: Arc<StoreServices>) {
     while !services.scrubs.is_closed() {
         std::future::poll_fn(|context| services.scrubs.poll_ready(context)).await;
-        while let Some(ScrubRequest { target, answer }) = services.scrubs.take() {
+        while let Some(ScrubRequest { target, reply }) = services.scrubs.take() {
             let Some(result) = scrub(&disk, &services, target).await.transpose() else { return };
-            answer.give(result.map_err(OperationError::from));
+            reply.give(result.map_err(OperationError::from));
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn run<D: Disk>(disk: D, services: Arc<StoreServices>) {
     let StoreServices { exports, scheduler, gauge, .. } = &*services;
     while !exports.is_closed() {
         std::future::poll_fn(|context| exports.poll_ready(context)).await;
-        while let Some(ExportRequest(mut export, answer)) = exports.take() {
+        while let Some(ExportRequest(mut export, reply)) = exports.take() {
             scheduler.backlog(Work::Upload, |backlog| backlog.note_progress(disk.now().boot_ns));
             let mut permit = None;
             let pace = async |bytes: u64| {
@@ -42,8 +42,8 @@ pub(super) async fn run<D: Disk>(disk: D, services: Arc<StoreServices>) {
                 if piece >= IoSize::FAST.bytes { IoSize::FAST } else { IoSize::single(piece) }
             };
             match export.read_part(&disk, pace).await {
-                Ok(bytes) => answer.give(Ok((export, bytes))),
-                Err(error) => answer.give(Err(error.in_segment(&export.segment))),
+                Ok(bytes) => reply.give(Ok((export, bytes))),
+                Err(error) => reply.give(Err(error.in_segment(&export.segment))),
             }
         }
     }

@@ -39,14 +39,14 @@ async fn with_files<D: Disk, T>(
 pub fn start<D: Disk>(
     cx: &Context<D>,
     change: KeyChange,
-    answer: Answer<OperationResult<u64>>,
+    reply: Answer<OperationResult<u64>>,
     admitted: Option<Admitted>,
 ) {
     let env = cx.env();
     cx.spawn_detached(async move {
         let changed = apply(&env, change).await;
         drop(admitted);
-        answer.give(changed)
+        reply.give(changed)
     });
 }
 
@@ -160,12 +160,12 @@ pub(super) async fn copy<D: Disk>(
 }
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn destroy_keys(&self, cx: &Context<D>, topic: &Topic, answer: Answer<OperationResult<()>>) {
+    pub(super) fn destroy_keys(&self, cx: &Context<D>, topic: &Topic, reply: Answer<OperationResult<()>>) {
         // In one step with the check, so that a log that is created later cannot pick them up.
         let keys =
             if self.manifest.state().has_topic(topic) { Vec::new() } else { cx.common.services.keyring.remove(topic) };
         if keys.is_empty() {
-            return answer.give(Ok(()));
+            return reply.give(Ok(()));
         }
         let (env, deleted) = (cx.env(), self.durable(cx));
         cx.spawn_detached(async move {
@@ -186,7 +186,7 @@ impl<D: Disk> Catalog<D> {
                     })
                 });
             }
-            answer.give(result);
+            reply.give(result);
         });
     }
 }

@@ -15,9 +15,9 @@ use crate::manifest::{Manifest, ManifestCommit};
 use crate::pending::Answer;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, Command, OperationResult, OrphanAnswer, SnapshotAnswer};
+use crate::shard::protocol::{Admitted, Command, OperationResult, OrphanResponse, SnapshotResponse};
 use policies::{PolicyQueue, PolicyTask};
-use quarantine::{Claimed, Inspected, PendingMove, PerDirectory, QuarantineAnswer, awaiting_removal};
+use quarantine::{Claimed, Inspected, PendingMove, PerDirectory, QuarantineResponse, awaiting_removal};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -26,18 +26,18 @@ pub enum CatalogCompletion {
     Committed(ManifestCommit),
     Saved(Option<Progress>, OperationResult<()>, Answer<OperationResult<()>>, Admitted),
     StrayDeleted(OperationResult<()>, Answer<OperationResult<()>>),
-    Snapshot(SnapshotAnswer, Answer<SnapshotAnswer>),
+    Snapshot(SnapshotResponse, Answer<SnapshotResponse>),
     Inspected {
         directories: PerDirectory<Option<Inspected>>,
         hold_until_ms: u64,
-        answer: QuarantineAnswer,
+        reply: QuarantineResponse,
     },
     Quarantined {
         directories: PerDirectory<Option<PendingMove>>,
         moved: PerDirectory<Option<u64>>,
-        answer: QuarantineAnswer,
+        reply: QuarantineResponse,
     },
-    Restored(Claimed, OrphanAnswer<()>, Answer<OrphanAnswer<String>>),
+    Restored(Claimed, OrphanResponse<()>, Answer<OrphanResponse<String>>),
 }
 
 /// A store-wide value that survives restarts.
@@ -78,13 +78,13 @@ impl<D: Disk> Catalog<D> {
     /// Handles a command that concerns no single log.
     pub fn handle(&mut self, cx: &Context<D>, command: Command) {
         match command {
-            Command::Checkpoint { answer, admitted } => {
+            Command::Checkpoint { reply, admitted } => {
                 let done = self.manifest.request_checkpoint();
                 cx.spawn_detached(async move {
-                    admitted.answer(answer, done.await.map_or(Err(OperationError::Closed), |done| Ok(done?)))
+                    admitted.respond(reply, done.await.map_or(Err(OperationError::Closed), |done| Ok(done?)))
                 });
             }
-            Command::State { only, answer, admitted } => {
+            Command::State { only, reply, admitted } => {
                 let (store, all, durable) = (cx.store, self.manifest.state(), self.durable(cx));
                 let state = match only {
                     Some(log) => all.of_log(&log),
@@ -93,18 +93,18 @@ impl<D: Disk> Catalog<D> {
                         State { keys: keys.filter(|record| all.has_topic(&record.topic)).collect(), ..all.clone() }
                     }
                 };
-                cx.spawn_detached(async move { admitted.answer(answer, durable.await.map(|()| (store, state))) });
+                cx.spawn_detached(async move { admitted.respond(reply, durable.await.map(|()| (store, state))) });
             }
-            Command::DestroyKeys { topic, answer } => self.destroy_keys(cx, &topic, answer),
-            Command::Commit { entries, answer, admitted } => {
+            Command::DestroyKeys { topic, reply } => self.destroy_keys(cx, &topic, reply),
+            Command::Commit { entries, reply, admitted } => {
                 let durable = cx.edits.submit(entries);
                 cx.spawn(&self.mailbox, async move {
-                    CatalogCompletion::Saved(None, durable.await.map_err(OperationError::from), answer, admitted)
+                    CatalogCompletion::Saved(None, durable.await.map_err(OperationError::from), reply, admitted)
                 });
             }
-            Command::DeleteDirectory { name, answer, admitted } => {
+            Command::DeleteDirectory { name, reply, admitted } => {
                 drop(admitted);
-                self.delete_stray(cx, name, answer);
+                self.delete_stray(cx, name, reply);
             }
             Command::Orphan { request, admitted } => {
                 drop(admitted);
@@ -114,12 +114,8 @@ impl<D: Disk> Catalog<D> {
                 drop(admitted);
                 self.handle_snapshot(cx, request);
             }
-            Command::ScrubCursor { cursor, answer, admitted } => {
-                self.save(cx, Progress::Scrub(cursor), answer, admitted)
-            }
-            Command::SureTime { wall_ms, answer, admitted } => {
-                self.save(cx, Progress::Clock(wall_ms), answer, admitted)
-            }
+            Command::ScrubCursor { cursor, reply, admitted } => self.save(cx, Progress::Scrub(cursor), reply, admitted),
+            Command::SureTime { wall_ms, reply, admitted } => self.save(cx, Progress::Clock(wall_ms), reply, admitted),
             Command::Policy(request) => self.enqueue(cx, PolicyTask::Change(request)),
             Command::Note(entry) => self.enqueue(cx, PolicyTask::Note(entry)),
             _ => unreachable!("the event loop dispatches commands for logs"),
@@ -129,18 +125,21 @@ impl<D: Disk> Catalog<D> {
     /// Resolves once the manifest's present state is durable.
     fn durable(&self, cx: &Context<D>) -> impl Future<Output = OperationResult<()>> + use<D> {
         // A no-op edit is the barrier: it commits after those being written.
-        let barrier = self.manifest.is_committing().then_some(Edit::Opened { life: self.manifest.state().life });
+        let barrier = self
+            .manifest
+            .is_committing()
+            .then_some(Edit::Opened { store_incarnation: self.manifest.state().store_incarnation });
         let (edits, durable) = (cx.edits.clone(), cx.edits.submit(Vec::from_iter(barrier)));
         async move { durable.await.err().or(edits.refusal()).map_or(Ok(()), |error| Err(error.into())) }
     }
 
-    fn save(&self, cx: &Context<D>, progress: Progress, answer: Answer<OperationResult<()>>, admitted: Admitted) {
+    fn save(&self, cx: &Context<D>, progress: Progress, reply: Answer<OperationResult<()>>, admitted: Admitted) {
         let durable = cx.edits.submit(vec![match &progress {
             Progress::Clock(wall_ms) => Edit::ClockSure { wall_ms: *wall_ms },
             Progress::Scrub(cursor) => Edit::Scrubbed(cursor.clone()),
         }]);
         cx.spawn(&self.mailbox, async move {
-            CatalogCompletion::Saved(Some(progress), durable.await.map_err(OperationError::from), answer, admitted)
+            CatalogCompletion::Saved(Some(progress), durable.await.map_err(OperationError::from), reply, admitted)
         });
     }
 
@@ -155,32 +154,32 @@ impl<D: Disk> Catalog<D> {
                 core.cx.common.manifest_commits.fetch_add(1, Ordering::Relaxed);
                 core.cx.common.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
             }
-            CatalogCompletion::Saved(progress, result, answer, admitted) => {
+            CatalogCompletion::Saved(progress, result, reply, admitted) => {
                 match (&result, progress) {
                     (Err(error), _) => core.fail_on_flush_error(error),
                     (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.common.clock.note_sure(wall_ms),
                     (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.common.scrub.note(cursor),
                     (Ok(()), None) => {}
                 }
-                admitted.answer(answer, result);
+                admitted.respond(reply, result);
             }
-            CatalogCompletion::StrayDeleted(result, answer) => {
+            CatalogCompletion::StrayDeleted(result, reply) => {
                 core.fail_on_flush_error(&result);
-                answer.give(result);
+                reply.give(result);
             }
-            CatalogCompletion::Snapshot(result, answer) => {
+            CatalogCompletion::Snapshot(result, reply) => {
                 core.fail_on_flush_error(&result);
-                answer.give(result);
+                reply.give(result);
             }
-            CatalogCompletion::Inspected { directories, hold_until_ms, answer } => {
-                self.record_orphans(&core.cx, directories, hold_until_ms, answer)
+            CatalogCompletion::Inspected { directories, hold_until_ms, reply } => {
+                self.record_orphans(&core.cx, directories, hold_until_ms, reply)
             }
-            CatalogCompletion::Quarantined { directories, moved, answer } => {
-                answer.give(Ok(quarantine::finish(core, directories, moved)))
+            CatalogCompletion::Quarantined { directories, moved, reply } => {
+                reply.give(Ok(quarantine::finish(core, directories, moved)))
             }
-            CatalogCompletion::Restored(claimed, result, answer) => {
+            CatalogCompletion::Restored(claimed, result, reply) => {
                 core.fail_on_flush_error(&result);
-                answer.give(result.map(move |()| claimed.into_name()));
+                reply.give(result.map(move |()| claimed.into_name()));
             }
         }
     }

@@ -13,20 +13,20 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::{Orphan, Removed};
 use crate::shard::context::Context;
-use crate::shard::protocol::{HeldRecord, Listed, OrphanAnswer, OrphanRequest, PurgeReport};
+use crate::shard::protocol::{HeldRecord, Listed, OrphanRequest, OrphanResponse, PurgeReport};
 use std::sync::Arc;
 use strandline_disk::{Disk, Errno, Name};
 
 impl<D: Disk> Catalog<D> {
     pub(super) fn handle_orphans(&self, cx: &Context<D>, request: OrphanRequest) {
         match request {
-            OrphanRequest::Listed { answer } => answer.give(Ok(self.list_segments(cx))),
-            OrphanRequest::Held { answer } => answer.give(Ok(held_records(self.manifest.state()))),
-            OrphanRequest::Quarantine { directories, hold_until_ms, answer } => {
-                self.quarantine(cx, directories, hold_until_ms.max(1), answer)
+            OrphanRequest::Listed { reply } => reply.give(Ok(self.list_segments(cx))),
+            OrphanRequest::Held { reply } => reply.give(Ok(held_records(self.manifest.state()))),
+            OrphanRequest::Quarantine { directories, hold_until_ms, reply } => {
+                self.quarantine(cx, directories, hold_until_ms.max(1), reply)
             }
-            OrphanRequest::Restore { uid, answer } => self.restore(cx, uid, answer),
-            OrphanRequest::Purge { uids, now_ms, answer } => self.purge(cx, uids, now_ms, answer),
+            OrphanRequest::Restore { uid, reply } => self.restore(cx, uid, reply),
+            OrphanRequest::Purge { uids, now_ms, reply } => self.purge(cx, uids, now_ms, reply),
         }
     }
 
@@ -40,14 +40,14 @@ impl<D: Disk> Catalog<D> {
         self.manifest.state().released.get(&uid).filter(|record| trash::is_held(record))
     }
 
-    fn restore(&self, cx: &Context<D>, uid: Uid, answer: Answer<OrphanAnswer<String>>) {
+    fn restore(&self, cx: &Context<D>, uid: Uid, reply: Answer<OrphanResponse<String>>) {
         let Some(record) = self.quarantined(uid).filter(|_| cx.common.held.has(uid)) else {
-            return answer.give(Err(OrphanError::NotHeld { uid }));
+            return reply.give(Err(OrphanError::NotHeld { uid }));
         };
         let (name, env) = (layout::directory_name(&record.segment), cx.env());
         let taken = OrphanError::Taken { uid, name: name.as_str().to_owned() };
         let Ok(claimed) = claim_directory(cx, name.as_str(), |id| self.occupies_directory(id)) else {
-            return answer.give(Err(taken));
+            return reply.give(Err(taken));
         };
         cx.common.held.take(uid);
         cx.spawn(&self.mailbox, async move {
@@ -58,12 +58,12 @@ impl<D: Disk> Catalog<D> {
             } else if trash::holds(&env.disk, uid).await.unwrap_or(false) {
                 env.common.held.put(uid, None); // If this cannot be seen now, the next open checks.
             }
-            CatalogCompletion::Restored(claimed, result, answer)
+            CatalogCompletion::Restored(claimed, result, reply)
         });
     }
 
     /// Permanently removes those of `uids` whose quarantine has ended. The manifest lists each until it is gone.
-    fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<PurgeReport>>) {
+    fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, reply: Answer<OrphanResponse<PurgeReport>>) {
         let (live, common) = (Arc::new(ListedFiles::of(self.manifest.state())), cx.common.clone());
         let due = uids.into_iter().filter_map(|uid| {
             let record = self.quarantined(uid).filter(|record| record.hold_until_ms <= now_ms)?.clone();
@@ -76,7 +76,7 @@ impl<D: Disk> Catalog<D> {
         });
         let (outgoing, outcomes): (Vec<_>, Vec<_>) = due.unzip();
         if outcomes.is_empty() {
-            return answer.give(Ok(PurgeReport::default()));
+            return reply.give(Ok(PurgeReport::default()));
         }
         common.services.inbox.put(outgoing);
         cx.spawn_detached(async move {
@@ -91,7 +91,7 @@ impl<D: Disk> Catalog<D> {
             for (uid, _) in &purged.kept {
                 common.held.put(*uid, None); // The attempt may have changed its contents.
             }
-            answer.give(Ok(purged));
+            reply.give(Ok(purged));
         });
     }
 }

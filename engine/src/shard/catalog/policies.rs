@@ -99,22 +99,22 @@ impl<D: Disk> PolicyWorker<D> {
             let mut responses = Vec::new();
             for (task, result) in group.into_iter().zip(results) {
                 match task {
-                    PolicyTask::Change(request) if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) => {
-                        request.admitted.answer(request.answer, result.map(|()| Changed::default()));
+                    PolicyTask::Change(request) if sabotaged!(self.env.config, RespondToPolicyBeforeEdit) => {
+                        request.admitted.respond(request.reply, result.map(|()| Changed::default()));
                     }
-                    PolicyTask::Change(PolicyRequest { change, actor, answer, admitted }) => {
+                    PolicyTask::Change(PolicyRequest { change, actor, reply, admitted }) => {
                         records.push(record(&change, &actor, &result));
-                        responses.push((admitted, answer, result));
+                        responses.push((admitted, reply, result));
                     }
-                    PolicyTask::Note(AuditRequest { record, answer, admitted }) => {
+                    PolicyTask::Note(AuditRequest { record, reply, admitted }) => {
                         records.push(*record);
-                        responses.push((admitted, answer, result));
+                        responses.push((admitted, reply, result));
                     }
                 }
             }
             let unaudited = self.note(records).await;
-            for (admitted, answer, result) in responses {
-                admitted.answer(answer, result.map(|()| Changed { unaudited: unaudited.clone() }));
+            for (admitted, reply, result) in responses {
+                admitted.respond(reply, result.map(|()| Changed { unaudited: unaudited.clone() }));
             }
         }
     }
@@ -211,8 +211,8 @@ impl<D: Disk> PolicyWorker<D> {
 
     async fn host_bindings(&self) -> HostBindings {
         let Some(host) = &self.env.config.host else { return Ok(None) };
-        let (answer, pending) = pair();
-        host.0.bindings(answer);
+        let (reply, pending) = pair();
+        host.0.bindings(reply);
         pending.await
     }
 
@@ -229,8 +229,8 @@ impl<D: Disk> PolicyWorker<D> {
             return Ok(());
         }
         let admitted = self.env.queue.wait_for_admission(Class::Maintenance).await.ok_or(PolicyError::Closed)?;
-        let (answer, state) = pair();
-        self.env.queue.push(Command::State { only: None, answer, admitted });
+        let (reply, state) = pair();
+        self.env.queue.push(Command::State { only: None, reply, admitted });
         // Submitting the edit reports what is wrong with the manifest, or with the edit.
         let Ok((_, state)) = state.await else { return Ok(()) };
         let pressure = self.env.common.services.gauge.read();
@@ -241,7 +241,7 @@ impl<D: Disk> PolicyWorker<D> {
     async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {
         self.check_space_to_compact(&edit).await?;
         let durable = self.env.edits.submit(vec![Edit::Policy(edit)]);
-        if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
+        if sabotaged!(self.env.config, RespondToPolicyBeforeEdit) {
             return Ok(());
         }
         // Durable before the acknowledgement, so that the change survives a crash.

@@ -22,7 +22,7 @@ use crate::shard::context::Context;
 use crate::shard::context::Env;
 use crate::shard::context::common::Claim;
 use crate::shard::core::Core;
-use crate::shard::protocol::{ObservedDirectory, OrphanAnswer, QuarantineOutcome};
+use crate::shard::protocol::{ObservedDirectory, OrphanResponse, QuarantineOutcome};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
@@ -63,9 +63,9 @@ pub struct PendingMove {
 }
 
 /// One result per directory, in request order.
-pub type PerDirectory<T> = Vec<OrphanAnswer<T>>;
+pub type PerDirectory<T> = Vec<OrphanResponse<T>>;
 
-pub type QuarantineAnswer = Answer<OrphanAnswer<PerDirectory<QuarantineOutcome>>>;
+pub type QuarantineResponse = Answer<OrphanResponse<PerDirectory<QuarantineOutcome>>>;
 
 impl Claimed {
     pub fn into_name(self) -> String {
@@ -74,7 +74,11 @@ impl Claimed {
 }
 
 /// Claims a directory unless a segment `occupies` it. A segment that is being created holds its own claim.
-pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&SegmentId) -> bool) -> OrphanAnswer<Claimed> {
+pub fn claim_directory<D>(
+    cx: &Context<D>,
+    name: &str,
+    occupies: impl Fn(&SegmentId) -> bool,
+) -> OrphanResponse<Claimed> {
     let foreign = |reason: &str| OrphanError::Foreign { name: name.to_owned(), reason: reason.to_owned() };
     let candidates = layout::candidate_ids(name);
     let plain = Name::new(name).map_err(|error| foreign(&error.to_string()))?;
@@ -95,7 +99,7 @@ impl<D: Disk> Catalog<D> {
         cx: &Context<D>,
         directories: Vec<(String, ObservedDirectory)>,
         hold_until_ms: u64,
-        answer: QuarantineAnswer,
+        reply: QuarantineResponse,
     ) {
         let (state, env) = (self.manifest.state(), cx.env());
         let released: HashSet<&SegmentId> = awaiting_removal(state).collect();
@@ -112,7 +116,7 @@ impl<D: Disk> Catalog<D> {
             });
             let mut directories = stream::iter(inspections).map(boxed).buffered(INSPECTED_AT_ONCE).collect().await;
             find_live_files(&env, &listed, &mut directories).await;
-            CatalogCompletion::Inspected { directories, hold_until_ms, answer }
+            CatalogCompletion::Inspected { directories, hold_until_ms, reply }
         });
     }
 
@@ -122,7 +126,7 @@ impl<D: Disk> Catalog<D> {
         cx: &Context<D>,
         directories: PerDirectory<Option<Inspected>>,
         hold_until_ms: u64,
-        answer: QuarantineAnswer,
+        reply: QuarantineResponse,
     ) {
         let (state, env) = (self.manifest.state(), cx.env());
 
@@ -140,7 +144,7 @@ impl<D: Disk> Catalog<D> {
             if moves_first {
                 join_all(submit_edits(&env.edits, &directories)).await;
             }
-            CatalogCompletion::Quarantined { directories, moved, answer }
+            CatalogCompletion::Quarantined { directories, moved, reply }
         });
     }
 }
@@ -156,7 +160,7 @@ fn reserve_move<D: Disk>(
     state: &State,
     inspected: Inspected,
     hold_until_ms: u64,
-) -> OrphanAnswer<PendingMove> {
+) -> OrphanResponse<PendingMove> {
     let (claimed, header) = (&inspected.claimed, inspected.contents.evidence.header());
     let uid = header.map_or_else(|| Uid(cx.disk.random()), |header| header.uid);
     let segment = header.map(|header| &header.segment).filter(|segment| claimed.candidates.contains(segment));

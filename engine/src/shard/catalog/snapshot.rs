@@ -3,35 +3,32 @@
 
 use super::{Catalog, CatalogCompletion};
 use crate::error::SnapshotError;
-use crate::format::remote_entry::Claim;
+use crate::format::remote_edit::Claim;
 use crate::id::{Generation, SegmentId};
 use crate::layout;
 use crate::manifest::identity;
 use crate::manifest::remote::RemoteState;
 use crate::manifest::state::State;
 use crate::shard::context::Context;
-use crate::shard::protocol::{SnapshotAnswer, SnapshotRequest};
+use crate::shard::protocol::{SnapshotRequest, SnapshotResponse};
 use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
     pub(super) fn handle_snapshot(&self, cx: &Context<D>, request: SnapshotRequest) {
         let (env, state, bytes) = (cx.env(), self.manifest.state(), self.manifest.bytes());
         match request {
-            SnapshotRequest::Begin { name, answer } => {
-                cx.spawn(
-                    &self.mailbox,
-                    async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, answer) },
-                )
-            }
-            SnapshotRequest::End { name, logs, stale, answer } => {
-                let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
+            SnapshotRequest::Begin { name, reply } => cx
+                .spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, reply) }),
+            SnapshotRequest::End { name, logs, stale, reply } => {
+                let (store_incarnation, policies, clock_sure_ms) =
+                    (state.store_incarnation, state.policies.clone(), state.clock_sure_ms);
 
                 // A restored snapshot must not pass for the bucket's owner.
                 let claim =
                     state.remote.claim.clone().map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
                 let remote = RemoteState { claim, ..RemoteState::default() };
                 let logs = logs.into_iter().map(|(id, record)| (id, record.into())).collect();
-                let state = State { life, logs, policies, clock_sure_ms, remote, ..State::default() };
+                let state = State { store_incarnation, logs, policies, clock_sure_ms, remote, ..State::default() };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;
                     for (segment, generation) in stale {
@@ -40,13 +37,13 @@ impl<D: Disk> Catalog<D> {
                     super::keys::copy(&env, &directory, |topic| state.has_topic(topic)).await?;
                     Ok(identity::make(&env.disk, &directory, layout::SNAPSHOT_FILE, env.store, (&state, bytes)).await?)
                 };
-                cx.spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(end.await, answer) });
+                cx.spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(end.await, reply) });
             }
         }
     }
 }
 
-async fn begin<D: Disk>(disk: &D, name: &Name) -> SnapshotAnswer {
+async fn begin<D: Disk>(disk: &D, name: &Name) -> SnapshotResponse {
     let all = transfer::open_or_create_directory(disk, &disk.root(), &plain(layout::SNAPSHOTS_DIRECTORY)).await?;
     match transfer::create_directory(disk, &all, name).await {
         Err(error) if error.errno == Errno::EXIST => Err(SnapshotError::Taken { name: name.as_str().to_owned() }),

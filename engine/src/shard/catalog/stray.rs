@@ -13,14 +13,14 @@ use strandline_disk::files;
 use strandline_disk::{Access, Disk, EntryKind, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
-    pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, answer: Answer<OperationResult<()>>) {
+    pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, reply: Answer<OperationResult<()>>) {
         let claimed = match claim_directory(cx, &name, |id| self.occupies_directory(id)) {
             Ok(claimed) => claimed,
             Err(OrphanError::Known { name, segment }) => {
-                return answer.give(Err(OperationError::Known { name, segment }));
+                return reply.give(Err(OperationError::Known { name, segment }));
             }
             Err(_) => {
-                return answer
+                return reply
                     .give(Err(OperationError::Foreign { name, reason: "its name is not a segment name".to_owned() }));
             }
         };
@@ -29,7 +29,7 @@ impl<D: Disk> Catalog<D> {
         cx.spawn(&self.mailbox, async move {
             let result = remove(&disk, &claimed.name, &name, &listed).await;
             drop(claimed);
-            CatalogCompletion::StrayDeleted(result, answer)
+            CatalogCompletion::StrayDeleted(result, reply)
         });
     }
 }
@@ -43,7 +43,7 @@ async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str, listed: &ListedFile
     let entries = disk.list(&directory)?;
     let ours = |entry: &&strandline_disk::Entry| {
         let text = entry.name.to_str().unwrap_or_default();
-        let is_ours = layout::data_file_generation(text).is_some() || layout::torn_file_life(text).is_some();
+        let is_ours = layout::data_file_generation(text).is_some() || layout::torn_file_incarnation(text).is_some();
         entry.kind == EntryKind::File && is_ours
     };
     if let Some(other) = entries.iter().find(|entry| !ours(entry)) {

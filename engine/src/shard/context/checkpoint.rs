@@ -62,22 +62,22 @@ impl Checkpoint {
     /// Syncs `file` in a checkpoint. As after [`transfer::sync`], the caller has to check for the failed flushes
     /// of other files.
     pub async fn sync(&self, disk: &impl Disk, file: &File, turn: Turn) -> Result<(), DiskError> {
-        self.join(disk, |members, answer| members.files.push((file.clone(), turn, answer))).await
+        self.join(disk, |members, reply| members.files.push((file.clone(), turn, reply))).await
     }
 
     /// Syncs `directory` in the next full checkpoint.
     pub async fn sync_directory(&self, disk: &impl Disk, directory: &Directory) -> Result<(), DiskError> {
-        let add = |members: &mut Members, answer| {
+        let add = |members: &mut Members, reply| {
             let entry = members.directories.entry(directory.path().clone());
-            entry.or_insert_with(|| (directory.clone(), Vec::new())).1.push(answer);
+            entry.or_insert_with(|| (directory.clone(), Vec::new())).1.push(reply);
         };
         self.join(disk, add).await
     }
 
     async fn join(&self, disk: &impl Disk, add: impl FnOnce(&mut Members, Answer)) -> Result<(), DiskError> {
-        let (answer, result) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let open = || Members { since_ns: disk.now().boot_ns, ..Members::default() };
-        add(self.state.borrow_mut().next.get_or_insert_with(open), answer);
+        add(self.state.borrow_mut().next.get_or_insert_with(open), reply);
         result.await.expect("a checkpoint responds to all its members")
     }
 
@@ -137,17 +137,17 @@ impl Checkpoint {
             scheduler.note_filesystem_commit(started_ns);
         }
         let syncs = FuturesUnordered::new();
-        for (file, _, answer) in members.files {
+        for (file, _, reply) in members.files {
             syncs.push(boxed(async move {
                 let is_covered = is_durable && file.is_direct();
-                let _ = answer.send(if is_covered { Ok(()) } else { transfer::sync(disk, &file).await });
+                let _ = reply.send(if is_covered { Ok(()) } else { transfer::sync(disk, &file).await });
             }));
         }
-        for (directory, answers) in members.directories.into_values() {
+        for (directory, replies) in members.directories.into_values() {
             syncs.push(boxed(async move {
                 let result = if is_durable { Ok(()) } else { transfer::sync_directory(disk, &directory).await };
-                for answer in answers {
-                    let _ = answer.send(result.clone());
+                for reply in replies {
+                    let _ = reply.send(result.clone());
                 }
             }));
         }

@@ -107,7 +107,7 @@ impl Descriptors {
     /// Adds the budget to an error that a lack of descriptors caused.
     pub fn explain_append(&self, error: AppendError) -> AppendError {
         match error {
-            AppendError::Rouse { log, source } | AppendError::Prepare { log, source }
+            AppendError::Reopen { log, source } | AppendError::Prepare { log, source }
                 if source.is_out_of_descriptors() =>
             {
                 AppendError::TooManyOpen { log, held: self.open(), budget: self.budget, source }

@@ -16,7 +16,7 @@ pub mod woken;
 use crate::config::{CheckedConfig, SyncMode, sabotaged};
 use crate::error::OperationError;
 use crate::host::Refusal;
-use crate::id::{Life, SegmentId, StoreId};
+use crate::id::{SegmentId, StoreId, StoreIncarnation};
 use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
@@ -51,7 +51,7 @@ pub struct Env<D> {
     pub config: CheckedConfig,
     pub queue: Arc<Queue>,
     pub store: StoreId,
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     pub edits: Edits,
     pub common: Arc<CommonState>,
     pub descriptors: Descriptors,
@@ -84,8 +84,8 @@ impl<D> Env<D> {
     /// Asks the application to list a segment before a file is written for it. An unlisted one counts as an orphan.
     pub async fn register(&self, segment: &SegmentId) -> Result<(), Refusal> {
         let Some(host) = &self.config.host else { return Ok(()) };
-        let (answer, response) = crate::pending::pair();
-        host.0.register(segment, answer);
+        let (reply, response) = crate::pending::pair();
+        host.0.register(segment, reply);
         response.await
     }
 

@@ -95,7 +95,7 @@ impl SharedFlush {
             Ok(()) => (buffer, self.sync(disk, file, is_commit).await),
             // Its failure has the same consequences, however the write was to be flushed.
             Err(mut error) => {
-                error.verb = OperationKind::DurableWrite;
+                error.kind = OperationKind::DurableWrite;
                 (buffer, Err(error))
             }
         }

@@ -26,7 +26,7 @@ pub struct Swap {
     old: Vec<Closed>,
     next: Closed,
     written: Written,
-    answer: Reply<Option<Swapped>>,
+    reply: Reply<Option<Swapped>>,
 }
 
 impl<D: Disk> Runner<'_, D> {
@@ -55,7 +55,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Replaces a group by the file written from it. Responds with `None`, and drops the file, if the group changed.
-    pub fn swap(&mut self, group: &Group, written: Written, answer: Reply<Option<Swapped>>) {
+    pub fn swap(&mut self, group: &Group, written: Written, reply: Reply<Option<Swapped>>) {
         let seqs: Vec<Seq> = group.inputs.iter().take(written.inputs).map(|input| input.segment.seq).collect();
         // A shrunk file counts as unchanged.
         let is_same = |(now, then): (&Target, &Target)| now.uid == then.uid && now.end == then.end;
@@ -64,13 +64,13 @@ impl<D: Disk> Runner<'_, D> {
         self.log_mut().segments.set_compacting(Vec::new());
         let (log, env) = (self.log(), self.core.cx.env());
         if !written.successor.belongs_to(&env.common.services) {
-            return answer.give(Ok(None));
+            return reply.give(Ok(None));
         }
         if let Err(error) = env.check_flushes_since(group.failures) {
-            return answer.give(Err(error));
+            return reply.give(Err(error));
         }
         let old: Vec<Closed> = seqs.iter().filter_map(|seq| log.segments.get(*seq)).cloned().collect();
-        let Some(next) = merged(&old, &written).filter(|_| unchanged) else { return answer.give(Ok(None)) };
+        let Some(next) = merged(&old, &written).filter(|_| unchanged) else { return reply.give(Ok(None)) };
         let offsets = written.footer.base..written.footer.end;
         assert_eq!(offsets, next.base..next.end, "the new file of {} spans the segments that it replaces", next.id);
         let mut edits = vec![Edit::Gone { uid: next.uid }, replaced(&next, &written.footer)];
@@ -90,18 +90,18 @@ impl<D: Disk> Runner<'_, D> {
             for _ in 0..if releases_early { SABOTAGE_DELAY_MS } else { 0 } {
                 let _ = transfer::sleep(&env.disk, Duration::from_millis(1)).await;
             }
-            Outcome::Swapped(Swap { old, next, written, answer }, env.edits.submit(edits).await)
+            Outcome::Swapped(Swap { old, next, written, reply }, env.edits.submit(edits).await)
         });
     }
 
-    pub fn complete_swap(&mut self, Swap { old, next, written, answer }: Swap, result: Result<(), ManifestError>) {
+    pub fn complete_swap(&mut self, Swap { old, next, written, reply }: Swap, result: Result<(), ManifestError>) {
         if !matches!(result, Err(ManifestError::Full { .. })) {
             written.successor.keep(); // After any other error the edit may be durable; the next open decides.
         }
         if let Err(error) = result {
             tracing::warn!(segment = %next.id, %error, "cannot commit a compacted segment");
             self.core.fail_on_flush_error(&error);
-            return answer.give(Err(error.into()));
+            return reply.give(Err(error.into()));
         }
         let swapped = Swapped {
             last: old.last().unwrap_or(&next).id.seq,
@@ -117,7 +117,7 @@ impl<D: Disk> Runner<'_, D> {
         if !sabotaged!(self.core.cx.config, ReleaseBeforeSwap) {
             remove_files(self.core, self.number, old.iter().map(ReleasedFile::from));
         }
-        answer.give(Ok(Some(swapped)));
+        reply.give(Ok(Some(swapped)));
     }
 
     /// Puts a rewritten segment, which may have gaps, in place of the one with its number.

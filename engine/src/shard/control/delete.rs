@@ -9,53 +9,53 @@ use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn trim(&mut self, requested: Offset, answer: Reply<Offset>) {
+    pub fn trim(&mut self, requested: Offset, reply: Reply<Offset>) {
         let log = self.log();
         let (start, end) = (log.meta.start(), log.appends.durable_end());
         if requested > end {
-            answer.give(Err(OperationError::OutOfRange { log: log.id.clone(), requested, start, end }));
+            reply.give(Err(OperationError::OutOfRange { log: log.id.clone(), requested, start, end }));
         } else if requested > start {
-            self.edit(Change::Trim(requested, answer));
+            self.edit(Change::Trim(requested, reply));
         } else {
-            answer.give(Ok(start));
+            reply.give(Ok(start));
             self.segments.release_trimmed(self.core, self.number); // An earlier trim may have left some.
         }
     }
 
-    pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, answer: Reply<Offset>) {
+    pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, reply: Reply<Offset>) {
         let log = self.log();
         if epoch != log.meta.epoch() || log.may_follow(&self.core.cx.config) {
-            return answer.give(Ok(log.meta.start()));
+            return reply.give(Ok(log.meta.start()));
         }
-        self.trim(log.held_from().map_or(start, |held| held.min(start)), answer);
+        self.trim(log.held_from().map_or(start, |held| held.min(start)), reply);
     }
 
-    pub fn shorten(&mut self, start: Offset, answer: Reply<Offset>) {
+    pub fn shorten(&mut self, start: Offset, reply: Reply<Offset>) {
         let log = self.log();
         if log.is_pinned_below(start) || start > log.appends.durable_end() {
-            answer.give(Ok(log.meta.start()));
+            reply.give(Ok(log.meta.start()));
         } else if start > log.meta.start() {
-            self.edit(Change::Shorten(start, answer));
+            self.edit(Change::Shorten(start, reply));
         } else {
             // A restart or an error may have prevented the rewrite.
-            self.apply(Change::Shorten(log.meta.start(), answer));
+            self.apply(Change::Shorten(log.meta.start(), reply));
         }
     }
 
     /// Trims the oldest segment away. Retention passes the end that it saw, since compaction may have merged it since.
-    pub fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, answer: Reply<()>) {
+    pub fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, reply: Reply<()>) {
         match self.check_deletion(seq, expected_end) {
             Ok(end) => {
                 let (trimmed, pending) = crate::pending::pair();
-                pending.on_ready(move |result: OperationResult<Offset>| answer.give(result.map(drop)));
+                pending.on_ready(move |result: OperationResult<Offset>| reply.give(result.map(drop)));
                 self.trim(end, trimmed);
             }
-            Err(OperationError::NoSuchSegment { .. }) => answer.give(Ok(())),
+            Err(OperationError::NoSuchSegment { .. }) => reply.give(Ok(())),
             Err(error) => {
                 if self.log().segments.get(seq).is_some_and(|closed| !closed.sealed) {
                     self.segments.retry(self.core, self.number);
                 }
-                answer.give(Err(error));
+                reply.give(Err(error));
             }
         }
     }

@@ -66,19 +66,19 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn apply(&mut self, change: Change) {
         match change {
-            Change::Fence(until, answer) => {
+            Change::Fence(until, reply) => {
                 self.apply_fence(until);
-                answer.give(Ok(until));
+                reply.give(Ok(until));
             }
-            Change::Unfence(answer) => {
+            Change::Unfence(reply) => {
                 self.log_mut().set_fence(None);
-                answer.give(Ok(()));
+                reply.give(Ok(()));
             }
-            Change::FenceAndSeal(Truncated { end, dropped, .. }, answer) => {
+            Change::FenceAndSeal(Truncated { end, dropped, .. }, reply) => {
                 self.apply_fence(end);
-                self.segments.seal_newest(self.core, self.number, dropped, answer);
+                self.segments.seal_newest(self.core, self.number, dropped, reply);
             }
-            Change::Trim(start, answer) => {
+            Change::Trim(start, reply) => {
                 self.log_mut().trim(start);
                 let log = self.log();
                 // The next append measures its backlog again.
@@ -87,36 +87,36 @@ impl<D: Disk> Runner<'_, D> {
                     self.core.cx.common.services.scheduler.sweeps.note_consumption();
                 }
                 self.invalidate_caches(Some(start));
-                answer.give(Ok(start));
+                reply.give(Ok(start));
                 schedule_erasure(self.core, self.number);
                 self.segments.release_trimmed(self.core, self.number);
             }
-            Change::Shorten(start, answer) => {
+            Change::Shorten(start, reply) => {
                 self.core.cx.set_timer(self.number, Timer::Erase, Duration::ZERO);
-                self.apply(Change::Trim(start, answer));
+                self.apply(Change::Trim(start, reply));
             }
-            Change::Restamp(seq, restamped, answer) => {
+            Change::Restamp(seq, restamped, reply) => {
                 if let Some(closed) = self.log_mut().segments.get_mut(seq) {
                     closed.sealed_at_ms = restamped.sealed_at_ms;
                 }
-                answer.give(Ok(restamped));
+                reply.give(Ok(restamped));
             }
-            Change::Backdate(times, answer) => {
+            Change::Backdate(times, reply) => {
                 for &(seq, sealed_at_ms) in &times {
                     if let Some(closed) = self.log_mut().segments.get_mut(seq) {
                         closed.sealed_at_ms = sealed_at_ms;
                     }
                 }
-                answer.give(Ok(times.len() == BACKDATES_PER_COMMIT));
+                reply.give(Ok(times.len() == BACKDATES_PER_COMMIT));
             }
-            Change::Cleaned(cleaned, answer) => {
+            Change::Cleaned(cleaned, reply) => {
                 self.log_mut().meta.set_cleaned(cleaned);
-                answer.give(Ok(()));
+                reply.give(Ok(()));
             }
             Change::Quarantine(quarantine) => self.move_to_trash(*quarantine),
-            Change::Delete(answer) => {
+            Change::Delete(reply) => {
                 self.apply_deletion();
-                answer.give(Ok(()));
+                reply.give(Ok(()));
             }
         }
     }
@@ -124,26 +124,26 @@ impl<D: Disk> Runner<'_, D> {
     pub fn abort(&mut self, change: Change, error: OperationError) {
         self.core.fail_on_flush_error(&error);
         match change {
-            Change::Fence(_, answer) => answer.give(Err(error)),
-            Change::Trim(_, answer) | Change::Shorten(_, answer) => {
-                answer.give(Err(error));
+            Change::Fence(_, reply) => reply.give(Err(error)),
+            Change::Trim(_, reply) | Change::Shorten(_, reply) => {
+                reply.give(Err(error));
                 self.segments.release_trimmed(self.core, self.number);
             }
-            Change::Unfence(answer) | Change::Cleaned(_, answer) => answer.give(Err(error)),
-            Change::FenceAndSeal(_, answer) => {
+            Change::Unfence(reply) | Change::Cleaned(_, reply) => reply.give(Err(error)),
+            Change::FenceAndSeal(_, reply) => {
                 self.fail_if_uncertain(&error);
-                answer.give(Err(error));
+                reply.give(Err(error));
             }
-            Change::Restamp(.., answer) => answer.give(Err(error)),
-            Change::Backdate(_, answer) => answer.give(Err(error)),
+            Change::Restamp(.., reply) => reply.give(Err(error)),
+            Change::Backdate(_, reply) => reply.give(Err(error)),
             Change::Quarantine(quarantine) => quarantine.refuse(error),
-            Change::Delete(answer) => {
+            Change::Delete(reply) => {
                 self.log_mut().meta.is_being_deleted = false;
                 // The deletion may be durable all the same, so nothing more may be acknowledged.
                 if let OperationError::Manifest(ManifestError::Disk(source)) = &error {
                     self.core.fail_log(self.number, source);
                 }
-                answer.give(Err(error));
+                reply.give(Err(error));
             }
         }
     }
@@ -159,7 +159,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Gives each sealed segment the age of the leader's segment that holds its last record, if that is older.
-    pub fn backdate(&mut self, ages: &[SealAge], answer: Reply<bool>) {
+    pub fn backdate(&mut self, ages: &[SealAge], reply: Reply<bool>) {
         let now_ms = self.core.cx.seal_time_ms();
         let log = self.log();
         let mut times = Vec::new();
@@ -176,29 +176,29 @@ impl<D: Disk> Runner<'_, D> {
             }
         }
         if times.is_empty() {
-            return answer.give(Ok(false));
+            return reply.give(Ok(false));
         }
-        self.edit(Change::Backdate(times, answer));
+        self.edit(Change::Backdate(times, reply));
     }
 
     /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest's value
     /// takes precedence.
-    pub fn restamp(&mut self, seq: Seq, answer: Reply<Restamped>) {
+    pub fn restamp(&mut self, seq: Seq, reply: Reply<Restamped>) {
         let (segment, sealed_at_ms) = match self.log().sealed_segment(seq) {
             Ok(closed) => (closed.id.clone(), closed.sealed_at_ms),
-            Err(error) => return answer.give(Err(error)),
+            Err(error) => return reply.give(Err(error)),
         };
         let now_ms = self.core.cx.now().wall_ms;
         if !self.core.cx.common.clock.believes(self.core.cx.now()) {
-            return answer.give(Err(OperationError::ClockHeld { segment, sealed_at_ms, now_ms }));
+            return reply.give(Err(OperationError::ClockHeld { segment, sealed_at_ms, now_ms }));
         }
         if sealed_at_ms <= now_ms.saturating_add(STAMP_AHEAD_MAX_MS) {
-            return answer.give(Err(OperationError::SealTimeNotAhead { segment, sealed_at_ms, now_ms }));
+            return reply.give(Err(OperationError::SealTimeNotAhead { segment, sealed_at_ms, now_ms }));
         }
         self.edit(Change::Restamp(
             seq,
             Restamped { before_ms: sealed_at_ms, sealed_at_ms: now_ms, unaudited: None },
-            answer,
+            reply,
         ));
     }
 }

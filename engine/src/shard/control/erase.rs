@@ -86,11 +86,11 @@ async fn request<D, T>(
     log: LogNumber,
     operation: impl FnOnce(Reply<T>) -> Operation,
 ) -> OperationResult<T> {
-    let (answer, response) = pair();
+    let (reply, response) = pair();
     env.queue.push(Command::Operation {
         log,
         admitted: env.queue.try_admit(Class::Maintenance)?,
-        operation: operation(answer),
+        operation: operation(reply),
     });
     response.await
 }
@@ -103,24 +103,24 @@ async fn rewrite<D: Disk>(
     basis: Basis,
 ) -> OperationResult<Offset> {
     if is_active {
-        request(env, log, |answer| Operation::Seal { at: None, answer }).await?;
+        request(env, log, |reply| Operation::Seal { at: None, reply }).await?;
     }
-    let Some(group) = request(env, log, |answer| Operation::Group { seqs: vec![segment.seq], basis, answer }).await?
+    let Some(group) = request(env, log, |reply| Operation::Group { seqs: vec![segment.seq], basis, reply }).await?
     else {
         return Ok(Offset(0));
     };
-    let ((answer, response), filter) = (pair(), Arc::new(Mutex::new(KeepAll)));
+    let ((reply, response), filter) = (pair(), Arc::new(Mutex::new(KeepAll)));
     // It is read and written.
     env.common.services.scheduler.note_erasure(2 * group.bytes, env.disk.now().boot_ns);
     let wanted = CompactionTask::Erase(group.clone(), basis.to);
-    env.common.services.erasures.put([CompactRequest { wanted, filter, layout: None, stops: Arc::default(), answer }]);
+    env.common.services.erasures.put([CompactRequest { wanted, filter, layout: None, stops: Arc::default(), reply }]);
     let written = match response.await? {
         Compacted::Written(written) => written,
-        Compacted::Sifted(_) => return Ok(basis.to),
+        Compacted::FilterCounts(_) => return Ok(basis.to),
         Compacted::Stopped => return Err(OperationError::Closed),
     };
     // The swap rejects the file if a flush failed while it was written, so all of those must be known.
     env.flushes.wait().await;
-    let swapped = request(env, log, |answer| Operation::Swap { group, written, answer }).await?;
+    let swapped = request(env, log, |reply| Operation::Swap { group, written, reply }).await?;
     Ok(swapped.map_or(Offset(0), |_| basis.to))
 }

@@ -3,7 +3,7 @@
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
 use crate::format::manifest::Edit;
-use crate::format::remote_entry::{RemoteEntry, UploadState};
+use crate::format::remote_edit::{RemoteEdit, UploadState};
 use crate::id::LogId;
 use crate::remote::Location;
 use crate::segment::closed::Closed;
@@ -26,7 +26,7 @@ pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid
 
 impl<D: Disk> Runner<'_, D> {
     /// Skips segments that have changed, are trimmed or are being shrunk.
-    pub fn evict(&mut self, mut segments: Vec<Uploaded>, answer: Reply<usize>) {
+    pub fn evict(&mut self, mut segments: Vec<Uploaded>, reply: Reply<usize>) {
         let (log, shrinking) = (self.log(), self.segments.shrinking(self.number));
         segments.retain(|Uploaded { seq, uid, .. }| {
             let is_same =
@@ -35,16 +35,16 @@ impl<D: Disk> Runner<'_, D> {
         });
         let entries = segments.iter().map(|&Uploaded { seq, uid, tier }| {
             let tier = UploadState { location: Location::Remote, ..tier };
-            Edit::Remote(RemoteEntry::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
+            Edit::Remote(RemoteEdit::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
         });
         let durable = self.core.cx.edits.submit(entries.collect());
         self.segments.cancel_shrinks(self.number, |seq| segments.iter().any(|segment| segment.seq == seq));
         self.spawn(Blocks::Operations, async move {
-            Outcome::Evicted(durable.await.map(|()| segments).map_err(OperationError::from), answer)
+            Outcome::Evicted(durable.await.map(|()| segments).map_err(OperationError::from), reply)
         });
     }
 
-    pub fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, answer: Reply<usize>) {
+    pub fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, reply: Reply<usize>) {
         self.core.fail_on_flush_error(&result);
         let (cache, mut files) = (self.core.cx.common.remote.clone(), Vec::new());
         for Uploaded { seq, tier, .. } in result.iter().flatten() {
@@ -56,6 +56,6 @@ impl<D: Disk> Runner<'_, D> {
             self.log().shared.eviction.note_evicted(end);
         }
         remove_files(self.core, self.number, files);
-        answer.give(result.map(|segments| segments.len()));
+        reply.give(result.map(|segments| segments.len()));
     }
 }

@@ -15,7 +15,7 @@ use crate::segment::seal;
 use crate::segment::source::{SegmentSource, open_file};
 use crate::segment::unopened::Unopened;
 use crate::shard::context::descriptors::Descriptors;
-use crate::shard::protocol::{Admitted, LogInfo, OperationResult, Rot, SegmentInfo, SegmentState, Verified};
+use crate::shard::protocol::{Admitted, Corruption, LogInfo, OperationResult, SegmentInfo, SegmentState, Verified};
 use strandline_disk::{Disk, OpenFile};
 
 pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
@@ -101,27 +101,27 @@ fn stored_parts(log: &Log<Admitted>) -> impl Iterator<Item = Closed> {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
+    pub(super) fn verify(&mut self, seq: Option<Seq>, reply: Reply<Verified>) {
         let (log, env) = (self.log(), self.core.cx.env());
         let is_stored = |closed: &&Closed| log.rolled.as_ref().is_none_or(|rolled| rolled.segment.uid != closed.uid);
         let segments = log.segments.closed().iter().filter(is_stored).map(Closed::unopened).chain(stored_parts(log));
         let targets: Vec<_> =
             segments.filter(|closed| seq.map_or(closed.evicted.is_none(), |seq| seq == closed.id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {
-            return answer.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
+            return reply.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
         }
         self.spawn(Blocks::AppendsAndOperations, async move {
-            Outcome::Verified(verify_all(&env.disk, &env.descriptors, targets).await, answer)
+            Outcome::Verified(verify_all(&env.disk, &env.descriptors, targets).await, reply)
         });
     }
 
-    pub(super) fn rebuild_index(&mut self, seq: Seq, answer: Reply<()>) {
+    pub(super) fn rebuild_index(&mut self, seq: Seq, reply: Reply<()>) {
         let (closed, env) = match self.log().local_segment(seq) {
             Ok(closed) => (closed.unopened(), self.core.cx.env()),
-            Err(error) => return answer.give(Err(error)),
+            Err(error) => return reply.give(Err(error)),
         };
         self.spawn(Blocks::AppendsAndOperations, async move {
-            Outcome::Reindexed(seq, write_index(&env.disk, &env.descriptors, &closed).await, answer)
+            Outcome::Reindexed(seq, write_index(&env.disk, &env.descriptors, &closed).await, reply)
         });
     }
 }
@@ -135,7 +135,7 @@ async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<C
         let found = scanner.ending_at(closed.data_end()).run().await?;
         verified.segments += 1;
         verified.batches += found.batches;
-        verified.rot.extend(found.damage.into_iter().map(|damage| Rot::of(&closed.id, damage)));
+        verified.corruption.extend(found.damage.into_iter().map(|damage| Corruption::of(&closed.id, damage)));
     }
     Ok(verified)
 }

@@ -33,7 +33,7 @@ pub fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Latest)>
 struct Request {
     next: usize,
     listed: Vec<(LogNumber, LogInfo)>,
-    answer: Reply<Vec<LogInfo>>,
+    reply: Reply<Vec<LogInfo>>,
     admitted: Admitted,
 }
 
@@ -44,8 +44,8 @@ pub struct Inventories {
 }
 
 impl Inventories {
-    pub fn start<D: Disk>(&mut self, core: &Core<D>, answer: Reply<Vec<LogInfo>>, admitted: Admitted) {
-        self.requests.push_back(Request { next: 0, listed: Vec::with_capacity(core.logs.len()), answer, admitted });
+    pub fn start<D: Disk>(&mut self, core: &Core<D>, reply: Reply<Vec<LogInfo>>, admitted: Admitted) {
+        self.requests.push_back(Request { next: 0, listed: Vec::with_capacity(core.logs.len()), reply, admitted });
         self.step(core, true);
     }
 
@@ -71,12 +71,12 @@ impl Inventories {
                 request.listed.push((number, log_info(log, &cx.config)));
             }
         }
-        if let Some(Request { listed, answer, admitted, .. }) =
+        if let Some(Request { listed, reply, admitted, .. }) =
             self.requests.pop_front_if(|request| request.next == logs.slots())
         {
             // A log that was recreated meanwhile must not appear twice.
             let live = listed.into_iter().filter(|(number, _)| !logs[*number].meta.is_deleted());
-            admitted.answer(answer, Ok(live.map(|(_, info)| info).collect()));
+            admitted.respond(reply, Ok(live.map(|(_, info)| info).collect()));
         }
     }
 }

@@ -14,14 +14,14 @@ use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::segment::closed::Closed;
 use crate::shard::context::common::Claim;
-use crate::shard::protocol::{OperationResult, OrphanAnswer, QuarantineOutcome};
+use crate::shard::protocol::{OperationResult, OrphanResponse, QuarantineOutcome};
 use strandline_disk::Disk;
 
 pub struct Quarantine {
     outgoing: Outgoing,
     end: Offset,
     claim: Claim,
-    answer: Answer<OrphanAnswer<QuarantineOutcome>>,
+    reply: Answer<OrphanResponse<QuarantineOutcome>>,
 }
 
 impl Quarantine {
@@ -34,7 +34,7 @@ impl Quarantine {
     }
 
     pub fn refuse(self, error: OperationError) {
-        self.answer.give(Err(error.into()));
+        self.reply.give(Err(error.into()));
     }
 }
 
@@ -44,20 +44,20 @@ impl<D: Disk> Runner<'_, D> {
         seq: Seq,
         uid: Uid,
         hold_until_ms: u64,
-        answer: Answer<OrphanAnswer<QuarantineOutcome>>,
+        reply: Answer<OrphanResponse<QuarantineOutcome>>,
     ) {
         let (closed, claim) = match self.claim_oldest(seq, uid) {
             Ok(Some(found)) => found,
-            other => return answer.give(other.map(|_| QuarantineOutcome::Absent)),
+            other => return reply.give(other.map(|_| QuarantineOutcome::Absent)),
         };
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
         let outgoing = Outgoing::new(FileRelease::new(uid, record), &self.core.cx.common.services.pending);
-        self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, answer })));
+        self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, reply })));
     }
 
     /// `None` if the segment is already gone.
-    fn claim_oldest(&self, seq: Seq, uid: Uid) -> OrphanAnswer<Option<(&Closed, Claim)>> {
+    fn claim_oldest(&self, seq: Seq, uid: Uid) -> OrphanResponse<Option<(&Closed, Claim)>> {
         let log = self.log();
         let (segment, name) = (log.segment_id(seq), log.segment_id(seq).to_string());
         let closed = match log.local_segment(seq) {
@@ -103,7 +103,7 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn complete_quarantine(
         &mut self,
-        Quarantine { outgoing, claim, answer, .. }: Quarantine,
+        Quarantine { outgoing, claim, reply, .. }: Quarantine,
         result: OperationResult<()>,
     ) {
         self.core.fail_on_flush_error(&result);
@@ -115,6 +115,6 @@ impl<D: Disk> Runner<'_, D> {
             Err(_) => common.services.pending.note(std::iter::once((uid, &record))),
         }
         drop(claim);
-        answer.give(result.map(|()| QuarantineOutcome::Held(uid)).map_err(OrphanError::from));
+        reply.give(result.map(|()| QuarantineOutcome::Held(uid)).map_err(OrphanError::from));
     }
 }

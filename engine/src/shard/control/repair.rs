@@ -19,7 +19,7 @@ use crate::segment::salvage::{Diagnosis, Predecessors, find_predecessor};
 use crate::segment::time::Latest;
 use crate::segment::writer::SegmentWriter;
 use crate::shard::context::Env;
-use crate::shard::protocol::{Loss, OperationResult, Repaired, Rot};
+use crate::shard::protocol::{Corruption, Loss, OperationResult, Repaired};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,25 +38,25 @@ pub struct RepairDone {
     old: Closed,
     fenced: bool,
     result: OperationResult<Option<Rebuilt>>,
-    answer: Reply<Repaired>,
+    reply: Reply<Repaired>,
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, answer: Reply<Repaired>) {
+    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, reply: Reply<Repaired>) {
         let (log, cx) = (self.log(), &self.core.cx);
         if log.segments.is_active(seq) || log.segments.is_idle(seq) {
-            return answer.give(Err(OperationError::NotSealed { segment: log.segment_id(seq) }));
+            return reply.give(Err(OperationError::NotSealed { segment: log.segment_id(seq) }));
         }
         let Some(old) = log.segments.get(seq).filter(|closed| closed.end > log.meta.start()).map(Closed::unopened)
         else {
-            return answer.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
+            return reply.give(Err(OperationError::NoSuchSegment { segment: log.segment_id(seq) }));
         };
         // Corruption in transit looks the same, and a repair would permanently delete those records.
         if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
-            return answer.give(Err(error));
+            return reply.give(Err(error));
         }
         if loss == Loss::Refused && old.uploaded.is_none() && predecessors.iter().next().is_none() {
-            return answer.give(Ok(Repaired { rot: Vec::new(), index: None, aside: None }));
+            return reply.give(Ok(Repaired { corruption: Vec::new(), index: None, aside: None }));
         }
         let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
         let has_role = log.meta.fence().and_then(StoredRole::from_fence).is_some();
@@ -75,11 +75,11 @@ impl<D: Disk> Runner<'_, D> {
         self.log_mut().gate.set_linking(true);
         self.spawn(Blocks::Operations, async move {
             let result = repair.run(&old).await;
-            Outcome::Repaired(RepairDone { old, fenced: repair.fenced.get(), result, answer })
+            Outcome::Repaired(RepairDone { old, fenced: repair.fenced.get(), result, reply })
         });
     }
 
-    pub fn complete_repair(&mut self, RepairDone { old, fenced, result, answer }: RepairDone) {
+    pub fn complete_repair(&mut self, RepairDone { old, fenced, result, reply }: RepairDone) {
         self.log_mut().gate.set_linking(false);
         if let Some(closed) = self.log_mut().segments.get_mut(old.id.seq) {
             closed.fenced |= fenced;
@@ -87,7 +87,7 @@ impl<D: Disk> Runner<'_, D> {
         self.core.fail_on_flush_error(&result);
         let Rebuilt { next, found: Diagnosis { damage, index, .. }, aside, provenance } = match result {
             Ok(Some(rebuilt)) => rebuilt,
-            other => return answer.give(other.map(|_| Repaired { rot: Vec::new(), index: None, aside: None })),
+            other => return reply.give(other.map(|_| Repaired { corruption: Vec::new(), index: None, aside: None })),
         };
         // Before the hole can be read, so that no replica copies it.
         if let Some(provenance) = provenance {
@@ -99,8 +99,8 @@ impl<D: Disk> Runner<'_, D> {
         self.install(next);
         self.segments.clear_seal_error(self.number, old.id.seq);
         remove_files(self.core, self.number, [ReleasedFile::from(&old)]);
-        let rot = damage.into_iter().map(|damage| Rot::of(&old.id, damage)).collect();
-        answer.give(Ok(Repaired { rot, index, aside }));
+        let corruption = damage.into_iter().map(|damage| Corruption::of(&old.id, damage)).collect();
+        reply.give(Ok(Repaired { corruption, index, aside }));
     }
 }
 

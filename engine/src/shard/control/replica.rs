@@ -40,7 +40,7 @@ impl Control {
             self.enqueue(
                 parts,
                 number,
-                Operation::Replica { change: ReplicaChange::Lead(epoch), answer: pair().0 },
+                Operation::Replica { change: ReplicaChange::Lead(epoch), reply: pair().0 },
                 admitted,
             );
         }
@@ -50,18 +50,18 @@ impl Control {
 
 impl<D: Disk> Runner<'_, D> {
     /// Earlier appends are durable by now and later ones wait, so an epoch never starts past the durable end.
-    pub fn change_replica(&mut self, change: ReplicaChange, answer: ReplicaReply) {
+    pub fn change_replica(&mut self, change: ReplicaChange, reply: ReplicaReply) {
         let (log, end, current) =
             (self.log().id.clone(), self.log().appends.staged_end(), self.log().shared.replica.epoch());
         let entry = match change {
             ReplicaChange::Copy(_, expected) if expected != end => {
-                return self.refuse_replica(ReplicationError::StaleUpdate { end }, answer);
+                return self.refuse_replica(ReplicationError::StaleUpdate { end }, reply);
             }
             ReplicaChange::Lead(epoch) if epoch < current => {
-                return self.refuse_replica(ReplicationError::StaleEpoch { epoch, current }, answer);
+                return self.refuse_replica(ReplicationError::StaleEpoch { epoch, current }, reply);
             }
             ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) if epoch == current => {
-                return answer.give(Ok(end));
+                return reply.give(Ok(end));
             }
             ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) => Edit::LeaderEpoch { log, epoch, start: end },
             ReplicaChange::Provenance(change) => {
@@ -74,11 +74,11 @@ impl<D: Disk> Runner<'_, D> {
         };
         let durable = self.core.cx.edits.submit(vec![entry.clone()]);
         self.spawn(Blocks::AppendsAndOperations, async move {
-            Outcome::Replica(durable.await.map(|()| entry).map_err(OperationError::from), answer)
+            Outcome::Replica(durable.await.map(|()| entry).map_err(OperationError::from), reply)
         });
     }
 
-    pub fn complete_replica(&mut self, result: OperationResult<Edit>, answer: ReplicaReply) {
+    pub fn complete_replica(&mut self, result: OperationResult<Edit>, reply: ReplicaReply) {
         let log = self.log_mut();
         match result {
             Ok(Edit::LeaderEpoch { epoch, start, .. }) => {
@@ -96,17 +96,17 @@ impl<D: Disk> Runner<'_, D> {
             Err(error) => {
                 self.core.fail_on_flush_error(&error);
                 self.fail_if_uncertain(&error);
-                return self.refuse_replica(error.into(), answer);
+                return self.refuse_replica(error.into(), reply);
             }
         }
-        answer.give(Ok(log.appends.staged_end()));
+        reply.give(Ok(log.appends.staged_end()));
     }
 
     /// The appends behind a failed change must not be stored under the wrong epoch.
-    fn refuse_replica(&mut self, error: ReplicationError, answer: ReplicaReply) {
+    fn refuse_replica(&mut self, error: ReplicationError, reply: ReplicaReply) {
         let rejection = AppendError::Replication { log: self.log().id.clone(), source: Box::new(error.clone()) };
         self.core.reject_queued(self.number, &rejection);
-        answer.give(Err(error));
+        reply.give(Err(error));
     }
 }
 

@@ -103,13 +103,14 @@ impl<'a, D: Disk> Runner<'a, D> {
         let log = self.log();
         if log.meta.is_deleted() {
             return match operation {
-                Operation::Delete { answer } => answer.give(Ok(())),
+                Operation::Delete { reply } => reply.give(Ok(())),
                 operation => operation.refuse(OperationError::NoSuchLog { log: log.id.clone() }),
             };
         }
         let is_allowed = operation.runs_on_failed_log() || (log.health.is_resumable() && operation.frees_space());
-        if let Some(latch) = log.health.failure().filter(|_| !is_allowed) {
-            return operation.refuse(OperationError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) });
+        if let Some(failure) = log.health.failure().filter(|_| !is_allowed) {
+            return operation
+                .refuse(OperationError::LogFailed { log: log.id.clone(), failure: Box::new(failure.clone()) });
         }
         if operation.truncates() && log.shared.access.is_leading.load(std::sync::atomic::Ordering::SeqCst) {
             let newest = log.segments.active().map(|active| &active.id).or(log
@@ -124,41 +125,41 @@ impl<'a, D: Disk> Runner<'a, D> {
         }
         match operation {
             // Batches accepted after the fence are not staged, and do not count.
-            Operation::Fence { until, answer } => {
-                self.edit(Change::Fence(until.unwrap_or_default().max(log.appends.staged_end()), answer))
+            Operation::Fence { until, reply } => {
+                self.edit(Change::Fence(until.unwrap_or_default().max(log.appends.staged_end()), reply))
             }
-            Operation::Unfence { answer } => self.edit(Change::Unfence(answer)),
-            Operation::Seal { at: None, answer } => self.segments.seal_newest(self.core, self.number, 0, answer),
-            Operation::Seal { at: Some(end), answer } => self.truncate(end, AfterTruncation::Seal(answer)),
-            Operation::Truncate { end, answer } => self.truncate(end, AfterTruncation::Respond(answer)),
-            Operation::Reset { start, epoch, answer } => self.reset(start, epoch, answer),
-            Operation::Replica { change, answer } => self.change_replica(change, answer),
-            Operation::Trim { start, answer } => self.trim(start, answer),
-            Operation::Shorten { start, answer } => self.shorten(start, answer),
-            Operation::ExpireRecords { start, epoch, answer } => self.expire_records(start, epoch, answer),
-            Operation::DeleteSegment { seq, end, answer } => self.delete_segment(seq, end, answer),
-            Operation::Quarantine { seq, uid, hold_until_ms, answer } => {
-                self.quarantine(seq, uid, hold_until_ms.max(1), answer)
+            Operation::Unfence { reply } => self.edit(Change::Unfence(reply)),
+            Operation::Seal { at: None, reply } => self.segments.seal_newest(self.core, self.number, 0, reply),
+            Operation::Seal { at: Some(end), reply } => self.truncate(end, AfterTruncation::Seal(reply)),
+            Operation::Truncate { end, reply } => self.truncate(end, AfterTruncation::Respond(reply)),
+            Operation::Reset { start, epoch, reply } => self.reset(start, epoch, reply),
+            Operation::Replica { change, reply } => self.change_replica(change, reply),
+            Operation::Trim { start, reply } => self.trim(start, reply),
+            Operation::Shorten { start, reply } => self.shorten(start, reply),
+            Operation::ExpireRecords { start, epoch, reply } => self.expire_records(start, epoch, reply),
+            Operation::DeleteSegment { seq, end, reply } => self.delete_segment(seq, end, reply),
+            Operation::Quarantine { seq, uid, hold_until_ms, reply } => {
+                self.quarantine(seq, uid, hold_until_ms.max(1), reply)
             }
-            Operation::RestampSeal { seq, answer } => self.restamp(seq, answer),
-            Operation::Backdate { ages, answer } => self.backdate(&ages, answer),
-            Operation::KeepCleaned { cleaned, answer } => {
-                self.edit(Change::Cleaned(clamp_progress(log, cleaned), answer))
+            Operation::RestampSeal { seq, reply } => self.restamp(seq, reply),
+            Operation::Backdate { ages, reply } => self.backdate(&ages, reply),
+            Operation::KeepCleaned { cleaned, reply } => {
+                self.edit(Change::Cleaned(clamp_progress(log, cleaned), reply))
             }
-            Operation::Delete { answer } => {
+            Operation::Delete { reply } => {
                 self.log_mut().meta.is_being_deleted = true;
-                self.edit(Change::Delete(answer));
+                self.edit(Change::Delete(reply));
             }
-            Operation::Stats { answer } => answer.give(Ok(log_info(log, &self.core.cx.config))),
-            Operation::SegmentBytes { answer } => answer.give(Ok(segment_bytes(log, &self.core.cx.config))),
-            Operation::Group { seqs, basis, answer } => answer.give(Ok(self.group(&seqs, basis))),
-            Operation::Swap { group, written, answer } => self.swap(&group, *written, answer),
-            Operation::Target { seq, answer } => answer.give(scrub_target(log, seq)),
-            Operation::Verify { seq, answer } => self.verify(seq, answer),
-            Operation::RebuildIndex { seq, answer } => self.rebuild_index(seq, answer),
-            Operation::Repair { seq, loss, predecessors, answer } => self.repair(seq, loss, *predecessors, answer),
-            Operation::Link { snapshot, earlier, answer } => self.link(snapshot, earlier, answer),
-            Operation::Evict { segments, answer } => self.evict(segments, answer),
+            Operation::Stats { reply } => reply.give(Ok(log_info(log, &self.core.cx.config))),
+            Operation::SegmentBytes { reply } => reply.give(Ok(segment_bytes(log, &self.core.cx.config))),
+            Operation::Group { seqs, basis, reply } => reply.give(Ok(self.group(&seqs, basis))),
+            Operation::Swap { group, written, reply } => self.swap(&group, *written, reply),
+            Operation::Target { seq, reply } => reply.give(scrub_target(log, seq)),
+            Operation::Verify { seq, reply } => self.verify(seq, reply),
+            Operation::RebuildIndex { seq, reply } => self.rebuild_index(seq, reply),
+            Operation::Repair { seq, loss, predecessors, reply } => self.repair(seq, loss, *predecessors, reply),
+            Operation::Link { snapshot, earlier, reply } => self.link(snapshot, earlier, reply),
+            Operation::Evict { segments, reply } => self.evict(segments, reply),
         }
     }
 
@@ -171,23 +172,23 @@ impl<'a, D: Disk> Runner<'a, D> {
         match *outcome {
             Outcome::Edited(change, Ok(())) => self.apply(change),
             Outcome::Edited(change, Err(error)) => self.abort(change, error),
-            Outcome::Replica(result, answer) => self.complete_replica(result, answer),
+            Outcome::Replica(result, reply) => self.complete_replica(result, reply),
             Outcome::Truncated(done) => self.complete_truncation(done),
-            Outcome::Verified(result, answer) => answer.give(result),
-            Outcome::Reindexed(seq, result, answer) => {
+            Outcome::Verified(result, reply) => reply.give(result),
+            Outcome::Reindexed(seq, result, reply) => {
                 self.core.fail_on_flush_error(&result);
                 if let (Ok(()), Some(closed)) = (&result, self.log_mut().segments.get_mut(seq)) {
                     closed.loaded = None;
                 }
-                answer.give(result);
+                reply.give(result);
             }
             Outcome::Swapped(swap, result) => self.complete_swap(swap, result),
-            Outcome::Evicted(result, answer) => self.complete_eviction(result, answer),
+            Outcome::Evicted(result, reply) => self.complete_eviction(result, reply),
             Outcome::Repaired(done) => self.complete_repair(done),
-            Outcome::Linked(result, answer) => {
+            Outcome::Linked(result, reply) => {
                 self.log_mut().gate.set_linking(false);
                 self.core.fail_on_flush_error(&result);
-                answer.give(result);
+                reply.give(result);
             }
             Outcome::Quarantined(quarantine, result) => self.complete_quarantine(quarantine, result),
         }

@@ -2,7 +2,7 @@
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::OperationError;
-use crate::format::remote_entry::UploadState;
+use crate::format::remote_edit::UploadState;
 use crate::format::segment::DATA_START;
 use crate::id::{Offset, Seq};
 use crate::layout;
@@ -18,7 +18,7 @@ use std::ops::Range;
 use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn link(&mut self, snapshot: Name, earlier: SegmentMap, answer: Reply<Linked>) {
+    pub fn link(&mut self, snapshot: Name, earlier: SegmentMap, reply: Reply<Linked>) {
         self.segments.cancel_shrinks(self.number, |_| true);
         let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
         let Log { meta, shared, appends, next, gate, .. } = self.log_mut();
@@ -49,7 +49,7 @@ impl<D: Disk> Runner<'_, D> {
                     has_more: end < written_end,
                 }
             });
-            Outcome::Linked(linked, answer)
+            Outcome::Linked(linked, reply)
         });
     }
 
@@ -76,7 +76,7 @@ impl<D: Disk> Runner<'_, D> {
             run,
             log.health
                 .unreadable()
-                .map(|latch| OperationError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) }),
+                .map(|failure| OperationError::LogFailed { log: log.id.clone(), failure: Box::new(failure.clone()) }),
         )
     }
 }

@@ -92,10 +92,10 @@ impl<D: Disk> Runner<'_, D> {
 
     /// Drops all records and leader epochs, and moves the log to `start`, in one commit. It keeps `epoch` as
     /// that of the record before `start`.
-    pub fn reset(&mut self, start: Offset, epoch: u64, answer: Reply<Truncated>) {
+    pub fn reset(&mut self, start: Offset, epoch: u64, reply: Reply<Truncated>) {
         let (log, id) = (self.log(), || self.log().id.clone());
         if start > OFFSET_MAX {
-            return answer.give(Err(OperationError::OutOfRange {
+            return reply.give(Err(OperationError::OutOfRange {
                 log: id(),
                 requested: start,
                 start: Offset(0),
@@ -113,7 +113,7 @@ impl<D: Disk> Runner<'_, D> {
         let last = Offset(start.0.saturating_sub(1));
         let kept = (epoch > 0).then(|| Edit::LeaderEpoch { log: id(), epoch, start: last });
         let durable = self.core.cx.edits.submit(edits.chain(cleared).chain(kept).collect());
-        let then = AfterTruncation::Respond(answer);
+        let then = AfterTruncation::Respond(reply);
         self.log_mut().gate.set_truncating(true);
         self.spawn(Blocks::AppendsAndOperations, async move {
             let result = durable.await.map(|()| (cut, Remainder::Reset(epoch))).map_err(OperationError::from);
@@ -123,9 +123,9 @@ impl<D: Disk> Runner<'_, D> {
 
     fn proceed(&mut self, then: AfterTruncation, result: OperationResult<Truncated>) {
         match (then, result) {
-            (AfterTruncation::Respond(answer), result) => answer.give(result),
-            (AfterTruncation::Seal(answer), Ok(truncated)) => self.edit(Change::FenceAndSeal(truncated, answer)),
-            (AfterTruncation::Seal(answer), Err(error)) => answer.give(Err(error)),
+            (AfterTruncation::Respond(reply), result) => reply.give(result),
+            (AfterTruncation::Seal(reply), Ok(truncated)) => self.edit(Change::FenceAndSeal(truncated, reply)),
+            (AfterTruncation::Seal(reply), Err(error)) => reply.give(Err(error)),
         }
     }
 
@@ -248,7 +248,7 @@ impl<D: Disk> Truncation<D> {
         // Everything is opened before the commit, after which a lack of descriptors could not be reported as harmless.
         let directory =
             transfer::open_directory(&env.disk, &env.disk.root(), &layout::directory_name(&file.id)).await?;
-        torn::save(&env.disk, &directory, &file.file, &found, env.config.torn_copy(env.life)).await?;
+        torn::save(&env.disk, &directory, &file.file, &found, env.config.torn_copy(env.store_incarnation)).await?;
         self.commit(end, Vec::new()).await?;
         let cleared = torn::clear(&env.disk, &file.file, &found).await;
         let Scanned { tail, index, .. } = found;

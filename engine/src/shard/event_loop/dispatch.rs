@@ -85,51 +85,51 @@ impl<D: Disk> Shard<D> {
                 }
                 self.writer.append(&mut self.core, log, batch, (level, place), ticket);
             }
-            Command::UntilDurable { log, receipt, now, answer, admitted } => {
-                parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, answer, admitted }, now)
+            Command::UntilDurable { log, receipt, now, reply, admitted } => {
+                parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, reply, admitted }, now)
             }
-            Command::Read { log, offset, bytes, past_durable, answer, admitted } => {
+            Command::Read { log, offset, bytes, past_durable, reply, admitted } => {
                 assert!(!sabotaged!(core.cx.config, PanicOnRead), "a deliberate panic");
-                parts.reader.read(core, log, (offset, bytes, past_durable), (answer, admitted));
+                parts.reader.read(core, log, (offset, bytes, past_durable), (reply, admitted));
             }
-            Command::Seek { log, time, from, answer, admitted } => {
-                parts.reader.seek(core, log, time, from, answer, admitted)
+            Command::Seek { log, time, from, reply, admitted } => {
+                parts.reader.seek(core, log, time, from, reply, admitted)
             }
             // Only reads memory, so it need not wait its turn.
-            Command::Operation { log, operation: Operation::Target { seq, answer }, admitted } => {
-                admitted.answer(answer, scrub_target(&core.logs[log], seq))
+            Command::Operation { log, operation: Operation::Target { seq, reply }, admitted } => {
+                admitted.respond(reply, scrub_target(&core.logs[log], seq))
             }
             Command::Operation { log, operation, admitted } => control.enqueue(parts, log, operation, admitted),
             Command::OfLog { log, operation, admitted } => match core.logs.find(&log) {
                 Ok(number) => control.enqueue(parts, number, operation, admitted),
                 Err(error) => operation.refuse(error),
             },
-            Command::SegmentMaxAge { log, age, answer, admitted } => {
-                admitted.answer(answer, set_max_age(core, &log, age))
+            Command::SegmentMaxAge { log, age, reply, admitted } => {
+                admitted.respond(reply, set_max_age(core, &log, age))
             }
-            Command::Inventory { answer, admitted } => {
+            Command::Inventory { reply, admitted } => {
                 self.prepare_inventory();
-                self.inventories.start(&self.core, answer, admitted);
+                self.inventories.start(&self.core, reply, admitted);
             }
-            Command::InventoryOf { logs, answer, admitted } => admitted.answer(answer, Ok(list_some(core, &logs))),
-            Command::Timestamps { logs, answer, admitted } => admitted.answer(answer, Ok(timestamps(core, &logs))),
-            Command::ListLogs { topic, answer, admitted } => admitted.answer(answer, Ok(core.logs.ids(topic))),
-            Command::FindLog { log, answer, admitted } => {
+            Command::InventoryOf { logs, reply, admitted } => admitted.respond(reply, Ok(list_some(core, &logs))),
+            Command::Timestamps { logs, reply, admitted } => admitted.respond(reply, Ok(timestamps(core, &logs))),
+            Command::ListLogs { topic, reply, admitted } => admitted.respond(reply, Ok(core.logs.ids(topic))),
+            Command::FindLog { log, reply, admitted } => {
                 let opened = |number| OpenedLog { number, shared: core.logs[number].shared.clone() };
-                admitted.answer(answer, Ok(core.logs.find(&log).ok().map(opened)));
+                admitted.respond(reply, Ok(core.logs.find(&log).ok().map(opened)));
             }
-            Command::Keys { change, answer, admitted } => keys::start(&core.cx, change, answer, admitted),
+            Command::Keys { change, reply, admitted } => keys::start(&core.cx, change, reply, admitted),
             Command::Uploading { log, segment } => note_upload(core, &log, segment),
-            Command::Sleep { duration, answer } => respond_after(core, duration, answer),
+            Command::Sleep { duration, reply } => respond_after(core, duration, reply),
             Command::WatermarkRaised { log } => schedule_watermark(core, log),
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
-            Command::OpenLog { log, options, answer, admitted } => {
+            Command::OpenLog { log, options, reply, admitted } => {
                 drop(admitted);
-                core.logs.open(&core.cx, log, options, answer).inspect(|number| apply_options(core, *number));
+                core.logs.open(&core.cx, log, options, reply).inspect(|number| apply_options(core, *number));
             }
-            Command::Close { answer } => self.begin_closing(answer),
-            Command::Reserve { logs, change, answer } => answer.give(Ok(self.reserve_all(logs, change))),
-            Command::Room { log, answer } => answer.give(Ok(self.room(log, self.free_bytes()))),
+            Command::Close { reply } => self.begin_closing(reply),
+            Command::Reserve { logs, change, reply } => reply.give(Ok(self.reserve_all(logs, change))),
+            Command::Room { log, reply } => reply.give(Ok(self.room(log, self.free_bytes()))),
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {
                 if let Some(catalog) = &mut self.catalog {
@@ -157,9 +157,9 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    fn begin_closing(&mut self, answer: Answer<Result<(), CloseError>>) {
+    fn begin_closing(&mut self, reply: Answer<Result<(), CloseError>>) {
         self.core.cx.begin_closing();
-        self.closer = Some(answer);
+        self.closer = Some(reply);
         self.reject_deferred();
     }
 
@@ -259,7 +259,7 @@ impl<D: Disk> Shard<D> {
     }
 }
 
-fn respond_after<D: Disk>(core: &Core<D>, duration: Duration, answer: Answer<OperationResult<()>>) {
+fn respond_after<D: Disk>(core: &Core<D>, duration: Duration, reply: Answer<OperationResult<()>>) {
     let env = core.cx.env();
-    core.cx.spawn_detached(async move { answer.give(sleep(&env.disk, duration).await.map_err(Into::into)) });
+    core.cx.spawn_detached(async move { reply.give(sleep(&env.disk, duration).await.map_err(Into::into)) });
 }

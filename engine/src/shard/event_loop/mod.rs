@@ -200,7 +200,7 @@ impl<D: Disk> Shard<D> {
         let has_lost = core.cx.queue.counters.lost.load(Ordering::Relaxed) > 0;
         // Such a log only lacks its durable marker, or still has its torn tail.
         let only_lacks_space = |log: &Log<_>| {
-            let is_full = log.health.failure().is_some_and(|latch| latch.source.is_full());
+            let is_full = log.health.failure().is_some_and(|failure| failure.source.is_full());
             is_full && log.health.is_resumable() && !log.has_unflushed() && !log.has_backlog() && !has_lost
         };
         let failed = core

@@ -4,7 +4,7 @@ use super::Shard;
 use super::idle::IdlePolicy;
 use crate::config::CheckedConfig;
 use crate::error::OpenError;
-use crate::id::{Life, LogId, StoreId};
+use crate::id::{LogId, StoreId, StoreIncarnation};
 use crate::manifest::state::LogRecord;
 use crate::manifest::{Edits, Manifest};
 use crate::scheduler::window::WriteWindow;
@@ -38,7 +38,7 @@ const TRIM_FROM_LOGS: usize = 8_192;
 #[derive(Debug)]
 pub struct Share<D> {
     pub store: StoreId,
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     pub edits: Edits,
     /// Present only for the shard that owns the manifest and commits the others' edits.
     pub manifest: Option<Manifest<D>>,
@@ -55,8 +55,9 @@ pub async fn open<D: Disk>(
     config: CheckedConfig,
     queue: Arc<Queue>,
 ) -> Result<(Shard<D>, OpenReport), OpenError> {
-    let Opened { manifest, store, life, logs, released, common, mut report } = open_manifest(&disk, &config).await?;
-    let share = Share { store, life, edits: manifest.edits(), manifest: Some(manifest), common, logs };
+    let Opened { manifest, store, store_incarnation, logs, released, common, mut report } =
+        open_manifest(&disk, &config).await?;
+    let share = Share { store, store_incarnation, edits: manifest.edits(), manifest: Some(manifest), common, logs };
     let (shard, part) = open_logs(disk, config, queue, share).await?;
     shard.core.cx.common.give(released);
     report.took += part.took;
@@ -75,18 +76,18 @@ pub async fn open_logs<D: Disk>(
     share: Share<D>,
 ) -> Result<(Shard<D>, OpenReport), OpenError> {
     let started_ns = disk.now().boot_ns;
-    let Share { store, life, edits, mut manifest, common, logs: records } = share;
+    let Share { store, store_incarnation, edits, mut manifest, common, logs: records } = share;
     if let Some(manifest) = &manifest {
         // Reserves the names of files awaiting removal, before any shard creates a file.
         let released = manifest.state().released.iter().filter(|(uid, _)| !common.held.has(**uid));
         common.services.pending.note(released.map(|(uid, record)| (*uid, record)));
     }
     let entries_max = index::entries_max(records.len());
-    let recovery = Recovery { disk: &disk, config: &config, life, store, common: &common, entries_max };
+    let recovery = Recovery { disk: &disk, config: &config, store_incarnation, store, common: &common, entries_max };
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
     common.add_recovered_logs(recovered.len());
     let mut report = OpenReport { took: elapsed(&disk, started_ns), ..OpenReport::default() };
-    let cx = context(disk, config, queue, (store, life, edits, common), entries_max);
+    let cx = context(disk, config, queue, (store, store_incarnation, edits, common), entries_max);
     let reader = ShardReader::default();
     let mut writer = Writer::new(&cx.config, cx.disk.block_bytes());
     let mut segments = Segments::default();
@@ -99,7 +100,7 @@ pub async fn open_logs<D: Disk>(
     });
     for (number, (unsealed, part)) in core.logs.take_over(&core.cx.queue, logs).into_iter().zip(findings) {
         let log = &core.logs[number];
-        core.cx.queue.faults.set_failure(&log.shared, log.health.failure().map(|latch| &latch.source));
+        core.cx.queue.faults.set_failure(&log.shared, log.health.failure().map(|failure| &failure.source));
         segments.adopt(&mut core, number);
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);
@@ -148,7 +149,7 @@ fn context<D: Disk>(
     disk: D,
     config: CheckedConfig,
     queue: Arc<Queue>,
-    (store, life, edits, common): (StoreId, Life, Edits, Arc<CommonState>),
+    (store, store_incarnation, edits, common): (StoreId, StoreIncarnation, Edits, Arc<CommonState>),
     entries_max: usize,
 ) -> Context<D> {
     let descriptors = Descriptors::new(disk.handles(), config.descriptors_of_a_shard());
@@ -160,7 +161,7 @@ fn context<D: Disk>(
         config,
         queue,
         store,
-        life,
+        store_incarnation,
         edits,
         common,
         descriptors,

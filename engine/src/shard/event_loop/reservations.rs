@@ -84,10 +84,10 @@ impl<D: Disk> Shard<D> {
         // Its appends stop waiting for space.
         self.core.logs.schedule(number);
         // Only a barrier: any operation waits for earlier ones, and makes earlier appends durable.
-        let (answer, drained) = pair();
+        let (reply, drained) = pair();
         let admitted = self.core.cx.queue.admit_beyond_limit(Class::Control);
         let (control, parts) = self.control();
-        control.enqueue(parts, number, Operation::SegmentBytes { answer }, admitted);
+        control.enqueue(parts, number, Operation::SegmentBytes { reply }, admitted);
         Reserved::Draining(drained)
     }
 

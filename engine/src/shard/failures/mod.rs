@@ -3,7 +3,7 @@
 //! A failed flush may have dropped any write that the device had not made durable, so it fails every log with such
 //! writes, in all shards. Running out of space drops nothing. Journal frames and write-back are written again instead.
 
-use crate::error::{AppendError, Latch, OperationError, OrphanError, SnapshotError};
+use crate::error::{AppendError, LogFailure, OperationError, OrphanError, SnapshotError};
 use crate::manifest::ManifestError;
 use crate::shard::context::Context;
 use crate::shard::log_table::LogTable;
@@ -40,13 +40,13 @@ impl FlushOutcome for OperationError {
 
 impl FlushOutcome for OrphanError {
     fn failed_flush(&self) -> Option<&DiskError> {
-        if let OrphanError::Verb(error) = self { error.failed_flush() } else { None }
+        if let OrphanError::Operation(error) = self { error.failed_flush() } else { None }
     }
 }
 
 impl FlushOutcome for SnapshotError {
     fn failed_flush(&self) -> Option<&DiskError> {
-        if let SnapshotError::Verb(error) = self { error.failed_flush() } else { None }
+        if let SnapshotError::Operation(error) = self { error.failed_flush() } else { None }
     }
 }
 
@@ -107,7 +107,7 @@ pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, sour
         Some(active) => (active.id.seq, active.durable_end()),
         None => (log.segments.closed().back().map(|closed| closed.id.seq).unwrap_or_default(), Position(0)),
     };
-    let failure = Latch { segment: log.segment_id(seq), position, source: source.clone() };
+    let failure = LogFailure { segment: log.segment_id(seq), position, source: source.clone() };
     log.health.fail(failure, transient);
     fail_appends(cx, logs, number);
 }
@@ -115,18 +115,18 @@ pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, sour
 /// Responds to all appends of a failed log, except those whose write is still in flight.
 pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
     let log = &mut logs[number];
-    let Some(latch) = log.health.failure().cloned().map(Box::new) else { return };
-    cx.queue.faults.set_failure(&log.shared, Some(&latch.source));
+    let Some(failure) = log.health.failure().cloned().map(Box::new) else { return };
+    cx.queue.faults.set_failure(&log.shared, Some(&failure.source));
     log.shared.note_refusal();
-    log.appends.fail_written(&AppendError::Failed { log: log.id.clone(), latch: latch.clone() }, &mut cx.ledger());
-    let error = AppendError::Latched { log: log.id.clone(), latch };
+    log.appends.fail_written(&AppendError::Failed { log: log.id.clone(), failure: failure.clone() }, &mut cx.ledger());
+    let error = AppendError::Latched { log: log.id.clone(), failure };
     logs.reject_queued(cx, number, 0, &error);
 }
 
 /// Reports a manifest error where only a disk error fits. A full manifest becomes ENOSPC.
 pub fn as_disk_error(error: &ManifestError) -> DiskError {
     match error {
-        ManifestError::Disk(source) | ManifestError::Latched(source) => source.clone(),
+        ManifestError::Disk(source) | ManifestError::ReadOnly(source) => source.clone(),
         ManifestError::Full { .. } => {
             DiskError::new(OperationKind::Write, "manifest", Errno::NOSPC).with_remedy(crate::error::FULL_REMEDY)
         }

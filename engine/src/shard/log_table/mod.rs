@@ -11,7 +11,7 @@ use crate::log::{Log, Meta, SharedLog};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::shard::context::{Context, Mailbox};
-use crate::shard::protocol::{Admitted, LogAnswer, LogNumber, OpenedLog};
+use crate::shard::protocol::{Admitted, LogNumber, LogResponse, OpenedLog};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
@@ -43,7 +43,7 @@ pub struct LogTable {
     free: Vec<LogNumber>,
     placeholder: Box<Log<Admitted>>,
     numbers: BTreeMap<LogId, LogNumber>,
-    creating: HashMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
+    creating: HashMap<LogId, (LogOptions, Vec<Answer<LogResponse>>)>,
     /// Consecutive creations, and the time of the last.
     streak: (u32, u64),
     /// Consecutive creations, however many were concurrent.
@@ -180,20 +180,20 @@ impl LogTable {
         cx: &Context<D>,
         id: LogId,
         options: LogOptions,
-        answer: Answer<LogAnswer>,
+        reply: Answer<LogResponse>,
     ) -> Option<LogNumber> {
         if let Err(error) = cx.config.check_log(&options) {
-            answer.give(Err(LogError::Options(error)));
+            reply.give(Err(LogError::Options(error)));
         } else if let Some(&number) = self.numbers.get(&id) {
             let log = &mut self[number];
             log.options.segment_bytes = options.segment_bytes.or(log.options.segment_bytes);
             log.options.segment_max_age = options.segment_max_age.or(log.options.segment_max_age);
-            answer.give(Ok(OpenedLog { number, shared: log.shared.clone() }));
+            reply.give(Ok(OpenedLog { number, shared: log.shared.clone() }));
             return Some(number);
         } else if let Some((_, waiting)) = self.creating.get_mut(&id) {
-            waiting.push(answer);
+            waiting.push(reply);
         } else if cx.common.reserve_log_slot(cx.config.logs_max) {
-            self.creating.insert(id.clone(), (options, vec![answer]));
+            self.creating.insert(id.clone(), (options, vec![reply]));
             let mut edits = vec![Edit::LogCreated { log: id.clone() }];
             if options.begins_at > Offset(0) {
                 edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
@@ -204,7 +204,7 @@ impl LogTable {
             let durable = cx.edits.submit(edits);
             cx.spawn(&self.mailbox, async move { (id, durable.await.map(|()| incarnation)) });
         } else {
-            answer.give(Err(LogError::TooManyLogs { limit: cx.config.logs_max }));
+            reply.give(Err(LogError::TooManyLogs { limit: cx.config.logs_max }));
         }
         None
     }
@@ -222,12 +222,17 @@ impl LogTable {
                 cx.common.log_changes.note(Some(&log.id.topic));
                 let log_changes = cx.common.log_changes.count();
                 log.shared.lineage.begin(
-                    Origin { store: cx.store, life: cx.life, incarnation: Some(incarnation), log_changes },
+                    Origin {
+                        store: cx.store,
+                        store_incarnation: cx.store_incarnation,
+                        incarnation: Some(incarnation),
+                        log_changes,
+                    },
                     Epoch(0),
                 );
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
-            Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),
+            Err(ManifestError::Disk(source) | ManifestError::ReadOnly(source)) => LogError::Manifest(source),
             Err(ManifestError::Full { needed, room }) => LogError::ManifestFull { needed, room },
             Err(ManifestError::Gone) => LogError::ShardGone,
         };
@@ -258,9 +263,9 @@ impl LogTable {
         self.respond(&shared.id.clone(), &Ok(OpenedLog { number, shared }));
     }
 
-    fn respond(&mut self, id: &LogId, result: &LogAnswer) {
-        for answer in self.creating.remove(id).into_iter().flat_map(|(_, waiting)| waiting) {
-            answer.give(result.clone());
+    fn respond(&mut self, id: &LogId, result: &LogResponse) {
+        for reply in self.creating.remove(id).into_iter().flat_map(|(_, waiting)| waiting) {
+            reply.give(result.clone());
         }
     }
 

@@ -12,7 +12,7 @@ use crate::removal::reclaim::evidence::Evidence;
 use std::collections::BTreeMap;
 use strandline_disk::{DiskError, Name};
 
-pub type OrphanAnswer<T> = Result<T, OrphanError>;
+pub type OrphanResponse<T> = Result<T, OrphanError>;
 
 /// The observed state of a directory. It is quarantined only if it still matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,35 +61,35 @@ pub struct PurgeReport {
 
 pub enum OrphanRequest {
     Listed {
-        answer: Answer<OrphanAnswer<Listed>>,
+        reply: Answer<OrphanResponse<Listed>>,
     },
     /// Quarantines directories.
     Quarantine {
         directories: Vec<(String, ObservedDirectory)>,
         hold_until_ms: u64,
-        answer: Answer<OrphanAnswer<Vec<OrphanAnswer<QuarantineOutcome>>>>,
+        reply: Answer<OrphanResponse<Vec<OrphanResponse<QuarantineOutcome>>>>,
     },
     /// Lists quarantined orphans.
     Held {
-        answer: Answer<OrphanAnswer<Vec<HeldRecord>>>,
+        reply: Answer<OrphanResponse<Vec<HeldRecord>>>,
     },
     /// Restores an orphan and returns its name.
     Restore {
         uid: Uid,
-        answer: Answer<OrphanAnswer<String>>,
+        reply: Answer<OrphanResponse<String>>,
     },
     /// Deletes those whose quarantine has ended.
     Purge {
         uids: Vec<Uid>,
         /// The caller must have checked that the clock is trusted.
         now_ms: u64,
-        answer: Answer<OrphanAnswer<PurgeReport>>,
+        reply: Answer<OrphanResponse<PurgeReport>>,
     },
 }
 
 impl From<ManifestError> for OrphanError {
     fn from(error: ManifestError) -> OrphanError {
-        OrphanError::Verb(error.into())
+        OrphanError::Operation(error.into())
     }
 }
 
@@ -137,13 +137,13 @@ pub struct Changed {
 }
 
 /// The result of a policy change.
-pub type PolicyAnswer = Result<Changed, PolicyError>;
+pub type PolicyResponse = Result<Changed, PolicyError>;
 
 pub struct PolicyRequest {
     pub change: PolicyChange,
     /// The requester, for the audit log.
     pub actor: String,
-    pub answer: Answer<PolicyAnswer>,
+    pub reply: Answer<PolicyResponse>,
     pub admitted: Admitted,
 }
 
@@ -151,21 +151,21 @@ pub struct PolicyRequest {
 pub struct AuditRequest {
     /// The shard fills in the time.
     pub record: Box<AuditRecord>,
-    pub answer: Answer<PolicyAnswer>,
+    pub reply: Answer<PolicyResponse>,
     pub admitted: Admitted,
 }
 
-pub type SnapshotAnswer = Result<(), SnapshotError>;
+pub type SnapshotResponse = Result<(), SnapshotError>;
 
 /// A snapshot step, sent to the shard that owns the manifest.
 pub enum SnapshotRequest {
     /// Creates the snapshot directory, which must not exist.
-    Begin { name: Name, answer: Answer<SnapshotAnswer> },
+    Begin { name: Name, reply: Answer<SnapshotResponse> },
     /// Removes the `stale` links, and writes the snapshot's manifest and then its marker.
     End {
         name: Name,
         logs: BTreeMap<LogId, LogRecord>,
         stale: Vec<(SegmentId, Generation)>,
-        answer: Answer<SnapshotAnswer>,
+        reply: Answer<SnapshotResponse>,
     },
 }

@@ -4,7 +4,7 @@ use super::Room;
 use super::catalog::{AuditRequest, OrphanRequest, PolicyRequest, SnapshotRequest};
 use super::operation::{LogInfo, Operation, OperationResult};
 use super::queue::Admitted;
-use super::read::{RawAnswer, SeekAnswer};
+use super::read::{RawResponse, SeekResponse};
 use crate::batch::Batch;
 use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
@@ -39,11 +39,11 @@ impl LogNumber {
     }
 }
 
-pub type AppendAnswer = Result<Receipt, AppendError>;
+pub type AppendResponse = Result<Receipt, AppendError>;
 
-pub type LogAnswer = Result<OpenedLog, LogError>;
+pub type LogResponse = Result<OpenedLog, LogError>;
 
-pub type DurableAnswer = Result<(), AppendError>;
+pub type DurableResponse = Result<(), AppendError>;
 
 #[derive(Clone, Debug)]
 pub struct OpenedLog {
@@ -61,7 +61,7 @@ pub enum Command {
     /// A timer for callers, which need no async runtime.
     Sleep {
         duration: std::time::Duration,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     Append {
         log: LogNumber,
@@ -75,14 +75,14 @@ pub enum Command {
         offset: Offset,
         bytes: usize,
         past_durable: bool,
-        answer: Answer<RawAnswer>,
+        reply: Answer<RawResponse>,
         admitted: Admitted,
     },
     UntilDurable {
         log: LogNumber,
         receipt: Receipt,
         now: bool,
-        answer: Answer<DurableAnswer>,
+        reply: Answer<DurableResponse>,
         admitted: Admitted,
     },
     Operation {
@@ -94,80 +94,80 @@ pub enum Command {
     Reserve {
         logs: Vec<(LogNumber, Reservation)>,
         change: ChangeNumber,
-        answer: Answer<OperationResult<Vec<Reserved>>>,
+        reply: Answer<OperationResult<Vec<Reserved>>>,
     },
     /// Measures what a log can take, without waiting for its appends.
     Room {
         log: LogNumber,
-        answer: Answer<OperationResult<Result<Room, AppendError>>>,
+        reply: Answer<OperationResult<Result<Room, AppendError>>>,
     },
     /// Sets the roll age immediately, without waiting for earlier operations.
     SegmentMaxAge {
         log: LogId,
         age: Option<Duration>,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     Inventory {
-        answer: Answer<OperationResult<Vec<LogInfo>>>,
+        reply: Answer<OperationResult<Vec<LogInfo>>>,
         admitted: Admitted,
     },
     /// Lists those of `logs` that this shard has.
     InventoryOf {
         logs: Arc<[LogId]>,
-        answer: Answer<OperationResult<Vec<LogInfo>>>,
+        reply: Answer<OperationResult<Vec<LogInfo>>>,
         admitted: Admitted,
     },
     /// The largest record timestamps that are known without I/O.
     Timestamps {
         logs: Arc<[LogId]>,
-        answer: Answer<OperationResult<Timestamps>>,
+        reply: Answer<OperationResult<Timestamps>>,
         admitted: Admitted,
     },
     ListLogs {
         topic: Option<crate::id::Topic>,
-        answer: Answer<OperationResult<Vec<LogId>>>,
+        reply: Answer<OperationResult<Vec<LogId>>>,
         admitted: Admitted,
     },
     /// Opens a log only if it exists.
     FindLog {
         log: LogId,
-        answer: Answer<OperationResult<Option<OpenedLog>>>,
+        reply: Answer<OperationResult<Option<OpenedLog>>>,
         admitted: Admitted,
     },
     /// Checkpoints the manifest.
     Checkpoint {
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Copies the manifest's state, and responds once all of that is durable.
     State {
         /// Copies only this log, the policies and the claim on the bucket.
         only: Option<LogId>,
-        answer: Answer<OperationResult<(StoreId, State)>>,
+        reply: Answer<OperationResult<(StoreId, State)>>,
         admitted: Admitted,
     },
     /// Changes key files, and responds with how many. Any shard serves it.
     Keys {
         change: KeyChange,
-        answer: Answer<OperationResult<u64>>,
+        reply: Answer<OperationResult<u64>>,
         admitted: Option<Admitted>,
     },
     /// Destroys the keys of a topic if it has no logs. It follows a deletion, so it needs no admission.
     DestroyKeys {
         topic: crate::id::Topic,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     /// Commits entries that no shard has to know of.
     Commit {
         entries: Vec<Edit>,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Deletes a directory that belongs to no known segment.
     DeleteDirectory {
         name: String,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     Orphan {
@@ -178,12 +178,12 @@ pub enum Command {
     /// Persists a trusted wall time.
     SureTime {
         wall_ms: u64,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     ScrubCursor {
         cursor: ScrubCursor,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
     /// Runs an operation on an existing log, by name.
@@ -208,19 +208,19 @@ pub enum Command {
     OpenLog {
         log: LogId,
         options: LogOptions,
-        answer: Answer<LogAnswer>,
+        reply: Answer<LogResponse>,
         admitted: Admitted,
     },
     Seek {
         log: LogNumber,
         time: Time,
         from: Offset,
-        answer: Answer<SeekAnswer>,
+        reply: Answer<SeekResponse>,
         admitted: Admitted,
     },
     /// Completes outstanding work and stops.
     Close {
-        answer: Answer<Result<(), CloseError>>,
+        reply: Answer<Result<(), CloseError>>,
     },
 }
 

@@ -28,8 +28,8 @@ fn bounded(preemptions: usize, model: impl Fn() + Send + Sync + 'static) {
 }
 
 fn request(queue: &Queue, admitted: Admitted) -> Pending<Response> {
-    let (answer, pending) = pair();
-    queue.push(Command::Inventory { answer, admitted });
+    let (reply, pending) = pair();
+    queue.push(Command::Inventory { reply, admitted });
     pending
 }
 

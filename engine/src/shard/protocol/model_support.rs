@@ -1,6 +1,6 @@
 //! A caller and a shard, reduced to what the queue's models need.
 
-use super::{AppendAnswer, Command, LogNumber, Queue};
+use super::{AppendResponse, Command, LogNumber, Queue};
 use crate::batch::{BatchBuilder, BatchLimits, Record};
 use crate::error::Overloaded;
 use crate::id::Offset;
@@ -10,7 +10,7 @@ use crate::pending::Pending;
 use std::collections::VecDeque;
 
 /// Queues an append, which [`serve_all`] acknowledges with `offset`.
-pub fn append(queue: &Queue, offset: u64) -> Result<Pending<AppendAnswer>, Overloaded> {
+pub fn append(queue: &Queue, offset: u64) -> Result<Pending<AppendResponse>, Overloaded> {
     let mut batch = BatchBuilder::new(BatchLimits { records_max: 1, bytes_max: 100 });
     batch.push(&Record::default()).expect("fits");
     queue.append(LogNumber(offset as usize), batch.build().expect("a batch"), Level::Durable, AppendPosition::Next)
@@ -34,7 +34,7 @@ pub fn serve_all(queue: &Queue, ledger: &mut Ledger) -> usize {
                 ledger.acknowledge(ticket);
                 ledger.release(Some(ticket), batch.payload().len());
             }
-            Command::Inventory { answer, admitted } => admitted.answer(answer, Ok(Vec::new())),
+            Command::Inventory { reply, admitted } => admitted.respond(reply, Ok(Vec::new())),
             _ => unreachable!("no model sends anything else"),
         }
     }

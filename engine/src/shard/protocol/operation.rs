@@ -1,8 +1,8 @@
 //! Control operations on a log, and their results.
 
-use super::catalog::{OrphanAnswer, QuarantineOutcome};
+use super::catalog::{OrphanResponse, QuarantineOutcome};
 use crate::error::ReplicationError;
-use crate::error::{Latch, OperationError};
+use crate::error::{LogFailure, OperationError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
 use crate::log::shared::Bounds;
 use crate::manifest::segment_map::SegmentMap;
@@ -120,7 +120,7 @@ pub struct LogInfo {
     /// The lowest offset held by a [`Pin`](crate::Pin) or the high watermark. Later segments are not rewritten.
     pub pinned: Option<Offset>,
     /// The failure that stopped appends, if any.
-    pub failed: Option<Latch>,
+    pub failed: Option<LogFailure>,
     /// The compaction checkpoint, if it was ever compacted.
     pub cleaned: Option<Cleaned>,
     /// The current segment roll age in milliseconds, or `None` if disabled.
@@ -145,7 +145,7 @@ impl LogInfo {
 
 /// A corrupt range in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rot {
+pub struct Corruption {
     /// The segment.
     pub segment: SegmentId,
     /// Where it starts.
@@ -160,9 +160,9 @@ pub struct Rot {
     pub reason: String,
 }
 
-impl Rot {
-    pub(crate) fn of(segment: &SegmentId, Damage { position, until, from, to, reason }: Damage) -> Rot {
-        Rot { segment: segment.clone(), position, until, from, to, reason }
+impl Corruption {
+    pub(crate) fn of(segment: &SegmentId, Damage { position, until, from, to, reason }: Damage) -> Corruption {
+        Corruption { segment: segment.clone(), position, until, from, to, reason }
     }
 }
 
@@ -174,7 +174,7 @@ pub struct Scrubbed {
     /// The number of valid batches.
     pub batches: u64,
     /// Corrupt ranges, including the header block.
-    pub rot: Vec<Rot>,
+    pub corruption: Vec<Corruption>,
     /// Why the index or footer is unusable, if it is. If the data is intact, [`crate::Log::rebuild_index`] fixes this.
     pub index: Option<&'static str>,
 }
@@ -187,7 +187,7 @@ pub struct Verified {
     /// Segments that were read.
     pub segments: usize,
     /// Corrupt ranges.
-    pub rot: Vec<Rot>,
+    pub corruption: Vec<Corruption>,
 }
 
 /// The result of correcting a seal time.
@@ -205,7 +205,7 @@ pub struct Restamped {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repaired {
     /// The corrupt ranges found, including the header block. Empty if the segment was intact.
-    pub rot: Vec<Rot>,
+    pub corruption: Vec<Corruption>,
     /// Why its index or its footer could not be used, if so.
     pub index: Option<&'static str>,
     /// Where the original file is kept, relative to the root, or `None` if it was intact.
@@ -239,131 +239,131 @@ impl SealAge {
 pub struct Uploaded {
     pub seq: Seq,
     pub uid: Uid,
-    pub tier: crate::format::remote_entry::UploadState,
+    pub tier: crate::format::remote_edit::UploadState,
 }
 
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
     Fence {
         until: Option<Offset>,
-        answer: Answer<OperationResult<Offset>>,
+        reply: Answer<OperationResult<Offset>>,
     },
     Unfence {
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     Seal {
         at: Option<Offset>,
-        answer: Answer<OperationResult<Sealed>>,
+        reply: Answer<OperationResult<Sealed>>,
     },
     Truncate {
         end: Offset,
-        answer: Answer<OperationResult<Truncated>>,
+        reply: Answer<OperationResult<Truncated>>,
     },
     Reset {
         start: Offset,
         /// The leader epoch of the record before `start`, or 0.
         epoch: u64,
-        answer: Answer<OperationResult<Truncated>>,
+        reply: Answer<OperationResult<Truncated>>,
     },
     Replica {
         change: ReplicaChange,
-        answer: Answer<Result<Offset, ReplicationError>>,
+        reply: Answer<Result<Offset, ReplicationError>>,
     },
     Trim {
         start: Offset,
-        answer: Answer<OperationResult<Offset>>,
+        reply: Answer<OperationResult<Offset>>,
     },
     /// A trim that respects pins, after which the oldest segment is rewritten without its trimmed batches.
     Shorten {
         start: Offset,
-        answer: Answer<OperationResult<Offset>>,
+        reply: Answer<OperationResult<Offset>>,
     },
     /// Trims consumed records, unless they are pinned or the log was truncated since `epoch`.
     ExpireRecords {
         start: Offset,
         epoch: crate::id::Epoch,
-        answer: Answer<OperationResult<Offset>>,
+        reply: Answer<OperationResult<Offset>>,
     },
     DeleteSegment {
         seq: Seq,
         /// If set, the segment is kept unless it still ends here.
         end: Option<Offset>,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     /// Quarantines the oldest segment.
     Quarantine {
         seq: Seq,
         uid: Uid,
         hold_until_ms: u64,
-        answer: Answer<OrphanAnswer<QuarantineOutcome>>,
+        reply: Answer<OrphanResponse<QuarantineOutcome>>,
     },
     RestampSeal {
         seq: Seq,
-        answer: Answer<OperationResult<Restamped>>,
+        reply: Answer<OperationResult<Restamped>>,
     },
     /// Persists the compaction checkpoint.
     /// Responds with whether more segments may be left to change.
     Backdate {
         ages: Vec<SealAge>,
-        answer: Answer<OperationResult<bool>>,
+        reply: Answer<OperationResult<bool>>,
     },
     KeepCleaned {
         cleaned: Cleaned,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     Delete {
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
     Stats {
-        answer: Answer<OperationResult<LogInfo>>,
+        reply: Answer<OperationResult<LogInfo>>,
     },
     SegmentBytes {
-        answer: Answer<OperationResult<u64>>,
+        reply: Answer<OperationResult<u64>>,
     },
     Verify {
         seq: Option<Seq>,
-        answer: Answer<OperationResult<Verified>>,
+        reply: Answer<OperationResult<Verified>>,
     },
     /// Identifies a sealed segment's file for scrubbing.
     Target {
         seq: Seq,
-        answer: Answer<OperationResult<Target>>,
+        reply: Answer<OperationResult<Target>>,
     },
     /// Identifies adjacent sealed segments' files for compaction.
     Group {
         seqs: Vec<Seq>,
         basis: Basis,
         /// `None` if a segment is missing or pinned, or the basis is stale.
-        answer: Answer<OperationResult<Option<Group>>>,
+        reply: Answer<OperationResult<Option<Group>>>,
     },
     /// Replaces a group with its compacted file.
     Swap {
         group: Group,
         written: Box<Written>,
         /// `None` if the group has changed.
-        answer: Answer<OperationResult<Option<Swapped>>>,
+        reply: Answer<OperationResult<Option<Swapped>>>,
     },
     Repair {
         seq: Seq,
         loss: Loss,
         predecessors: Box<crate::segment::salvage::Predecessors>,
-        answer: Answer<OperationResult<Repaired>>,
+        reply: Answer<OperationResult<Repaired>>,
     },
     /// Hard-links the closed segments into a snapshot.
     Link {
         snapshot: Name,
         /// What this snapshot has of the log already.
         earlier: SegmentMap,
-        answer: Answer<OperationResult<Linked>>,
+        reply: Answer<OperationResult<Linked>>,
     },
     /// Releases local files, and responds with their number.
     Evict {
         segments: Vec<Uploaded>,
-        answer: Answer<OperationResult<usize>>,
+        reply: Answer<OperationResult<usize>>,
     },
     RebuildIndex {
         seq: Seq,
-        answer: Answer<OperationResult<()>>,
+        reply: Answer<OperationResult<()>>,
     },
 }
 
@@ -371,30 +371,30 @@ impl Operation {
     /// Responds with `error`.
     pub fn refuse(self, error: OperationError) {
         match self {
-            Operation::Fence { answer, .. }
-            | Operation::Trim { answer, .. }
-            | Operation::Shorten { answer, .. }
-            | Operation::ExpireRecords { answer, .. } => answer.give(Err(error)),
-            Operation::Unfence { answer }
-            | Operation::DeleteSegment { answer, .. }
-            | Operation::KeepCleaned { answer, .. }
-            | Operation::Delete { answer }
-            | Operation::RebuildIndex { answer, .. } => answer.give(Err(error)),
-            Operation::Quarantine { answer, .. } => answer.give(Err(error.into())),
-            Operation::RestampSeal { answer, .. } => answer.give(Err(error)),
-            Operation::Backdate { answer, .. } => answer.give(Err(error)),
-            Operation::Seal { answer, .. } => answer.give(Err(error)),
-            Operation::Replica { answer, .. } => answer.give(Err(error.into())),
-            Operation::Reset { answer, .. } | Operation::Truncate { answer, .. } => answer.give(Err(error)),
-            Operation::Stats { answer } => answer.give(Err(error)),
-            Operation::SegmentBytes { answer } => answer.give(Err(error)),
-            Operation::Verify { answer, .. } => answer.give(Err(error)),
-            Operation::Target { answer, .. } => answer.give(Err(error)),
-            Operation::Group { answer, .. } => answer.give(Err(error)),
-            Operation::Swap { answer, .. } => answer.give(Err(error)),
-            Operation::Repair { answer, .. } => answer.give(Err(error)),
-            Operation::Link { answer, .. } => answer.give(Err(error)),
-            Operation::Evict { answer, .. } => answer.give(Err(error)),
+            Operation::Fence { reply, .. }
+            | Operation::Trim { reply, .. }
+            | Operation::Shorten { reply, .. }
+            | Operation::ExpireRecords { reply, .. } => reply.give(Err(error)),
+            Operation::Unfence { reply }
+            | Operation::DeleteSegment { reply, .. }
+            | Operation::KeepCleaned { reply, .. }
+            | Operation::Delete { reply }
+            | Operation::RebuildIndex { reply, .. } => reply.give(Err(error)),
+            Operation::Quarantine { reply, .. } => reply.give(Err(error.into())),
+            Operation::RestampSeal { reply, .. } => reply.give(Err(error)),
+            Operation::Backdate { reply, .. } => reply.give(Err(error)),
+            Operation::Seal { reply, .. } => reply.give(Err(error)),
+            Operation::Replica { reply, .. } => reply.give(Err(error.into())),
+            Operation::Reset { reply, .. } | Operation::Truncate { reply, .. } => reply.give(Err(error)),
+            Operation::Stats { reply } => reply.give(Err(error)),
+            Operation::SegmentBytes { reply } => reply.give(Err(error)),
+            Operation::Verify { reply, .. } => reply.give(Err(error)),
+            Operation::Target { reply, .. } => reply.give(Err(error)),
+            Operation::Group { reply, .. } => reply.give(Err(error)),
+            Operation::Swap { reply, .. } => reply.give(Err(error)),
+            Operation::Repair { reply, .. } => reply.give(Err(error)),
+            Operation::Link { reply, .. } => reply.give(Err(error)),
+            Operation::Evict { reply, .. } => reply.give(Err(error)),
         }
     }
 

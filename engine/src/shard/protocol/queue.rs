@@ -4,14 +4,14 @@
 
 mod suspension;
 
-use super::command::{AppendAnswer, Command, LogNumber};
+use super::command::{AppendResponse, Command, LogNumber};
 use crate::batch::Batch;
 use crate::config::CheckedConfig;
 use crate::error::{AppendError, OperationError, Overloaded};
 use crate::log::acks::{Issuer, Ledger, Waiters};
 use crate::log::payloads::{PayloadPool, TAKEN_BYTES};
 use crate::log::{AppendPosition, Level};
-use crate::pending::{Answer, Pending, Unanswered, pair};
+use crate::pending::{Answer, NoResponse, Pending, pair};
 use crate::sync::{self, AtomicBool, Mutex};
 use event_listener::{Event, EventListener, IntoNotification};
 use std::collections::VecDeque;
@@ -136,9 +136,9 @@ impl Admitted {
     }
 
     /// Releases the capacity before responding, so that the caller can reuse it immediately.
-    pub fn answer<T: Unanswered>(self, answer: Answer<T>, value: T) {
+    pub fn respond<T: NoResponse>(self, reply: Answer<T>, value: T) {
         drop(self);
-        answer.give(value);
+        reply.give(value);
     }
 }
 
@@ -166,9 +166,9 @@ pub(crate) fn payload_pool_bytes(config: &CheckedConfig) -> usize {
 }
 
 /// An append that has failed already.
-pub(crate) fn failed_append(error: AppendError) -> Pending<AppendAnswer> {
-    let (answer, pending) = pair();
-    answer.give(Err(error));
+pub(crate) fn failed_append(error: AppendError) -> Pending<AppendResponse> {
+    let (reply, pending) = pair();
+    reply.give(Err(error));
     pending
 }
 
@@ -191,7 +191,7 @@ impl Submission<'_> {
         batch: Batch,
         level: Level,
         place: AppendPosition,
-    ) -> Result<Pending<AppendAnswer>, Overloaded> {
+    ) -> Result<Pending<AppendResponse>, Overloaded> {
         let (Queue { limit, bytes_limit, .. }, inbox) = (self.queue, &mut *self.inbox);
         if self.queue.is_closed() {
             return Ok(failed_append(AppendError::Closed));
@@ -296,7 +296,7 @@ impl Queue {
         batch: Batch,
         level: Level,
         place: AppendPosition,
-    ) -> Result<Pending<AppendAnswer>, Overloaded> {
+    ) -> Result<Pending<AppendResponse>, Overloaded> {
         self.submit(|submission| submission.append(log, batch, level, place))
     }
 
@@ -375,10 +375,10 @@ impl Queue {
         class: Class,
         command: impl FnOnce(Answer<Result<T, OperationError>>, Admitted) -> Command,
     ) -> Pending<Result<T, OperationError>> {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         match self.try_admit(class) {
-            Ok(admitted) => self.push(command(answer, admitted)),
-            Err(refused) => answer.give(Err(refused)),
+            Ok(admitted) => self.push(command(reply, admitted)),
+            Err(refused) => reply.give(Err(refused)),
         }
         pending
     }

@@ -45,7 +45,7 @@ impl ReadBatches {
 }
 
 /// The result of a read.
-pub type ReadAnswer = Result<ReadBatches, ReadError>;
+pub type ReadResponse = Result<ReadBatches, ReadError>;
 
 /// Batches with verified headers. Their payloads must be verified before they are exposed.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub struct Unverified {
     keys: Option<Box<(Decryptor, Arc<SharedLog>)>>,
 }
 
-pub type RawAnswer = Result<Unverified, ReadError>;
+pub type RawResponse = Result<Unverified, ReadError>;
 
 impl Unverified {
     #[must_use]
@@ -133,8 +133,8 @@ impl Unverified {
 ///
 /// # Errors
 /// The read's error, or [`ReadError::Corrupt`] if the first batch is corrupt.
-pub fn verified(answer: RawAnswer) -> ReadAnswer {
-    let Unverified { mut read, from, extents, is_paced, .. } = answer?;
+pub fn verified(reply: RawResponse) -> ReadResponse {
+    let Unverified { mut read, from, extents, is_paced, .. } = reply?;
     let Some((segment, offset)) = from else { return Ok(read) };
     let may_yield = is_paced && crate::pending::is_blocking();
     let Some(index) = yielding(may_yield, || first_corrupt(&read.batches)) else { return Ok(read) };
@@ -171,8 +171,8 @@ fn first_corrupt(batches: &[StoredBatch]) -> Option<usize> {
 ///
 /// # Errors
 /// As [`verified`], or the first batch's key is missing.
-pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
-    let mut unverified = answer?;
+pub fn decrypted(reply: RawResponse) -> ReadResponse {
+    let mut unverified = reply?;
     if !unverified.batches().iter().any(|batch| batch.header().is_encrypted()) {
         return verified(Ok(unverified));
     }
@@ -218,14 +218,14 @@ pub enum SeekMatch {
     },
 }
 
-pub type SeekAnswer = Result<SeekMatch, ReadError>;
+pub type SeekResponse = Result<SeekMatch, ReadError>;
 
 /// Resolves a lookup to an offset, verifying and decoding the batch if needed.
 ///
 /// # Errors
 /// The lookup's error.
-pub fn offset_of(answer: SeekAnswer) -> Result<Offset, ReadError> {
-    let (read, time_ms, from) = match answer? {
+pub fn offset_of(reply: SeekResponse) -> Result<Offset, ReadError> {
+    let (read, time_ms, from) = match reply? {
         SeekMatch::At(offset) => return Ok(offset),
         SeekMatch::Within { read, time_ms, from } => (decrypted(Ok(read))?, time_ms, from),
     };

@@ -1,7 +1,7 @@
 //! Randomized queue models that are too large for loom. `STRANDLINE_SCHEDULES` sets the number of schedules.
 
 use super::model_support::{append, serve_all};
-use super::{AppendAnswer, Class, Command, Queue};
+use super::{AppendResponse, Class, Command, Queue};
 use crate::config::Config;
 use crate::error::{AppendError, OperationError};
 use crate::log::acks::Ledger;
@@ -43,7 +43,7 @@ fn schedules(model: impl Fn() + Send + Sync + 'static) {
 }
 
 /// Like `Log::append_when_room`: listen, try, then sleep.
-async fn append_when_room(queue: &Queue, offset: u64) -> Pending<AppendAnswer> {
+async fn append_when_room(queue: &Queue, offset: u64) -> Pending<AppendResponse> {
     loop {
         let released = queue.listen_for_capacity();
         match append(queue, offset) {
@@ -66,13 +66,13 @@ fn call(shared: &Arc<ModelState>, caller: usize) -> usize {
             _ => {
                 let sum = shared.clone();
                 pending
-                    .on_ready(move |answer| _ = sum.called.fetch_add(check_response(answer, offset), Ordering::SeqCst));
+                    .on_ready(move |reply| _ = sum.called.fetch_add(check_response(reply, offset), Ordering::SeqCst));
             }
         }
     }
     if let Some(admitted) = shuttle::future::block_on(shared.queue.wait_for_admission(Class::Control)) {
-        let (answer, pending) = pair();
-        shared.queue.push(Command::Inventory { answer, admitted });
+        let (reply, pending) = pair();
+        shared.queue.push(Command::Inventory { reply, admitted });
         assert!(matches!(pending.wait(), Ok(_) | Err(OperationError::ShardGone)));
         responses += 1;
     }
@@ -80,8 +80,8 @@ fn call(shared: &Arc<ModelState>, caller: usize) -> usize {
     responses
 }
 
-fn check_response(answer: AppendAnswer, offset: u64) -> usize {
-    match answer {
+fn check_response(reply: AppendResponse, offset: u64) -> usize {
+    match reply {
         Ok(receipt) => assert_eq!(receipt.first.0, offset, "another append's receipt"),
         Err(error) => assert!(matches!(error, AppendError::ShardGone | AppendError::Closed)),
     }

@@ -21,7 +21,7 @@ use crate::shard::context::Env;
 use crate::shard::context::read_limits::ReadKind;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Admitted, Class, LogNumber, RawAnswer, Unverified};
+use crate::shard::protocol::{Admitted, Class, LogNumber, RawResponse, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
@@ -41,7 +41,7 @@ impl ReadRange {
 
 const FINISHED_AGE_NS: u64 = 5_000_000_000;
 
-pub type Caller = (Answer<RawAnswer>, Admitted);
+pub type Caller = (Answer<RawResponse>, Admitted);
 
 /// A file's name in the block cache. It changes whenever the log reassigns offsets, and with them positions.
 pub fn file_key(log: &Log<Admitted>, uid: Uid) -> FileKey {
@@ -101,7 +101,7 @@ pub struct ReadDone {
     backlog: Option<(Position, Offset)>,
     /// The closed segment that was read, and its file if this read opened it.
     segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
-    result: RawAnswer,
+    result: RawResponse,
 }
 
 impl ShardReader {
@@ -110,16 +110,16 @@ impl ShardReader {
         core: &Core<D>,
         number: LogNumber,
         (offset, bytes, past_durable): (Offset, usize, bool),
-        (answer, admitted): Caller,
+        (reply, admitted): Caller,
     ) {
         let (log, bytes) = (&core.logs[number], bytes.clamp(1, core.cx.config.read_bytes_max as usize));
         log.is_cached.set(core.cx.config.tail_cache_bytes > 0);
         log.shared.was_read.store(true, Ordering::Relaxed);
         // The caller may have checked the tail cache before the last commit reached it.
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
-            return admitted.answer(answer, Ok(Unverified::good(batches, offset)));
+            return admitted.respond(reply, Ok(Unverified::good(batches, offset)));
         }
-        self.fetch(core, number, ReadRange { offset, bytes, past_durable }, (answer, admitted));
+        self.fetch(core, number, ReadRange { offset, bytes, past_durable }, (reply, admitted));
     }
 
     pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
@@ -237,8 +237,8 @@ impl ShardReader {
                 self.read_ahead(core, number, next, bytes, need);
             }
         }
-        let (answer, admitted) = caller;
-        admitted.answer(answer, result);
+        let (reply, admitted) = caller;
+        admitted.respond(reply, result);
     }
 }
 
@@ -280,7 +280,7 @@ pub(super) async fn read_closed<D: Disk>(
     range: ReadRange,
     admitted: &mut Admitted,
     permit: Option<Permit>,
-) -> (Option<Rc<Loaded>>, RawAnswer) {
+) -> (Option<Rc<Loaded>>, RawResponse) {
     // Boxed, so that a read that waits is small.
     let (loaded, local) = boxed(read_copy(env, (closed, cached), cursor, range)).await;
     drop(permit); // Local reads must not wait for the bucket.
@@ -312,7 +312,7 @@ async fn read_copy<D: Disk>(
     (closed, cached): (&Closed, &CachedFile),
     cursor: Option<Position>,
     range: ReadRange,
-) -> (Option<Rc<Loaded>>, RawAnswer) {
+) -> (Option<Rc<Loaded>>, RawResponse) {
     let loaded = match file_cache::load(env, closed).await {
         Ok(loaded) => loaded,
         Err(source) => return (None, Err(cannot_open(closed, source))),
@@ -341,7 +341,7 @@ async fn read_loaded<D: Disk>(
     loaded: &Loaded,
     cursor: Option<Position>,
     range: ReadRange,
-) -> RawAnswer {
+) -> RawResponse {
     let (ReadRange { offset, bytes, .. }, segment) = (range, closed.id.clone());
     if let Some(damage) = loaded.damage.iter().find(|damage| damage.from <= offset && offset < damage.to) {
         let (position, reason) = (damage.position, damage.reason.clone());

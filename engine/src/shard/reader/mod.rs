@@ -11,7 +11,7 @@ use crate::pending::Answer;
 use crate::segment::time::Time;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer};
+use crate::shard::protocol::{Admitted, LogNumber, SeekResponse};
 use ahead::{History, Opened};
 use fetch::{Caller, ReadDone, ReadRange};
 use seek::SeekDone;
@@ -29,7 +29,7 @@ pub enum ReaderCompletion {
 /// A request whose result a change to the log has made stale.
 enum Retry {
     Read(ReadRange, Caller),
-    Seek(Time, crate::id::Offset, Answer<SeekAnswer>, Admitted),
+    Seek(Time, crate::id::Offset, Answer<SeekResponse>, Admitted),
 }
 
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl ShardReader {
         match retry {
             _ if core.logs[number].gate.is_truncating() => self.deferred.push((number, retry)),
             Retry::Read(range, caller) => self.fetch(core, number, range, caller),
-            Retry::Seek(time, from, answer, admitted) => self.seek(core, number, time, from, answer, admitted),
+            Retry::Seek(time, from, reply, admitted) => self.seek(core, number, time, from, reply, admitted),
         }
     }
 

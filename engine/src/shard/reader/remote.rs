@@ -10,7 +10,7 @@ use crate::log::locate::ReadStart;
 use crate::pending::Answer;
 use crate::segment::closed::Closed;
 use crate::segment::remote::{FetchPermit, is_missing};
-use crate::shard::protocol::{Admitted, Class, RawAnswer};
+use crate::shard::protocol::{Admitted, Class, RawResponse};
 use strandline_disk::{Errno, Position};
 
 type Caller<T> = (Answer<Result<T, ReadError>>, Admitted);
@@ -20,15 +20,15 @@ type Caller<T> = (Answer<Result<T, ReadError>>, Admitted);
 pub fn admit<T>(
     log: &Log<Admitted>,
     start: &Result<ReadStart<'_>, ReadError>,
-    (answer, mut admitted): Caller<T>,
+    (reply, mut admitted): Caller<T>,
 ) -> Option<Caller<T>> {
     if !matches!(start, Ok(ReadStart::Closed(index)) if log.segments.closed()[*index].evicted.is_some()) {
-        return Some((answer, admitted));
+        return Some((reply, admitted));
     }
     match admitted.exchange(Class::Remote) {
-        Ok(()) => Some((answer, admitted)),
+        Ok(()) => Some((reply, admitted)),
         Err(error) => {
-            answer.give(Err(error));
+            reply.give(Err(error));
             None
         }
     }
@@ -42,7 +42,7 @@ pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<FetchPermit<'_
 
 /// Whether a read failed because the file or object that it used is missing or corrupt. A later batch that is corrupt
 /// only shortens the response.
-pub fn is_damaged(read: &RawAnswer) -> bool {
+pub fn is_damaged(read: &RawResponse) -> bool {
     match read {
         Ok(read) => read.batches().first().is_some_and(|first| !first.verifies()),
         Err(ReadError::Disk { source, .. }) => source.is_absent() || source.errno == Errno::IO || is_missing(source),

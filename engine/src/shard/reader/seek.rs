@@ -18,7 +18,7 @@ use crate::shard::context::Env;
 use crate::shard::context::read_limits::ReadKind;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Admitted, Class, LogNumber, SeekAnswer, SeekMatch, Unverified};
+use crate::shard::protocol::{Admitted, Class, LogNumber, SeekMatch, SeekResponse, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, Position};
@@ -37,7 +37,7 @@ struct Seek {
     until: Offset,
     /// Its start and epoch at that time.
     bounds: (Offset, Epoch),
-    answer: Answer<SeekAnswer>,
+    reply: Answer<SeekResponse>,
     admitted: Admitted,
 }
 
@@ -80,7 +80,7 @@ impl ShardReader {
         number: LogNumber,
         time: Time,
         from: Offset,
-        answer: Answer<SeekAnswer>,
+        reply: Answer<SeekResponse>,
         admitted: Admitted,
     ) {
         let log = &core.logs[number];
@@ -88,14 +88,14 @@ impl ShardReader {
         let (from, until) = (from.max(log.meta.start()), log.appends.durable_end());
         self.search_next(
             core,
-            Seek { number, time, first, from, until, bounds: (log.meta.start(), log.meta.epoch()), answer, admitted },
+            Seek { number, time, first, from, until, bounds: (log.meta.start(), log.meta.epoch()), reply, admitted },
         );
     }
 
     fn search_next<D: Disk>(&mut self, core: &Core<D>, seek: Seek) {
         let (log, env) = (&core.logs[seek.number], core.cx.env());
         if log.meta.is_deleted() {
-            return seek.admitted.answer(seek.answer, Err(ReadError::Deleted { log: log.id.clone() }));
+            return seek.admitted.respond(seek.reply, Err(ReadError::Deleted { log: log.id.clone() }));
         }
         let (time, from) = (seek.time, seek.from.max(log.meta.start()));
         let target = Target {
@@ -104,8 +104,8 @@ impl ShardReader {
             keys: (Decryptor::new(&env.common.services.keyring, &log.id.topic), log.shared.clone()),
         };
         let location = locate_time(log, time, from, seek.until);
-        let Some((answer, admitted)) = remote::admit(log, &location, (seek.answer, seek.admitted)) else { return };
-        let mut seek = Seek { answer, admitted, ..seek };
+        let Some((reply, admitted)) = remote::admit(log, &location, (seek.reply, seek.admitted)) else { return };
+        let mut seek = Seek { reply, admitted, ..seek };
         match location {
             Ok(ReadStart::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
@@ -125,7 +125,7 @@ impl ShardReader {
                     if found.is_none() && log.rolled_at(active.base).is_some() {
                         return self.search_next(core, Seek { from: end, ..seek });
                     }
-                    return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(SeekMatch::At(seek.until))));
+                    return seek.admitted.respond(seek.reply, Ok(found.unwrap_or(SeekMatch::At(seek.until))));
                 }
                 if let Some(read) = SpilledRead::plan(log, first.max(from), SEEK_BYTES) {
                     let spilled = log.backlog.start();
@@ -156,7 +156,7 @@ impl ShardReader {
             end_or_error => {
                 return seek
                     .admitted
-                    .answer(seek.answer, end_or_error.map(|_| SeekMatch::At(seek.until.max(log.meta.start()))));
+                    .respond(seek.reply, end_or_error.map(|_| SeekMatch::At(seek.until.max(log.meta.start()))));
             }
         }
         core.cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
@@ -186,14 +186,14 @@ impl ShardReader {
         // An error during a truncation may come from bytes that are being cleared.
         let truncated = seek.bounds.1 != log.meta.epoch() || (log.gate.is_truncating() && result.is_err());
         if truncated || is_trimmed(&seek, &result, log.meta.start()) {
-            return self.retry(core, seek.number, Retry::Seek(seek.time, seek.first, seek.answer, seek.admitted));
+            return self.retry(core, seek.number, Retry::Seek(seek.time, seek.first, seek.reply, seek.admitted));
         }
         match result {
             // A file that was being removed may have looked empty.
             Ok(SearchOutcome::Past(_)) if replaced => self.search_next(core, seek),
             Err(_) if replaced || was_written_back(log, spilled, seek.until) => self.search_next(core, seek),
-            Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
-            Ok(SearchOutcome::Found(matched)) => seek.admitted.answer(seek.answer, Ok(matched)),
+            Err(error) => seek.admitted.respond(seek.reply, Err(core.cx.descriptors.explain_read(error))),
+            Ok(SearchOutcome::Found(matched)) => seek.admitted.respond(seek.reply, Ok(matched)),
             Ok(SearchOutcome::Past(from)) => self.search_next(core, Seek { from, ..seek }),
         }
     }

@@ -11,7 +11,7 @@ use crate::journal::extents;
 use crate::log::Log;
 use crate::log::spilled::{Extent, Spilled};
 use crate::segment::source::SegmentSource;
-use crate::shard::protocol::{Admitted, RawAnswer, Unverified};
+use crate::shard::protocol::{Admitted, RawResponse, Unverified};
 use std::sync::Arc;
 use strandline_disk::Disk;
 
@@ -31,7 +31,7 @@ impl SpilledRead {
     }
 
     /// Returns the verified batches before the first damage.
-    pub async fn run<D: Disk>(self, disk: &D) -> RawAnswer {
+    pub async fn run<D: Disk>(self, disk: &D) -> RawResponse {
         let SpilledRead { segment, uid, spilled: Spilled { file, extents }, offset, bytes } = self;
         let parts =
             extents::read_all(&SegmentSource::new(disk, &file), &Vec::from_iter(extents.iter().map(Extent::range)))

@@ -8,7 +8,7 @@ use crate::segment::cache::CachedFile;
 use crate::segment::reader::SegmentReader;
 use crate::segment::remote::CHUNK_BYTES;
 use crate::segment::source::{Backing, SegmentSource};
-use crate::shard::protocol::{RawAnswer, Unverified};
+use crate::shard::protocol::{RawResponse, Unverified};
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl From<DiskError> for Failure {
 
 impl Plan {
     /// The result depends only on the segment's contents, not on `from` or on what is cached.
-    pub async fn run<D: Disk>(self, disk: &D) -> RawAnswer {
+    pub async fn run<D: Disk>(self, disk: &D) -> RawResponse {
         let source = SegmentSource::new(disk, &self.file).cached(self.cache.clone());
         let mut reader = SegmentReader::new(source, self.uid, self.from..self.to);
         let extents = reader.stream.preload(self.from..self.from.plus(self.bytes + 2 * BLOCK)).await;

@@ -5,11 +5,11 @@
 
 use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
-use crate::error::Latch;
+use crate::error::LogFailure;
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::Cut;
-use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
+use crate::id::{LogId, SegmentId, Seq, StoreId, StoreIncarnation};
 use crate::log::lineage::Origin;
 use crate::log::preallocation::BYTES_MIN;
 use crate::log::{IdleSegment, Log, Meta};
@@ -43,7 +43,7 @@ pub struct Recovered {
 pub struct Recovery<'a, D> {
     pub disk: &'a D,
     pub config: &'a CheckedConfig,
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     pub store: StoreId,
     pub common: &'a CommonState,
     /// The limit for each index.
@@ -65,7 +65,12 @@ impl<D: Disk> Recovery<'_, D> {
         ));
         log.shared.replica.with(|replica| replica.clone_from(&record.replica));
         let log_changes = self.common.log_changes.count();
-        let origin = Origin { store: self.store, life: self.life, incarnation: record.incarnation, log_changes };
+        let origin = Origin {
+            store: self.store,
+            store_incarnation: self.store_incarnation,
+            incarnation: record.incarnation,
+            log_changes,
+        };
         log.shared.lineage.begin(origin, record.epoch);
         log.meta.saved_watermark = record.replica.high_watermark;
         let report = OpenReport { logs: 1, ..OpenReport::default() };
@@ -285,12 +290,14 @@ impl<D: Disk> Recovery<'_, D> {
             return Ok(());
         }
         if !sabotaged!(self.config, KeepDeadTail) {
-            let aside = match torn::discard(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await {
+            let aside = match torn::discard(self.disk, &prepared, &found, self.config.torn_copy(self.store_incarnation))
+                .await
+            {
                 // The log stays readable. Resuming it clears the tail before the next append.
                 Err(source) if source.is_without_room() => {
                     let (segment, health) = (closed.id.clone(), &mut recovered.log.health);
                     recovered.report.warnings.push(format!("segment {segment}: cannot clear its torn tail ({source}); its log rejects appends until there is space"));
-                    health.fail(Latch { segment, position: found.end, source }, true);
+                    health.fail(LogFailure { segment, position: found.end, source }, true);
                     expected.cut.into_iter().for_each(|cut| health.set_uncleared(cut));
                     None
                 }

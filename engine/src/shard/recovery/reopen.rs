@@ -6,7 +6,7 @@
 use super::log::fenced;
 use super::report::OpenReport;
 use crate::format::manifest::Edit;
-use crate::id::Life;
+use crate::id::StoreIncarnation;
 use crate::log::IdleSegment;
 use crate::segment::active::Active;
 use crate::segment::closed::{Closed, Known, Loaded};
@@ -40,7 +40,7 @@ pub async fn reopen_segment<D: Disk>(
     disk: &D,
     (closed, idle): (&Closed, &IdleSegment),
     entries_max: usize,
-    life: Option<Life>,
+    store_incarnation: Option<StoreIncarnation>,
 ) -> Result<Reopened, DiskError> {
     let prepared = closed.file().open(disk).await?;
     let end = idle.end_position;
@@ -77,7 +77,7 @@ pub async fn reopen_segment<D: Disk>(
         return Ok(Reopened::Damaged { closed: Box::new(closed), edit, messages: report.damaged });
     }
     // Nothing should follow the end. Clear anything that does, so that it is never mistaken for data.
-    torn::discard(disk, &prepared, &found, life).await?;
+    torn::discard(disk, &prepared, &found, store_incarnation).await?;
     let Scanned { tail, index, .. } = found;
     Ok(resume(prepared, (tail, index)))
 }

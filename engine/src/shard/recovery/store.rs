@@ -6,7 +6,7 @@ use crate::claimant::Claimant;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
-use crate::id::{Life, LogId, SegmentId, StoreId, Uid};
+use crate::id::{LogId, SegmentId, StoreId, StoreIncarnation, Uid};
 use crate::journal::replay::replay;
 use crate::manifest::state::{self, LogRecord};
 use crate::manifest::{Edits, Manifest, ManifestError};
@@ -52,7 +52,7 @@ const DESCRIPTORS_OF_A_RECOVERY: usize = 6;
 pub struct Opened<D> {
     pub manifest: Manifest<D>,
     pub store: StoreId,
-    pub life: Life,
+    pub store_incarnation: StoreIncarnation,
     /// Its logs, in the order of their ids.
     pub logs: Vec<(LogId, Arc<LogRecord>)>,
     /// Released files that can be removed now.
@@ -105,7 +105,7 @@ async fn try_open_manifest<D: Disk>(
     let loaded = manifest::load::load(disk, &directory, store).await?;
     let mut manifest = loaded.manifest;
     reopen_state.clock.adopt(&StoreClock::open(opened_at, manifest.state()));
-    let life = Life(manifest.state().life.0 + 1);
+    let store_incarnation = StoreIncarnation(manifest.state().store_incarnation.0 + 1);
     let (mut strays, known) = strays(disk, &manifest)?;
     if known == 0 && !config.adopt_unknown {
         refuse_unknown_data(disk, config, store, &strays).await?;
@@ -131,7 +131,9 @@ async fn try_open_manifest<D: Disk>(
     let gone = trash.gone.into_iter().chain(replaced_files(manifest.state())).map(|uid| Edit::Gone { uid });
     let migration = manifest.state().migration();
     let migrated_from = migration.is_some().then(|| manifest.state().format());
-    let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(migration).chain(gone).collect());
+    let durable = manifest
+        .edits()
+        .submit([Edit::Opened { store_incarnation }].into_iter().chain(migration).chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     // After the commit above, so that what decides which entries apply is durable.
     let mut replayed =
@@ -154,7 +156,7 @@ async fn try_open_manifest<D: Disk>(
     let report = OpenReport { warnings, strays, took, damaged, migrated_from, ..OpenReport::default() };
     common.services.retained.set(std::mem::take(&mut replayed.kept), replayed.failed.keys().copied(), manifest.state());
     *common.replayed() = replayed;
-    Ok(Opened { manifest, store, life, logs, released, common, report })
+    Ok(Opened { manifest, store, store_incarnation, logs, released, common, report })
 }
 
 /// The released files whose names have since been reused by files in the manifest.
@@ -283,7 +285,7 @@ fn open_error<D: Disk>(disk: &D, config: &CheckedConfig, source: DiskError) -> O
 
 fn refused(error: ManifestError) -> OpenError {
     match error {
-        ManifestError::Disk(source) | ManifestError::Latched(source) => OpenError::Disk(source),
+        ManifestError::Disk(source) | ManifestError::ReadOnly(source) => OpenError::Disk(source),
         ManifestError::Full { needed, room } => OpenError::ManifestFull { needed, room },
         ManifestError::Gone => OpenError::ShardGone(error.to_string()),
     }

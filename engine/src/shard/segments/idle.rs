@@ -104,10 +104,15 @@ impl Segments {
             }
             let Some((closed, idle)) = idle else { return Ok(None) };
             let _permit = env.descriptors.reserve(2).await.map_err(ReopenError::Disk)?;
-            reopen_segment(&env.disk, (&closed, &idle), env.index_entries_max.get(), env.config.torn_copy(env.life))
-                .await
-                .map(Some)
-                .map_err(ReopenError::Disk)
+            reopen_segment(
+                &env.disk,
+                (&closed, &idle),
+                env.index_entries_max.get(),
+                env.config.torn_copy(env.store_incarnation),
+            )
+            .await
+            .map(Some)
+            .map_err(ReopenError::Disk)
         };
         self.spawn(core, number, futures_util::FutureExt::map(reopen, SegmentCompletion::Reopened));
     }
@@ -162,7 +167,7 @@ pub(super) fn fail_reopen<D: Disk>(core: &mut Core<D>, number: LogNumber, error:
     if log.segment_max_age(&core.cx.config).is_some() && !log.health.is_failed() {
         core.cx.set_timer(number, Timer::Age, AGE_CHECK_MAX);
     }
-    let error = core.cx.descriptors.explain_append(AppendError::Rouse { log: log.id.clone(), source: source.clone() });
+    let error = core.cx.descriptors.explain_append(AppendError::Reopen { log: log.id.clone(), source: source.clone() });
     core.reject_queued(number, &error);
     if source.is_out_of_descriptors() {
         schedule_mark(core, number);

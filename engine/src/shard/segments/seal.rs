@@ -78,26 +78,26 @@ impl Segments {
         core: &mut Core<D>,
         number: LogNumber,
         dropped: u64,
-        answer: Answer<OperationResult<Sealed>>,
+        reply: Answer<OperationResult<Sealed>>,
     ) {
         let log = &core.logs[number];
         let seq = match (log.segments.active(), log.segments.closed().back()) {
             (Some(active), _) => active.id.seq,
             (None, None) => {
-                return answer.give(Ok(Sealed { segment: None, end: log.appends.staged_end(), byte_size: 0, dropped }));
+                return reply.give(Ok(Sealed { segment: None, end: log.appends.staged_end(), byte_size: 0, dropped }));
             }
-            (None, Some(closed)) if closed.sealed => return answer.give(Ok(sealed(closed, dropped))),
+            (None, Some(closed)) if closed.sealed => return reply.give(Ok(sealed(closed, dropped))),
             (None, Some(closed)) if closed.is_damaged() && !log.segments.is_idle(closed.id.seq) => {
-                return answer.give(Err(
+                return reply.give(Err(
                     SealError::Corrupt(closed.first_damage().unwrap_or(Position(0))).to_response(&closed.id)
                 ));
             }
             (None, Some(closed)) => match self.failed_seals.get(&(number, closed.id.seq)) {
-                Some(error) if !error.is_retryable() => return answer.give(Err(error.to_response(&closed.id))),
+                Some(error) if !error.is_retryable() => return reply.give(Err(error.to_response(&closed.id))),
                 _ => closed.id.seq,
             },
         };
-        self.seal_waiters.entry((number, seq)).or_default().push((dropped, answer));
+        self.seal_waiters.entry((number, seq)).or_default().push((dropped, reply));
         if log.segments.is_active(seq) {
             self.close_active(core, number);
         } else {
@@ -141,7 +141,7 @@ impl Segments {
                 (closed.sealed, closed.sealed_at_ms, closed.logical_bytes, closed.loaded) =
                     (true, at_ms, logical_bytes, None);
                 closed.known = None;
-                waiters.for_each(|(dropped, answer)| answer.give(Ok(sealed(closed, dropped))));
+                waiters.for_each(|(dropped, reply)| reply.give(Ok(sealed(closed, dropped))));
                 // It may expire before it is shrunk.
                 let file_bytes = shrink_to.map_or(closed.size, |size| size.max(closed.allocated));
                 super::size_limit::note_seal(&core.cx, &core.logs[number], logical_bytes, file_bytes);
@@ -164,7 +164,7 @@ impl Segments {
                     SealError::Read(_) | SealError::Corrupt(_) => {}
                 }
                 self.failed_seals.insert((number, seq), error);
-                waiters.for_each(|(_, answer)| answer.give(Err(response.clone())));
+                waiters.for_each(|(_, reply)| reply.give(Err(response.clone())));
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::Writer;
 use super::direct::{FlushDone, WriteDone};
 use super::encode::PIPELINE_BYTES;
-use crate::error::Latch;
+use crate::error::LogFailure;
 use crate::log::{Level, Receipt, Staged};
 use crate::scheduler::observer::Observer;
 use crate::shard::context::Context;
@@ -131,7 +131,7 @@ impl Writer {
                 core.cx.common.services.note_space_use(true);
             }
             log.health.fail(
-                Latch { segment: active.id.clone(), position: at, source: source.clone() },
+                LogFailure { segment: active.id.clone(), position: at, source: source.clone() },
                 source.is_without_room(),
             );
             // The device may have dropped other unflushed writes with this one.

@@ -283,14 +283,14 @@ fn encode_batches<D>(
 fn stage_batch<D>(cx: &Context<D>, log: &mut Log<Admitted>, staged: &mut Vec<Staged>) -> (BatchHeader, Batch) {
     let Queued { batch, receipt, arrival, mut ticket, .. } =
         log.appends.stage_next().expect("a selected batch is queued");
-    if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
+    if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, RespondBeforeCompletion)) {
         cx.ledger().accept(ticket, false);
     }
     let header = BatchHeader {
         store_time_ms: receipt.store_time_ms,
         durable_to: log.appends.durable_end(),
         epoch: log.meta.epoch(),
-        life: cx.life,
+        store_incarnation: cx.store_incarnation,
         ..batch.header(receipt.first)
     };
     staged.push(Staged { receipt, arrival, payload_bytes: header.payload_bytes, ticket });
@@ -314,8 +314,16 @@ fn flight_of(log: &mut Log<Admitted>, staged: Vec<Staged>) -> Flight {
 /// Ends a write with a durable marker that fills `buffer`.
 fn encode_mark<D>(cx: &Context<D>, log: &mut Log<Admitted>, buffer: &mut [u8], flight: &mut Flight) {
     let (first, durable_to, store_time_ms) = (flight.end_offset, flight.durable_to, log.appends.last_store_time_ms());
-    let (epoch, life, active) = (log.meta.epoch(), cx.life, active_of(&mut log.segments));
-    let header = BatchHeader { first, end: first, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() };
+    let (epoch, store_incarnation, active) = (log.meta.epoch(), cx.store_incarnation, active_of(&mut log.segments));
+    let header = BatchHeader {
+        first,
+        end: first,
+        store_time_ms,
+        durable_to,
+        epoch,
+        store_incarnation,
+        ..BatchHeader::default()
+    };
     active.encode_mark(&header, buffer);
     flight.end = active.staged_end();
 }

@@ -59,7 +59,7 @@ impl Writer {
                 return Ok(Rescanned::Corrupt);
             }
             torn::make_durable(&env.disk, &prepared.file, &found).await?;
-            torn::discard(&env.disk, &prepared, &found, env.config.torn_copy(env.life)).await?;
+            torn::discard(&env.disk, &prepared, &found, env.config.torn_copy(env.store_incarnation)).await?;
             let Scanned { tail, index, end_offset: end, durable_to: marked_end, .. } = found;
             if end == base && !announced {
                 return Ok(Rescanned::Empty(prepared));

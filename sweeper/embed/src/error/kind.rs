@@ -119,7 +119,7 @@ fn of_disk(error: &DiskError) -> ErrorKind {
 fn of_manifest(error: &ManifestError) -> ErrorKind {
     match error {
         ManifestError::Full { .. } => ErrorKind::Full,
-        ManifestError::Disk(source) | ManifestError::Latched(source) => of_disk(source),
+        ManifestError::Disk(source) | ManifestError::ReadOnly(source) => of_disk(source),
         ManifestError::Gone => ErrorKind::Unavailable,
     }
 }
@@ -160,8 +160,8 @@ fn of_append(error: &AppendError) -> ErrorKind {
         AppendError::Replication { source, .. } => of_role_change(source),
         AppendError::BatchTooLarge { .. } | AppendError::TooManyRecords { .. } => ErrorKind::TooLarge,
         AppendError::DiskFull { .. } | AppendError::DiskAlmostFull { .. } => ErrorKind::Full,
-        AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. } => of_disk(&latch.source),
-        AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. } => of_disk(source),
+        AppendError::Failed { failure, .. } | AppendError::Latched { failure, .. } => of_disk(&failure.source),
+        AppendError::Prepare { source, .. } | AppendError::Reopen { source, .. } => of_disk(source),
         AppendError::Deleted { .. } => ErrorKind::Deleted,
         AppendError::Keyless { .. } | AppendError::Fenced { .. } | AppendError::Internal { .. } => ErrorKind::Invalid,
         AppendError::TooManyOpen { .. } | AppendError::Exhausted { .. } => ErrorKind::Limit,
@@ -222,7 +222,7 @@ fn of_operation(error: &OperationError) -> ErrorKind {
         OperationError::OutOfRange { .. } => ErrorKind::OutOfRange,
         OperationError::Damaged { .. } => ErrorKind::Corrupt,
         OperationError::TooManyOpen { .. } | OperationError::PinTooLarge { .. } => ErrorKind::Limit,
-        OperationError::Latched { latch, .. } => of_disk(&latch.source),
+        OperationError::LogFailed { failure, .. } => of_disk(&failure.source),
         OperationError::Disk(source) => of_disk(source),
         OperationError::Manifest(error) => of_manifest(error),
         OperationError::Overloaded { .. } | OperationError::ShardGone => ErrorKind::Unavailable,

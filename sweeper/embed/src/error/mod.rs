@@ -271,14 +271,14 @@ impl Error {
     /// The I/O error of an open store's write.
     fn failed_write(&self) -> Option<&DiskError> {
         match self {
-            Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })
-            | Error::Operation(OperationError::Latched { latch, .. }) => Some(&latch.source),
-            Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })
+            Error::Append(AppendError::Failed { failure, .. } | AppendError::Latched { failure, .. })
+            | Error::Operation(OperationError::LogFailed { failure, .. }) => Some(&failure.source),
+            Error::Append(AppendError::Prepare { source, .. } | AppendError::Reopen { source, .. })
             | Error::Log(LogError::Manifest(source))
             | Error::Operation(OperationError::Disk(source))
-            | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source)))
+            | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::ReadOnly(source)))
             | Error::Operation(OperationError::Manifest(
-                ManifestError::Disk(source) | ManifestError::Latched(source),
+                ManifestError::Disk(source) | ManifestError::ReadOnly(source),
             )) => Some(source),
             _ => None,
         }

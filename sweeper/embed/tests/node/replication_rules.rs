@@ -303,7 +303,7 @@ fn a_watermark_is_saved_without_a_retention_pass() {
 }
 
 #[test]
-fn a_deposed_leader_answers_nothing_and_a_new_one_scans_all_that_was_acknowledged() {
+fn a_deposed_leader_serves_nothing_and_a_new_one_scans_all_that_was_acknowledged() {
     let hosts = [Host::new(), Host::new()];
     let open = |host: &Host| {
         Strandline::builder(host.path("a")).config_file(host.path("config.toml")).replica_timeout(SHORT).open()

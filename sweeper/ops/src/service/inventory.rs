@@ -47,7 +47,7 @@ fn log(log: &LogInfo) -> wire::Log {
         failed: log
             .failed
             .as_ref()
-            .map(|latch| format!("{} failed at {}: {}", latch.segment, latch.position, latch.source)),
+            .map(|failure| format!("{} failed at {}: {}", failure.segment, failure.position, failure.source)),
         fence: log.fence.map(|fence| fence.0),
         segments: log.segments.iter().map(segment).collect(),
     }

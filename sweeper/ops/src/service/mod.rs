@@ -119,7 +119,7 @@ impl AdminService {
     ///
     /// # Errors
     /// The request was rejected or failed. Send [`OpsError::refusal`] to the client.
-    pub fn answer(&self, request: AdminRequest, actor: &str) -> Result<Value, OpsError> {
+    pub fn respond(&self, request: AdminRequest, actor: &str) -> Result<Value, OpsError> {
         json(&self.serving().execute(request, actor)?)
     }
 }

@@ -3,7 +3,7 @@
 use super::write_unaudited;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use strandline::Rot;
+use strandline::Corruption;
 
 /// The damaged part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,12 +82,12 @@ pub struct Repaired {
 
 impl Repaired {
     pub(crate) fn new(segment: &str, repaired: strandline::Repaired, unaudited: Option<String>) -> Repaired {
-        let of = |Rot { position, until, from, to, reason, .. }: Rot| {
+        let of = |Corruption { position, until, from, to, reason, .. }: Corruption| {
             Damage::of(segment, strandline::Damage { position, until, from, to, reason })
         };
         Repaired {
             segment: segment.to_owned(),
-            damage: repaired.rot.into_iter().map(of).collect(),
+            damage: repaired.corruption.into_iter().map(of).collect(),
             index: repaired.index.map(str::to_owned),
             aside: repaired.aside,
             unaudited,

@@ -239,14 +239,14 @@ impl Table {
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         view.rows.unapplied.push_back(Write { number, key: key.to_vec(), end: None, refusals, stamp });
         drop(view);
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let table = Arc::downgrade(&self.0);
         // This runs even if the caller is cancelled.
         appending.on_ready(move |result| {
             if let Some(table) = table.upgrade() {
                 table.view.lock().rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
             }
-            answer.give(result);
+            reply.give(result);
         });
         Attempt::Submitted(pending)
     }

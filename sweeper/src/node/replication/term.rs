@@ -166,7 +166,7 @@ impl Term {
     /// All records, commits and atomic writes so far. Each in-sync replica has to report after this call, which shows that
     /// it has no later leader.
     pub(super) fn everything(&self) -> Wanted {
-        if !Defect::AnswerAlone.is_injected() {
+        if !Defect::RespondAlone.is_injected() {
             self.log.note_commit();
         }
         let progress = self.current();

@@ -12,7 +12,7 @@ use antidote::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 use strandline::id::Seq;
-use strandline::{Cleaned, Merge, Offset, OperationError, Rewritten, SharedFilter, Sifted};
+use strandline::{Cleaned, FilterCounts, Merge, Offset, OperationError, Rewritten, SharedFilter};
 
 pub use super::filters::Tally;
 
@@ -23,7 +23,12 @@ pub trait CleanerStorage {
     ///
     /// # Errors
     /// Fails on corruption or if the store is unavailable.
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError>;
+    fn sift(
+        &mut self,
+        segment: Seq,
+        from: Offset,
+        filter: &SharedFilter,
+    ) -> Result<Option<FilterCounts>, OperationError>;
 
     /// Replaces `segments` with one segment of the records that the filter keeps.
     ///

@@ -13,7 +13,7 @@ use strandline::format::provenance::ProvenanceChange;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::block_on;
 use strandline::{
-    Compacting, Log, Merge, Offset, OperationError, ReplicationError, Rewritten, SharedFilter, Sifted, Store,
+    Compacting, FilterCounts, Log, Merge, Offset, OperationError, ReplicationError, Rewritten, SharedFilter, Store,
 };
 
 pub(crate) struct LogStorage<'a> {
@@ -75,7 +75,12 @@ fn check_all(segments: &[SegmentId], check: impl Fn(&SegmentId) -> Result<(), Re
 }
 
 impl CleanerStorage for LogStorage<'_> {
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
+    fn sift(
+        &mut self,
+        segment: Seq,
+        from: Offset,
+        filter: &SharedFilter,
+    ) -> Result<Option<FilterCounts>, OperationError> {
         self.compacting.sift_while(&[segment], from, filter, || !self.stopping.is_asked())
     }
 

@@ -22,10 +22,10 @@ pub enum Aborted {
     #[error(transparent)]
     Failed(AuthorityError),
     /// The response was incomplete.
-    #[error("the segment registry's response omitted {unanswered} segments, including {first}")]
+    #[error("the segment registry's response omitted {no_response} segments, including {first}")]
     Partial {
         /// The number of omitted segments.
-        unanswered: usize,
+        no_response: usize,
         /// One of them.
         first: SegmentId,
     },
@@ -111,10 +111,10 @@ pub fn explain(request: LookupRequest, responses: &LookupResponses) -> Result<Ex
     if let Some(error) = &responses.failed {
         return Err(Aborted::Failed(error.clone()));
     }
-    let mut unanswered = request.ids.iter().filter(|id| !responses.standings.contains_key(id));
-    if let Some(first) = unanswered.next() {
-        let unanswered = unanswered.count().saturating_add(1);
-        return Err(Aborted::Partial { unanswered, first: first.clone() });
+    let mut no_response = request.ids.iter().filter(|id| !responses.standings.contains_key(id));
+    if let Some(first) = no_response.next() {
+        let no_response = no_response.count().saturating_add(1);
+        return Err(Aborted::Partial { no_response, first: first.clone() });
     }
     let unexplained = Unexplained { candidates: Vec::new(), directories: request.directories };
     let mut explained = Explained { known: Vec::new(), undecided: Vec::new(), unexplained };

@@ -7,7 +7,7 @@ use super::publisher::CatalogPublisher;
 use super::report::{TierError, TierReport};
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
-use strandline::format::remote_entry::RemoteEntry;
+use strandline::format::remote_edit::RemoteEdit;
 use strandline::id::{StoreId, Uid};
 use strandline::manifest::state::State;
 use strandline::outlined;
@@ -70,7 +70,7 @@ impl Deleter {
         for garbage in deleted {
             match garbage {
                 Garbage::Page(key) => _ = publisher.superseded.remove(&key),
-                Garbage::Segment(uid) => entries.push(RemoteEntry::Deleted(uid)),
+                Garbage::Segment(uid) => entries.push(RemoteEdit::Deleted(uid)),
             }
         }
         report.deleted = entries.len() as u64;

@@ -31,7 +31,7 @@ impl Healer {
         let boot_ms = (input.boot_ms)();
         for (segment, _) in Vec::from_iter(self.waiting.extract_if(.., |_, due_ms| *due_ms <= boot_ms).take(AT_ONCE)) {
             match input.tiers.heal(&segment, predecessor(&segment, state, catalog)).await {
-                Ok(healed) if healed.rot.is_empty() => {}
+                Ok(healed) if healed.corruption.is_empty() => {}
                 Ok(_) => tracing::warn!(%segment, "rebuilt a corrupt segment from its copy in the bucket"),
                 Err(error @ OperationError::Damaged { .. }) => report.fail(error),
                 Err(error @ (OperationError::Disk(_) | OperationError::Overloaded { .. })) => {

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use strandline::LogId;
     use strandline::format::object::{OWNER_KEY, Objects};
-    use strandline::format::remote_entry::UploadState;
+    use strandline::format::remote_edit::UploadState;
     use strandline::id::{Generation, Seq};
     use strandline::manifest::state::{Closing, Opening, Stage};
     use strandline::remote::Location;

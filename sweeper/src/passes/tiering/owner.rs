@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher13;
 use std::collections::BTreeSet;
 use strandline::format::object::OWNER_KEY;
-use strandline::format::remote_entry::{Claim, URL_BYTES_MAX};
+use strandline::format::remote_edit::{Claim, URL_BYTES_MAX};
 use strandline::id::StoreId;
 use strandline::manifest::catalog;
 use strandline::manifest::state::State;

@@ -17,7 +17,7 @@ use crate::passes::inputs::clock::SharedClock;
 use crate::passes::runtime::stopping::Stopping;
 use futures_util::{StreamExt, stream};
 use strandline::OperationError;
-use strandline::format::remote_entry::RemoteEntry;
+use strandline::format::remote_edit::RemoteEdit;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
 
@@ -92,7 +92,7 @@ impl TierSweep {
         let (store, mut state) = self.read_state(input).await?;
         if is_read_only(&state) {
             while input.tiers.damaged_files().pop().or(input.tiers.unscrubbed_objects().pop()).is_some() {}
-            let forgotten = state.remote.deletions.keys().take(16_384).copied().map(RemoteEntry::Deleted);
+            let forgotten = state.remote.deletions.keys().take(16_384).copied().map(RemoteEdit::Deleted);
             return Ok(input.tiers.commit(forgotten).await?);
         }
         // A log that cannot be sealed now is tried again by the next pass.

@@ -4,7 +4,7 @@ use super::owner::{CATALOG_DIRECTORY, Owner, is_page_key};
 use super::report::TierError;
 use futures_util::{StreamExt, TryStreamExt};
 use strandline::format::object::{OWNER_KEY, SEGMENTS_DIRECTORY, parse_key};
-use strandline::format::remote_entry::Claim;
+use strandline::format::remote_edit::Claim;
 use strandline::remote::{Bucket, RemoteError};
 use strandline::{LogId, OperationError, Store};
 

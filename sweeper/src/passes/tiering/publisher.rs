@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeSet, HashMap};
 use strandline::LogId;
 use strandline::Tiers;
-use strandline::format::remote_entry::{Claim, RemoteEntry};
+use strandline::format::remote_edit::{Claim, RemoteEdit};
 use strandline::id::{StoreId, Uid};
 use strandline::manifest::catalog;
 use strandline::manifest::state::State;
@@ -210,7 +210,7 @@ async fn write_owner(
     let (seen, term) = previous.map_or((0, term), |owner| (owner.token, owner.term));
     let token = if pending == seen || pending == 0 { random() } else { pending };
     let owner = Owner::new(store, token, term, keys);
-    tiers.commit([RemoteEntry::Claim(Claim { tokens: [seen, token], ..owner.claim(bucket) })]).await?;
+    tiers.commit([RemoteEdit::Claim(Claim { tokens: [seen, token], ..owner.claim(bucket) })]).await?;
     owner.write(bucket, previous).await?;
     Ok(owner)
 }

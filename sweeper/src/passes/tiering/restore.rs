@@ -3,7 +3,7 @@
 use super::owner::{CATALOG_DIRECTORY, Owner, invalid};
 use super::report::TierError;
 use futures_util::TryStreamExt;
-use strandline::format::remote_entry::Claim;
+use strandline::format::remote_edit::Claim;
 use strandline::id::StoreId;
 use strandline::manifest::state::{Stage, State};
 use strandline::pending::block_on;

@@ -9,7 +9,7 @@ use super::restore::{read_owner, retry};
 use super::upload::restart;
 use crate::count::count;
 use strandline::Store;
-use strandline::format::remote_entry::{Claim, RemoteEntry};
+use strandline::format::remote_edit::{Claim, RemoteEdit};
 use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::pending::block_on;
@@ -78,7 +78,7 @@ pub fn take_over_erased(store: &Store, term: u16) -> Result<(), TierError> {
     let claim = block_on(claim_of(store))?.unwrap_or_default();
     // A node that has retired the drive would erase the prefix again under the same epoch.
     let term = claim.term.max(term).saturating_add(1);
-    store.tiers().commit([RemoteEntry::Claim(Claim { term, ..claim })]).wait()?;
+    store.tiers().commit([RemoteEdit::Claim(Claim { term, ..claim })]).wait()?;
     move_to_bucket(store).map(drop)
 }
 
@@ -89,7 +89,7 @@ pub fn take_over_erased(store: &Store, term: u16) -> Result<(), TierError> {
 pub fn take_over_covered(store: &Store, successor: Option<&State>) -> Result<(), TierError> {
     let bucket = &**store.config().bucket().ok_or(TierError::NoBucket)?;
     let claim = block_on(retry(async || replaceable_owner(bucket, store.id(), successor).await?.seize(bucket).await))?;
-    Ok(store.tiers().commit([RemoteEntry::Claim(claim)]).wait()?)
+    Ok(store.tiers().commit([RemoteEdit::Claim(claim)]).wait()?)
 }
 
 /// Reads the owner object. Fails if the bucket's catalog lists records that the manifest `successor` lacks.

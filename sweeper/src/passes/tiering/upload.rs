@@ -10,7 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::batch::ReadMemory;
 use strandline::format::object::{Objects, PART_BYTES};
-use strandline::format::remote_entry::{RemoteEntry, UploadState};
+use strandline::format::remote_edit::{RemoteEdit, UploadState};
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::outlined;
@@ -48,7 +48,7 @@ struct Upload {
     /// The keys that a retry need not write again.
     written: BTreeSet<String>,
     /// The segment's objects and the entry that marks it as uploaded. Set once the whole segment was read.
-    read: Option<(Objects, RemoteEntry)>,
+    read: Option<(Objects, RemoteEdit)>,
     /// Why it could not be read, and when to try again.
     unreadable: Option<(OperationError, u64)>,
     /// The sequence number of its latest failure, which moves its log to the back of the queue.
@@ -56,20 +56,20 @@ struct Upload {
 }
 
 impl Upload {
-    fn completed(&self) -> Option<&(Objects, RemoteEntry)> {
+    fn completed(&self) -> Option<&(Objects, RemoteEdit)> {
         self.read.as_ref().filter(|(objects, _)| objects.parts() == self.written.len() as u64)
     }
 }
 
 impl Uploader {
     /// The entries for complete uploads, which are committed once the catalog lists them.
-    pub fn unpublished(&self) -> impl Iterator<Item = &RemoteEntry> {
+    pub fn unpublished(&self) -> impl Iterator<Item = &RemoteEdit> {
         self.uploads.values().filter_map(Upload::completed).map(|(_, entry)| entry)
     }
 
     /// The entries for complete uploads that `catalog` lists.
-    pub fn published(&self, catalog: &State) -> Vec<RemoteEntry> {
-        let is_listed = |entry: &&RemoteEntry| matches!(entry, RemoteEntry::Moved { segment, uid, .. } if catalog.record(segment).is_some_and(|record| record.uid == *uid));
+    pub fn published(&self, catalog: &State) -> Vec<RemoteEdit> {
+        let is_listed = |entry: &&RemoteEdit| matches!(entry, RemoteEdit::Moved { segment, uid, .. } if catalog.record(segment).is_some_and(|record| record.uid == *uid));
         self.unpublished().filter(is_listed).take(ENTRIES_MAX).cloned().collect()
     }
 
@@ -292,17 +292,17 @@ pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecor
     Ok(())
 }
 
-fn uploading_entry(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEntry {
+fn uploading_entry(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEdit {
     let tier = UploadState { location: Location::Uploading, term, ..UploadState::default() };
-    RemoteEntry::Moved { segment: segment.clone(), uid, tier, releases_file: false }
+    RemoteEdit::Moved { segment: segment.clone(), uid, tier, releases_file: false }
 }
 
-fn uploaded_entry(export: &Export) -> RemoteEntry {
+fn uploaded_entry(export: &Export) -> RemoteEdit {
     let Objects { uid, term, .. } = export.objects;
     let tier = UploadState {
         location: Location::Both,
         term,
         client_time_max_ms: export.client_time_max_ms().unwrap_or(i64::MIN),
     };
-    RemoteEntry::Moved { segment: export.segment.clone(), uid, tier, releases_file: false }
+    RemoteEdit::Moved { segment: export.segment.clone(), uid, tier, releases_file: false }
 }

@@ -39,7 +39,7 @@ fn name(bytes: &[u8]) {
     if let Some(generation) = layout::data_file_generation(text) {
         assert_eq!(layout::data_file_name(generation).as_str(), text);
     }
-    if let Some(incarnation) = layout::torn_file_life(text) {
+    if let Some(incarnation) = layout::torn_file_incarnation(text) {
         assert_eq!(layout::torn_file_name(incarnation).as_str(), text);
     }
     if let Some(uid) = layout::uid_of_directory(text) {

@@ -6,7 +6,7 @@ use super::model::Model;
 use super::running::{PendingAppend, PendingRead};
 use super::violation::{Checked, broken, ensure};
 use strandline::Level;
-use strandline::{AppendError, LogError, ReadAnswer, ReadError, Receipt};
+use strandline::{AppendError, LogError, ReadError, ReadResponse, Receipt};
 
 impl Machine {
     /// Processes all completed responses. Appends come first, since an operation completes after all earlier appends.
@@ -24,24 +24,24 @@ impl Machine {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let (mut outcome, receipts) = (Ok(()), &mut running.receipts);
         let mut just_failed = Vec::new();
-        running.appends.retain_mut(|request| match request.answer.try_take() {
+        running.appends.retain_mut(|request| match request.reply.try_take() {
             None => true,
-            Some(answer) => {
-                if let Ok(receipt) = &answer {
+            Some(reply) => {
+                if let Ok(receipt) = &reply {
                     receipts.insert(request.log, *receipt);
                 }
                 // The log accepted this batch, so it had resumed, and its end shows what survived the earlier failure.
                 if let (Err(AppendError::Failed { .. }), Some(earlier), Some((_, opened))) =
-                    (&answer, request.after_failed, running.opened.get(&request.log))
+                    (&reply, request.after_failed, running.opened.get(&request.log))
                 {
                     model.log(request.log).resolve_failed_before(earlier + 1, opened.shared.bounds().end);
                 }
                 // A `Written` response overtakes earlier `Durable` ones, which may then fail in the same turn.
                 let overtook = just_failed.contains(&request.log)
-                    && matches!(&answer, Ok(receipt) if receipt.level == Level::Written);
+                    && matches!(&reply, Ok(receipt) if receipt.level == Level::Written);
                 let had_failed = model.log(request.log).failed;
                 model.log(request.log).failed &= !overtook;
-                let checked = check_append_response(model, request, answer, tolerant);
+                let checked = check_append_response(model, request, reply, tolerant);
                 model.log(request.log).failed |= had_failed;
                 just_failed.extend((!had_failed && model.log(request.log).failed).then_some(request.log));
                 outcome = std::mem::replace(&mut outcome, Ok(())).and(checked);
@@ -55,7 +55,7 @@ impl Machine {
         let (tolerant, model) = (self.tolerant, &mut self.model);
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let (mut outcome, opened, shards) = (Ok(()), &mut running.opened, running.queues.len());
-        running.opening.retain_mut(|request| match request.answer.try_take() {
+        running.opening.retain_mut(|request| match request.reply.try_take() {
             None => true,
             Some(Ok(log)) => {
                 // If the log was deleted after this request, the handle is stale.
@@ -78,7 +78,7 @@ impl Machine {
         let (tolerant, model) = (self.tolerant, &mut self.model);
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let mut outcome = Ok(());
-        running.durable.retain_mut(|request| match request.answer.try_take() {
+        running.durable.retain_mut(|request| match request.reply.try_take() {
             None => true,
             Some(Ok(())) => {
                 if model.log(request.log).version == request.version {
@@ -103,10 +103,10 @@ impl Machine {
         let (tolerant, model) = (self.tolerant, &mut self.model);
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let mut outcome = Ok(());
-        running.reads.retain_mut(|request| match request.answer.try_take() {
+        running.reads.retain_mut(|request| match request.reply.try_take() {
             None => true,
-            Some(answer) => {
-                let checked = check_read_response(model, request, &answer, tolerant);
+            Some(reply) => {
+                let checked = check_read_response(model, request, &reply, tolerant);
                 outcome = std::mem::replace(&mut outcome, Ok(())).and(checked);
                 false
             }
@@ -118,10 +118,10 @@ impl Machine {
 fn check_append_response(
     model: &mut Model,
     request: &PendingAppend,
-    answer: Result<Receipt, AppendError>,
+    reply: Result<Receipt, AppendError>,
     tolerant: bool,
 ) -> Checked {
-    let error = match answer {
+    let error = match reply {
         Ok(receipt) => {
             ensure(!request.must_be_refused, "a fenced log takes no appends", || format!("{receipt:?}"))?;
             let follows = request.expected.is_none_or(|expected| expected == receipt.first);
@@ -145,7 +145,9 @@ fn check_append_response(
     };
     ensure(tolerant || refused, "an append fails only when something failed", || error.to_string())?;
     match error {
-        AppendError::Failed { latch, .. } => model.fail(request.log, request.serial, latch.source.is_without_room()),
+        AppendError::Failed { failure, .. } => {
+            model.fail(request.log, request.serial, failure.source.is_without_room())
+        }
         AppendError::ShardGone => model.fail(request.log, request.serial, false),
         _ => model.refuse(request.log, request.serial),
     }
@@ -156,15 +158,15 @@ fn check_log_error(error: &LogError, tolerant: bool) -> Checked {
     ensure(tolerant, "a log can be made", || error.to_string())
 }
 
-fn check_read_response(model: &mut Model, request: &PendingRead, answer: &ReadAnswer, tolerant: bool) -> Checked {
+fn check_read_response(model: &mut Model, request: &PendingRead, reply: &ReadResponse, tolerant: bool) -> Checked {
     let log = model.log(request.log);
     let is_cut = log.changes.iter().any(|request| request.change.removes_data());
     if is_cut || log.version != request.version {
         // Data was removed during the read. It may see the log before or after that, but never corruption.
-        let is_valid = matches!(answer, Ok(_) | Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }));
-        return ensure(tolerant || is_valid, "bytes read equal bytes appended", || format!("{answer:?}"));
+        let is_valid = matches!(reply, Ok(_) | Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }));
+        return ensure(tolerant || is_valid, "bytes read equal bytes appended", || format!("{reply:?}"));
     }
-    match answer {
+    match reply {
         Ok(read) => {
             let log = &model.logs[request.log];
             if request.past_durable {

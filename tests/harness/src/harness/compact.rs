@@ -11,7 +11,7 @@ use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
 use strandline::simulation::{
-    Basis, CompactAnswer, CompactRequest, Compacted, CompactionTask, Group, Operation, OperationResult, Swapped,
+    Basis, CompactRequest, CompactResponse, Compacted, CompactionTask, Group, Operation, OperationResult, Swapped,
 };
 use strandline::{CompactionFilter, LogInfo, Merge, OperationError, SegmentState, SharedFilter, StoredRecord};
 
@@ -42,7 +42,7 @@ pub struct PendingCompaction {
 enum Stage {
     Stats(Pending<OperationResult<LogInfo>>),
     Grouped(Pending<OperationResult<Option<Group>>>),
-    Written(Group, Pending<CompactAnswer>),
+    Written(Group, Pending<CompactResponse>),
     Swapped(Pending<OperationResult<Option<Swapped>>>),
 }
 
@@ -65,8 +65,8 @@ impl Machine {
         if !self.running().knows(log) || self.model.log(log).is_being_deleted() {
             return;
         }
-        let (answer, pending) = pair();
-        if self.running().try_submit(log, Operation::Stats { answer }) {
+        let (reply, pending) = pair();
+        if self.running().try_submit(log, Operation::Stats { reply }) {
             let stage = Stage::Stats(pending);
             self.running().compactions.push(PendingCompaction { log, place, count, filter, merge, stage });
         }
@@ -120,10 +120,10 @@ impl Running {
                     let seqs: Vec<Seq> = sealed.map(|segment| segment.seq).collect();
                     let place = request.place % seqs.len().max(1);
                     let seqs: Vec<Seq> = seqs.into_iter().skip(place).take(request.count).collect();
-                    let (answer, pending) = pair();
+                    let (reply, pending) = pair();
                     // No record is dropped, so later segments do not matter.
                     let basis = Basis { epoch: info.epoch, to: Offset(0) };
-                    let operation = Operation::Group { seqs, basis, answer };
+                    let operation = Operation::Group { seqs, basis, reply };
                     self.submit(request.log, operation, Stage::Grouped(pending))
                 }
             },
@@ -132,10 +132,10 @@ impl Running {
                 Some(Err(error)) => Next::Done(Err(error)),
                 Some(Ok(None)) => Next::Done(Ok(None)),
                 Some(Ok(Some(group))) => {
-                    let (answer, pending) = pair();
+                    let (reply, pending) = pair();
                     let wanted = CompactionTask::Rewrite(group.clone(), request.merge);
                     let (filter, stops) = (request.filter.clone(), Arc::new(AtomicBool::new(false)));
-                    self.compaction_queue().put([CompactRequest { wanted, filter, layout: None, stops, answer }]);
+                    self.compaction_queue().put([CompactRequest { wanted, filter, layout: None, stops, reply }]);
                     Next::Stage(Stage::Written(group, pending))
                 }
             },
@@ -144,10 +144,10 @@ impl Running {
                 // An input file was removed meanwhile. A retry would find that the segment has changed.
                 Some(Err(error)) if is_file_error(&error) => Next::Done(Ok(None)),
                 Some(Err(error)) => Next::Done(Err(error)),
-                Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Done(Ok(None)),
+                Some(Ok(Compacted::FilterCounts(_) | Compacted::Stopped)) => Next::Done(Ok(None)),
                 Some(Ok(Compacted::Written(written))) => {
-                    let (answer, pending) = pair();
-                    let operation = Operation::Swap { group: group.clone(), written, answer };
+                    let (reply, pending) = pair();
+                    let operation = Operation::Swap { group: group.clone(), written, reply };
                     self.submit(request.log, operation, Stage::Swapped(pending))
                 }
             },

@@ -45,15 +45,15 @@ pub fn edit(
         let loaded = load::load(&disk, &opened.map_err(|error| error.to_string())?, store).await;
         let mut manifest = loaded.map_err(|error| error.to_string())?.manifest;
         let groups = groups(manifest.state());
-        let answers: Vec<_> = groups.into_iter().map(|group| manifest.edits().submit(group)).collect();
+        let replies: Vec<_> = groups.into_iter().map(|group| manifest.edits().submit(group)).collect();
         while manifest.is_busy() {
             if let Some(commit) = manifest.stage() {
                 let commit = commit.await;
                 manifest.settle(commit);
             }
         }
-        for answer in answers {
-            answer.await.map_err(|error: ManifestError| error.to_string())?;
+        for reply in replies {
+            reply.await.map_err(|error: ManifestError| error.to_string())?;
         }
         Ok::<(), String>(())
     });

@@ -112,7 +112,7 @@ impl Disk {
         }
         let known = self.segments.iter().map(|segment| &segment.id).chain(released.map(|(id, _)| id));
         let known = known.map(layout::directory_name).any(|known| known.as_str() == directory);
-        known && layout::torn_file_life(name).is_some()
+        known && layout::torn_file_incarnation(name).is_some()
     }
 }
 

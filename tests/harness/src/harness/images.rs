@@ -113,7 +113,7 @@ fn check(world: SimWorld, model: &Model, config: &CheckedConfig, seed: u64) -> C
         let bytes = 200 + random.below(5_000);
         machine.run(&[Step::Append { log, batches: 2, records: 2, bytes }, Step::Turn(random.below(4))])?;
     }
-    machine.apply(Step::Answer)?;
+    machine.apply(Step::Respond)?;
     machine.apply(if random.chance(1, 2) {
         Step::Reopen
     } else {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Record, StoredBatch};
 use strandline::config::{CheckedConfig, Config};
 use strandline::simulation::ShardState;
-use strandline::{Level, Offset, Options, ReadAnswer, ReadError};
+use strandline::{Level, Offset, Options, ReadError, ReadResponse};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
 
@@ -151,7 +151,7 @@ impl Machine {
             Step::ReadPastDurable { log } => self.submit_read_past_durable(log),
             Step::Read { log, per_mille, bytes } => self.submit_read(log, per_mille, bytes),
             Step::Turn(turns) => (0..turns).try_for_each(|_| self.turn().map(drop)),
-            Step::Answer => self.await_responses(),
+            Step::Respond => self.await_responses(),
             Step::Idle => self.idle(),
             Step::Jump(delta_ms) => {
                 self.world.jump_clock(delta_ms);
@@ -280,7 +280,7 @@ impl Machine {
         let Some(before) = bounds.start.0.checked_sub(1) else { return Ok(true) };
         match self.read(log, Offset(before), 100)? {
             Err(ReadError::OutOfRange { earliest, .. }) if earliest == bounds.start => Ok(true),
-            answer => broken("what was given up is out of range, and the error names the start", format!("{answer:?}")),
+            reply => broken("what was given up is out of range, and the error names the start", format!("{reply:?}")),
         }
     }
 
@@ -313,10 +313,10 @@ impl Machine {
     ///
     /// # Panics
     /// When the queue is full.
-    pub fn read(&mut self, log: usize, offset: Offset, bytes: usize) -> Checked<ReadAnswer> {
-        let mut answer = self.running().read(log, offset, bytes, false).expect("queue capacity");
+    pub fn read(&mut self, log: usize, offset: Offset, bytes: usize) -> Checked<ReadResponse> {
+        let mut reply = self.running().read(log, offset, bytes, false).expect("queue capacity");
         for _ in 0..TURNS_MAX {
-            if let Some(read) = answer.try_take() {
+            if let Some(read) = reply.try_take() {
                 return Ok(read);
             }
             self.turn()?;
@@ -456,17 +456,17 @@ impl Machine {
     }
 
     fn close_shard(&mut self, closing: usize) -> Checked<bool> {
-        let mut answer = self.running().close(closing);
+        let mut reply = self.running().close(closing);
         for _ in 0..TURNS_MAX {
             for index in self.running().next_round() {
                 let turned = self.turn_shard(index)?;
                 if index != closing || turned != ShardState::Closed {
                     continue;
                 }
-                let answer = answer.try_take();
-                let clean = matches!(answer, Some(Ok(())));
-                ensure(clean || (self.tolerant && answer.is_some()), "closing finishes what was asked for", || {
-                    format!("{answer:?}")
+                let reply = reply.try_take();
+                let clean = matches!(reply, Some(Ok(())));
+                ensure(clean || (self.tolerant && reply.is_some()), "closing finishes what was asked for", || {
+                    format!("{reply:?}")
                 })?;
                 self.running().shards[index] = None;
                 return Ok(clean);
@@ -495,14 +495,14 @@ impl Machine {
         drop(shards);
         queues.iter().for_each(|queue| queue.abandon());
         let open = [appends.len(), reads.len(), opening.len(), durable.len(), operations.len()];
-        let gone = appends.into_iter().filter_map(|mut request| request.answer.try_take()).count()
-            + reads.into_iter().filter_map(|mut request| request.answer.try_take()).count()
-            + opening.into_iter().filter_map(|mut request| request.answer.try_take()).count()
-            + durable.into_iter().filter_map(|mut request| request.answer.try_take()).count()
-            + operations.into_iter().filter_map(|request| request.answer.take_any()).count();
+        let gone = appends.into_iter().filter_map(|mut request| request.reply.try_take()).count()
+            + reads.into_iter().filter_map(|mut request| request.reply.try_take()).count()
+            + opening.into_iter().filter_map(|mut request| request.reply.try_take()).count()
+            + durable.into_iter().filter_map(|mut request| request.reply.try_take()).count()
+            + operations.into_iter().filter_map(|request| request.reply.take_any()).count();
         let outstanding: Vec<(usize, usize)> = queues.iter().map(|queue| queue.outstanding()).collect();
-        let answered = gone == open.iter().sum::<usize>() && outstanding.iter().all(|left| *left == (0, 0));
-        ensure(answered, "every command is answered, also by a shard that dies", || {
+        let responded = gone == open.iter().sum::<usize>() && outstanding.iter().all(|left| *left == (0, 0));
+        ensure(responded, "every command is answered, also by a shard that dies", || {
             format!("{gone} of {open:?}; outstanding {outstanding:?}")
         })
     }
@@ -516,9 +516,9 @@ impl Machine {
             return Ok(());
         }
         let id = self.model.log(log).id.clone();
-        if let Some(answer) = self.running().open_log(id) {
+        if let Some(reply) = self.running().open_log(id) {
             self.model.log(log).gone = false;
-            self.running().opening.push(PendingLog { log, answer });
+            self.running().opening.push(PendingLog { log, reply });
         }
         Ok(())
     }
@@ -549,7 +549,7 @@ impl Machine {
         let batch = batch_of(serial, records, bytes);
         let (payload, records) = (batch.payload().into(), u64::from(batch.record_count()));
         if running.append_at((log, serial), batch, (level, expected), model) {
-            model.log(log).waiting.push_back(Sent { serial, payload, records, answered: None, failed: false });
+            model.log(log).waiting.push_back(Sent { serial, payload, records, responded: None, failed: false });
         }
     }
 
@@ -559,8 +559,8 @@ impl Machine {
         }
         let (start, end, version) = self.model.log(log).readable();
         let offset = Offset(start.0 + end.since(start) * per_mille / 1000);
-        if let Some(answer) = self.running().read(log, offset, bytes, false) {
-            self.running().reads.push(PendingRead { log, offset, end, past_durable: false, version, answer });
+        if let Some(reply) = self.running().read(log, offset, bytes, false) {
+            self.running().reads.push(PendingRead { log, offset, end, past_durable: false, version, reply });
         }
         Ok(())
     }
@@ -570,8 +570,8 @@ impl Machine {
             return Ok(());
         }
         let (_, offset, version) = self.model.log(log).readable();
-        if let Some(answer) = self.running().read(log, offset, 8_000, true) {
-            self.running().reads.push(PendingRead { log, offset, end: offset, past_durable: true, version, answer });
+        if let Some(reply) = self.running().read(log, offset, 8_000, true) {
+            self.running().reads.push(PendingRead { log, offset, end: offset, past_durable: true, version, reply });
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub struct Sent {
     /// How many records it has.
     pub records: u64,
     /// The level at which it was acknowledged.
-    pub answered: Option<Level>,
+    pub responded: Option<Level>,
     /// Its write failed, so it may or may not exist. Of several failed batches, a prefix exists.
     pub failed: bool,
 }
@@ -179,7 +179,7 @@ impl LogModel {
 
     fn forget_accepted_before(&mut self, serial: u64) -> bool {
         let index = self.waiting.iter().position(|sent| sent.serial == serial).unwrap_or_default();
-        let accepted = self.waiting.iter().take(index).rposition(|sent| sent.answered == Some(Level::Accepted));
+        let accepted = self.waiting.iter().take(index).rposition(|sent| sent.responded == Some(Level::Accepted));
         accepted.and_then(|accepted| self.waiting.remove(accepted)).is_some()
     }
 
@@ -260,7 +260,7 @@ impl Model {
         if receipt.level == Level::Durable {
             log.hold_through(receipt.end, receipt.store_time_ms);
         } else if let Some(sent) = log.waiting.iter_mut().find(|sent| sent.serial == serial) {
-            sent.answered = sent.answered.max(Some(receipt.level));
+            sent.responded = sent.responded.max(Some(receipt.level));
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ impl Model {
     /// Records a process crash, which every written batch and all earlier ones must survive.
     pub fn process_died(&mut self) {
         for log in &mut self.logs {
-            let written = log.waiting.iter().rposition(|sent| sent.answered >= Some(Level::Written));
+            let written = log.waiting.iter().rposition(|sent| sent.responded >= Some(Level::Written));
             log.kept_by_kill = written.filter(|_| !self.may_lose_written).map_or(0, |last| last + 1);
         }
     }
@@ -286,7 +286,7 @@ impl Model {
     /// Records a clean close, which makes every acknowledged batch durable.
     pub fn closed(&mut self) {
         for log in &mut self.logs {
-            if let Some(last) = log.waiting.iter().rposition(|sent| sent.answered.is_some()) {
+            if let Some(last) = log.waiting.iter().rposition(|sent| sent.responded.is_some()) {
                 let end = log.waiting.iter().take(last + 1).fold(log.end(), |end, sent| end.plus(sent.records));
                 log.hold_through(end, 0);
             }
@@ -369,8 +369,8 @@ impl Model {
     /// A summary that changes with every request and response that matters after a crash.
     pub(crate) fn progress(&self) -> Vec<([usize; 4], u64, bool)> {
         let of_log = |log: &LogModel| {
-            let answered = log.waiting.iter().filter(|sent| sent.answered.is_some()).count();
-            ([log.held.len(), log.waiting.len(), answered, log.changes.len()], log.start.0, log.made)
+            let responded = log.waiting.iter().filter(|sent| sent.responded.is_some()).count();
+            ([log.held.len(), log.waiting.len(), responded, log.changes.len()], log.start.0, log.made)
         };
         self.logs.iter().map(of_log).collect()
     }

@@ -32,7 +32,7 @@ impl Machine {
             At::Past(past) => end.plus(past),
             At::Start => start,
         };
-        let (operation, answer, changes) = operation_of(op, offset);
+        let (operation, reply, changes) = operation_of(op, offset);
         self.serial += 1;
         let serial = self.serial;
         if running.try_submit(log, operation) {
@@ -43,7 +43,7 @@ impl Machine {
                 change: *change,
                 failed: false,
             }));
-            running.operations.push(PendingOperation { log, serial, changes: changes.len(), answer });
+            running.operations.push(PendingOperation { log, serial, changes: changes.len(), reply });
         }
         Ok(())
     }
@@ -78,12 +78,12 @@ impl Machine {
     /// Processes an operation's response. Returns false if it has not arrived.
     fn take_response(&mut self, request: &mut PendingOperation) -> Checked<bool> {
         let (log, serial) = (request.log, request.serial);
-        match &mut request.answer {
+        match &mut request.reply {
             OperationResponse::Truncate(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.resolve_failed((log, serial), &answer, |cut| Some(cut.end.plus(cut.dropped)));
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                self.resolve_failed((log, serial), &reply, |cut| Some(cut.end.plus(cut.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(cut) = self.apply_result(request, answer)? else { return Ok(true) };
+                let Some(cut) = self.apply_result(request, reply)? else { return Ok(true) };
                 let after = &self.model.logs[log];
                 let dropped = end_before(&before, serial).since(after.end());
                 let right = (cut.end, cut.dropped, cut.epoch.0) == (after.end(), dropped, after.epoch);
@@ -93,16 +93,16 @@ impl Machine {
                 self.forget_receipt(log, dropped > 0);
             }
             OperationResponse::Trim(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(start) = self.apply_result(request, answer)? else { return Ok(true) };
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                let Some(start) = self.apply_result(request, reply)? else { return Ok(true) };
                 let wanted = self.model.logs[log].start;
                 ensure(start == wanted, "a trim says where the log starts", || format!("{start} and not {wanted}"))?;
             }
             OperationResponse::Seal(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.resolve_failed((log, serial), &answer, |sealed| Some(sealed.end.plus(sealed.dropped)));
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                self.resolve_failed((log, serial), &reply, |sealed| Some(sealed.end.plus(sealed.dropped)));
                 let before = self.model.log(log).clone();
-                let Some(sealed) = self.apply_result(request, answer)? else { return Ok(true) };
+                let Some(sealed) = self.apply_result(request, reply)? else { return Ok(true) };
                 self.forget_receipt(log, sealed.dropped > 0);
                 // Appends after a plain seal go to the next segment, and may be acknowledged before the seal.
                 let sent_before = end_before(&before, serial);
@@ -110,38 +110,40 @@ impl Machine {
                 self.check_sealed(&sealed, end, sent_before.since(end))?;
             }
             OperationResponse::Fence(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.resolve_failed((log, serial), &answer, |_| None);
-                let Some(until) = self.apply_result(request, answer)? else { return Ok(true) };
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                self.resolve_failed((log, serial), &reply, |_| None);
+                let Some(until) = self.apply_result(request, reply)? else { return Ok(true) };
                 let wanted = self.model.logs[log].fence;
                 let describe = || format!("{until} and not {wanted:?}");
                 ensure(Some(until) == wanted, "a fence says how far repairs go", describe)?;
             }
             OperationResponse::Delete(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                let answered = self.apply_result(request, answer)?;
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                let responded = self.apply_result(request, reply)?;
                 let running = self.running();
                 running.receipts.remove(&log);
-                if answered.is_some() {
+                if responded.is_some() {
                     running.opened.remove(&log);
                 }
             }
             OperationResponse::Unfence(pending)
             | OperationResponse::DeleteSegment(pending)
             | OperationResponse::RebuildIndex(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.resolve_failed((log, serial), &answer, |_| None);
-                self.apply_result(request, answer)?;
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                self.resolve_failed((log, serial), &reply, |_| None);
+                self.apply_result(request, reply)?;
             }
             OperationResponse::Stats(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(info) = self.apply_result(request, answer)? else { return Ok(true) };
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                let Some(info) = self.apply_result(request, reply)? else { return Ok(true) };
                 check_info(&self.model, log, &info, self.tolerant)?;
             }
             OperationResponse::Verify(pending) => {
-                let Some(answer) = pending.try_take() else { return Ok(false) };
-                let Some(verified) = self.apply_result(request, answer)? else { return Ok(true) };
-                ensure(verified.rot.is_empty(), "verification finds no corruption", || format!("{:?}", verified.rot))?;
+                let Some(reply) = pending.try_take() else { return Ok(false) };
+                let Some(verified) = self.apply_result(request, reply)? else { return Ok(true) };
+                ensure(verified.corruption.is_empty(), "verification finds no corruption", || {
+                    format!("{:?}", verified.corruption)
+                })?;
             }
         }
         Ok(true)
@@ -157,7 +159,7 @@ impl Machine {
         after.changes.retain(|change| change.serial != request.serial);
         let can_be_made = wanted.iter().all(|change| after.make(change));
         match result {
-            Ok(answer) => {
+            Ok(reply) => {
                 // A failed log also reports statistics, without its failed batches.
                 if wanted.is_empty() && !tolerant {
                     after.hold_before(request.serial);
@@ -166,7 +168,7 @@ impl Machine {
                     format!("log {}: {wanted:?} of {} to {}", log.id, log.start, log.end())
                 })?;
                 *log = after;
-                Ok(Some(answer))
+                Ok(Some(reply))
             }
             Err(error) => {
                 if std::env::var_os("STRANDLINE_STEPS").is_some() {
@@ -217,9 +219,9 @@ impl Machine {
         result: &OperationResult<T>,
         end: impl FnOnce(&T) -> Option<Offset>,
     ) {
-        let Ok(answer) = result else { return };
+        let Ok(reply) = result else { return };
         let published_end = self.running().opened.get(&log).map(|(_, opened)| opened.shared.bounds().end);
-        if let Some(end) = end(answer).or(published_end) {
+        if let Some(end) = end(reply).or(published_end) {
             self.model.log(log).resolve_failed_before(serial, end);
         }
     }
@@ -274,13 +276,13 @@ impl Machine {
         if !self.running().knows(log) {
             return Ok(None);
         }
-        let (answer, mut pending) = pair::<OperationResult<LogInfo>>();
-        if !self.running().try_submit(log, Operation::Stats { answer }) {
+        let (reply, mut pending) = pair::<OperationResult<LogInfo>>();
+        if !self.running().try_submit(log, Operation::Stats { reply }) {
             return Ok(None);
         }
         for _ in 0..super::running::TURNS_MAX {
             match pending.try_take() {
-                Some(answer) => return Ok(answer.ok()),
+                Some(reply) => return Ok(reply.ok()),
                 None => self.turn()?,
             }
         }
@@ -299,7 +301,7 @@ impl Machine {
         let mut pending = self.running().segment_max_age(&id, age).expect("queue capacity");
         for _ in 0..super::running::TURNS_MAX {
             match pending.try_take() {
-                Some(answer) => return Ok(answer),
+                Some(reply) => return Ok(reply),
                 None => self.turn()?,
             }
         }
@@ -312,16 +314,16 @@ impl Machine {
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
         let oldest = info.segments.first().is_some_and(|oldest| oldest.seq == segment.seq);
         let may = segment.state == SegmentState::Sealed && oldest;
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         // An idle segment may be sealed by age before the operation runs.
         // Segments that a trim has emptied may be released before then.
         let is_next = info.segments.iter().all(|other| other.seq >= segment.seq || other.end <= info.bounds.start);
         let changes = if is_next { vec![Change::Trim(segment.end)] } else { Vec::new() };
         let request = OperationResponse::DeleteSegment(pending);
         // Pass the expected end, as retention does after choosing a segment.
-        let operation = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
-        let Some(answer) = self.submit_and_wait(log, operation, changes, request)? else { return Ok(()) };
-        let right = match &answer {
+        let operation = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), reply };
+        let Some(reply) = self.submit_and_wait(log, operation, changes, request)? else { return Ok(()) };
+        let right = match &reply {
             Ok(()) => is_next || segment.end <= self.model.logs[log].start,
             // The segment may have been merged or truncated before the operation ran.
             Err(OperationError::SegmentChanged { end, .. }) => *end != segment.end,
@@ -330,7 +332,7 @@ impl Machine {
             Err(_) => self.tolerant,
         };
         ensure(right, "only the oldest segment can be deleted, and only a sealed one", || {
-            format!("{answer:?}: {info:?}")
+            format!("{reply:?}: {info:?}")
         })
     }
 
@@ -338,11 +340,11 @@ impl Machine {
     pub(super) fn rebuild_index(&mut self, log: usize, place: usize) -> Checked {
         let Some(info) = self.info(log)? else { return Ok(()) };
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let request = OperationResponse::RebuildIndex(pending);
-        let operation = Operation::RebuildIndex { seq: segment.seq, answer };
-        let Some(answer) = self.submit_and_wait(log, operation, Vec::new(), request)? else { return Ok(()) };
-        let right = match &answer {
+        let operation = Operation::RebuildIndex { seq: segment.seq, reply };
+        let Some(reply) = self.submit_and_wait(log, operation, Vec::new(), request)? else { return Ok(()) };
+        let right = match &reply {
             Ok(()) => true, // It may have been sealed by age meanwhile.
             Err(OperationError::NotSealed { .. }) => segment.state != SegmentState::Sealed,
             // A segment before the log's start is removed once it has no readers.
@@ -351,7 +353,7 @@ impl Machine {
             }
             Err(_) => self.tolerant,
         };
-        ensure(right, "the index of a sealed segment can be built again", || format!("{answer:?}: {info:?}"))
+        ensure(right, "the index of a sealed segment can be built again", || format!("{reply:?}: {info:?}"))
     }
 
     /// Repairs a segment that is no longer active.
@@ -359,7 +361,7 @@ impl Machine {
     /// # Errors
     /// The first violation while it waited.
     pub fn repair(&mut self, log: usize, seq: Seq) -> Checked<Option<OperationResult<Repaired>>> {
-        let ((answer, pending), (done, waiting)) = (pair(), pair());
+        let ((reply, pending), (done, waiting)) = (pair(), pair());
         let result = Arc::new(Mutex::new(None));
         let result_slot = result.clone();
         pending.on_ready(move |verdict: OperationResult<Repaired>| {
@@ -374,7 +376,7 @@ impl Machine {
                 seq,
                 loss: strandline::simulation::Loss::Accepted,
                 predecessors: Box::default(),
-                answer,
+                reply,
             },
             Vec::new(),
             request,
@@ -403,19 +405,19 @@ impl Machine {
             else {
                 return Ok(None);
             };
-            let Some(answer) = pending.try_take() else {
+            let Some(reply) = pending.try_take() else {
                 self.turn()?;
                 continue;
             };
-            let refused = matches!(answer, Err(OperationError::NotSealed { .. } | OperationError::NotOldest { .. }));
-            let refused = refused || matches!(answer, Err(OperationError::NoSuchSegment { .. }));
+            let refused = matches!(reply, Err(OperationError::NotSealed { .. } | OperationError::NotOldest { .. }));
+            let refused = refused || matches!(reply, Err(OperationError::NoSuchSegment { .. }));
             if refused {
                 self.model.log(log).changes.retain(|change| change.serial != serial);
             } else {
-                let request = PendingOperation { log, serial, changes: changes.len(), answer: request };
-                self.apply_result(&request, answer.clone())?;
+                let request = PendingOperation { log, serial, changes: changes.len(), reply: request };
+                self.apply_result(&request, reply.clone())?;
             }
-            return Ok(Some(answer));
+            return Ok(Some(reply));
         }
         broken("every command is answered", "an operation on a segment")
     }
@@ -453,41 +455,41 @@ fn end_before(log: &super::model::LogModel, serial: u64) -> Offset {
 fn operation_of(op: LogOp, offset: impl Fn(At) -> Offset) -> (Operation, OperationResponse, Vec<Change>) {
     match op {
         LogOp::Truncate(at) => {
-            let (end, (answer, pending)) = (offset(at), pair());
-            (Operation::Truncate { end, answer }, OperationResponse::Truncate(pending), vec![Change::Truncate(end)])
+            let (end, (reply, pending)) = (offset(at), pair());
+            (Operation::Truncate { end, reply }, OperationResponse::Truncate(pending), vec![Change::Truncate(end)])
         }
         LogOp::Trim(at) => {
-            let (start, (answer, pending)) = (offset(at), pair());
-            (Operation::Trim { start, answer }, OperationResponse::Trim(pending), vec![Change::Trim(start)])
+            let (start, (reply, pending)) = (offset(at), pair());
+            (Operation::Trim { start, reply }, OperationResponse::Trim(pending), vec![Change::Trim(start)])
         }
         LogOp::Seal => {
-            let (answer, pending) = pair();
-            (Operation::Seal { at: None, answer }, OperationResponse::Seal(pending), Vec::new())
+            let (reply, pending) = pair();
+            (Operation::Seal { at: None, reply }, OperationResponse::Seal(pending), Vec::new())
         }
         LogOp::SealAt(at) => {
-            let (end, (answer, pending)) = (offset(at), pair());
+            let (end, (reply, pending)) = (offset(at), pair());
             let changes = vec![Change::Truncate(end), Change::Fence(None)];
-            (Operation::Seal { at: Some(end), answer }, OperationResponse::Seal(pending), changes)
+            (Operation::Seal { at: Some(end), reply }, OperationResponse::Seal(pending), changes)
         }
         LogOp::Fence(at) => {
-            let (until, (answer, pending)) = (at.map(offset), pair());
-            (Operation::Fence { until, answer }, OperationResponse::Fence(pending), vec![Change::Fence(until)])
+            let (until, (reply, pending)) = (at.map(offset), pair());
+            (Operation::Fence { until, reply }, OperationResponse::Fence(pending), vec![Change::Fence(until)])
         }
         LogOp::Unfence => {
-            let (answer, pending) = pair();
-            (Operation::Unfence { answer }, OperationResponse::Unfence(pending), vec![Change::Unfence])
+            let (reply, pending) = pair();
+            (Operation::Unfence { reply }, OperationResponse::Unfence(pending), vec![Change::Unfence])
         }
         LogOp::Delete => {
-            let (answer, pending) = pair();
-            (Operation::Delete { answer }, OperationResponse::Delete(pending), vec![Change::Delete])
+            let (reply, pending) = pair();
+            (Operation::Delete { reply }, OperationResponse::Delete(pending), vec![Change::Delete])
         }
         LogOp::Stats => {
-            let (answer, pending) = pair();
-            (Operation::Stats { answer }, OperationResponse::Stats(pending), Vec::new())
+            let (reply, pending) = pair();
+            (Operation::Stats { reply }, OperationResponse::Stats(pending), Vec::new())
         }
         LogOp::Verify => {
-            let (answer, pending) = pair();
-            (Operation::Verify { seq: None, answer }, OperationResponse::Verify(pending), Vec::new())
+            let (reply, pending) = pair();
+            (Operation::Verify { seq: None, reply }, OperationResponse::Verify(pending), Vec::new())
         }
     }
 }

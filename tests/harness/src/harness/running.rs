@@ -13,9 +13,9 @@ use strandline::config::CheckedConfig;
 use strandline::format::checksum::crc32c;
 use strandline::pending::{Pending, pair};
 use strandline::simulation::{
-    AppendAnswer, AppendPosition, Class, Command, CommonState, CompactRequest, DurableAnswer, Inbox, LogAnswer,
-    LogNumber, Opened, OpenedLog, Operation, OperationResult, Queue, ScrubRequest, Settings, Shard, ShardState, Share,
-    Swapped, upkeep,
+    AppendPosition, AppendResponse, Class, Command, CommonState, CompactRequest, DurableResponse, Inbox, LogNumber,
+    LogResponse, Opened, OpenedLog, Operation, OperationResult, Queue, ScrubRequest, Settings, Shard, ShardState,
+    Share, Swapped, upkeep,
 };
 use strandline::{
     CloseError, Level, LogId, LogInfo, Offset, OpenError, OpenReport, Pressure, Receipt, Removed, ScrubCursor, Sealed,
@@ -44,7 +44,7 @@ pub struct PendingAppend {
     /// The last batch that had failed when this one was sent.
     pub after_failed: Option<u64>,
     /// The pending response.
-    pub answer: Pending<AppendAnswer>,
+    pub reply: Pending<AppendResponse>,
 }
 
 /// An outstanding read.
@@ -61,7 +61,7 @@ pub struct PendingRead {
     /// The log model's version when the read was sent.
     pub version: u64,
     /// The pending response.
-    pub answer: strandline::Reading,
+    pub reply: strandline::Reading,
 }
 
 /// A wait for durability.
@@ -74,7 +74,7 @@ pub struct PendingDurable {
     /// The log model's version when the wait began.
     pub version: u64,
     /// The pending response.
-    pub answer: Pending<DurableAnswer>,
+    pub reply: Pending<DurableResponse>,
 }
 
 /// A log that is being opened.
@@ -83,7 +83,7 @@ pub struct PendingLog {
     /// Its number in the model.
     pub log: usize,
     /// The pending response.
-    pub answer: Pending<LogAnswer>,
+    pub reply: Pending<LogResponse>,
 }
 
 /// An outstanding operation other than an append or a read.
@@ -96,7 +96,7 @@ pub struct PendingOperation {
     /// How many changes it makes to the model.
     pub changes: usize,
     /// The pending response.
-    pub answer: OperationResponse,
+    pub reply: OperationResponse,
 }
 
 /// The pending response to an operation, by kind of operation.
@@ -285,7 +285,7 @@ fn open_shards(
     queues: &[Arc<Queue>],
     config: &CheckedConfig,
 ) -> Vec<ShardSlot> {
-    let Opened { manifest, store, life, logs, common, .. } = opened;
+    let Opened { manifest, store, store_incarnation, logs, common, .. } = opened;
     let edits = manifest.edits();
     let mut shares: Vec<Vec<_>> = (0..disks.len()).map(|_| Vec::new()).collect();
     for log in logs {
@@ -294,7 +294,7 @@ fn open_shards(
     let mut manifest = Some(manifest);
     let parts = shares.into_iter().zip(disks).zip(queues).map(|((logs, disk), queue)| {
         let (edits, common, manifest) = (edits.clone(), common.clone(), manifest.take());
-        let share = Share { store, life, edits, manifest, common, logs };
+        let share = Share { store, store_incarnation, edits, manifest, common, logs };
         ShardSlot::Opens(Box::pin(strandline::simulation::open_logs(
             disk.clone(),
             config.clone(),
@@ -507,7 +507,7 @@ impl Running {
             may_be_refused: has_changes || fenced,
             after_failed: of_log.and_then(|log| log.waiting.iter().rfind(|sent| sent.failed)).map(|sent| sent.serial),
             must_be_refused: fenced && !has_changes && expected.is_none(),
-            answer: pending,
+            reply: pending,
         });
         true
     }
@@ -516,7 +516,7 @@ impl Running {
     ///
     /// # Panics
     /// When the queue is full.
-    pub fn append_untracked(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
+    pub fn append_untracked(&mut self, log: usize, batch: Batch) -> Pending<AppendResponse> {
         let (queue, log) = self.route_to(log);
         queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("queue capacity")
     }
@@ -531,8 +531,8 @@ impl Running {
     ) -> Option<strandline::Reading> {
         let (queue, number) = self.route_to(log);
         let admitted = queue.admit(Class::Read).ok()?;
-        let (answer, pending) = pair();
-        queue.push(Command::Read { log: number, offset, bytes, past_durable, answer, admitted });
+        let (reply, pending) = pair();
+        queue.push(Command::Read { log: number, offset, bytes, past_durable, reply, admitted });
         Some(strandline::Unfinished::new(pending, strandline::simulation::verified))
     }
 
@@ -544,22 +544,22 @@ impl Running {
         }
         let (queue, number) = self.route_to(log);
         let admitted = queue.admit(Class::Wait).ok()?;
-        let (answer, pending) = pair();
-        queue.push(Command::UntilDurable { log: number, receipt, now, answer, admitted });
-        Some(PendingDurable { log, end: receipt.end, version, answer: pending })
+        let (reply, pending) = pair();
+        queue.push(Command::UntilDurable { log: number, receipt, now, reply, admitted });
+        Some(PendingDurable { log, end: receipt.end, version, reply: pending })
     }
 
     /// Requests a log. Returns `None` if the queue is full.
-    pub fn open_log(&mut self, id: LogId) -> Option<Pending<LogAnswer>> {
+    pub fn open_log(&mut self, id: LogId) -> Option<Pending<LogResponse>> {
         self.open_log_with(id, strandline::LogOptions::default())
     }
 
     /// As `open_log`, with options.
-    pub fn open_log_with(&mut self, id: LogId, options: strandline::LogOptions) -> Option<Pending<LogAnswer>> {
+    pub fn open_log_with(&mut self, id: LogId, options: strandline::LogOptions) -> Option<Pending<LogResponse>> {
         let queue = &self.queues[shard_of(&id, self.queues.len())];
         let admitted = queue.admit(Class::Control).ok()?;
-        let (answer, pending) = pair();
-        queue.push(Command::OpenLog { log: id, options, answer, admitted });
+        let (reply, pending) = pair();
+        queue.push(Command::OpenLog { log: id, options, reply, admitted });
         Some(pending)
     }
 
@@ -567,8 +567,8 @@ impl Running {
     pub fn segment_max_age(&mut self, id: &LogId, age: Option<Duration>) -> Option<Pending<OperationResult<()>>> {
         let queue = &self.queues[shard_of(id, self.queues.len())];
         let admitted = queue.admit(Class::Control).ok()?;
-        let (answer, pending) = pair();
-        queue.push(Command::SegmentMaxAge { log: id.clone(), age, answer, admitted });
+        let (reply, pending) = pair();
+        queue.push(Command::SegmentMaxAge { log: id.clone(), age, reply, admitted });
         Some(pending)
     }
 
@@ -587,8 +587,8 @@ impl Running {
 
     /// Asks one shard to close.
     pub fn close(&mut self, index: usize) -> Pending<Result<(), CloseError>> {
-        let (answer, pending) = pair();
-        self.queues[index].push(Command::Close { answer });
+        let (reply, pending) = pair();
+        self.queues[index].push(Command::Close { reply });
         pending
     }
 }

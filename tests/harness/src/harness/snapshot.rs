@@ -6,8 +6,8 @@ use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::manifest::segment_map::SegmentMap;
-use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::simulation::{Class, Command, Linked, Operation, OperationResult, SnapshotAnswer, SnapshotRequest};
+use strandline::pending::{Answer, NoResponse, Pending, pair};
+use strandline::simulation::{Class, Command, Linked, Operation, OperationResult, SnapshotRequest, SnapshotResponse};
 use strandline::{Offset, OperationError, Sealed, SnapshotError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
@@ -22,57 +22,57 @@ impl Machine {
     /// The first violation while it waited.
     pub fn snapshot(&mut self, name: &str, logs: &[usize]) -> Checked<Result<Vec<PartialLog>, SnapshotError>> {
         let name = Name::new(name).expect("a plain name");
-        let begun = self.snapshot_request(|answer| SnapshotRequest::Begin { name: name.clone(), answer })?;
+        let begun = self.snapshot_request(|reply| SnapshotRequest::Begin { name: name.clone(), reply })?;
         if let Err(error) = begun {
             return Ok(Err(error));
         }
         let (mut records, mut partial_logs) = (BTreeMap::new(), Vec::new());
         for log in logs {
             let sealed: OperationResult<Sealed> =
-                self.log_request(*log, |answer| Operation::Seal { at: None, answer })?;
-            let linked: OperationResult<Linked> = self.log_request(*log, |answer| Operation::Link {
+                self.log_request(*log, |reply| Operation::Seal { at: None, reply })?;
+            let linked: OperationResult<Linked> = self.log_request(*log, |reply| Operation::Link {
                 snapshot: name.clone(),
                 earlier: SegmentMap::default(),
-                answer,
+                reply,
             })?;
             match linked {
                 Ok(linked) => {
                     partial_logs.extend(linked.incomplete_reason(sealed).map(|why| (*log, linked.end, why)));
                     records.insert(self.model.logs[*log].id.clone(), linked.record);
                 }
-                Err(error) => return Ok(Err(SnapshotError::Verb(error))),
+                Err(error) => return Ok(Err(SnapshotError::Operation(error))),
             }
         }
-        let ended = self.snapshot_request(|answer| SnapshotRequest::End {
+        let ended = self.snapshot_request(|reply| SnapshotRequest::End {
             name: name.clone(),
             logs: records,
             stale: Vec::new(),
-            answer,
+            reply,
         })?;
         Ok(ended.map(|()| partial_logs))
     }
 
     fn snapshot_request(
         &mut self,
-        request: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotRequest,
-    ) -> Checked<SnapshotAnswer> {
-        let (answer, pending) = pair();
+        request: impl FnOnce(Answer<SnapshotResponse>) -> SnapshotRequest,
+    ) -> Checked<SnapshotResponse> {
+        let (reply, pending) = pair();
         let queue = self.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("the queue is full"));
-        queue.push(Command::Snapshot { request: request(answer), admitted });
+        queue.push(Command::Snapshot { request: request(reply), admitted });
         self.until(pending)
     }
 
-    fn log_request<T: Unanswered>(&mut self, log: usize, operation: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
-        let (answer, pending) = pair();
-        assert!(self.running().try_submit(log, operation(answer)), "the queue is full");
+    fn log_request<T: NoResponse>(&mut self, log: usize, operation: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
+        let (reply, pending) = pair();
+        assert!(self.running().try_submit(log, operation(reply)), "the queue is full");
         self.until(pending)
     }
 
-    fn until<T: Unanswered>(&mut self, mut pending: Pending<T>) -> Checked<T> {
+    fn until<T: NoResponse>(&mut self, mut pending: Pending<T>) -> Checked<T> {
         for _ in 0..TURNS_MAX {
-            if let Some(answer) = pending.try_take() {
-                return Ok(answer);
+            if let Some(reply) = pending.try_take() {
+                return Ok(reply);
             }
             self.turn()?;
         }

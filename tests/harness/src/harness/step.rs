@@ -133,8 +133,8 @@ pub enum Step {
     /// Runs this many event loop iterations ("turns").
     Turn(usize),
     /// Runs the event loops until every request has a response.
-    Answer,
-    /// As `Answer`, then until background work is done: writing durable markers, preallocating and sealing segments.
+    Respond,
+    /// As `Respond`, then until background work is done: writing durable markers, preallocating and sealing segments.
     Idle,
     /// Moves the wall clock by this many milliseconds.
     Jump(i64),

@@ -147,7 +147,7 @@ pub fn prepare(seed: u64, variation: &Variation) -> Checked<(Machine, Random)> {
         machine.world.sabotage(lie.clone());
     }
     machine.open()?;
-    machine.run(&[Step::OpenLog(0), Step::Answer])?;
+    machine.run(&[Step::OpenLog(0), Step::Respond])?;
     Ok((machine, random))
 }
 
@@ -203,7 +203,7 @@ pub fn choose(random: &mut Random, logs: usize) -> Step {
         71..76 => {
             Step::Read { log, per_mille: random.below(1001) as u64, bytes: random.pick(&[1, 100, 8_000, 64 << 10]) }
         }
-        76..84 => Step::Answer,
+        76..84 => Step::Respond,
         84..88 => Step::Idle,
         88..90 => match random.pick(&[-3_600_000, -60_000, -500, 500, 60_000, 3_600_000]) {
             // A forward jump of an hour would make the clock untrusted, which stops rolling by age.

@@ -120,7 +120,7 @@ impl Case {
     fn damaged(&self, intact: &Intact) -> SimWorld {
         let world = intact.world.snapshot();
         match self.damage {
-            Damage::Flip(bit) => world.rot(&self.path, bit / 8, 1 << (bit % 8)),
+            Damage::Flip(bit) => world.corrupt(&self.path, bit / 8, 1 << (bit % 8)),
             Damage::Cut(length) => world.truncate_file(&self.path, length),
         }
         world
@@ -276,15 +276,24 @@ fn intact(left: Shutdown) -> Checked<Intact> {
         return journalled(machine);
     }
     let seal = Step::Operation { log: 0, op: LogOp::Seal };
-    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 3), append(1, 1), Step::Answer])?;
-    machine.run(&[seal, Step::Answer, Step::Idle])?;
+    machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond, append(0, 3), append(1, 1), Step::Respond])?;
+    machine.run(&[seal, Step::Respond, Step::Idle])?;
     if left == Shutdown::Closed {
         let merge = Step::Merge { log: 0, place: 0, count: 2 };
-        machine.run(&[append(0, 2), Step::Answer, seal, Step::Answer, Step::Idle, merge, Step::Answer, Step::Idle])?;
+        machine.run(&[
+            append(0, 2),
+            Step::Respond,
+            seal,
+            Step::Respond,
+            Step::Idle,
+            merge,
+            Step::Respond,
+            Step::Idle,
+        ])?;
         ensure(machine.running().compacted.len() == 1, "two segments become one", String::new)?;
     }
     for _ in 0..3 {
-        machine.run(&[append(0, 1), append(1, 1), Step::Answer])?;
+        machine.run(&[append(0, 1), append(1, 1), Step::Respond])?;
     }
     match left {
         Shutdown::Closed => machine.run(&[Step::Idle]).and_then(|()| machine.close())?,
@@ -303,10 +312,10 @@ fn intact(left: Shutdown) -> Checked<Intact> {
 
 /// Two logs that share four frames. `placed` stays empty, since replay must repair any damage to the segments.
 fn journalled(mut machine: Machine) -> Checked<Intact> {
-    let round = [append(0, 1), append(1, 1), Step::Answer];
-    let write_back = [Step::Operation { log: 0, op: LogOp::Verify }, Step::Answer];
+    let round = [append(0, 1), append(1, 1), Step::Respond];
+    let write_back = [Step::Operation { log: 0, op: LogOp::Verify }, Step::Respond];
     machine.run(
-        &[&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer][..], &round, &round, &write_back, &round, &round]
+        &[&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond][..], &round, &round, &write_back, &round, &round]
             .concat(),
     )?;
     machine.kill()?;
@@ -404,7 +413,7 @@ impl Attempt<'_> {
         }
         machine.tolerant = false;
         let is_reported = !machine.running().report.damaged.is_empty();
-        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer])?;
+        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond])?;
         for log in 0..machine.model.logs.len() {
             self.read_each(&mut machine, log)?;
         }
@@ -498,10 +507,10 @@ impl Attempt<'_> {
     /// Gives removal a chance to run: appends, trims to the current start, idles, and reopens.
     fn resume(&self, machine: &mut Machine) -> Checked {
         let trim = |log| Step::Operation { log, op: LogOp::Trim(At::Start) };
-        machine.run(&[append(0, 1), append(1, 1), Step::Answer, trim(0), trim(1), Step::Answer, Step::Idle])?;
+        machine.run(&[append(0, 1), append(1, 1), Step::Respond, trim(0), trim(1), Step::Respond, Step::Idle])?;
         machine.close()?;
         ensure(machine.start(None)?, "the store opens again", || "it was refused".to_owned())?;
-        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, Step::Idle])
+        machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Respond, Step::Idle])
     }
 
     fn nothing_is_removed(&self, machine: &Machine) -> Checked {

@@ -121,8 +121,18 @@ fn begin(config: Config) -> Checked<Machine> {
     let mut machine = Machine::new(1, config);
     machine.open()?;
     let (seal, commit) = (step_of(Operation::Roll), step_of(Operation::Commit));
-    machine.run(&[Step::OpenLog(0), Step::Answer, commit, seal, Step::Answer, commit, commit, seal, Step::Answer])?;
-    machine.run(&[commit, Step::Idle, commit, step_of(Operation::Append), Step::Answer])?;
+    machine.run(&[
+        Step::OpenLog(0),
+        Step::Respond,
+        commit,
+        seal,
+        Step::Respond,
+        commit,
+        commit,
+        seal,
+        Step::Respond,
+    ])?;
+    machine.run(&[commit, Step::Idle, commit, step_of(Operation::Append), Step::Respond])?;
     Ok(machine)
 }
 
@@ -135,11 +145,11 @@ pub fn run(number: u64, coverage: Coverage, sabotage: Option<Sabotage>) -> Check
     let mut machine = begin(config(preallocate, sabotage))?;
     let (last, before) = sequence.split_last().expect("a sequence has an operation");
     for operation in before {
-        machine.run(&[step_of(*operation), Step::Answer])?;
+        machine.run(&[step_of(*operation), Step::Respond])?;
     }
     let tally = Rc::new(Cell::new(Tally::default()));
     machine.observer = Some(crash_in_every_way(machine.config.clone(), coverage, number, tally.clone()));
-    machine.run(&[step_of(*last), Step::Answer, Step::Idle]).map_err(|violation| {
+    machine.run(&[step_of(*last), Step::Respond, Step::Idle]).map_err(|violation| {
         let seen = format!("{} (in {sequence:?}, {preallocate:?})", violation.seen);
         Violation { seen, ..violation }
     })?;
@@ -180,7 +190,7 @@ fn crash_in_every_way(config: CheckedConfig, coverage: Coverage, number: u64, ta
 /// Identifies a crash point by its completed and in-flight disk changes, and by the responses so far.
 fn key_of(world: &SimWorld, model: &Model) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let changes = |line: &String| !["Read ", "Stat", "List", "Sleep"].iter().any(|verb| line.contains(verb));
+    let changes = |line: &String| !["Read ", "Stat", "List", "Sleep"].iter().any(|kind| line.contains(kind));
     world.pending().into_iter().filter(changes).for_each(|line| line.hash(&mut hasher));
     (world.changes(), world.loose_changes()).hash(&mut hasher);
     model.progress().hash(&mut hasher);
@@ -204,7 +214,7 @@ fn check(world: &SimWorld, model: &Model, config: &CheckedConfig, seed: u64, los
     let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 300 };
     let mut machine = Machine::on(image, config.clone(), model);
     let run = machine.open().and_then(|()| {
-        machine.run(&[append, Step::Answer, Step::PowerFailure { loss: Loss::DropAll, again_after: None }])
+        machine.run(&[append, Step::Respond, Step::PowerFailure { loss: Loss::DropAll, again_after: None }])
     });
     run.map_err(|violation| {
         let how = loss.map_or("a kill".to_owned(), |loss| format!("{loss:?} of {}", world.loose_changes()));

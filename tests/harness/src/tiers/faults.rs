@@ -72,16 +72,16 @@ pub fn appends() -> Vec<Step> {
         Step::Turn(3),
         append(0, 3, 5_500),
         append(1, 2, 700),
-        Step::Answer,
+        Step::Respond,
         read,
         Step::OpenLog(2),
-        Step::Answer,
+        Step::Respond,
         append(2, 1, 90),
         Step::Idle,
         Step::Reopen,
         append(0, 2, 3_000),
         append(1, 1, 300),
-        Step::Answer,
+        Step::Respond,
         read,
         Step::Idle,
     ]
@@ -96,31 +96,31 @@ pub fn log_operations() -> Vec<Step> {
         op_step(0, LogOp::Stats),
         append(0, 12, 5_500),
         op_step(0, LogOp::Truncate(At::Back(30))),
-        Step::Answer,
+        Step::Respond,
         append(0, 2, 300),
         op_step(0, LogOp::Truncate(At::Back(3))),
         append(1, 2, 700),
         op_step(1, LogOp::Fence(Some(At::Past(2)))),
         Step::Follow { log: 1, records: 2, bytes: 90, off: 0 },
-        Step::Answer,
+        Step::Respond,
         op_step(0, LogOp::Trim(At::PerMille(400))),
         op_step(0, LogOp::Seal),
         op_step(1, LogOp::Unfence),
         op_step(1, LogOp::SealAt(At::Back(1))),
-        Step::Answer,
+        Step::Respond,
         op_step(0, LogOp::Verify),
         Step::DeleteSegment { log: 0, place: 0 },
         Step::RebuildIndex { log: 0, place: 0 },
         append(0, 1, 90),
         op_step(1, LogOp::Delete),
-        Step::Answer,
+        Step::Respond,
         Step::OpenLog(1),
-        Step::Answer,
+        Step::Respond,
         append(1, 2, 400),
         Step::Idle,
         Step::Reopen,
         op_step(0, LogOp::Truncate(At::Back(1))),
-        Step::Answer,
+        Step::Respond,
         append(0, 1, 300),
         Step::Idle,
     ]
@@ -133,30 +133,30 @@ pub fn merges() -> Vec<Step> {
     vec![
         seal,
         append(0, 3, 900),
-        Step::Answer,
+        Step::Respond,
         seal,
         append(0, 3, 900),
-        Step::Answer,
+        Step::Respond,
         seal,
-        Step::Answer,
+        Step::Respond,
         merge(2),
         append(0, 1, 300),
-        Step::Answer,
+        Step::Respond,
         merge(2),
         Step::Operation { log: 0, op: LogOp::Trim(At::PerMille(700)) },
-        Step::Answer,
+        Step::Respond,
         // Not `Idle`, since a seal that cannot open its file is retried forever.
         Step::Turn(200),
         Step::Reopen,
         append(0, 2, 900),
-        Step::Answer,
+        Step::Respond,
     ]
 }
 
 /// A history that fills the write-back buffer, advances the journal's tail, and replays the journal after a kill.
 #[must_use]
 pub fn replays() -> Vec<Step> {
-    let round = [append(0, 1, 700), append(1, 1, 3_000), Step::Answer];
+    let round = [append(0, 1, 700), append(1, 1, 3_000), Step::Respond];
     [&round.repeat(12)[..], &[Step::Kill { again_after: None }], &round].concat()
 }
 
@@ -174,7 +174,7 @@ pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Mac
         Step::Idle,
         append(0, 4, 5_500),
         append(1, 1, 100),
-        Step::Answer,
+        Step::Respond,
     ])?;
     Ok(machine)
 }
@@ -253,7 +253,7 @@ fn with_fault_at(
     let loss = [Loss::DropAll, Loss::KeepAll, Loss::Random][(k % 3) as usize];
     machine.apply(Step::PowerFailure { loss, again_after: None })?;
     let unfence = |log| Step::Operation { log, op: LogOp::Unfence };
-    machine.run(&[Step::OpenLog(1), Step::Answer, unfence(0), unfence(1), Step::Answer])?;
-    machine.run(&[append(0, 2, 900), append(1, 1, 900), Step::Answer, Step::Reopen, Step::Idle])?;
+    machine.run(&[Step::OpenLog(1), Step::Respond, unfence(0), unfence(1), Step::Respond])?;
+    machine.run(&[append(0, 2, 900), append(1, 1, 900), Step::Respond, Step::Reopen, Step::Idle])?;
     Ok(Tally { crashes: 1, dropped: machine.world.lost_changes(), faults })
 }

@@ -86,7 +86,7 @@ fn verify(which: usize, batch: &StoredBatch) -> Checked<(u64, u64)> {
 /// When an append fails.
 pub fn child() {
     let Ok(root) = std::env::var(ROOT) else { return };
-    let sabotage = std::env::var(DEFECT).is_ok().then_some(Sabotage::AnswerBeforeCompletion);
+    let sabotage = std::env::var(DEFECT).is_ok().then_some(Sabotage::RespondBeforeCompletion);
     let store = Arc::new(open(Config { sabotage, ..config(Path::new(&root)) }));
     let (logs, table) = (LOGS.map(|name| log_of(&store, name)), killed_table::log(&store));
     killed_table::compact(&store);

@@ -21,7 +21,7 @@ pub enum Promise {
     /// One log's failure does not affect another.
     Apart,
     /// No process dies, panics or hangs.
-    Lives,
+    Survives,
     /// The underlying file system mounts again.
     Mounts,
 }
@@ -37,7 +37,7 @@ impl Promise {
             Promise::Placed => "every directory is accounted for",
             Promise::GoesOn => "nothing is refused where nothing fails",
             Promise::Apart => "one log's failure is not another's",
-            Promise::Lives => "no process dies, panics or hangs",
+            Promise::Survives => "no process dies, panics or hangs",
             Promise::Mounts => "the file system comes up",
         }
     }

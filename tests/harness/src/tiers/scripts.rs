@@ -56,7 +56,7 @@ pub fn run(seed: u64, script: &Script, variation: &Variation) -> Checked {
 const POWER_FAILURE: Step = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
 
 fn of(before: &[Step], steps: &[Step]) -> Script {
-    let before = [&[Step::OpenLog(0), Step::Answer], before].concat();
+    let before = [&[Step::OpenLog(0), Step::Respond], before].concat();
     Script { config: small(), before, steps: steps.to_vec(), images: 2, slow: None }
 }
 
@@ -65,7 +65,7 @@ fn direct() -> Config {
 }
 
 fn manifest_writes() -> Option<FaultTrigger> {
-    Some(FaultTrigger::VerbOnPath(OperationKind::Write, "manifest/".to_owned()))
+    Some(FaultTrigger::KindOnPath(OperationKind::Write, "manifest/".to_owned()))
 }
 
 const fn written(bytes: usize) -> Step {
@@ -79,21 +79,21 @@ const fn append(batches: usize, records: usize, bytes: usize) -> Step {
 /// Rolls that have to wait for their segment. Without the journal, since write-back would wait for the slow edit too.
 #[must_use]
 pub fn rolls() -> Script {
-    Script { config: direct(), slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Answer]) }
+    Script { config: direct(), slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Respond]) }
 }
 
 /// Two bursts, so that the second overwrites the remains of the first.
 #[must_use]
 pub fn two_bursts() -> Script {
-    Script { config: direct(), images: 8, ..of(&[], &[append(9, 1, 1_000), Step::Answer].repeat(2)) }
+    Script { config: direct(), images: 8, ..of(&[], &[append(9, 1, 1_000), Step::Respond].repeat(2)) }
 }
 
 /// Four logs fill the journal more than once, without a roll or a close that would sync their segments.
 #[must_use]
 pub fn journal_laps() -> Script {
-    let round = (0..4).map(|log| Step::Append { log, batches: 1, records: 2, bytes: 3_000 }).chain([Step::Answer]);
+    let round = (0..4).map(|log| Step::Append { log, batches: 1, records: 2, bytes: 3_000 }).chain([Step::Respond]);
     let rounds = std::iter::repeat_n(round, 12).flatten();
-    of(&Vec::from_iter((1..4).map(Step::OpenLog).chain([Step::Answer]).chain(rounds).chain([POWER_FAILURE])), &[])
+    of(&Vec::from_iter((1..4).map(Step::OpenLog).chain([Step::Respond]).chain(rounds).chain([POWER_FAILURE])), &[])
 }
 
 /// A direct write replaces truncated batches that are still in the journal.
@@ -101,14 +101,14 @@ pub fn journal_laps() -> Script {
 pub fn overwritten_truncation() -> Script {
     let (cut, sync) =
         (Step::Operation { log: 0, op: LogOp::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
-    of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Answer]).concat(), &[])
+    of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Respond]).concat(), &[])
 }
 
 /// Rolls after appends that are written but not flushed.
 #[must_use]
 pub fn rolls_behind_written_appends() -> Script {
-    let steps = [written(100), Step::Answer, append(1, 2, 5_500), Step::Answer].repeat(3);
-    let slow = Some(FaultTrigger::VerbOnPath(OperationKind::Sync, "t0-r0-s0/".to_owned()));
+    let steps = [written(100), Step::Respond, append(1, 2, 5_500), Step::Respond].repeat(3);
+    let slow = Some(FaultTrigger::KindOnPath(OperationKind::Sync, "t0-r0-s0/".to_owned()));
     Script { config: direct(), slow, ..of(&[append(7, 2, 5_500), Step::Idle], &steps) }
 }
 
@@ -117,14 +117,14 @@ pub fn rolls_behind_written_appends() -> Script {
 pub fn truncation() -> Script {
     let cut = Step::Operation { log: 0, op: LogOp::Truncate(At::Start) };
     let append = append(5, 2, 900);
-    Script { slow: manifest_writes(), ..of(&[append, Step::Answer], &[cut, Step::Answer, append, Step::Answer]) }
+    Script { slow: manifest_writes(), ..of(&[append, Step::Respond], &[cut, Step::Respond, append, Step::Respond]) }
 }
 
 /// A trim that releases full segments, which are recycled.
 #[must_use]
 pub fn release() -> Script {
     let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
-    of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Answer, Step::Idle])
+    of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Respond, Step::Idle])
 }
 
 /// A log that goes idle and is then appended to.
@@ -132,5 +132,5 @@ pub fn release() -> Script {
 pub fn idle_then_append() -> Script {
     let append = append(2, 2, 900);
     let config = Config { idle_clean_after: Duration::from_millis(3), ..small() };
-    Script { config, slow: manifest_writes(), ..of(&[append, Step::Idle], &[append, Step::Answer]) }
+    Script { config, slow: manifest_writes(), ..of(&[append, Step::Idle], &[append, Step::Respond]) }
 }

@@ -11,7 +11,7 @@ use strandline::batch::{Batch, BatchBuilder, BatchLimits, Codec, Record};
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
 use strandline::simulation::{Basis, CompactRequest, Compacted, CompactionTask, Operation, OperationResult};
-use strandline::{LogInfo, Merge, OperationError, Rewritten, SegmentState, SharedFilter, Sifted};
+use strandline::{FilterCounts, LogInfo, Merge, OperationError, Rewritten, SegmentState, SharedFilter};
 use strandline_disk::Disk;
 use strandline_sweeper::cleaning::{CleanerStorage, Ended, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
@@ -61,7 +61,7 @@ impl Keyed {
     fn step(&mut self) -> Checked {
         match self.random.below(20) {
             0..10 => self.append(),
-            10..13 => self.request(|answer| Operation::Seal { at: None, answer }).map(drop),
+            10..13 => self.request(|reply| Operation::Seal { at: None, reply }).map(drop),
             13 => {
                 self.machine.world.let_pass(self.random.below(2_000) as u64);
                 Ok(())
@@ -99,7 +99,7 @@ impl Keyed {
 
     /// Runs one compaction pass as the sweeper would, with a random key map size.
     fn compact(&mut self) -> Checked {
-        let info: LogInfo = self.request(|answer| Operation::Stats { answer })?;
+        let info: LogInfo = self.request(|reply| Operation::Stats { reply })?;
         let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
         let segments: Vec<Segment> = sealed.map(Segment::from).collect();
         let to = segments.last().map(|last| last.end).unwrap_or_default();
@@ -124,7 +124,7 @@ impl Keyed {
         }
         match outcome.ended {
             Ended::Through(cleaned) => {
-                self.request(|answer| Operation::KeepCleaned { cleaned, answer })?;
+                self.request(|reply| Operation::KeepCleaned { cleaned, reply })?;
                 self.check()
             }
             _ if self.crashes_in == Some(0) => self.crash(),
@@ -174,15 +174,15 @@ impl Keyed {
         &mut self,
         operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
     ) -> Checked<T> {
-        let (answer, pending) = pair();
-        ensure(self.machine.running().try_submit(0, operation(answer)), "there is room in the queue", String::new)?;
+        let (reply, pending) = pair();
+        ensure(self.machine.running().try_submit(0, operation(reply)), "there is room in the queue", String::new)?;
         self.wait(pending)?.or_else(|error| broken("an operation succeeds", error.to_string()))
     }
 
     fn wait<T>(&mut self, mut pending: Pending<T>) -> Checked<T> {
         for _ in 0..crate::harness::running::TURNS_MAX {
-            if let Some(answer) = pending.try_take() {
-                return Ok(answer);
+            if let Some(reply) = pending.try_take() {
+                return Ok(reply);
             }
             self.machine.turn()?;
         }
@@ -200,8 +200,8 @@ impl SimStorage<'_> {
     /// Turns until the response arrives, or the machine is due to crash.
     fn wait<T>(&mut self, mut pending: Pending<T>) -> Result<T, OperationError> {
         for _ in 0..crate::harness::running::TURNS_MAX {
-            if let Some(answer) = pending.try_take() {
-                return Ok(answer);
+            if let Some(reply) = pending.try_take() {
+                return Ok(reply);
             }
             match &mut self.keyed.crashes_in {
                 Some(0) => return Err(OperationError::Closed),
@@ -220,46 +220,51 @@ impl SimStorage<'_> {
         &mut self,
         operation: impl FnOnce(strandline::pending::Answer<OperationResult<T>>) -> Operation,
     ) -> OperationResult<T> {
-        let (answer, pending) = pair();
-        self.keyed.machine.running().try_submit(0, operation(answer));
+        let (reply, pending) = pair();
+        self.keyed.machine.running().try_submit(0, operation(reply));
         self.wait(pending)?
     }
 
     fn compact(&mut self, wanted: CompactionTask, filter: &SharedFilter) -> OperationResult<Compacted> {
-        let (answer, pending) = pair();
+        let (reply, pending) = pair();
         let (filter, stops) = (filter.clone(), Arc::new(AtomicBool::new(false)));
         self.keyed.machine.running().compaction_queue().put([CompactRequest {
             wanted,
             filter,
             layout: None,
             stops,
-            answer,
+            reply,
         }]);
         self.wait(pending)?
     }
 }
 
 impl CleanerStorage for SimStorage<'_> {
-    fn sift(&mut self, segment: Seq, from: Offset, filter: &SharedFilter) -> Result<Option<Sifted>, OperationError> {
+    fn sift(
+        &mut self,
+        segment: Seq,
+        from: Offset,
+        filter: &SharedFilter,
+    ) -> Result<Option<FilterCounts>, OperationError> {
         let (seqs, basis) = (vec![segment], self.basis);
-        let Some(group) = self.request(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };
+        let Some(group) = self.request(|reply| Operation::Group { seqs, basis, reply })? else { return Ok(None) };
         match self.compact(CompactionTask::Sift(group.inputs, from), filter)? {
-            Compacted::Sifted(sifted) => Ok(Some(sifted)),
+            Compacted::FilterCounts(sifted) => Ok(Some(sifted)),
             _ => Ok(None),
         }
     }
 
     fn rewrite(&mut self, segments: &[Seq], filter: &SharedFilter, merge: Merge) -> Result<Rewritten, OperationError> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        let group = self.request(|answer| Operation::Group { seqs, basis, answer })?;
+        let group = self.request(|reply| Operation::Group { seqs, basis, reply })?;
         let Some(group) = group else { return Ok(Rewritten::Changed) };
         let written = match self.compact(CompactionTask::Rewrite(group.clone(), merge), filter)? {
             Compacted::Written(written) => written,
-            Compacted::Sifted(sifted) => return Ok(Rewritten::Unchanged(sifted)),
+            Compacted::FilterCounts(sifted) => return Ok(Rewritten::Unchanged(sifted)),
             Compacted::Stopped => return Ok(Rewritten::Stopped),
         };
         let (sifted, segment) = (written.sifted, group.inputs[0].segment.clone());
-        let swapped = self.request(|answer| Operation::Swap { group, written, answer })?;
+        let swapped = self.request(|reply| Operation::Swap { group, written, reply })?;
         let Some(swapped) = swapped else { return Ok(Rewritten::Changed) };
         let last = strandline::id::SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -267,6 +272,6 @@ impl CleanerStorage for SimStorage<'_> {
     }
 
     fn start(&mut self) -> Option<Offset> {
-        self.request(|answer| Operation::Stats { answer }).ok().map(|info: LogInfo| info.bounds.start)
+        self.request(|reply| Operation::Stats { reply }).ok().map(|info: LogInfo| info.bounds.start)
     }
 }

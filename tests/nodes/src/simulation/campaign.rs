@@ -16,7 +16,7 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
     (Defect::DecideAlone, &[Rule::SkippedInput, Rule::TornWrite]),
     (Defect::ReadUndecided, &[Rule::LostRecord, Rule::TornWrite]),
     (Defect::KeepIncomplete, &[Rule::TornWrite]),
-    (Defect::AnswerAlone, &[Rule::DeposedLeader]),
+    (Defect::RespondAlone, &[Rule::DeposedLeader]),
     (Defect::ScanAtOnce, &[Rule::ShortScan]),
     (Defect::IgnoreConflicts, &[Rule::LostRecord, Rule::ShortScan]),
     (Defect::IgnoreTombstones, &[Rule::WrongRow, Rule::UnequalCopies]),

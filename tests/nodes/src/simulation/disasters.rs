@@ -87,7 +87,7 @@ impl Application {
                 .expect("the drive works");
             let repaired = store
                 .repair_segment(&id, None, "operator")
-                .map(|repaired| Vec::from_iter(repaired.done.rot.iter().map(|lost| lost.from.0..lost.to.0)));
+                .map(|repaired| Vec::from_iter(repaired.done.corruption.iter().map(|lost| lost.from.0..lost.to.0)));
             // A pass may have removed the segment meanwhile.
             _ = self.report(format_args!("repair_segment({id})"), repaired.map_err(Into::into));
             Some(segment.base.0..segment.end.0)

@@ -68,6 +68,6 @@ pub fn run_job(file: &Path) -> Result<(), RunError> {
         Task::Load { models, once, drops, end } => load::load(&job, models, (*once, *drops), *end),
         Task::Check { models, closes } => inspect::check_all(&job, models, *closes),
     };
-    result.violations.extend(lock(&PANICS).iter().map(|panic| Broken::new(Promise::Lives, panic.clone())));
+    result.violations.extend(lock(&PANICS).iter().map(|panic| Broken::new(Promise::Survives, panic.clone())));
     save(&job.result_path, &result).map_err(system("saving an answer"))
 }

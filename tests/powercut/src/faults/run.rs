@@ -122,7 +122,7 @@ impl<'a> Run<'a> {
         let result = match outcome? {
             Outcome::Finished(result) => result,
             Outcome::Died(why) => {
-                JobResult { violations: vec![Broken::new(Promise::Lives, why)], ..JobResult::default() }
+                JobResult { violations: vec![Broken::new(Promise::Survives, why)], ..JobResult::default() }
             }
         };
         Ok(JobOutput { result, tree, counts, fired })

@@ -283,9 +283,10 @@ impl<'a> Session<'a> {
     pub fn verify(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let verified = log.verify(None).wait();
-        let rot = self.record_call("verifying", verified).and_then(|verified| verified.rot.into_iter().next());
-        if let Some(rot) = rot {
-            self.add_violation(Promise::Readable, format!("log {which}: verifying finds {rot:?}"));
+        let corruption =
+            self.record_call("verifying", verified).and_then(|verified| verified.corruption.into_iter().next());
+        if let Some(corruption) = corruption {
+            self.add_violation(Promise::Readable, format!("log {which}: verifying finds {corruption:?}"));
         }
     }
 }

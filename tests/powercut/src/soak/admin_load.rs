@@ -95,14 +95,14 @@ impl AdminLoad {
         match of {
             6 => drop(reporter.report_unless_removed("statistics", log.stats().wait())),
             7 => {
-                if let Some(rot) = reporter
+                if let Some(corruption) = reporter
                     .report_unless_removed("verifying", log.verify(None).wait())
-                    .and_then(|verified| verified.rot.into_iter().next())
+                    .and_then(|verified| verified.corruption.into_iter().next())
                 {
                     reporter.send(&super::protocol::Message::Damaged(
                         self.role_index(log),
-                        rot.from.0,
-                        format!("verifying: {rot:?}"),
+                        corruption.from.0,
+                        format!("verifying: {corruption:?}"),
                     ));
                 }
             }

@@ -149,7 +149,7 @@ impl Part {
     }
 
     fn add_violation(&self, seen: String) {
-        self.oracle().broken.push(Broken::new(Promise::Lives, seen));
+        self.oracle().broken.push(Broken::new(Promise::Survives, seen));
     }
 
     /// Takes a sample if one is due, and checks that the process is alive.
@@ -187,7 +187,7 @@ impl Part {
         self.result.samples.push(Sample {
             at_s,
             age_s,
-            life: self.processes_started,
+            store_incarnation: self.processes_started,
             opening,
             open_s,
             bytes,

@@ -146,7 +146,7 @@ fn line(f: &mut fmt::Formatter<'_>, judged: &Evaluation, count: usize) -> fmt::R
     let name = measure.name();
     let of = match window {
         Window::Whole => "the whole part".to_owned(),
-        Window::Process(life) => format!("process {life}, the steepest of {count}"),
+        Window::Process(store_incarnation) => format!("process {store_incarnation}, the steepest of {count}"),
         Window::Opening(opening) => format!("opening {opening}, the steepest of {count}"),
     };
     let hourly = |per_s: f64| per_s * 3_600.0;
@@ -173,7 +173,7 @@ mod tests {
                 at_s: at as f64,
                 age_s: at as f64,
                 open_s: at as f64,
-                life: 1,
+                store_incarnation: 1,
                 opening: 1,
                 anonymous: (10 << 20) + (by(Leak::Memory) << 16),
                 resident: (20 << 20) + (by(Leak::Memory) << 16),

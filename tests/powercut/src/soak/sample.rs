@@ -10,7 +10,7 @@ pub struct Sample {
     /// Seconds since the part began.
     pub at_s: f64,
     /// The number of the process within the part.
-    pub life: u64,
+    pub store_incarnation: u64,
     /// Seconds since that process was started.
     pub age_s: f64,
     /// How often the store had been opened in this part.

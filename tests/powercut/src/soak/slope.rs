@@ -218,10 +218,10 @@ fn sample_windows(samples: &[Sample], warm_up_s: f64) -> Vec<(Window, Vec<Sample
     let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).min(90.0);
     let whole = of(&|sample| sample.age_s >= warm_up_s && sample.at_s >= from);
     let open = of(&|sample| sample.open_s >= warm_up_s && sample.at_s >= from);
-    let processes = whole.chunk_by(|one, other| one.life == other.life);
+    let processes = whole.chunk_by(|one, other| one.store_incarnation == other.store_incarnation);
     let openings = open.chunk_by(|one, other| one.opening == other.opening);
     let named = |window: fn(&Sample) -> Window| move |samples: &[Sample]| (window(&samples[0]), samples.to_vec());
-    let processes = processes.map(named(|sample| Window::Process(sample.life)));
+    let processes = processes.map(named(|sample| Window::Process(sample.store_incarnation)));
     let openings = openings.map(named(|sample| Window::Opening(sample.opening)));
     [(Window::Whole, whole.clone())].into_iter().chain(processes).chain(openings).collect()
 }
@@ -309,14 +309,26 @@ mod tests {
     #[test]
     fn each_window_is_evaluated_without_its_warm_up() {
         let sample = |at: u64| {
-            let (life, age_s, open_s) = (at / 400, (at % 400) as f64, (at % 200) as f64);
+            let (store_incarnation, age_s, open_s) = (at / 400, (at % 400) as f64, (at % 200) as f64);
             // Memory grows by 6 MiB during each warm-up, and disk use from process to process. Descriptors grow only in
             // the second process, and threads only in the third open period.
             let anonymous = (10 << 20) + (age_s.min(180.0) as u64) * (6 << 20) / 180;
-            let (bytes, descriptors) = ((20 << 20) + (life << 20), if life == 1 { 50 + at % 400 } else { 100 });
+            let (bytes, descriptors) =
+                ((20 << 20) + (store_incarnation << 20), if store_incarnation == 1 { 50 + at % 400 } else { 100 });
             let threads = if at / 200 == 2 { at % 200 } else { 100 };
             let (at_s, opening) = (at as f64, at / 200);
-            Sample { at_s, life, age_s, opening, open_s, anonymous, bytes, descriptors, threads, ..Sample::default() }
+            Sample {
+                at_s,
+                store_incarnation,
+                age_s,
+                opening,
+                open_s,
+                anonymous,
+                bytes,
+                descriptors,
+                threads,
+                ..Sample::default()
+            }
         };
         let judged = judge(&(0..2_000).map(sample).collect::<Vec<_>>());
         let grown = judged.iter().filter(|judged| judged.grows).map(|judged| (judged.measure, judged.window));

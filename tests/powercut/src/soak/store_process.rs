@@ -46,7 +46,7 @@ impl StoreProcess {
                 let mut oracle = lock(&oracle);
                 match message {
                     Ok(message) => oracle.apply(message, Instant::now()),
-                    Err(error) => oracle.broken.push(Broken::new(Promise::Lives, format!("{error}: {line:.200}"))),
+                    Err(error) => oracle.broken.push(Broken::new(Promise::Survives, format!("{error}: {line:.200}"))),
                 }
             }
         });

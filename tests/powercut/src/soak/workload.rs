@@ -92,7 +92,7 @@ pub fn run(file: &Path) -> Result<(), RunError> {
     let job: Job = load(file).map_err(system("reading a job"))?;
     let reporter = REPORTER.get_or_init(Arc::default).clone();
     std::panic::set_hook(Box::new(|panic| {
-        REPORTER.get_or_init(Arc::default).add_violation(Promise::Lives, panic.to_string());
+        REPORTER.get_or_init(Arc::default).add_violation(Promise::Survives, panic.to_string());
     }));
     let commands = listen();
     let mut before = Counted::default();
@@ -185,7 +185,7 @@ fn serve(shared: Arc<LoadContext>, commands: &Receiver<Command>, before: &mut Co
     let reporter = shared.reporter.clone();
     let closed = into_sole_owner(shared).map(|store| store.close().map_err(|error| reporter.refused("closing", error)));
     if closed.is_none() {
-        reporter.add_violation(Promise::Lives, "somebody still holds the store 5 s after all threads have ended");
+        reporter.add_violation(Promise::Survives, "somebody still holds the store 5 s after all threads have ended");
     }
     reporter.send(&Message::Closed(closed == Some(Ok(()))));
     Ok(again)

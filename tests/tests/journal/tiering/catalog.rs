@@ -92,8 +92,8 @@ fn compaction_is_refused_for_more_evicted_data_than_the_disk_can_take() {
         let change = strandline::PolicyChange::SetGlobal { fields };
         let queue = store.sim.machine.running().queues[0].clone();
         let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("an idle store"));
-        let (answer, changed) = strandline::pending::pair();
-        queue.push(Command::Policy(PolicyRequest { change, actor: "test".into(), answer, admitted }));
+        let (reply, changed) = strandline::pending::pair();
+        queue.push(Command::Policy(PolicyRequest { change, actor: "test".into(), reply, admitted }));
         store.sim.wait(changed)
     };
     assert!(compact(64 << 10).is_err_and(|error| error.to_string().contains("would download")));

@@ -8,8 +8,8 @@ use strandline::{Cleanup, Offset, Policy};
 fn compact_everything(store: &mut Tiered) {
     let policy = Policy::default().with_cleanup(Cleanup::Compact);
     let entries = vec![Edit::Policy(PolicyEdit::Global { policy })];
-    let (queue, (answer, committed)) = (store.sim.machine.running().queues[0].clone(), strandline::pending::pair());
-    queue.push(Command::Commit { entries, answer, admitted: queue.admit(Class::Control).expect("admitted") });
+    let (queue, (reply, committed)) = (store.sim.machine.running().queues[0].clone(), strandline::pending::pair());
+    queue.push(Command::Commit { entries, reply, admitted: queue.admit(Class::Control).expect("admitted") });
     store.sim.wait(committed).expect("a policy");
 }
 

@@ -20,8 +20,8 @@ fn with_two_copies() -> Tiered {
 #[test]
 fn reads_use_the_bucket_and_the_next_pass_heals_the_file() {
     let damages: [fn(&SimWorld); 5] = [
-        |world| world.rot(SEGMENT, FIRST as u64, 1),
-        |world| world.rot(SEGMENT, 4096 + 20, 1),
+        |world| world.corrupt(SEGMENT, FIRST as u64, 1),
+        |world| world.corrupt(SEGMENT, 4096 + 20, 1),
         |world| world.spoil(SEGMENT, 4096),
         |world| world.truncate_file(SEGMENT, 4096),
         |world| world.remove_file(SEGMENT),
@@ -48,10 +48,13 @@ fn reads_use_the_bucket_and_the_next_pass_heals_the_file() {
 fn a_repair_drops_only_what_neither_copy_has() {
     for (in_object, lost) in [(LAST, 0), (FIRST, 1)] {
         let mut store = with_two_copies();
-        store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+        store.sim.world.corrupt(SEGMENT, FIRST as u64, 1);
         store.corrupt_object(&store.bucket.keys("segments/")[0], in_object);
         let repaired = store.repair(0, Seq::default()).expect("a repair");
-        assert_eq!(repaired.rot.iter().map(|rot| rot.to.since(rot.from)).sum::<u64>(), lost);
+        assert_eq!(
+            repaired.corruption.iter().map(|corruption| corruption.to.since(corruption.from)).sum::<u64>(),
+            lost
+        );
         assert_eq!(store.sim.read(0, Offset(0), 1).expect("a read").len() as u64, 4 - lost);
     }
 }
@@ -59,7 +62,7 @@ fn a_repair_drops_only_what_neither_copy_has() {
 #[test]
 fn a_repair_survives_an_outage_a_full_disk_and_a_crash_at_any_step() {
     let mut store = with_two_copies();
-    store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+    store.sim.world.corrupt(SEGMENT, FIRST as u64, 1);
     store.bucket.fail(("GET", Failure::Refused));
     store.repair(0, Seq::default()).expect_err("the bucket may have the record");
     store.bucket.fail(("GET", Failure::Rejected(strandline::remote::RemoteErrorKind::NotFound)));
@@ -108,7 +111,7 @@ fn a_rewrite_that_is_corrupt_before_its_upload_is_healed_from_its_predecessor() 
         let mut store = Tiered::filled(1, 1);
         store.run_until_idle();
         store.sim.truncate(0, 2);
-        store.sim.world.rot("t0-r0-s0/data.1", FIRST as u64, 1);
+        store.sim.world.corrupt("t0-r0-s0/data.1", FIRST as u64, 1);
         store.corrupt_object(&store.bucket.keys("segments/")[0], in_object);
         let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
         assert!(store.pass().error.is_some());
@@ -129,7 +132,7 @@ fn a_repair_uses_the_parts_after_a_missing_one() {
     store.bucket.lock().objects.remove(&first_part);
     store.sim.world.truncate_file(SEGMENT, (8 << 20) - 4096);
     let repaired = store.repair(0, Seq::default()).expect("a repair");
-    let lost: u64 = repaired.rot.iter().map(|rot| rot.to.since(rot.from)).sum();
+    let lost: u64 = repaired.corruption.iter().map(|corruption| corruption.to.since(corruption.from)).sum();
     assert!((1..=2).contains(&lost), "{repaired:?}");
     assert_eq!(store.sim.read(0, Offset(0), 1).expect("a read").len() as u64, 604 - lost);
 }
@@ -139,7 +142,7 @@ fn reads_that_fall_back_to_a_hung_bucket_leave_local_reads_their_capacity() {
     let mut store = Tiered::filled(2, 1);
     store.defaults.tiering.local_max_bytes = None;
     store.run_until_idle();
-    store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+    store.sim.world.corrupt(SEGMENT, FIRST as u64, 1);
     let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
     store.bucket.fail(("GET", Failure::Hangs));
     let _hung = Vec::from_iter((0..config().outstanding_max).map(|_| store.sim.logs[0].read(Offset(0), 1)));
@@ -152,7 +155,7 @@ fn lookups_that_fall_back_to_a_hung_bucket_leave_local_lookups_their_turn() {
     let mut store = Tiered::filled(2, 1);
     store.defaults.tiering.local_max_bytes = None;
     store.run_until_idle();
-    store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+    store.sim.world.corrupt(SEGMENT, FIRST as u64, 1);
     let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
     store.bucket.fail(("GET", Failure::Hangs));
     let _hung = Vec::from_iter((0..10).map(|_| store.sim.logs[0].offset_at(Time::Store(0))));

@@ -319,7 +319,7 @@ impl Run {
 
     fn corrupt_file(&mut self, log: usize) {
         let Some((seq, file, _)) = self.pick_uploaded(log) else { return };
-        self.store.sim.world.rot(&file, self.random.pick(&POSITIONS) as u64, 1);
+        self.store.sim.world.corrupt(&file, self.random.pick(&POSITIONS) as u64, 1);
         if self.random.one_in(2) {
             self.store.check();
         }

@@ -133,14 +133,14 @@ impl Tiered {
     }
 
     pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, OperationError> {
-        let (answer, repaired) = strandline::pending::pair();
+        let (reply, repaired) = strandline::pending::pair();
         assert!(self.sim.machine.running().try_submit(
             log,
             Operation::Repair {
                 seq,
                 loss: strandline::simulation::Loss::Accepted,
                 predecessors: Box::default(),
-                answer
+                reply
             }
         ));
         self.sim.wait(repaired)

@@ -58,7 +58,7 @@ fn a_corrupt_object_is_reported_and_a_repaired_one_is_read() {
 #[test]
 fn a_corrupt_segment_is_not_uploaded_and_a_vanished_object_is_uploaded_again() {
     let mut store = Tiered::filled(2, 1);
-    store.sim.world.rot(SEGMENT, 4096 + 500, 1);
+    store.sim.world.corrupt(SEGMENT, 4096 + 500, 1);
     store.defaults.tiering.local_max_bytes = None;
     assert!(store.pass().error.is_some());
     assert_eq!(store.locations(), [Location::Uploading, Location::Both]);

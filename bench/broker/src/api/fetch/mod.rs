@@ -54,7 +54,7 @@ impl Fetcher {
     pub async fn handle(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Response, Malformed> {
         let request: FetchRequest = frame.decode()?;
         let refuse = |error: ResponseError| {
-            Ok(frame.answer(&FetchResponse::default().with_error_code(error.code())).unwrap_or_default().into())
+            Ok(frame.respond(&FetchResponse::default().with_error_code(error.code())).unwrap_or_default().into())
         };
         let mut session = match self.session_of(&request) {
             Ok(session) => session,

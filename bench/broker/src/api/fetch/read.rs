@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use kafka_protocol::ResponseError;
 use std::cell::Cell;
 use std::time::Duration;
-use strandline::{Codec, Log, Offset, ReadAnswer, ReadError, ReadOptions, StoredBatch};
+use strandline::{Codec, Log, Offset, ReadError, ReadOptions, ReadResponse, StoredBatch};
 use tokio::time::{Instant, timeout_at};
 
 const READS_AT_ONCE: usize = 16;
@@ -181,7 +181,7 @@ impl FetchReader<'_> {
         fetched.is_final |= logs.peek().is_some();
     }
 
-    fn add(&self, fetched: &mut Fetched, key: usize, entry: &Entry, read: ReadAnswer, bytes_max: usize) {
+    fn add(&self, fetched: &mut Fetched, key: usize, entry: &Entry, read: ReadResponse, bytes_max: usize) {
         let mut read = match read {
             Ok(read) => read,
             Err(ReadError::Overloaded { .. }) => return,
@@ -213,7 +213,7 @@ impl Fetched {
 }
 
 /// Reads batches, and returns whether they are old data. While producers are active, old data is read in small pieces.
-async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) -> (ReadAnswer, bool) {
+async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) -> (ReadResponse, bool) {
     // A client may know offsets that `acks=1` has acknowledged.
     if from > log.latest() && from > acknowledged_end(log).await && from <= log.bounds().written_end {
         return (Ok(Default::default()), false);

@@ -277,7 +277,7 @@ async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Response, 
         );
     }
     if acks != 0 {
-        return Ok(frame.answer(&response).unwrap_or_default().into());
+        return Ok(frame.respond(&response).unwrap_or_default().into());
     }
     // With `acks=0`, closing the connection is the only way to report an error.
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);

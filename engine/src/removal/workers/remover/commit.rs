@@ -31,7 +31,7 @@ impl<D: Disk> Remover<D> {
         }
         let edits = batch.iter().map(|done| Edit::Gone { uid: done.job.file.release.uid }).collect();
         if let Err(error) = self.edits.submit(edits).await {
-            if let ManifestError::Disk(source) | ManifestError::Latched(source) = &error {
+            if let ManifestError::Disk(source) | ManifestError::ReadOnly(source) = &error {
                 (self.alarm)(source);
             }
             self.services.close(); // Before any job is dropped, so that their names stay reserved.

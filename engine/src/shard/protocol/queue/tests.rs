@@ -22,7 +22,7 @@ fn batch(bytes: usize) -> Batch {
     batch.build().expect("a batch")
 }
 
-fn append(queue: &Queue, bytes: usize) -> Result<Pending<AppendAnswer>, Overloaded> {
+fn append(queue: &Queue, bytes: usize) -> Result<Pending<AppendResponse>, Overloaded> {
     queue.append(LogNumber(0), batch(bytes), Level::Durable, AppendPosition::Next)
 }
 

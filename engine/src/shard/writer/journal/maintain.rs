@@ -75,7 +75,7 @@ impl Journal {
         has_space.then_some(async move {
             let _permit = if is_serving { env.descriptors.reserve(2).await.ok() } else { None };
             let seen = env.common.failures.count();
-            let mut started = file::start(&env.disk, &env.config, (env.store, env.life), replayed).await;
+            let mut started = file::start(&env.disk, &env.config, (env.store, env.store_incarnation), replayed).await;
             if is_serving {
                 env.flushes.wait().await;
             }

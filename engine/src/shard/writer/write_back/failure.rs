@@ -52,7 +52,7 @@ impl WriteBack {
         if !log.health.is_failed() || log.health.is_resumable() {
             tracing::error!(log = %log.id, %error, "write-back failed; the log rejects appends but has lost nothing");
             let is_transient =
-                !error.is_failed_flush() && (error.is_without_room() || error.verb == OperationKind::Open);
+                !error.is_failed_flush() && (error.is_without_room() || error.kind == OperationKind::Open);
             core.cx.common.services.note_space_use(error.is_full());
             failures::fail_log(&core.cx, &mut core.logs, number, error, is_transient);
             core.fail_on_flush_error(error);
@@ -163,7 +163,7 @@ impl WriteBack {
         let blocked = if self.is_saturated { core.logs.all_scheduled() } else { Vec::new() };
         for number in blocked.into_iter().chain(awaited) {
             if core.logs[number].appends.has_queued() {
-                let error = AppendError::Rouse { log: core.logs[number].id.clone(), source: source.clone() };
+                let error = AppendError::Reopen { log: core.logs[number].id.clone(), source: source.clone() };
                 core.reject_queued(number, &core.cx.descriptors.explain_append(error));
             }
         }

@@ -350,7 +350,7 @@ impl WriteBack {
         let mut image = log.oldest_backlog_mut().image(in_flight);
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
-        let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());
+        let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|failure| failure.source.clone());
         let failure = failure.filter(|source| Some(source) != journal.failure());
         self.running.insert(number, ticket.clone());
         let spilled = log.backlog.spilled().map(|spilled| {

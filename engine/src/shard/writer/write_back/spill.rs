@@ -174,7 +174,8 @@ impl WriteBack {
             spill.spawn(cx, mailbox, async move {
                 let create = async {
                     let (_permit, seen) = (env.descriptors.reserve(2).await?, env.common.failures.count());
-                    let ring = file::create_spill(&env.disk, &env.config, (env.store, env.life), logs).await?;
+                    let ring =
+                        file::create_spill(&env.disk, &env.config, (env.store, env.store_incarnation), logs).await?;
                     // A failed flush may have dropped its header.
                     let Err(error) = env.confirm_flushes_since(seen).await else { return Ok(ring) };
                     file::remove(&env.disk, &ring.name()).await;

@@ -128,13 +128,13 @@ fn note_commits(drive: &Drive, appending: Appending, changes: &[(Log, Option<Com
     if logs.is_empty() && release.is_none() {
         return appending;
     }
-    let (answer, noted) = strandline::pending::pair();
+    let (reply, noted) = strandline::pending::pair();
     appending.on_ready(move |result| {
         logs.iter().for_each(Log::note_commit);
         if let Some(release) = release {
             release();
         }
-        answer.give(result);
+        reply.give(result);
     });
     noted
 }

@@ -57,8 +57,8 @@ impl Registry {
     pub fn resume(&self) -> usize {
         let waiting = self.lock().paused.take().unwrap_or_default();
         let count = waiting.len();
-        for (segments, answer) in waiting {
-            self.lookup(&segments, answer);
+        for (segments, reply) in waiting {
+            self.lookup(&segments, reply);
         }
         count
     }
@@ -104,26 +104,26 @@ impl State {
 }
 
 impl Host for Registry {
-    fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>) {
+    fn register(&self, segment: &SegmentId, reply: Answer<Result<(), Refusal>>) {
         self.lock().segments.insert(segment.clone());
-        answer.give(Ok(()));
+        reply.give(Ok(()));
     }
 
-    fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
+    fn lookup(&self, segments: &[SegmentId], reply: Answer<HostStandings>) {
         if !segments.is_empty()
             && let Some(waiting) = &mut self.lock().paused
         {
-            waiting.push((segments.to_vec(), answer));
+            waiting.push((segments.to_vec(), reply));
             return;
         }
         if self.lock().outage != Some(Outage::LookupIsDropped) {
             let standings = self.lock().standings(segments);
-            answer.give(standings);
+            reply.give(standings);
         }
     }
 
-    fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
+    fn forget(&self, segments: &[SegmentId], reply: Answer<HostForgotten>) {
         let results = self.lock().forget(segments);
-        answer.give(results);
+        reply.give(results);
     }
 }

@@ -48,7 +48,7 @@ pub struct Deletion {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RemoteEntry {
+pub enum RemoteEdit {
     Claim(Claim),
     /// A segment's upload state changed. With `releases_file`, the local file of a remote segment is yet to be removed.
     Moved {
@@ -62,35 +62,35 @@ pub enum RemoteEntry {
     Deleted(Uid),
 }
 
-impl RemoteEntry {
+impl RemoteEdit {
     pub(super) fn kind(&self) -> u8 {
         match self {
-            RemoteEntry::Claim(_) => 32,
-            RemoteEntry::Moved { .. } => 33,
-            RemoteEntry::Deleting(_) => 34,
-            RemoteEntry::Deleted(_) => 35,
+            RemoteEdit::Claim(_) => 32,
+            RemoteEdit::Moved { .. } => 33,
+            RemoteEdit::Deleting(_) => 34,
+            RemoteEdit::Deleted(_) => 35,
         }
     }
 
     pub(super) fn fields_bytes(&self) -> usize {
         match self {
-            RemoteEntry::Claim(claim) => claim.url.len().saturating_add(2 + 2 + 32 + 1),
-            RemoteEntry::Moved { segment, .. } => segment.log.topic.as_bytes().len().saturating_add(10 + 16 + 12),
-            RemoteEntry::Deleting(_) => 16 + 4 + 2 + 8 + 1,
-            RemoteEntry::Deleted(_) => 16,
+            RemoteEdit::Claim(claim) => claim.url.len().saturating_add(2 + 2 + 32 + 1),
+            RemoteEdit::Moved { segment, .. } => segment.log.topic.as_bytes().len().saturating_add(10 + 16 + 12),
+            RemoteEdit::Deleting(_) => 16 + 4 + 2 + 8 + 1,
+            RemoteEdit::Deleted(_) => 16,
         }
     }
 
     pub(super) fn write_fields(&self, writer: &mut Writer<'_>) {
         match self {
-            RemoteEntry::Claim(Claim { url, term, tokens, is_read_only }) => {
+            RemoteEdit::Claim(Claim { url, term, tokens, is_read_only }) => {
                 writer.u16(url.len() as u16);
                 writer.bytes(url.as_bytes());
                 writer.u16(*term);
                 tokens.iter().for_each(|token| writer.u128(*token));
                 writer.u8(u8::from(*is_read_only));
             }
-            RemoteEntry::Moved { segment, uid, tier, releases_file } => {
+            RemoteEdit::Moved { segment, uid, tier, releases_file } => {
                 write_segment(writer, segment);
                 writer.u128(uid.0);
                 writer.u8(tier.location as u8);
@@ -98,23 +98,23 @@ impl RemoteEntry {
                 writer.u64(tier.client_time_max_ms as u64);
                 writer.u8(u8::from(*releases_file));
             }
-            RemoteEntry::Deleting(Deletion { objects, was_evicted }) => {
+            RemoteEdit::Deleting(Deletion { objects, was_evicted }) => {
                 writer.u128(objects.uid.0);
                 writer.u32(objects.generation.0);
                 writer.u16(objects.term);
                 writer.u64(objects.logical_bytes);
                 writer.u8(u8::from(*was_evicted));
             }
-            RemoteEntry::Deleted(uid) => writer.u128(uid.0),
+            RemoteEdit::Deleted(uid) => writer.u128(uid.0),
         }
     }
 
-    pub(super) fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<RemoteEntry, EditError> {
+    pub(super) fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<RemoteEdit, EditError> {
         let short = EditError::Short;
         Ok(match kind {
             32 => {
                 let url = std::str::from_utf8(fields.short_bytes().ok_or(short)?).ok();
-                RemoteEntry::Claim(Claim {
+                RemoteEdit::Claim(Claim {
                     url: url.filter(|url| url.len() <= URL_BYTES_MAX).ok_or(EditError::Field("url"))?.to_owned(),
                     term: fields.u16().ok_or(short)?,
                     tokens: [fields.u128().ok_or(short)?, fields.u128().ok_or(short)?],
@@ -133,16 +133,16 @@ impl RemoteEntry {
                 if releases_file && tier.location != Location::Remote {
                     return Err(EditError::Field("releases file"));
                 }
-                RemoteEntry::Moved { segment, uid, tier, releases_file }
+                RemoteEdit::Moved { segment, uid, tier, releases_file }
             }
             34 => {
                 let (uid, generation, term) = (read_uid(fields)?, read_generation(fields)?, fields.u16().ok_or(short)?);
                 let logical_bytes = Some(read_u64(fields)?).filter(|bytes| *bytes <= LOGICAL_BYTES_MAX);
                 let logical_bytes = logical_bytes.ok_or(EditError::Field("logical bytes"))?;
                 let objects = Objects { uid, generation, term, logical_bytes };
-                RemoteEntry::Deleting(Deletion { objects, was_evicted: read_bool(fields, "evicted")? })
+                RemoteEdit::Deleting(Deletion { objects, was_evicted: read_bool(fields, "evicted")? })
             }
-            _ => RemoteEntry::Deleted(read_uid(fields)?),
+            _ => RemoteEdit::Deleted(read_uid(fields)?),
         })
     }
 }
