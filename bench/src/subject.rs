@@ -124,8 +124,8 @@ impl Subject {
 
     /// Opens a log without overriding any setting.
     pub fn default_log(&self, index: usize) -> Result<LogHandle> {
-        let range = RangeNumber::new(index as u32).expect("a range number");
-        self.store.log(&Topic::new("bench")?, range).map(LogHandle).context("cannot open a log")
+        let partition = RangeNumber::new(index as u32).expect("a range number");
+        self.store.log(&Topic::new("bench")?, partition).map(LogHandle).context("cannot open a log")
     }
 
     /// Creates this many logs with one call.
@@ -138,8 +138,8 @@ impl Subject {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(segment_bytes), ..LogOptions::default() };
         let open = |number: usize| {
-            let range = RangeNumber::new(number as u32).expect("a range number");
-            self.store.log_with(&topic, range, options).map(LogHandle).context("cannot open a log")
+            let partition = RangeNumber::new(number as u32).expect("a range number");
+            self.store.log_with(&topic, partition, options).map(LogHandle).context("cannot open a log")
         };
         (0..logs).map(open).collect()
     }

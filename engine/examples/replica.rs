@@ -28,12 +28,12 @@ fn main() -> Outcome<()> {
     let directory = std::env::temp_dir().join(format!("strandline-replica-{}", std::process::id()));
     std::fs::create_dir(&directory)?;
     let stores = [Store::open(Config::new(directory.join("a")))?, Store::open(Config::new(directory.join("b")))?];
-    let (topic, range) = (Topic::new("ledger")?, RangeNumber::default());
-    let first = stores[0].log(&topic, range)?;
+    let (topic, partition) = (Topic::new("ledger")?, RangeNumber::default());
+    let first = stores[0].log(&topic, partition)?;
     append(&first, "zero")?;
     first.trim(Offset(1)).wait()?;
     let options = LogOptions { begins_at: first.earliest(), ..LogOptions::default() };
-    let second = stores[1].log_with(&topic, range, options)?;
+    let second = stores[1].log_with(&topic, partition, options)?;
     for value in ["one", "two", "three"] {
         append(&first, value)?;
     }

@@ -59,7 +59,8 @@ pub struct AuditRecord {
     pub topic: Option<String>,
     /// The partition number.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub range: Option<u32>,
+    #[serde(rename = "range")]
+    pub partition: Option<u32>,
     /// The first offset kept by a trim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,

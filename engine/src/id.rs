@@ -155,12 +155,12 @@ pub struct LogId {
     /// The topic.
     pub topic: Topic,
     /// The partition number.
-    pub range: RangeNumber,
+    pub partition: RangeNumber,
 }
 
 impl fmt::Display for LogId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-r{}", self.topic, self.range)
+        write!(f, "{}-r{}", self.topic, self.partition)
     }
 }
 
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_and_seqs_end_at_a_signed_32_bit_number() {
+    fn partitions_and_seqs_end_at_a_signed_32_bit_number() {
         let last = Seq::new(2_147_483_647).expect("the largest seq");
         assert_eq!(last.next(), None);
         assert_eq!(Seq::new(2_147_483_648), None);

@@ -84,7 +84,7 @@ const TERM_INTEGER: u8 = 98;
 #[expect(clippy::expect_used, reason = "a topic is no longer than its names may be")]
 pub fn directory_name(id: &SegmentId) -> Name {
     let text = match id.log.topic.as_readable() {
-        Some(topic) => format!("{topic}-r{}-s{}", id.log.range, id.seq),
+        Some(topic) => format!("{topic}-r{}-s{}", id.log.partition, id.seq),
         None => URL_SAFE_NO_PAD.encode(term_of(id)),
     };
     Name::new(&text).expect("the limit of a topic's length keeps every directory name a valid name")
@@ -155,8 +155,8 @@ pub fn uid_of_directory(name: &str) -> Option<Uid> {
 /// Parses `TOPIC-rR-sS`. Numbers contain no dash, so the separators are the last `-s` and the last `-r` before it.
 fn read_readable(name: &[u8]) -> Option<SegmentId> {
     let (log, seq) = std::str::from_utf8(name).ok()?.rsplit_once("-s")?;
-    let (topic, range) = log.rsplit_once("-r")?;
-    segment(topic.as_bytes(), range.parse().ok()?, seq.parse().ok()?)
+    let (topic, partition) = log.rsplit_once("-r")?;
+    segment(topic.as_bytes(), partition.parse().ok()?, seq.parse().ok()?)
 }
 
 /// URL-safe Base64, without padding, of the external term `{{Topic, R}, S}`.
@@ -165,9 +165,9 @@ fn read_encoded(name: &[u8]) -> Option<SegmentId> {
     let rest = term.strip_prefix(&[TERM_VERSION, TERM_SMALL_TUPLE, 2, TERM_SMALL_TUPLE, 2, TERM_BINARY])?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let (topic, rest) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-    let (range, rest) = read_integer(rest)?;
+    let (partition, rest) = read_integer(rest)?;
     let (seq, rest) = read_integer(rest)?;
-    if rest.is_empty() { segment(topic, range, seq) } else { None }
+    if rest.is_empty() { segment(topic, partition, seq) } else { None }
 }
 
 fn read_integer(term: &[u8]) -> Option<(u32, &[u8])> {
@@ -180,8 +180,8 @@ fn read_integer(term: &[u8]) -> Option<(u32, &[u8])> {
     }
 }
 
-fn segment(topic: &[u8], range: u32, seq: u32) -> Option<SegmentId> {
-    let log = LogId { topic: Topic::new(topic).ok()?, range: RangeNumber::new(range)? };
+fn segment(topic: &[u8], partition: u32, seq: u32) -> Option<SegmentId> {
+    let log = LogId { topic: Topic::new(topic).ok()?, partition: RangeNumber::new(partition)? };
     Some(SegmentId { log, seq: Seq::new(seq)? })
 }
 
@@ -190,7 +190,7 @@ fn term_of(id: &SegmentId) -> Vec<u8> {
     let mut term = vec![TERM_VERSION, TERM_SMALL_TUPLE, 2, TERM_SMALL_TUPLE, 2, TERM_BINARY];
     term.extend_from_slice(&(topic.len() as u32).to_be_bytes());
     term.extend_from_slice(topic);
-    write_integer(&mut term, id.log.range.get());
+    write_integer(&mut term, id.log.partition.get());
     write_integer(&mut term, id.seq.get());
     term
 }
@@ -216,8 +216,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn id(topic: impl AsRef<[u8]>, range: u32, seq: u32) -> SegmentId {
-        segment(topic.as_ref(), range, seq).expect("a valid id")
+    fn id(topic: impl AsRef<[u8]>, partition: u32, seq: u32) -> SegmentId {
+        segment(topic.as_ref(), partition, seq).expect("a valid id")
     }
 
     /// Directory names that must stay stable.
@@ -232,8 +232,8 @@ mod tests {
 
     #[test]
     fn known_directory_names_round_trip() {
-        for (topic, range, seq, name) in VECTORS {
-            let id = id(topic, range, seq);
+        for (topic, partition, seq, name) in VECTORS {
+            let id = id(topic, partition, seq);
             assert_eq!(directory_name(&id).as_str(), name);
             assert_eq!(id.to_string(), name);
             assert_eq!(candidate_ids(name), [id]);
@@ -329,10 +329,10 @@ mod tests {
         #[test]
         fn every_directory_name_reads_back_to_its_own_id_only(
             topic in any_topic(),
-            range in prop_oneof![0..300_u32, 0..=i32::MAX as u32],
+            partition in prop_oneof![0..300_u32, 0..=i32::MAX as u32],
             seq in prop_oneof![0..300_u32, 0..=i32::MAX as u32],
         ) {
-            let id = id(topic, range, seq);
+            let id = id(topic, partition, seq);
             prop_assert_eq!(candidate_ids(directory_name(&id).as_str()), [id]);
         }
 

@@ -39,7 +39,7 @@ pub(crate) fn of_read(error: &ReadError) -> ResponseError {
 
 pub(crate) fn of_log(error: &LogError) -> ResponseError {
     match error {
-        LogError::TooManyLogs { .. } | LogError::TooManyRanges { .. } => ResponseError::InvalidPartitions,
+        LogError::TooManyLogs { .. } | LogError::TooManyPartitions { .. } => ResponseError::InvalidPartitions,
         LogError::Options(_) => ResponseError::InvalidConfig,
         LogError::Overloaded { .. } => ResponseError::RequestTimedOut,
         _ => ResponseError::KafkaStorageError,

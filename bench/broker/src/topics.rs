@@ -118,7 +118,7 @@ impl Topics {
     }
 
     pub fn has(&self, log: &strandline::LogId) -> bool {
-        log.topic.as_readable().and_then(|name| self.log(name, log.range.get() as i32)).is_some()
+        log.topic.as_readable().and_then(|name| self.log(name, log.partition.get() as i32)).is_some()
     }
 
     /// The partitions that clients can write to.

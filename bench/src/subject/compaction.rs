@@ -11,14 +11,14 @@ const RECORDS: u64 = 16;
 const VALUE_BYTES: usize = 1 << 10;
 
 fn log_of(topic: &str) -> Result<LogId> {
-    Ok(LogId { topic: Topic::new(topic).context("cannot name a topic")?, range: RangeNumber::default() })
+    Ok(LogId { topic: Topic::new(topic).context("cannot name a topic")?, partition: RangeNumber::default() })
 }
 
 impl Subject {
     /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log.
     pub fn fill_keyed(&self, topic: &str, bytes: u64, versions: u64, interrupt: &Interrupt) -> Result<()> {
         let log = log_of(topic)?;
-        let log = self.store.log(&log.topic, log.range).context("cannot open a log")?;
+        let log = self.store.log(&log.topic, log.partition).context("cannot open a log")?;
         let (batches, value) = (bytes / (RECORDS * VALUE_BYTES as u64), noise(VALUE_BYTES));
         let keys = (batches * RECORDS / versions).max(1);
         for batch in 0..batches {

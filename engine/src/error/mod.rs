@@ -554,10 +554,10 @@ pub enum LogError {
         drive: usize,
     },
     /// More than 2^31 partitions were requested.
-    #[error("a topic has at most 2^31 ranges, not {ranges}")]
-    TooManyRanges {
+    #[error("a topic has at most 2^31 ranges, not {partitions}")]
+    TooManyPartitions {
         /// The requested count.
-        ranges: u32,
+        partitions: u32,
     },
     /// The manifest could not be written.
     #[error("the manifest could not be written: {0}; {remedy}, and open the store again", remedy = .0.remedy())]

@@ -59,7 +59,7 @@ pub(super) fn log_id() -> impl Strategy<Value = LogId> {
         prop_oneof!["[A-Za-z0-9._-]{1,231}".prop_map(String::into_bytes), prop::collection::vec(any::<u8>(), 0..=171)];
     (topic, 0..=i32::MAX as u32).prop_map(|(topic, range)| LogId {
         topic: Topic::new(topic).expect("within the limits"),
-        range: RangeNumber::new(range).expect("within the limits"),
+        partition: RangeNumber::new(range).expect("within the limits"),
     })
 }
 

@@ -325,7 +325,7 @@ pub(super) fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, Edit
 
 fn write_log(writer: &mut Writer<'_>, log: &LogId) {
     let topic = log.topic.as_bytes();
-    writer.u32(log.range.get());
+    writer.u32(log.partition.get());
     writer.u16(topic.len() as u16);
     writer.bytes(topic);
 }
@@ -347,16 +347,16 @@ fn write_numbers<const N: usize>(writer: &mut Writer<'_>, numbers: [u64; N]) {
 }
 
 fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
-    let range = read_u32(fields)?;
+    let partition = read_u32(fields)?;
     let topic = fields.short_bytes().ok_or(EditError::Short)?;
-    log_of(range, topic).map_err(EditError::Field)
+    log_of(partition, topic).map_err(EditError::Field)
 }
 
 pub(super) fn read_segment(fields: &mut Reader<'_>) -> Result<SegmentId, EditError> {
-    let range = read_u32(fields)?;
+    let partition = read_u32(fields)?;
     let topic = fields.short_bytes().ok_or(EditError::Short)?;
     let seq = read_u32(fields)?;
-    segment_of(range, seq, topic).map_err(EditError::Field)
+    segment_of(partition, seq, topic).map_err(EditError::Field)
 }
 
 pub(super) fn read_generation(fields: &mut Reader<'_>) -> Result<Generation, EditError> {

@@ -154,8 +154,8 @@ impl<'a> Writer<'a> {
 ///
 /// # Errors
 /// The name of the invalid field.
-pub(super) fn segment_of(range: u32, seq: u32, topic: &[u8]) -> Result<SegmentId, &'static str> {
-    let log = log_of(range, topic)?;
+pub(super) fn segment_of(partition: u32, seq: u32, topic: &[u8]) -> Result<SegmentId, &'static str> {
+    let log = log_of(partition, topic)?;
     Ok(SegmentId { log, seq: Seq::new(seq).ok_or("seq")? })
 }
 
@@ -163,7 +163,7 @@ pub(super) fn segment_of(range: u32, seq: u32, topic: &[u8]) -> Result<SegmentId
 ///
 /// # Errors
 /// The name of the invalid field.
-pub(super) fn log_of(range: u32, topic: &[u8]) -> Result<LogId, &'static str> {
-    let range = RangeNumber::new(range).ok_or("range")?;
-    Ok(LogId { topic: Topic::new(topic).map_err(|_| "topic")?, range })
+pub(super) fn log_of(partition: u32, topic: &[u8]) -> Result<LogId, &'static str> {
+    let partition = RangeNumber::new(partition).ok_or("range")?;
+    Ok(LogId { topic: Topic::new(topic).map_err(|_| "topic")?, partition })
 }

@@ -371,7 +371,7 @@ mod tests {
 
     fn large_edit() -> Edit {
         let topic = Topic::new("x".repeat(231)).expect("at its limit");
-        Edit::LogCreated { log: LogId { topic, range: RangeNumber::default() } }
+        Edit::LogCreated { log: LogId { topic, partition: RangeNumber::default() } }
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl SegmentHeader {
             writer.u128(self.uid.0);
             writer.u128(self.store.0);
             writer.u32(u32::from(self.state.number()));
-            writer.u32(self.segment.log.range.get());
+            writer.u32(self.segment.log.partition.get());
             writer.u32(self.segment.seq.get());
             writer.u32(self.generation.0);
             writer.u64(self.base.0);
@@ -96,7 +96,7 @@ impl SegmentHeader {
         let store = StoreId(reader.u128().ok_or(BlockError::Field("store"))?);
         let state = reader.u32().and_then(|state| u8::try_from(state).ok());
         let state = state.and_then(SegmentState::of).ok_or(BlockError::Field("state"))?;
-        let range = reader.u32().ok_or(BlockError::Field("range"))?;
+        let partition = reader.u32().ok_or(BlockError::Field("range"))?;
         let seq = reader.u32().ok_or(BlockError::Field("seq"))?;
         let generation = reader.u32().and_then(checked_generation).ok_or(BlockError::Field("generation"))?;
         let base = Offset(reader.u64().ok_or(BlockError::Field("base offset"))?);
@@ -106,7 +106,7 @@ impl SegmentHeader {
         let look_ahead = reader.u64().ok_or(BlockError::Field("look-ahead"))?;
         let topic = reader.short_bytes().ok_or(BlockError::Field("topic"))?;
         check_rest_is_zero(reader)?;
-        let segment = segment_of(range, seq, topic).map_err(BlockError::Field)?;
+        let segment = segment_of(partition, seq, topic).map_err(BlockError::Field)?;
         let header =
             SegmentHeader { uid, store, state, segment, generation, base, opened_at_ms, epoch, size, look_ahead };
         header.check().map_err(BlockError::Field)?;

@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_closed_file_is_reopened_for_its_mark_unless_the_log_has_failed_or_is_reopening() {
-        let id = LogId { topic: Topic::new("t").expect("a topic"), range: RangeNumber::default() };
+        let id = LogId { topic: Topic::new("t").expect("a topic"), partition: RangeNumber::default() };
         let (mut log, seq) = (Log::<()>::new(id.clone(), Default::default(), None), Seq::default());
         let id = SegmentId { log: id, seq };
         let file = Unopened {

@@ -118,16 +118,16 @@ fn group_of_a_log() -> impl Strategy<Value = Vec<Edit>> {
 
 /// A uid of this segment: no two segments share a file.
 fn uid_of(segment: &SegmentId, number: u128) -> Uid {
-    Uid(number | u128::from(segment.seq.get()) << 8 | u128::from(segment.log.range.get()) << 16)
+    Uid(number | u128::from(segment.seq.get()) << 8 | u128::from(segment.log.partition.get()) << 16)
 }
 
 fn segment() -> impl Strategy<Value = SegmentId> {
-    (0..2_u32, 0..3_u32).prop_map(|(range, seq)| segment_of(range, seq))
+    (0..2_u32, 0..3_u32).prop_map(|(partition, seq)| segment_of(partition, seq))
 }
 
-pub(super) fn segment_of(range: u32, seq: u32) -> SegmentId {
+pub(super) fn segment_of(partition: u32, seq: u32) -> SegmentId {
     SegmentId {
-        log: LogId { topic: Topic::new("t").expect("short"), range: RangeNumber::new(range).expect("small") },
+        log: LogId { topic: Topic::new("t").expect("short"), partition: RangeNumber::new(partition).expect("small") },
         seq: Seq::new(seq).expect("small"),
     }
 }

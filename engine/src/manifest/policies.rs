@@ -127,7 +127,7 @@ impl State {
 
 /// Relies on a topic's logs being adjacent in the map, ordered by partition.
 fn has_a_log(logs: &BTreeMap<LogId, Arc<LogRecord>>, topic: &Topic) -> bool {
-    let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
+    let first = LogId { topic: topic.clone(), partition: RangeNumber::default() };
     logs.range(first..).next().is_some_and(|(log, _)| log.topic == *topic)
 }
 
@@ -148,8 +148,8 @@ mod tests {
         PolicyName::new("short").expect("a name")
     }
 
-    fn log(range: u32) -> LogId {
-        LogId { topic: topic(), range: RangeNumber::new(range).expect("small") }
+    fn log(partition: u32) -> LogId {
+        LogId { topic: topic(), partition: RangeNumber::new(partition).expect("small") }
     }
 
     /// A topic of two partitions, and a policy.

@@ -474,7 +474,7 @@ mod tests {
 
     fn segment(seq: u32) -> SegmentId {
         let topic = Topic::new("t").expect("a plain topic");
-        let log = LogId { topic, range: RangeNumber::default() };
+        let log = LogId { topic, partition: RangeNumber::default() };
         SegmentId { log, seq: Seq::new(seq).expect("small") }
     }
 
@@ -640,7 +640,7 @@ mod tests {
 
     #[test]
     fn every_contradiction_is_described_and_changes_nothing() {
-        let unknown = LogId { topic: Topic::new("u").expect("a plain topic"), range: RangeNumber::default() };
+        let unknown = LogId { topic: Topic::new("u").expect("a plain topic"), partition: RangeNumber::default() };
         let contradictions = [
             (Edit::LogCreated { log: segment(0).log }, "created twice"),
             (prepared(2, 30), "prepared twice"),

@@ -218,7 +218,7 @@ impl AuditEvent {
             AuditEvent::LogTrimmed { log, before } => AuditRecord {
                 event: "log_trimmed",
                 topic: Some(audit::text(&topic_text(&log.topic))),
-                range: Some(log.range.get()),
+                partition: Some(log.partition.get()),
                 before: Some(before.0),
                 ..base
             },

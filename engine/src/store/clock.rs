@@ -64,7 +64,7 @@ impl Store {
     }
 
     pub(super) fn log_of(&self, segment: &SegmentId) -> OperationResult<Log> {
-        let log = self.find(&segment.log.topic, segment.log.range)?;
+        let log = self.find(&segment.log.topic, segment.log.partition)?;
         log.ok_or_else(|| OperationError::NoSuchLog { log: segment.log.clone() })
     }
 }

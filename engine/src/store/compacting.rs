@@ -29,7 +29,8 @@ impl Store {
     /// # Errors
     /// [`OperationError::NoSuchLog`].
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), OperationError> {
-        let found = self.find(&log.topic, log.range)?.ok_or_else(|| OperationError::NoSuchLog { log: log.clone() })?;
+        let found =
+            self.find(&log.topic, log.partition)?.ok_or_else(|| OperationError::NoSuchLog { log: log.clone() })?;
         let info: LogInfo = found.request(|reply| Operation::Stats { reply }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };
         Ok((Compacting { store: self, log: found, basis }, info))

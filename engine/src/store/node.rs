@@ -194,8 +194,8 @@ impl Store {
     }
 
     fn finish_deletion(&self, topic: &Topic, at_ms: u64) -> Result<(), OperationError> {
-        for range in self.topics()?.remove(topic).unwrap_or_default() {
-            if let Some(log) = self.find(topic, range)?
+        for partition in self.topics()?.remove(topic).unwrap_or_default() {
+            if let Some(log) = self.find(topic, partition)?
                 && log
                     .offset_at(Time::Store(at_ms.saturating_add(DELETION_MS_MAX)))
                     .wait()

@@ -173,7 +173,9 @@ impl Store {
         uid: Uid,
         hold_until_ms: u64,
     ) -> Result<QuarantineOutcome, OrphanError> {
-        let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(QuarantineOutcome::Absent) };
+        let Some(log) = self.find(&segment.log.topic, segment.log.partition)? else {
+            return Ok(QuarantineOutcome::Absent);
+        };
         let request = || {
             let (reply, pending) = pair();
             log.submit_operation(Operation::Quarantine { seq: segment.seq, uid, hold_until_ms, reply });

@@ -155,7 +155,10 @@ fn spawn(
     let thread = outlined::spawn(&format!("strandline-{index}"), run);
     Ok((
         ready_rx,
-        ShardThread { exited, own: antidote::Mutex::new(Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?)) },
+        ShardThread {
+            exited,
+            own: antidote::Mutex::new(Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?)),
+        },
     ))
 }
 

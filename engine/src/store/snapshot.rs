@@ -131,7 +131,7 @@ impl Store {
 
     /// Seals each log's active segment and then links its rolled segments.
     fn capture(&self, logs: &[LogId], draft: &mut SnapshotDraft) -> OperationResult<()> {
-        let handles = block_on(join_all(logs.iter().map(|log| self.find_for_reading(&log.topic, log.range))));
+        let handles = block_on(join_all(logs.iter().map(|log| self.find_for_reading(&log.topic, log.partition))));
         let seal = |log: &LogId| self.log_request(log, |reply| Operation::Seal { at: None, reply });
         let sealing = logs.iter().map(seal).collect::<OperationResult<Vec<_>>>()?;
         let mut linking = Vec::new();

@@ -296,16 +296,16 @@ impl Store {
     ///
     /// # Errors
     /// [`LogError`].
-    pub fn log(&self, topic: &Topic, range: RangeNumber) -> Result<Log, LogError> {
-        self.log_with(topic, range, LogOptions::default())
+    pub fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log, LogError> {
+        self.log_with(topic, partition, LogOptions::default())
     }
 
     /// The non-blocking form of [`Store::log`].
     ///
     /// # Errors
     /// [`LogError`].
-    pub async fn log_async(&self, topic: &Topic, range: RangeNumber) -> Result<Log, LogError> {
-        self.log_with_async(topic, range, LogOptions::default()).await
+    pub async fn log_async(&self, topic: &Topic, partition: RangeNumber) -> Result<Log, LogError> {
+        self.log_with_async(topic, partition, LogOptions::default()).await
     }
 
     /// The non-blocking form of [`Store::open_with`].
@@ -338,8 +338,8 @@ impl Store {
     ///
     /// # Errors
     /// [`LogError`].
-    pub fn log_with(&self, topic: &Topic, range: RangeNumber, options: LogOptions) -> Result<Log, LogError> {
-        block_on(self.log_with_async(topic, range, options))
+    pub fn log_with(&self, topic: &Topic, partition: RangeNumber, options: LogOptions) -> Result<Log, LogError> {
+        block_on(self.log_with_async(topic, partition, options))
     }
 
     /// The non-blocking form of [`Store::log_with`].
@@ -349,10 +349,10 @@ impl Store {
     pub async fn log_with_async(
         &self,
         topic: &Topic,
-        range: RangeNumber,
+        partition: RangeNumber,
         options: LogOptions,
     ) -> Result<Log, LogError> {
-        let id = LogId { topic: topic.clone(), range };
+        let id = LogId { topic: topic.clone(), partition };
         if let Some(claiming) = self.node.claim.get().and_then(|claim| claim(&id, options)) {
             claiming.await?;
         }

@@ -32,22 +32,22 @@ impl Store {
     ///
     /// # Errors
     /// [`LogError`]. Partitions already created remain, so the call can be retried.
-    pub fn create_topic(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
-        block_on(self.create_topic_async(topic, ranges))
+    pub fn create_topic(&self, topic: &Topic, partitions: u32) -> Result<Vec<Log>, LogError> {
+        block_on(self.create_topic_async(topic, partitions))
     }
 
     /// The non-blocking form of [`Store::create_topic`].
     ///
     /// # Errors
     /// As [`Store::create_topic`].
-    pub async fn create_topic_async(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
-        if ranges.checked_sub(1).is_some_and(|last| RangeNumber::new(last).is_none()) {
-            return Err(LogError::TooManyRanges { ranges });
+    pub async fn create_topic_async(&self, topic: &Topic, partitions: u32) -> Result<Vec<Log>, LogError> {
+        if partitions.checked_sub(1).is_some_and(|last| RangeNumber::new(last).is_none()) {
+            return Err(LogError::TooManyPartitions { partitions });
         }
         let mut logs = Vec::new();
         let limit = self.queues().map(|queue| queue.limit() / 2).min().unwrap_or(1).clamp(1, CREATED_AT_ONCE);
-        for first in (0..ranges).step_by(limit) {
-            let numbers = (first..ranges).take(limit).filter_map(RangeNumber::new);
+        for first in (0..partitions).step_by(limit) {
+            let numbers = (first..partitions).take(limit).filter_map(RangeNumber::new);
             for log in futures_util::future::join_all(numbers.map(|number| self.log_async(topic, number))).await {
                 logs.push(log?);
             }
@@ -116,21 +116,21 @@ impl Store {
     }
 
     /// The partitions of one topic. The cost does not depend on the number of topics.
-    pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, OperationError> {
+    pub async fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>, OperationError> {
         Ok(self.list(Some(topic)).await?.remove(topic).unwrap_or_default())
     }
 
     async fn list(&self, only: Option<&Topic>) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, OperationError> {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
-            for LogId { topic, range } in queue
+            for LogId { topic, partition } in queue
                 .request(Class::Control, |reply, admitted| Command::ListLogs { topic: only.cloned(), reply, admitted })
                 .await?
             {
-                topics.entry(topic).or_default().push(range);
+                topics.entry(topic).or_default().push(partition);
             }
         }
-        topics.values_mut().for_each(|ranges| outlined::sort(ranges));
+        topics.values_mut().for_each(|partitions| outlined::sort(partitions));
         Ok(topics)
     }
 
@@ -138,16 +138,16 @@ impl Store {
     ///
     /// # Errors
     /// [`OperationError`].
-    pub fn delete_log(&self, topic: &Topic, range: RangeNumber) -> Result<(), OperationError> {
-        block_on(self.delete_log_async(topic, range))
+    pub fn delete_log(&self, topic: &Topic, partition: RangeNumber) -> Result<(), OperationError> {
+        block_on(self.delete_log_async(topic, partition))
     }
 
     /// The non-blocking form of [`Store::delete_log`].
     ///
     /// # Errors
     /// As [`Store::delete_log`].
-    pub async fn delete_log_async(&self, topic: &Topic, range: RangeNumber) -> Result<(), OperationError> {
-        match self.find_async(topic, range).await? {
+    pub async fn delete_log_async(&self, topic: &Topic, partition: RangeNumber) -> Result<(), OperationError> {
+        match self.find_async(topic, partition).await? {
             Some(log) => log.delete_with_keys(self.manifest_queue()).await,
             None => Ok(()),
         }
@@ -168,12 +168,12 @@ impl Store {
     /// As [`Store::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), OperationError> {
         let _deleting = self.reopen_state.keyring.topics.delete(topic).await;
-        let ranges = self.ranges(topic).await?;
+        let partitions = self.partitions(topic).await?;
         // Deleting the first log marks the topic's keys for destruction. The other deletions share manifest commits,
         // and leave capacity for other callers.
-        let (first, rest) = ranges.split_at(ranges.len().min(1));
+        let (first, rest) = partitions.split_at(partitions.len().min(1));
         for chunk in std::iter::once(first).chain(rest.chunks((self.config().outstanding_max / 4).clamp(1, 512))) {
-            let deletions = Vec::from_iter(chunk.iter().map(|range| self.delete_log_async(topic, *range)));
+            let deletions = Vec::from_iter(chunk.iter().map(|partition| self.delete_log_async(topic, *partition)));
             futures_util::future::join_all(deletions).await.into_iter().collect::<Result<(), _>>()?;
         }
         self.destroy_keys(topic).await
@@ -184,7 +184,7 @@ impl Store {
     /// # Errors
     /// [`OperationError`].
     pub fn delete_segment(&self, segment: &SegmentId) -> Result<(), OperationError> {
-        match self.find(&segment.log.topic, segment.log.range)? {
+        match self.find(&segment.log.topic, segment.log.partition)? {
             Some(log) => log.delete_segment(segment.seq).wait(),
             None => Ok(()),
         }
@@ -258,22 +258,22 @@ impl Store {
     ///
     /// # Errors
     /// [`OperationError`].
-    pub fn find(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
-        block_on(self.find_async(topic, range))
+    pub fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>, OperationError> {
+        block_on(self.find_async(topic, partition))
     }
 
     /// The non-blocking form of [`Store::find`].
     ///
     /// # Errors
     /// As [`Store::find`].
-    pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
-        let Some(log) = self.find_for_reading(topic, range).await? else { return Ok(None) };
+    pub async fn find_async(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>, OperationError> {
+        let Some(log) = self.find_for_reading(topic, partition).await? else { return Ok(None) };
         Ok(Some(log.with_key().await))
     }
 
     /// Like [`Store::find_async`], but creates no topic key.
-    pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, OperationError> {
-        let id = LogId { topic: topic.clone(), range };
+    pub async fn find_for_reading(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>, OperationError> {
+        let id = LogId { topic: topic.clone(), partition };
         let found = self.queue_of(&id).request(Class::Maintenance, |reply, admitted| Command::FindLog {
             log: id.clone(),
             reply,

@@ -1,7 +1,7 @@
 //! Lists, adds and reaches drives.
 
 use crate::policies::ACTOR;
-use crate::topics::{range_of, topic_of};
+use crate::topics::{partition_of, topic_of};
 use crate::{DriveInfo, Error, Result, Strandline};
 use std::path::Path;
 use strandline::{LogId, Store};
@@ -31,7 +31,7 @@ impl Strandline {
     /// drive is offline.
     pub fn with_drive_of<T>(&self, topic: &str, partition: u32, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
-        let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };
+        let log = LogId { topic: topic_of(topic)?, partition: partition_of(partition)? };
         call_on(&services.node.drive_of(&log).unwrap_or_else(|_| services.node.lead()), call)
     }
 

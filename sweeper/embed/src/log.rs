@@ -34,7 +34,7 @@ impl Log {
     /// The partition number.
     #[must_use]
     pub fn partition(&self) -> u32 {
-        self.inner.id().range.get()
+        self.inner.id().partition.get()
     }
 
     /// Durably appends a value, and returns its offset.

@@ -1,7 +1,7 @@
 //! Rotates keys, scrubs, previews and explains retention, and reports the status of each drive.
 
 use crate::policies::ACTOR;
-use crate::topics::{range_of, topic_of};
+use crate::topics::{partition_of, topic_of};
 use crate::{BudgetStatus, LogExplained, MemoryBounds, OpenReport, PolicyPreview, Rotated, WriteStatus};
 use crate::{Error, Policy, Result, Strandline};
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ impl Strandline {
     /// [`NotFound`](crate::ErrorKind::NotFound) for a missing partition, and [`Invalid`](crate::ErrorKind::Invalid) for
     /// an invalid name or number.
     pub fn explain(&self, topic: &str, partition: u32) -> Result<LogExplained> {
-        let log = LogId { topic: topic_of(topic)?, range: range_of(partition)? };
+        let log = LogId { topic: topic_of(topic)?, partition: partition_of(partition)? };
         match self.with_drive_of(topic, partition, |_, sweeper| sweeper.explain_log(&log))? {
             Ok(Some(explained)) => Ok(explained),
             Ok(None) => Err(Error::NotFound { topic: topic.to_owned(), partition }),

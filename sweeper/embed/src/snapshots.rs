@@ -73,7 +73,7 @@ impl SnapshotReport {
 impl PartialCopy {
     fn new(log: &LogId, end: Option<u64>, cause: OperationError) -> PartialCopy {
         let topic = String::from_utf8_lossy(log.topic.as_bytes()).into_owned();
-        PartialCopy { topic, partition: log.range.get(), end, cause: cause.into() }
+        PartialCopy { topic, partition: log.partition.get(), end, cause: cause.into() }
     }
 }
 

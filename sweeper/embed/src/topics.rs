@@ -14,7 +14,7 @@ pub(crate) fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-pub(crate) fn range_of(partition: u32) -> Result<RangeNumber> {
+pub(crate) fn partition_of(partition: u32) -> Result<RangeNumber> {
     RangeNumber::new(partition).ok_or_else(|| Error::Invalid(format!("partition number {partition} is too large")))
 }
 
@@ -41,9 +41,9 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::log`].
     pub async fn log_async(&self, topic: &str, partition: u32) -> Result<Log> {
-        let (range, id) = (range_of(partition)?, topic_of(topic)?);
+        let (partition, id) = (partition_of(partition)?, topic_of(topic)?);
         self.lock_name(topic)?.await;
-        Ok(self.wrap(self.call(|node| async move { Ok(node.log(&id, range).await?) }).await?))
+        Ok(self.wrap(self.call(|node| async move { Ok(node.log(&id, partition).await?) }).await?))
     }
 
     /// Opens one partition of a topic, or fails with [`Error::NotFound`].
@@ -67,9 +67,9 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::existing_log`].
     pub async fn existing_log_async(&self, topic: &str, partition: u32) -> Result<Log> {
-        let (range, id) = (range_of(partition)?, topic_of(topic)?);
+        let (partition, id) = (partition_of(partition)?, topic_of(topic)?);
         self.lock_name(topic)?.await;
-        let found = self.call(|node| async move { Ok(node.find(&id, range).await?) }).await?;
+        let found = self.call(|node| async move { Ok(node.find(&id, partition).await?) }).await?;
         Ok(self.wrap(found.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition })?))
     }
 
@@ -118,8 +118,11 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::topics`].
     pub async fn topics_async(&self) -> Result<BTreeMap<String, Vec<u32>>> {
         let topics = self.call(|node| async move { Ok(node.topics().await?) }).await?;
-        let topics = topics.into_iter().filter_map(|(topic, ranges)| {
-            Some((str::from_utf8(topic.as_bytes()).ok()?.to_owned(), ranges.iter().map(|range| range.get()).collect()))
+        let topics = topics.into_iter().filter_map(|(topic, partitions)| {
+            Some((
+                str::from_utf8(topic.as_bytes()).ok()?.to_owned(),
+                partitions.iter().map(|partition| partition.get()).collect(),
+            ))
         });
         Ok(topics.collect())
     }

@@ -280,7 +280,7 @@ fn an_offline_drive_fails_the_preview_and_the_explanation_of_its_partition() {
     let (directory, store) = open(3);
     for partition in 0..3 {
         let explained = block_on(store.explain_async("t", partition)).expect("an explanation");
-        assert_eq!(explained.log.range.get(), partition);
+        assert_eq!(explained.log.partition.get(), partition);
         assert!(!explained.segments.is_empty());
     }
     take_offline(&directory, &store, 2);

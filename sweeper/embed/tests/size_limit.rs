@@ -118,7 +118,7 @@ fn a_lowered_limit_or_segment_size_applies_without_another_append() {
     append(&resized, 30, 100_000);
     let id = resized.engine().id();
     let options = LogOptions { segment_bytes: Some(2 << 20), ..LogOptions::default() };
-    store.with(|store, _| store.log_with(&id.topic, id.range, options)).expect("open").expect("a log");
+    store.with(|store, _| store.log_with(&id.topic, id.partition, options)).expect("open").expect("a log");
     wait_until(|| resized.engine().stats().wait().expect("statistics").segments[0].state == SegmentState::Sealed);
 }
 

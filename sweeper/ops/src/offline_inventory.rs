@@ -56,7 +56,7 @@ fn log_of(view: &View, log: &ListedLog) -> Result<wire::Log, OpsError> {
         }
     }
     Ok(wire::Log {
-        range: log.id.range.get(),
+        range: log.id.partition.get(),
         start: log.start.0,
         end: segments.last().map_or(log.start.0, |last| last.end),
         failed,

@@ -131,7 +131,7 @@ impl Catalog {
     }
 
     pub(super) fn log(&self, id: &LogId) -> Option<&Log> {
-        self.get(&id.topic)?.partitions.get(&id.range)
+        self.get(&id.topic)?.partitions.get(&id.partition)
     }
 
     /// Replaces or removes a topic's entry, unless the new one is the same.

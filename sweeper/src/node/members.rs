@@ -36,7 +36,7 @@ impl Member {
                 return Member { is_declared, starts: None };
             }
             if log.earliest().0 > 0 {
-                starts.insert(log.id().range.get(), log.earliest().0);
+                starts.insert(log.id().partition.get(), log.earliest().0);
             }
         }
         Member { is_declared, starts: Some(starts) }

@@ -42,7 +42,7 @@ impl Problems {
 }
 
 pub(super) fn name(log: &strandline::LogId) -> String {
-    format!("{}-r{}", show(&log.topic), log.range.get())
+    format!("{}-r{}", show(&log.topic), log.partition.get())
 }
 
 /// The first few names and a count of the rest, or `None` if there are none.

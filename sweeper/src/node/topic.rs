@@ -93,7 +93,9 @@ pub(super) struct NewTopic<'a> {
 
 impl NewTopic<'_> {
     pub fn logs(&self) -> impl Iterator<Item = LogId> {
-        (0..self.partitions).filter_map(RangeNumber::new).map(|range| LogId { topic: self.topic.clone(), range })
+        (0..self.partitions)
+            .filter_map(RangeNumber::new)
+            .map(|partition| LogId { topic: self.topic.clone(), partition })
     }
 }
 

@@ -148,7 +148,7 @@ fn write_rate(store: &Store, kept: &KeptLog, now: &Now) -> Option<WriteRate> {
     };
     // The file size is only a lower bound, but saves a request for each log that is too slow for a warning.
     if write_rate.segments_per_day(None) > decide::SEGMENTS_A_DAY_MAX {
-        write_rate.segment_bytes = store.find(&kept.id.topic, kept.id.range).ok()??.segment_bytes().wait().ok()?;
+        write_rate.segment_bytes = store.find(&kept.id.topic, kept.id.partition).ok()??.segment_bytes().wait().ok()?;
     }
     Some(write_rate)
 }

@@ -295,7 +295,7 @@ fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut Scr
 }
 
 fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), OperationError> {
-    match store.find(&segment.log.topic, segment.log.range)? {
+    match store.find(&segment.log.topic, segment.log.partition)? {
         Some(log) => log.rebuild_index(segment.seq).wait(),
         None => Err(OperationError::NoSuchLog { log: segment.log.clone() }),
     }

@@ -15,17 +15,17 @@ pub const NOW: u64 = 1_700_000_000_000;
 pub const HOUR: u64 = 3_600_000;
 pub const DAY: u64 = 24 * HOUR;
 
-pub fn log_id(topic: impl AsRef<[u8]>, range: u32) -> LogId {
+pub fn log_id(topic: impl AsRef<[u8]>, partition: u32) -> LogId {
     let topic = Topic::new(topic).expect("a short topic");
-    LogId { topic, range: RangeNumber::new(range).expect("a small range") }
+    LogId { topic, partition: RangeNumber::new(partition).expect("a small range") }
 }
 
 pub fn seq(number: u32) -> Seq {
     Seq::new(number).expect("a small seq")
 }
 
-pub fn segment_id(topic: impl AsRef<[u8]>, range: u32, number: u32) -> SegmentId {
-    SegmentId { log: log_id(topic, range), seq: seq(number) }
+pub fn segment_id(topic: impl AsRef<[u8]>, partition: u32, number: u32) -> SegmentId {
+    SegmentId { log: log_id(topic, partition), seq: seq(number) }
 }
 
 /// A sealed segment of ten records and a hundred bytes.
@@ -209,7 +209,7 @@ pub fn any_topic() -> impl Strategy<Value = Vec<u8>> {
 
 pub fn any_id() -> impl Strategy<Value = SegmentId> {
     let number = || prop_oneof![0..3_u32, 250..260_u32, Just(i32::MAX as u32)];
-    (any_topic(), number(), number()).prop_map(|(topic, range, number)| segment_id(topic, range, number))
+    (any_topic(), number(), number()).prop_map(|(topic, partition, number)| segment_id(topic, partition, number))
 }
 
 /// Valid, nearly valid and arbitrary directory names.

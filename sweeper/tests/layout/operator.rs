@@ -63,7 +63,7 @@ pub fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
 }
 
 fn partitions(topic: &Topic) -> [LogId; 2] {
-    [0, 1].map(|number| LogId { topic: topic.clone(), range: RangeNumber::new(number).expect("small") })
+    [0, 1].map(|number| LogId { topic: topic.clone(), partition: RangeNumber::new(number).expect("small") })
 }
 
 impl World {

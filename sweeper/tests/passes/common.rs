@@ -56,7 +56,7 @@ pub fn segments(store: &Store, name: &str) -> usize {
 }
 
 pub fn log_id(name: &str) -> LogId {
-    LogId { topic: topic(name), range: RangeNumber::default() }
+    LogId { topic: topic(name), partition: RangeNumber::default() }
 }
 
 /// Appends one record.

@@ -110,7 +110,7 @@ fn explain_warns_of_unsuitable_limits_and_ignores_absent_logs() {
     let segment_max_age_ms = Bound::Is(MINUTE);
     set_policy(&store, "rare", Policy { max_age_ms: Bound::Is(10_000), segment_max_age_ms, ..Policy::default() });
     assert_eq!(explain(&sweep, &store, "rare", now).warnings, [], "the roll age cannot be lowered");
-    let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
+    let nowhere = LogId { topic: topic("nowhere"), partition: RangeNumber::default() };
     let explained = sweep.explain_log((&store, &nowhere), now, &Limits::default(), Schedule::default());
     assert_eq!(explained, Ok(None));
     assert_eq!(store.topics().expect("an open store").len(), 1, "explaining creates no log");

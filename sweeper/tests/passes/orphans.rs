@@ -138,7 +138,7 @@ pub fn given_up(report: &OrphanReport) -> Vec<String> {
 }
 
 fn id(name: &str, seq: u32) -> SegmentId {
-    let log = LogId { topic: topic(name), range: RangeNumber::default() };
+    let log = LogId { topic: topic(name), partition: RangeNumber::default() };
     SegmentId { log, seq: Seq::new(seq).expect("small") }
 }
 

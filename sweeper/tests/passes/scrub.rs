@@ -19,7 +19,7 @@ use strandline_sweeper::worker::{Every, Pass as _};
 const ROUND: Duration = Duration::from_secs(3_600);
 
 fn segment(name: &str, seq: u32) -> SegmentId {
-    let log = strandline::LogId { topic: topic(name), range: strandline::RangeNumber::default() };
+    let log = strandline::LogId { topic: topic(name), partition: strandline::RangeNumber::default() };
     SegmentId { log, seq: Seq::new(seq).expect("small") }
 }
 

@@ -17,7 +17,7 @@ fn config(root: &Path) -> Config {
 }
 
 fn log(name: &str) -> LogId {
-    LogId { topic: topic(name), range: RangeNumber::default() }
+    LogId { topic: topic(name), partition: RangeNumber::default() }
 }
 
 /// Creates a closed store whose manifest holds exactly these edits.

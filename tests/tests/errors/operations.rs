@@ -182,7 +182,7 @@ fn options_that_cannot_work_are_refused_and_name_the_field() {
     let refused = store.log_with(&topic("o"), RangeNumber::default(), options).expect_err("too small");
     assert!(matches!(&refused, LogError::Options(error) if error.to_string().contains("segment_bytes")), "{refused}");
     let refused = store.create_topic(&topic("o"), u32::MAX).expect_err("too many");
-    assert_eq!(refused, LogError::TooManyRanges { ranges: u32::MAX });
+    assert_eq!(refused, LogError::TooManyPartitions { partitions: u32::MAX });
     assert!(store.topics().expect("an open store").is_empty(), "nothing was made");
 }
 
@@ -202,7 +202,7 @@ fn a_segment_age_under_a_minute_or_for_a_missing_log_is_rejected() {
     }
     assert_eq!(store.set_segment_max_age(log.id(), None).wait(), Ok(()));
     assert_eq!(log.stats().wait().expect("statistics").segment_max_age_ms, None);
-    let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
+    let nowhere = LogId { topic: topic("nowhere"), partition: RangeNumber::default() };
     assert_eq!(store.set_segment_max_age(&nowhere, None).wait(), Err(OperationError::NoSuchLog { log: nowhere }));
     assert_eq!(store.topics().expect("an open store").len(), 1, "no log was made by it");
 }

@@ -67,7 +67,7 @@ impl Machine {
     }
 
     fn opened(&mut self, name: &str) -> Result<OpenedLog, LogError> {
-        let log = LogId { topic: Topic::new(name).expect("a topic"), range: RangeNumber::default() };
+        let log = LogId { topic: Topic::new(name).expect("a topic"), partition: RangeNumber::default() };
         self.request(|reply, queue| Command::OpenLog {
             log,
             options: strandline::LogOptions::default(),
@@ -237,7 +237,7 @@ fn a_disk_error_during_open_is_reported() {
 fn a_dead_shard_fails_pending_log_opens() {
     let machine = Machine::new();
     let (reply, pending) = pair();
-    let log = LogId { topic: Topic::new("a").expect("a topic"), range: RangeNumber::default() };
+    let log = LogId { topic: Topic::new("a").expect("a topic"), partition: RangeNumber::default() };
     machine.queue.push(Command::OpenLog {
         log,
         options: strandline::LogOptions::default(),

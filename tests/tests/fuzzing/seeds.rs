@@ -287,7 +287,7 @@ fn manifest() {
 fn later_entries() {
     use strandline::format::manifest::Edit;
     use strandline::format::manifest::{FramePlace, encode_frame};
-    let log = || LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
+    let log = || LogId { topic: Topic::new("t").expect("a name"), partition: RangeNumber::default() };
     let entries = [
         Edit::LeaderEpoch { log: log(), epoch: 2, start: Offset(3) },
         Edit::HighWatermark { log: log(), offset: Some(Offset(3)) },
@@ -305,7 +305,7 @@ fn payload(frame: &[u8]) -> Vec<u8> {
 }
 
 fn history() -> Vec<Edit> {
-    let log = LogId { topic: Topic::new("t").expect("short"), range: RangeNumber::default() };
+    let log = LogId { topic: Topic::new("t").expect("short"), partition: RangeNumber::default() };
     let segment = |seq| SegmentId { log: log.clone(), seq: Seq::new(seq).expect("small") };
     let prepared = |seq: u32| Edit::Prepared {
         segment: segment(seq),

@@ -38,12 +38,12 @@ pub fn segment() -> SegmentId {
 }
 
 pub fn log() -> LogId {
-    let range = RangeNumber::new(3).expect("within the limit");
-    LogId { topic: Topic::new("orders/\u{e9}").expect("within the limits"), range }
+    let partition = RangeNumber::new(3).expect("within the limit");
+    LogId { topic: Topic::new("orders/\u{e9}").expect("within the limits"), partition }
 }
 
 fn header(name: &'static str, state: SegmentState) -> Golden {
-    let spare = LogId { topic: Topic::new("").expect("within the limits"), range: RangeNumber::default() };
+    let spare = LogId { topic: Topic::new("").expect("within the limits"), partition: RangeNumber::default() };
     let (segment, generation) = match state {
         SegmentState::Spare => (SegmentId { log: spare, seq: Seq::default() }, Generation(0)),
         _ => (segment(), Generation(2)),

@@ -224,7 +224,7 @@ fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
 }
 
 fn log_id(number: usize) -> LogId {
-    LogId { topic: topic(format!("{number:0150}")), range: RangeNumber::default() }
+    LogId { topic: topic(format!("{number:0150}")), partition: RangeNumber::default() }
 }
 
 /// A manifest with space to spare, and `logs` logs.

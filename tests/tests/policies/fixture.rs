@@ -160,8 +160,8 @@ impl PolicyFixture {
     }
 
     /// Creates or opens a partition.
-    pub fn log(&mut self, name: &str, range: u32) -> Option<LogNumber> {
-        let log = LogId { topic: topic(name), range: RangeNumber::new(range).expect("small") };
+    pub fn log(&mut self, name: &str, partition: u32) -> Option<LogNumber> {
+        let log = LogId { topic: topic(name), partition: RangeNumber::new(partition).expect("small") };
         let opened = self.command(|reply, queue| {
             let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("capacity"));
             Command::OpenLog { log, options, reply, admitted }

@@ -130,7 +130,8 @@ impl Incarnation {
     }
 
     async fn groups(&self) -> Groups<Types> {
-        let log = strandline::LogId { topic: Topic::new("raft").expect("a valid name"), range: RangeNumber::default() };
+        let log =
+            strandline::LogId { topic: Topic::new("raft").expect("a valid name"), partition: RangeNumber::default() };
         let (reply, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("free space");
         self.queue.push(Command::OpenLog { log: log.clone(), options: LogOptions::default(), reply, admitted });

@@ -142,7 +142,7 @@ fn child_that_maps_no_file() {
     log.truncate_to(Offset(50)).wait().expect("a cut");
     assert_eq!(values(&log).len(), 50);
     log.trim(Offset(30)).wait().expect("a trim");
-    store.delete_log(&other.id().topic, other.id().range).expect("a deletion");
+    store.delete_log(&other.id().topic, other.id().partition).expect("a deletion");
     if maps == "yes" {
         drop(std::fs::File::open("/proc/self/exe").map(|file| seccomp::map(&file)));
     }

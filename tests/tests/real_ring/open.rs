@@ -50,11 +50,11 @@ fn logs_of_any_name_live_side_by_side() {
     for incarnation in 0..2 {
         let store = open(small(dir.path()));
         for (number, name) in names.into_iter().enumerate() {
-            for range in [0, 1, i32::MAX as u32] {
+            for partition in [0, 1, i32::MAX as u32] {
                 let topic = Topic::new(name).expect("a topic");
-                let log = store.log(&topic, RangeNumber::new(range).expect("a range")).expect("a log");
-                assert_eq!(values(&log), vec![format!("{number} {range}").into_bytes(); incarnation]);
-                append(&log, format!("{number} {range}").as_bytes());
+                let log = store.log(&topic, RangeNumber::new(partition).expect("a range")).expect("a log");
+                assert_eq!(values(&log), vec![format!("{number} {partition}").into_bytes(); incarnation]);
+                append(&log, format!("{number} {partition}").as_bytes());
             }
         }
         assert!(store.report().strays.is_empty(), "{:?}", store.report());

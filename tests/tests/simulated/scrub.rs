@@ -330,7 +330,7 @@ fn a_piecewise_scrub_reports_the_same_damage_as_a_full_scan() {
 }
 
 fn cursor(begun_ms: u64, seq: u32) -> ScrubCursor {
-    let log = LogId { topic: Topic::new("t0").expect("a name"), range: RangeNumber::default() };
+    let log = LogId { topic: Topic::new("t0").expect("a name"), partition: RangeNumber::default() };
     ScrubCursor { begun_ms, at: ScrubAt::Behind(SegmentId { log, seq: Seq::new(seq).expect("small") }) }
 }
 

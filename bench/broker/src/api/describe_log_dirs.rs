@@ -35,7 +35,7 @@ pub(super) async fn handle(
 
 fn describe_topics(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
     let partition = |log: &LogInfo| {
-        DescribeLogDirsPartition::default().with_partition_index(log.id.range.get() as i32).with_partition_size(
+        DescribeLogDirsPartition::default().with_partition_index(log.id.partition.get() as i32).with_partition_size(
             log.segments.iter().filter(|segment| !segment.is_remote()).map(|segment| segment.byte_size as i64).sum(),
         )
     };
@@ -47,7 +47,7 @@ fn describe_topics(inventory: &Inventory, request: &DescribeLogDirsRequest) -> V
             Some(topics) => Some(&topics.iter().find(|topic| &**topic.topic == name)?.partitions),
         };
         let is_requested =
-            |log: &&LogInfo| requested.is_none_or(|requested| requested.contains(&(log.id.range.get() as i32)));
+            |log: &&LogInfo| requested.is_none_or(|requested| requested.contains(&(log.id.partition.get() as i32)));
         let partitions = logs.iter().filter(is_requested).map(partition).collect();
         Some(
             DescribeLogDirsTopic::default()

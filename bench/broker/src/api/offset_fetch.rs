@@ -54,7 +54,7 @@ fn find(broker: &Broker, group: &str, requested: Option<impl Iterator<Item = (To
     let Some(requested) = requested else {
         for (log, committed) in broker.node.committed_by(group) {
             let Some(topic) = log.id().topic.as_readable() else { continue };
-            found.entry(topic.to_owned()).or_default().insert(log.id().range.get() as i32, Ok(Some(committed)));
+            found.entry(topic.to_owned()).or_default().insert(log.id().partition.get() as i32, Ok(Some(committed)));
         }
         return found;
     };

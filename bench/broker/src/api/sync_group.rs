@@ -62,7 +62,7 @@ pub(super) async fn handle(broker: &Arc<Broker>, request: SyncGroupRequest, fram
 }
 
 async fn register_in_queues(broker: &Broker, group: &str, assignment: &[u8]) {
-    let find = |id: LogId| broker.topics.log(str::from_utf8(id.topic.as_bytes()).ok()?, id.range.get() as i32);
+    let find = |id: LogId| broker.topics.log(str::from_utf8(id.topic.as_bytes()).ok()?, id.partition.get() as i32);
     // A client can list a partition any number of times.
     let logs = HashMap::<_, _>::from_iter(partitions(assignment).filter_map(find).map(|log| (log.handle_id(), log)));
     if let Err(error) = broker.node.register_assignment(group, logs.into_values().collect()).await {

@@ -15,7 +15,7 @@ pub(super) fn topics(group: &Group) -> BTreeSet<Topic> {
 pub(crate) fn partitions(assignment: &[u8]) -> impl Iterator<Item = LogId> {
     parse(assignment).0.into_iter().flat_map(|(topic, numbers)| {
         let log = move |number: &[u8; 4]| {
-            Some(LogId { topic: topic.clone(), range: RangeNumber::new(u32::from_be_bytes(*number))? })
+            Some(LogId { topic: topic.clone(), partition: RangeNumber::new(u32::from_be_bytes(*number))? })
         };
         numbers.iter().filter_map(log)
     })
@@ -36,7 +36,8 @@ pub(super) fn withhold(group: &Group, assignment: &mut Bytes, is_withheld: impl 
     for (topic, partitions) in topics {
         let mut kept = partitions.to_vec();
         kept.retain(|number| {
-            let log = RangeNumber::new(u32::from_be_bytes(*number)).map(|range| LogId { topic: topic.clone(), range });
+            let log = RangeNumber::new(u32::from_be_bytes(*number))
+                .map(|partition| LogId { topic: topic.clone(), partition });
             log.filter(&is_withheld).map(|log| withheld.push(log)).is_none()
         });
         rest.put_u16(topic.as_bytes().len() as u16);

@@ -115,8 +115,8 @@ impl Engine for Ours {
 /// The one log of a topic.
 fn log(store: &Store, topic: &str) -> Result<Log> {
     let topic = Topic::new(topic).context("cannot name a topic")?;
-    let range = RangeNumber::new(0).context("cannot name a range")?;
-    store.log_with(&topic, range, LogOptions::default()).context("cannot open a log")
+    let partition = RangeNumber::new(0).context("cannot name a range")?;
+    store.log_with(&topic, partition, LogOptions::default()).context("cannot open a log")
 }
 
 /// Submits one record in its own batch.

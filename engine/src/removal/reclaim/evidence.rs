@@ -197,7 +197,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn header(state: SegmentState, uid: u128, generation: u32) -> [u8; 4096] {
-        let log = LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
+        let log = LogId { topic: Topic::new("t").expect("a name"), partition: RangeNumber::default() };
         let is_live = state == SegmentState::Live;
         let header = SegmentHeader {
             uid: Uid(uid),

@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_name_stays_reserved_after_removal_has_stopped() {
         let pending = Arc::new(PendingRemovals::default());
-        let log = LogId { topic: Topic::new("t").expect("a topic"), range: RangeNumber::default() };
+        let log = LogId { topic: Topic::new("t").expect("a topic"), partition: RangeNumber::default() };
         let segment = SegmentId { log, seq: Seq::default() };
         let next = |uid| Outgoing::next(&segment, (Uid(uid), Generation(2)), &pending);
         drop(next(1));

@@ -79,7 +79,7 @@ impl std::ops::IndexMut<LogNumber> for LogTable {
 
 impl LogTable {
     pub fn new() -> LogTable {
-        let id = LogId { topic: Topic::new("deleted").expect("a valid name"), range: RangeNumber::default() };
+        let id = LogId { topic: Topic::new("deleted").expect("a valid name"), partition: RangeNumber::default() };
         let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
         placeholder.delete();
         let (slots, numbers, creating, streak, deleted, ready, mailbox) = Default::default();
@@ -124,7 +124,7 @@ impl LogTable {
     /// The logs of one topic, or all.
     pub fn ids(&self, topic: Option<Topic>) -> Vec<LogId> {
         let Some(topic) = topic else { return self.numbers.keys().cloned().collect() };
-        let from = self.numbers.range(LogId { topic: topic.clone(), range: RangeNumber::default() }..);
+        let from = self.numbers.range(LogId { topic: topic.clone(), partition: RangeNumber::default() }..);
         from.map(|(id, _)| id).take_while(|id| id.topic == topic).cloned().collect()
     }
 
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_freed_log_reads_as_deleted_and_its_number_is_not_reused() {
-        let id = |name| LogId { topic: Topic::new(name).expect("a name"), range: RangeNumber::default() };
+        let id = |name| LogId { topic: Topic::new(name).expect("a name"), partition: RangeNumber::default() };
         let (mut logs, log) = (LogTable::new(), |name| Box::new(Log::new(id(name), Meta::default(), None)));
         let [first, _] = ["a", "b"].map(|name| logs.insert(log(name)));
         assert_eq!(logs.reap(|_| false), [], "live logs stay");

@@ -27,5 +27,5 @@ pub use operation::ReplicaChange;
 /// The shard that runs a log. Nothing on disk depends on this mapping.
 pub(crate) fn shard_of(log: &crate::id::LogId, shards: usize) -> usize {
     let topic = crate::format::checksum::crc32c(log.topic.as_bytes());
-    topic.wrapping_add(log.range.get()) as usize % shards.max(1)
+    topic.wrapping_add(log.partition.get()) as usize % shards.max(1)
 }

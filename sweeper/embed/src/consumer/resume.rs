@@ -33,7 +33,7 @@ impl Consumer {
     pub(super) fn add_partitions(&mut self, logs: &[strandline::Log]) {
         let is_open = !self.partitions.is_empty();
         for log in logs {
-            let partition = log.id().range.get();
+            let partition = log.id().partition.get();
             let known = self.partitions.get(&partition);
             if self.only.is_some_and(|only| only != partition)
                 || known.is_some_and(|known| known.log.inner.is_same(log))

@@ -145,7 +145,7 @@ fn of_open(error: &OpenError) -> ErrorKind {
 fn of_log(error: &LogError) -> ErrorKind {
     match error {
         LogError::Options(_) | LogError::OtherDrive { .. } => ErrorKind::Invalid,
-        LogError::TooManyLogs { .. } | LogError::TooManyRanges { .. } => ErrorKind::Limit,
+        LogError::TooManyLogs { .. } | LogError::TooManyPartitions { .. } => ErrorKind::Limit,
         LogError::ManifestFull { .. } => ErrorKind::Full,
         LogError::Manifest(source) => of_disk(source),
         LogError::Overloaded { .. } | LogError::ShardGone => ErrorKind::Unavailable,

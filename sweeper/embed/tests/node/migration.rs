@@ -41,7 +41,7 @@ fn contents(node: &Node) -> Contents {
     let mut offsets = Vec::new();
     for group in node.topics_by_group().into_keys() {
         for (log, committed) in node.committed_by(&group) {
-            offsets.push((group.clone(), log.id().range.get(), committed.offset));
+            offsets.push((group.clone(), log.id().partition.get(), committed.offset));
         }
     }
     Contents { batches, offsets }

@@ -132,7 +132,7 @@ impl Dump {
         let topic = service::topic(&self.what).ok();
         let of_topic = || all.iter().filter(|log| Some(&log.id.topic) == topic.as_ref());
         let logs: Vec<_> =
-            of_topic().filter(|log| range.is_none_or(|range| log.id.range.get() == range)).cloned().collect();
+            of_topic().filter(|log| range.is_none_or(|range| log.id.partition.get() == range)).cloned().collect();
         if let Some(range) = range.filter(|_| logs.is_empty() && of_topic().next().is_some()) {
             let topic = &self.what;
             let message = format!("topic {topic:?} has no range {range}: `strandline ls {topic}` lists its segments");

@@ -41,7 +41,7 @@ impl Explain {
             OpsError::new(Exit::Refused, "no_such_topic", message)
         };
         let id = segment(&self.what).map_err(|_| unknown())?;
-        let (topic, range) = (show(&id.log.topic), id.log.range.get());
+        let (topic, range) = (show(&id.log.topic), id.log.partition.get());
         let mut log: Explained = handle.request(AdminRequest::Explain { topic, range }).map_err(|_| unknown())?;
         log.segments.retain(|segment| segment.segment == self.what);
         if log.segments.is_empty() { Err(unknown()) } else { Ok(vec![log]) }

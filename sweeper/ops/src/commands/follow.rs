@@ -56,12 +56,12 @@ pub(super) fn run(dump: &Dump, globals: &Globals, view: View, output: &mut Outpu
         } else {
             // Reading the files also skips corruption, and works while the server restarts.
             for (view, log) in logs(dump, &views)? {
-                let reached = match next.get(&log.id.range.get()).copied().or(from) {
+                let reached = match next.get(&log.id.partition.get()).copied().or(from) {
                     Some(from) if output.left > 0 => dump.print(view, &log.segments, from.max(log.start.0), output)?,
                     Some(from) => from,
                     None => end(view, &log)?,
                 };
-                next.insert(log.id.range.get(), reached);
+                next.insert(log.id.partition.get(), reached);
             }
             FILES_INTERVAL
         };

@@ -129,7 +129,7 @@ fn for_dump(globals: &Globals, dump: &super::dump::Dump) -> Result<Globals, OpsE
     let globals = if matches!(target, Target::Node(_)) { target.for_node(globals) } else { globals.clone() };
     if let Ok(segment) = service::segment(&dump.what)
         && !globals.root()?.join(&dump.what).exists()
-        && let Some(drive) = target.drive_of(&segment.log.topic, segment.log.range.get())
+        && let Some(drive) = target.drive_of(&segment.log.topic, segment.log.partition.get())
     {
         return Ok(at(&globals, drive.require()?));
     }

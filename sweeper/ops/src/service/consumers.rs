@@ -34,7 +34,7 @@ impl ConsumerLag {
         ConsumerLag {
             group: group.to_owned(),
             topic: crate::topic_text::show(&log.id().topic),
-            partition: log.id().range.get(),
+            partition: log.id().partition.get(),
             committed,
             lag,
             expired: log.earliest().0.saturating_sub(committed),

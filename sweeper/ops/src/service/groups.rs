@@ -72,7 +72,7 @@ impl AdminService {
         };
         let record = |_: Option<&Vec<Moved>>, base| AuditRecord {
             group: Some(audit::text(&reset.group)),
-            range: reset.range,
+            partition: reset.range,
             to: Some(audit::text(&reset.to)),
             ..audit_event("group_offsets_reset", &topic, base)
         };

@@ -41,7 +41,7 @@ fn log(log: &LogInfo) -> wire::Log {
         sealed_at_ms: segment.sealed_at_ms,
     };
     wire::Log {
-        range: log.id.range.get(),
+        range: log.id.partition.get(),
         start: log.bounds.start.0,
         end: log.bounds.end.0,
         failed: log

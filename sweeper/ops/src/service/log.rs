@@ -13,7 +13,7 @@ impl AdminService {
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
         let refused =
             || OpsError::new(Exit::Usage, "bad_range", format!("invalid range {range}: the maximum is 2147483647"));
-        Ok(LogId { topic: topic(name)?, range: RangeNumber::new(range).ok_or_else(refused)? })
+        Ok(LogId { topic: topic(name)?, partition: RangeNumber::new(range).ok_or_else(refused)? })
     }
 
     pub(super) fn no_such_log(id: &LogId) -> OpsError {
@@ -22,7 +22,7 @@ impl AdminService {
 
     pub(super) fn log(&self, topic: &str, range: u32) -> Result<strandline::Log, OpsError> {
         let id = AdminService::log_id(topic, range)?;
-        strandline::pending::block_on(self.node().find(&id.topic, id.range))?
+        strandline::pending::block_on(self.node().find(&id.topic, id.partition))?
             .ok_or_else(|| AdminService::no_such_log(&id))
     }
 

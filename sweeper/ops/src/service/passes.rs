@@ -98,7 +98,7 @@ impl AdminService {
         let Audited { done: report, unaudited } = self.run_pass(dry_run, actor, pass, event)?;
         let left = report.left.iter().map(|(log, why)| Left {
             topic: show(&log.topic),
-            range: log.range.get(),
+            range: log.partition.get(),
             why: why.to_string(),
         });
         Ok(Compacted {
@@ -291,7 +291,7 @@ fn swept(report: &Report) -> Swept {
 fn compacted(log: &LogCompacted) -> CompactedLog {
     CompactedLog {
         topic: show(&log.log.topic),
-        range: log.log.range.get(),
+        range: log.log.partition.get(),
         superseded: log.outcome.tally.superseded,
         tombstones: log.outcome.tally.tombstones,
         // A dry run cannot know the rewritten size including the index, so use the bytes of the removed records.
@@ -333,7 +333,7 @@ fn explained(segment: &SegmentExplained) -> ExplainedSegment {
 fn explained_log(log: &LogExplained) -> Explained {
     Explained {
         topic: show(&log.log.topic),
-        range: log.log.range.get(),
+        range: log.log.partition.get(),
         fields: fields(&log.effective),
         record_lives_at_most_ms: log.record_lives_at_most_ms,
         segments: log.segments.iter().map(explained).collect(),

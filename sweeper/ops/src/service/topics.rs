@@ -93,7 +93,7 @@ impl AdminService {
         let seal = || Ok::<_, OpsError>(self.log(name, range)?.seal().wait()?);
         let segment = |sealed: &Sealed| sealed.segment.as_ref().map(|segment| directory_name(segment).to_string());
         let record = |sealed: Option<&Sealed>, base| AuditRecord {
-            range: Some(range),
+            partition: Some(range),
             segment: sealed.and_then(segment),
             ..audit_event("log_sealed", &id.topic, base)
         };

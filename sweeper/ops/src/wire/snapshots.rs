@@ -60,12 +60,12 @@ impl SnapshotTaken {
         let strandline::Snapshot { path, logs, segments, logical_bytes, left_out, cut_short } = taken;
         let left_out = left_out.into_iter().map(|(log, why)| LeftOut {
             topic: show(&log.topic),
-            range: log.range.get(),
+            range: log.partition.get(),
             why: why.to_string(),
         });
         let cut_short = cut_short.into_iter().map(|(log, end, why)| CutShort {
             topic: show(&log.topic),
-            range: log.range.get(),
+            range: log.partition.get(),
             end: end.0,
             why: why.to_string(),
         });

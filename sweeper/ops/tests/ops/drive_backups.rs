@@ -432,6 +432,7 @@ fn a_surviving_drive_brings_whole_topics_with_their_policies_and_leaves_no_unuse
     assert!(!has_problem(&node, "partition_missing"));
     assert_whole(&node, "moved", 3);
     let survived = host.state("c").logs.into_keys().filter(|log| log.topic.as_bytes() == b"new");
-    let lengths = Vec::from_iter(survived.map(|log| values(&node.log("new", log.range.get()).expect("listed")).len()));
+    let lengths =
+        Vec::from_iter(survived.map(|log| values(&node.log("new", log.partition.get()).expect("listed")).len()));
     assert!(!lengths.is_empty() && lengths.iter().all(|length| *length == 2), "{lengths:?}");
 }

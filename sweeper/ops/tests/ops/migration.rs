@@ -131,7 +131,7 @@ impl Old {
         let mut batches = Vec::new();
         for log in logs.iter().filter(|log| !log.id.topic.as_bytes().starts_with(b"__")) {
             let topic = strandline_sweeper::topic_text::show(&log.id.topic);
-            let output = self.run_at(root, &format!("--json dump {topic} --range {}", log.id.range.get()));
+            let output = self.run_at(root, &format!("--json dump {topic} --range {}", log.id.partition.get()));
             assert_eq!(output.code, 0, "{}: {}: {}", self.archive, log.id, output.err);
             for line in output.out.lines() {
                 let batch: serde_json::Value = serde_json::from_str(line).expect("JSON");

@@ -81,7 +81,7 @@ impl Node {
     pub(super) async fn leave_by_deletion(&self, group: &str, changes: &[Change]) -> Result<()> {
         let mut deleted = BTreeMap::<&Topic, BTreeMap<_, _>>::new();
         for (log, _) in changes.iter().filter(|(_, new)| new.is_none()) {
-            deleted.entry(&log.id().topic).or_default().insert(log.id().range, log);
+            deleted.entry(&log.id().topic).or_default().insert(log.id().partition, log);
         }
         for (topic, deleted) in deleted {
             let Some(member) = members::get(&self.stored_policies(), topic, group) else { continue };

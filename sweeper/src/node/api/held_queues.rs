@@ -46,7 +46,7 @@ async fn unread_bytes(drive: &Drive, input: &KeptLog, start: Offset, limit: Opti
     let most: u64 = segments.map(|segment| segment.byte_size).sum();
     if is_local
         && limit.is_some_and(|limit| most >= limit / 2)
-        && let Ok(Some(log)) = drive.store.find_for_reading(&info.id.topic, info.id.range).await
+        && let Ok(Some(log)) = drive.store.find_for_reading(&info.id.topic, info.id.partition).await
         && let Ok(bytes) = log.bytes_from(info, start).await
     {
         return bytes;

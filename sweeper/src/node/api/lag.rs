@@ -61,7 +61,8 @@ impl Node {
         if let Some(offset) = self.committed(group, log.id()).and_then(|row| row.offset.try_into().ok()) {
             return Some(offset);
         }
-        let joined_at = members::get(&self.stored_policies(), &log.id().topic, group)?.start(log.id().range.get())?;
+        let joined_at =
+            members::get(&self.stored_policies(), &log.id().topic, group)?.start(log.id().partition.get())?;
         // Otherwise the group may have a commit that this node lacks.
         let drive = self.controller.drive_of(log.id()).ok()?;
         let is_known =
@@ -202,7 +203,7 @@ impl Node {
         let mut offsets = self.group_offsets();
         offsets.extend(self.uncommitted(&offsets));
         let row = |of: &GroupOffset| {
-            (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().range.get(), of.lag())
+            (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().partition.get(), of.lag())
         };
         series::publish_consumer_lag(offsets.iter().map(row).collect());
     }

@@ -108,7 +108,7 @@ impl Node {
     /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
     pub fn offset_changes(&self, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<Vec<(Log, Option<Committed>)>> {
         let logs = self.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
-        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
+        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().partition.get()] as i64)));
         Ok(logs.iter().map(change).collect())
     }
 

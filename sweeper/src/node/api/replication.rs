@@ -116,7 +116,7 @@ impl Node {
             change()
         };
         self.lead().store().audited(actor, run, |_, base| AuditRecord {
-            range: Some(log.id().range.get()),
+            partition: Some(log.id().partition.get()),
             ..audit_event(event, &log.id().topic, base)
         })
     }

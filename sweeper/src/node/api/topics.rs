@@ -89,17 +89,17 @@ impl Node {
 
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
-        self.controller.find(LogId { topic: topic.clone(), range: partition }).await
+        self.controller.find(LogId { topic: topic.clone(), partition }).await
     }
 
     /// Like [`Node::find`], but creates a missing partition.
     pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
-        self.controller.log(LogId { topic: topic.clone(), range: partition }).await
+        self.controller.log(LogId { topic: topic.clone(), partition }).await
     }
 
     /// Opens those partitions from [`Node::topics`] that still exist.
     pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
-        self.controller.find_all(partitions.into_iter().map(|range| LogId { topic: topic.clone(), range }))
+        self.controller.find_all(partitions.into_iter().map(|partition| LogId { topic: topic.clone(), partition }))
     }
 
     /// Makes the checks of [`Node::create_topic`], and changes nothing.
@@ -346,7 +346,7 @@ impl Node {
         };
         self.lead().store().audited(actor, trim, |_, base| AuditRecord {
             is_routine,
-            range: Some(log.id().range.get()),
+            partition: Some(log.id().partition.get()),
             before: Some(before.0),
             ..audit_event("log_trimmed", topic, base)
         })

@@ -38,7 +38,7 @@ impl Unfinished {
     /// Drops the parts that are stored, and those whose log was truncated, restored or deleted.
     pub fn refresh(&mut self, store: &Store) {
         // The logs of a shard that has died are closed too.
-        let is_deleted = |log: &Log| !log.is_open() && store.find(&log.id().topic, log.id().range).is_ok();
+        let is_deleted = |log: &Log| !log.is_open() && store.find(&log.id().topic, log.id().partition).is_ok();
         self.parts.retain(|part| part.log.history() == part.history && !is_deleted(&part.log));
         let is_stored = |part: &Part| part.log.latest() > part.first;
         self.is_committed |= self.parts.iter().any(is_stored);
@@ -253,7 +253,7 @@ pub(super) fn resolve(record: Record, store: &Store) -> Result<Unfinished, stran
     let mut logs = HashMap::new();
     for StoredPart { log, history, first, batch } in record.parts {
         if !logs.contains_key(&log) {
-            logs.insert(log.clone(), store.find(&log.topic, log.range)?);
+            logs.insert(log.clone(), store.find(&log.topic, log.partition)?);
         }
         round.parts.extend(logs[&log].clone().map(|log| Part { log, history, first, batch }));
     }

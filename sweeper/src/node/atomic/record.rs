@@ -35,7 +35,7 @@ pub fn add_part(bytes: &mut Vec<u8>, log: &LogId, history: [u64; 2], first: Offs
     let topic = log.topic.as_bytes();
     bytes.extend((topic.len() as u32).to_le_bytes());
     bytes.extend_from_slice(topic);
-    bytes.extend(log.range.get().to_le_bytes());
+    bytes.extend(log.partition.get().to_le_bytes());
     bytes.extend_from_slice(history.map(u64::to_le_bytes).as_flattened());
     batch.encode_at(first, bytes);
 }
@@ -54,10 +54,10 @@ pub fn decode(mut bytes: &[u8]) -> Option<Record> {
     while !bytes.is_empty() {
         let length = u32::from_le_bytes(take(bytes)?) as usize;
         let topic = Topic::new(bytes.split_off(..length)?).ok()?;
-        let range = RangeNumber::new(u32::from_le_bytes(take(bytes)?))?;
+        let partition = RangeNumber::new(u32::from_le_bytes(take(bytes)?))?;
         let history = [take(bytes)?, take(bytes)?].map(u64::from_le_bytes);
         let (first, batch) = Batch::decode_from(bytes)?;
-        record.parts.push(StoredPart { log: LogId { topic, range }, history, first, batch });
+        record.parts.push(StoredPart { log: LogId { topic, partition }, history, first, batch });
     }
     Some(record)
 }

@@ -158,7 +158,7 @@ mod tests {
         let mut change = Change { term: 1, drives: vec![DriveRecord::default()], ..layout.propose() };
         layout.place_empty(
             &mut change,
-            LogId { topic: Topic::new(name).expect("a name"), range: Default::default() },
+            LogId { topic: Topic::new(name).expect("a name"), partition: Default::default() },
             0,
             7,
         );

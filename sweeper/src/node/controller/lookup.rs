@@ -103,7 +103,7 @@ impl Controller {
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, id: LogId) -> Result<Option<Log>> {
         let Some(drive) = self.only() else { return self.view().open(&id) };
-        let found = drive.store.find_async(&id.topic, id.range).await?;
+        let found = drive.store.find_async(&id.topic, id.partition).await?;
         if !drive.is_changing(&id.topic) {
             return Ok(found);
         }
@@ -116,7 +116,7 @@ impl Controller {
         let found = match self.only() {
             Some(drive) if drive.is_changing(&id.topic) || self.is_elsewhere(&id) => None,
             Some(drive) => {
-                Some(drive.store.log_async(&id.topic, id.range).await?).filter(|_| !drive.is_changing(&id.topic))
+                Some(drive.store.log_async(&id.topic, id.partition).await?).filter(|_| !drive.is_changing(&id.topic))
             }
             None => self.view().open(&id)?,
         };

@@ -303,7 +303,7 @@ impl Session<'_> {
         let mut expected = Catalog::default();
         for logs in logs.chunk_by(|one, other| one.id().topic == other.id().topic) {
             let topic = &logs[0].id().topic;
-            let partitions = logs.iter().map(|log| (log.id().range, log.clone())).collect();
+            let partitions = logs.iter().map(|log| (log.id().partition, log.clone())).collect();
             let settings = TopicSettings::resolve(&layout.policies, topic, drive.defaults());
             let id = TopicId(layout.topics[topic].id);
             expected.set(topic.clone(), Some(TopicEntry { id, state: TopicState::Ready, partitions, settings }));

@@ -146,7 +146,7 @@ impl Session<'_> {
                 anomalies.push((anomaly, number, id.clone()));
                 self.drives()[0].store.unavailable_log(&id)
             };
-            partitions.insert(id.range, served.unwrap_or_else(unavailable));
+            partitions.insert(id.partition, served.unwrap_or_else(unavailable));
         }
         view.anomalies.remove(topic);
         view.anomalies.extend((!anomalies.is_empty()).then(|| (topic.clone(), anomalies)));

@@ -156,7 +156,7 @@ impl Drive {
         let mut probes = self.state.probes.0.lock();
         let deadline = clock::now() + PROBE_WAIT;
         let is_unresolved = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
-            let found = self.store.find_for_reading(&segment.log.topic, segment.log.range);
+            let found = self.store.find_for_reading(&segment.log.topic, segment.log.partition);
             let Ok(log) = strandline::pending::block_on(found) else { return true };
             if let Some(log) = log {
                 let reading = probes.entry(segment.clone()).or_insert_with(|| log.read(*offset, 1));

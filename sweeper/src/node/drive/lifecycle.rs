@@ -216,7 +216,7 @@ impl Exclusive<'_> {
         if !is_bound && let Some(name) = creation.policy.clone() {
             // Only an existing topic can be bound, and the policy sizes the first segments.
             let segment_bytes = policies().definitions.get(name.as_str()).and_then(|policy| self.segment_bytes(policy));
-            let first = LogId { topic: topic.clone(), range: RangeNumber::default() };
+            let first = LogId { topic: topic.clone(), partition: RangeNumber::default() };
             self.open_all_async(vec![(first, LogOptions { segment_bytes, ..LogOptions::default() })]).await?;
             self.store.policies().change(PolicyChange::Bind { topic: topic.clone(), name }, actor).await?;
         }
@@ -225,9 +225,9 @@ impl Exclusive<'_> {
 
     /// Deletes the partitions that a creation has added, unless they were written to directly through the store.
     fn undo(&self, topic: &Topic, existing: &[RangeNumber], creation: &Creation, actor: &str) -> Result<()> {
-        for log in self.logs(topic)?.iter().rev().filter(|log| existing.binary_search(&log.id().range).is_err()) {
+        for log in self.logs(topic)?.iter().rev().filter(|log| existing.binary_search(&log.id().partition).is_err()) {
             if is_unused(log)? {
-                self.store.delete_log(topic, log.id().range)?;
+                self.store.delete_log(topic, log.id().partition)?;
             }
         }
         if creation.policy == Some(own_policy(topic)) {
@@ -247,22 +247,22 @@ impl Exclusive<'_> {
     /// Removes the members of a topic that has no logs. On a supervised drive, the drive layout decides that.
     pub(super) async fn remove_members(&self, topic: &Topic) -> Result<()> {
         let edits = members::removal_of_all(&self.store.policies().stored(), topic);
-        if edits.is_empty() || self.can_go_offline() || !self.store.ranges(topic).await?.is_empty() {
+        if edits.is_empty() || self.can_go_offline() || !self.store.partitions(topic).await?.is_empty() {
             return Ok(());
         }
         self.edit_members(edits).await
     }
 
     fn logs(&self, topic: &Topic) -> Result<Vec<Log>> {
-        let partitions = block_on(self.store.ranges(topic))?;
-        self.find_all(partitions.into_iter().map(|range| LogId { topic: topic.clone(), range }))
+        let partitions = block_on(self.store.partitions(topic))?;
+        self.find_all(partitions.into_iter().map(|partition| LogId { topic: topic.clone(), partition }))
     }
 
     /// Replaces the own policy of an existing topic, and binds the topic to it.
     pub fn bind_own(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
         self.store.policies().define(&own_policy(topic), fields, actor)?;
         self.store.policies().bind(topic, &own_policy(topic), actor)?;
-        self.resize(topic, block_on(self.store.ranges(topic))?)
+        self.resize(topic, block_on(self.store.partitions(topic))?)
     }
 
     /// Deletes topics. One that has a [`Deletion`] is only marked as deleted, and the rest is left to that.

@@ -17,13 +17,15 @@ impl Drive {
     /// The segments of its partitions.
     pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         let before = self.store.policies().stored();
-        Ok(self.only_complete(&before, self.store.inventory()?, |log| log.id.range))
+        Ok(self.only_complete(&before, self.store.inventory()?, |log| log.id.partition))
     }
 
     pub(in crate::node) fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
         let before = self.store.policies().stored();
-        let ids = block_on(self.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
-        Ok(self.only_complete(&before, self.store.inventory_of(ids.collect())?, |log| log.id.range))
+        let ids = block_on(self.store.partitions(topic))?
+            .into_iter()
+            .map(|partition| LogId { topic: topic.clone(), partition });
+        Ok(self.only_complete(&before, self.store.inventory_of(ids.collect())?, |log| log.id.partition))
     }
 
     pub(in crate::node) async fn topics(&self) -> Result<Topics> {
@@ -33,7 +35,7 @@ impl Drive {
 
     pub(in crate::node) async fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
         let before = self.store.policies().stored();
-        let mut partitions = self.store.ranges(topic).await?;
+        let mut partitions = self.store.partitions(topic).await?;
         for policies in [before, self.store.policies().stored()] {
             partitions.retain(intent::is_whole(&policies, topic));
         }
@@ -67,7 +69,7 @@ impl Drive {
         for ids in ids.chunks(self.requests_at_once()) {
             let mut lookups = Vec::new();
             for id in ids {
-                lookups.push(self.store.find_async(&id.topic, id.range));
+                lookups.push(self.store.find_async(&id.topic, id.partition));
             }
             logs.extend(try_join_all(lookups).await?.into_iter().flatten());
         }
@@ -77,7 +79,8 @@ impl Drive {
     /// Opens a topic's partitions, without a thread.
     pub(in crate::node) async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
         let partitions = self.partitions(topic).await?;
-        self.find_all_async(partitions.into_iter().map(|range| LogId { topic: topic.clone(), range }).collect()).await
+        self.find_all_async(partitions.into_iter().map(|partition| LogId { topic: topic.clone(), partition }).collect())
+            .await
     }
 
     /// Leaves capacity in the store's queues for others.
@@ -136,7 +139,7 @@ impl Drive {
     fn entries(&self, listed: Topics, old: &Catalog) -> Result<Vec<(Topic, Option<TopicEntry>)>> {
         let ids = listed
             .iter()
-            .flat_map(|(topic, all)| all.iter().map(|range| LogId { topic: topic.clone(), range: *range }));
+            .flat_map(|(topic, all)| all.iter().map(|partition| LogId { topic: topic.clone(), partition: *partition }));
         let known = |id: &LogId| old.log(id).filter(|log| log.is_open()).cloned();
         let mut logs = BTreeMap::<Topic, BTreeMap<RangeNumber, Log>>::new();
         for log in self
@@ -144,7 +147,7 @@ impl Drive {
             .into_iter()
             .chain(ids.filter_map(|id| known(&id)))
         {
-            logs.entry(log.id().topic.clone()).or_default().insert(log.id().range, log);
+            logs.entry(log.id().topic.clone()).or_default().insert(log.id().partition, log);
         }
         let policies = self.store.policies().stored();
         let mut entry = |topic: &Topic| {

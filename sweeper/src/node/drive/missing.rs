@@ -66,7 +66,7 @@ impl Drive {
                 && let start = oldest.base.max(log.bounds.start)
                 && start < log.bounds.end
                 && self.state.files.decrypted.lock().insert(log.id.topic.clone())
-                && let Ok(Some(handle)) = block_on(self.store.find_for_reading(&log.id.topic, log.id.range))
+                && let Ok(Some(handle)) = block_on(self.store.find_for_reading(&log.id.topic, log.id.partition))
             {
                 for offset in [Offset(log.bounds.end.0 - 1), start] {
                     let read = handle.read_with(offset, ReadOptions { bytes: 1, past_durable: true });
@@ -118,7 +118,7 @@ impl Drive {
         if bytes >= segment.byte_size.max(1) || self.store.failed_reads().contains_key(&id) {
             return;
         }
-        let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
+        let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.partition) else { return };
         let lost = if bytes == 0 { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
         let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
         if clock::block_for(read, READ_WAIT).is_some_and(|read| read.is_ok()) && self.has_lost(&id, &file) {

@@ -184,7 +184,7 @@ impl Exclusive<'_> {
             segment_bytes: wanted.or(was_set.then_some(self.store.config().segment_bytes)),
             ..LogOptions::default()
         };
-        let logs = partitions.into_iter().map(|range| (LogId { topic: topic.clone(), range }, options));
+        let logs = partitions.into_iter().map(|partition| (LogId { topic: topic.clone(), partition }, options));
         self.open_all_async(logs.collect()).await?;
         self.state.segment_bytes.lock().extend(wanted.map(|bytes| (topic.clone(), bytes)));
         Ok(())

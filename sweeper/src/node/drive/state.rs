@@ -13,7 +13,7 @@ use strandline::outlined::boxed;
 use strandline::{Bound, Cleanup, Log, LogId, Policy, RangeNumber, ReadError};
 
 fn key(log: &LogId) -> Vec<u8> {
-    format!("{} {}", log.topic, log.range.get()).into_bytes()
+    format!("{} {}", log.topic, log.partition.get()).into_bytes()
 }
 
 /// Changes when the log is restored.
@@ -101,7 +101,7 @@ impl Exclusive<'_> {
     pub(super) fn ensure_internal(&self, name: &'static str, policy: Policy) -> Result<Log> {
         let topic = internal::topic(name);
         self.settle(&topic)?;
-        let existing = Vec::from_iter(self.find_internal(name)?.map(|log| log.id().range));
+        let existing = Vec::from_iter(self.find_internal(name)?.map(|log| log.id().partition));
         if existing.is_empty() || !self.store.policies().stored().bindings.contains_key(&topic) {
             let policy = &NewPolicy::Own(policy.into());
             let new = NewTopic { topic: &topic, partitions: 1, existing: &existing, policy, groups: &[], actor: ACTOR };

@@ -67,12 +67,12 @@ impl TryFrom<(Name, u32)> for Partition {
     type Error = &'static str;
 
     fn try_from((Name(topic), number): (Name, u32)) -> Result<Partition, &'static str> {
-        Ok(Partition(LogId { topic, range: RangeNumber::new(number).ok_or("invalid partition number")? }))
+        Ok(Partition(LogId { topic, partition: RangeNumber::new(number).ok_or("invalid partition number")? }))
     }
 }
 
 impl From<Partition> for (Name, u32) {
     fn from(Partition(log): Partition) -> (Name, u32) {
-        (Name(log.topic), log.range.get())
+        (Name(log.topic), log.partition.get())
     }
 }

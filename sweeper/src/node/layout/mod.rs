@@ -116,7 +116,7 @@ pub struct TopicRecord {
 impl TopicRecord {
     /// Its partitions, each with its drive.
     pub fn logs<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = (LogId, usize)> + 'a {
-        let log = |number: u32| Some(LogId { topic: topic.clone(), range: RangeNumber::new(number)? });
+        let log = |number: u32| Some(LogId { topic: topic.clone(), partition: RangeNumber::new(number)? });
         self.partitions.iter().filter_map(move |(number, drive)| Some((log(*number)?, *drive)))
     }
 }
@@ -154,11 +154,11 @@ impl Layout {
     }
 
     pub fn drive_of(&self, log: &LogId) -> Option<usize> {
-        self.topics.get(&log.topic)?.partitions.get(&log.range.get()).copied()
+        self.topics.get(&log.topic)?.partitions.get(&log.partition.get()).copied()
     }
 
     pub fn incarnation_of(&self, log: &LogId) -> Option<u64> {
-        self.topics.get(&log.topic)?.incarnations.get(&log.range.get()).copied()
+        self.topics.get(&log.topic)?.incarnations.get(&log.partition.get()).copied()
     }
 
     pub fn logs_on(&self, drive: usize) -> impl Iterator<Item = LogId> {

@@ -20,7 +20,7 @@ pub enum Role {
 }
 
 fn tombstone(log: &LogId, incarnation: u64) -> u64 {
-    let bytes = [&incarnation.to_le_bytes()[..], &log.range.get().to_le_bytes(), log.topic.as_bytes()].concat();
+    let bytes = [&incarnation.to_le_bytes()[..], &log.partition.get().to_le_bytes(), log.topic.as_bytes()].concat();
     SipHasher24::new().hash(&bytes)
 }
 
@@ -45,14 +45,14 @@ impl Layout {
     /// `id`.
     pub fn place_empty(&self, change: &mut Change, log: LogId, drive: usize, id: u128) {
         change.tombstones.extend(self.incarnation_of(&log).map(|old| tombstone(&log, old)));
-        self.record(change, &log.topic, id).partitions.insert(log.range.get(), drive);
+        self.record(change, &log.topic, id).partitions.insert(log.partition.get(), drive);
         change.drives[drive].pending.new.insert(Partition(log));
     }
 
     /// Makes the copy of a partition on `target` the current one, and has the previous drive delete the original.
     pub fn move_partition(&self, change: &mut Change, log: &LogId, target: usize) {
         let record = self.record(change, &log.topic, 0);
-        let source = record.partitions.insert(log.range.get(), target).expect("it is a partition");
+        let source = record.partitions.insert(log.partition.get(), target).expect("it is a partition");
         change.drives[target].pending.stale.remove(&Partition(log.clone()));
         change.drives[source].pending.stale.insert(Partition(log.clone()));
     }
@@ -127,8 +127,8 @@ impl Layout {
         }
         let record = self.record(change, &log.topic, id);
         // Another drive may have brought the same partition.
-        if *record.partitions.entry(log.range.get()).or_insert(drive) == drive {
-            record.incarnations.insert(log.range.get(), incarnation);
+        if *record.partitions.entry(log.partition.get()).or_insert(drive) == drive {
+            record.incarnations.insert(log.partition.get(), incarnation);
             change.drives[drive].pending.new.remove(&Partition(log.clone()));
         }
     }

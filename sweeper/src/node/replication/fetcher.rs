@@ -147,7 +147,7 @@ impl Fetcher {
             added.push(Added {
                 slot,
                 topic: log.id().topic.as_bytes().to_vec(),
-                partition: log.id().range.get(),
+                partition: log.id().partition.get(),
                 epoch: member.epoch,
                 position: position.into(),
                 last_epoch: log.epoch_before(position.end),

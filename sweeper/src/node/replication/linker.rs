@@ -127,7 +127,7 @@ impl Member {
             end,
             epoch: log.epoch_before(Offset(end)),
             groups: self.groups.clone(),
-            next: (show(&next.log.id().topic), next.log.id().range.get(), sequence(next)),
+            next: (show(&next.log.id().topic), next.log.id().partition.get(), sequence(next)),
         };
         for (group, offset) in link.commits() {
             let has_condition = link.groups.iter().any(|(other, offset)| other == group && offset.is_none());

@@ -72,7 +72,7 @@ pub(super) fn last_released(drive: &Drive, log: &LogId) -> u64 {
 
 /// The partition of the write's next link.
 pub(super) fn next_log(link: &Link) -> Option<LogId> {
-    Some(LogId { topic: topic_text::read(&link.next.0).ok()?, range: RangeNumber::new(link.next.1)? })
+    Some(LogId { topic: topic_text::read(&link.next.0).ok()?, partition: RangeNumber::new(link.next.1)? })
 }
 
 /// Trimmed and compacted records count as present.

@@ -312,7 +312,7 @@ impl Session {
 
     fn add(&mut self, replication: &Replication, added: Added) -> std::result::Result<(), Refusal> {
         let id = Topic::new(added.topic).ok().zip(RangeNumber::new(added.partition));
-        let term = id.and_then(|(topic, range)| replication.term(&LogId { topic, range }));
+        let term = id.and_then(|(topic, partition)| replication.term(&LogId { topic, partition }));
         let term = term.filter(|term| term.epoch == added.epoch && term.log.is_open()).ok_or(Refusal::NotLeader)?;
         term.forget_progress(self.replica);
         let log = &term.log;

@@ -100,7 +100,7 @@ impl Replication {
         let mut status = ReplicationStatus {
             epoch: log.stored_role()?.epoch,
             topic: show(&log.id().topic),
-            partition: log.id().range.get(),
+            partition: log.id().partition.get(),
             role: PartitionRole::Unassigned,
             high_watermark: log.high_watermark().unwrap_or(log.latest()).0,
             end: log.latest().0,

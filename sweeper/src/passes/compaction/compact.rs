@@ -129,7 +129,7 @@ impl CompactSweep {
     }
 
     fn compact_offsets(&self, store: &Store, limits: &CompactLimits, context: &PassContext<'_>) -> Result<(), Skip> {
-        let id = LogId { topic: internal::topic(OFFSETS_TOPIC), range: Default::default() };
+        let id = LogId { topic: internal::topic(OFFSETS_TOPIC), partition: Default::default() };
         for log in limits.source(store, &self.pins)?.read_logs(&[id])? {
             if seal_active_segments(store, std::slice::from_ref(&log)) > 0 {
                 self.compact(context, &log);
@@ -218,6 +218,6 @@ fn seal_active_segments(store: &Store, logs: &[KeptLog]) -> usize {
             .last()
             .is_some_and(|last| last.state == State::Active && last.holds_data() && last.byte_size >= bytes_min(log))
     };
-    let found = compacts.filter(has_data).filter_map(|log| store.find(&log.id.topic, log.id.range).ok()?);
+    let found = compacts.filter(has_data).filter_map(|log| store.find(&log.id.topic, log.id.partition).ok()?);
     found.filter(|log| log.seal().wait().is_ok()).count()
 }

@@ -115,7 +115,7 @@ impl<'a> PassContext<'a> {
         reach.segments = log.segments[..reach.segments.len()].to_vec();
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
-        let Some(handle) = self.store.find(&kept.id.topic, kept.id.range)? else { return Ok(None) };
+        let Some(handle) = self.store.find(&kept.id.topic, kept.id.partition)? else { return Ok(None) };
         let mut task = self.task(&log, reach, handle.segment_bytes().wait()?);
         if handle.holds_tombstones() {
             task.terms.delete_retention_ms = None;

@@ -102,7 +102,7 @@ impl CleanerStorage for LogStorage<'_> {
     }
 
     fn start(&mut self) -> Option<Offset> {
-        let found = self.store.find(&self.log.id().topic, self.log.id().range).ok()?;
+        let found = self.store.find(&self.log.id().topic, self.log.id().partition).ok()?;
         found.map(|log| log.bounds().start)
     }
 }

@@ -105,7 +105,7 @@ mod tests {
     use strandline::{RangeNumber, Topic};
 
     fn log() -> LogId {
-        LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() }
+        LogId { topic: Topic::new("t").expect("a name"), partition: RangeNumber::default() }
     }
 
     #[test]

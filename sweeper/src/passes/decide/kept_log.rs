@@ -154,7 +154,7 @@ impl KeptLog {
 #[cfg(test)]
 pub(super) fn empty_info(topic: &str) -> LogInfo {
     LogInfo {
-        id: LogId { topic: strandline::Topic::new(topic).expect("a name"), range: Default::default() },
+        id: LogId { topic: strandline::Topic::new(topic).expect("a name"), partition: Default::default() },
         bounds: strandline::Bounds { start: Offset(0), end: Offset(0), written_end: Offset(0) },
         epoch: Epoch::default(),
         fence: None,

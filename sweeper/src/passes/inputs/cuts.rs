@@ -28,7 +28,7 @@ pub(crate) fn search(store: &Store, inputs: &mut [KeptLog]) -> Vec<(SegmentId, O
 
 async fn find_cut(store: &Store, input: &KeptLog) -> Option<Result<Offset, ReadError>> {
     let oversized = input.oversized()?;
-    let log = store.find_for_reading(&input.info.id.topic, input.info.id.range).await.ok()??;
+    let log = store.find_for_reading(&input.info.id.topic, input.info.id.partition).await.ok()??;
     let cut = tail_start(&log, oversized.segment, oversized.tail_bytes).await;
     // The rewrite of an earlier pass may have moved the batches meanwhile.
     let generation = |all: &[SegmentInfo]| Some(all.iter().find(|own| own.seq == oversized.segment.seq)?.generation);

@@ -107,8 +107,8 @@ impl<'a> Source<'a> {
     fn read_topics(&self, topics: &[&Topic]) -> Result<Vec<KeptLog>, Skip> {
         let mut logs = Vec::new();
         for &topic in topics {
-            let ranges = block_on(self.store.ranges(topic))?;
-            logs.extend(ranges.into_iter().map(|range| LogId { topic: topic.clone(), range }));
+            let partitions = block_on(self.store.partitions(topic))?;
+            logs.extend(partitions.into_iter().map(|partition| LogId { topic: topic.clone(), partition }));
         }
         self.read_logs(&logs)
     }
@@ -148,7 +148,7 @@ impl<'a> Source<'a> {
         let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
         // A pin at the end holds nothing. Every idle replicated log has one, and a lookup waits for the shard.
         if let Some(from) = info.pinned.filter(|from| info.segments.iter().any(|segment| segment.end > *from)) {
-            let watermark = match self.store.find(&info.id.topic, info.id.range) {
+            let watermark = match self.store.find(&info.id.topic, info.id.partition) {
                 Ok(Some(log)) => log.high_watermark(),
                 _ => Some(from),
             };

@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_holder_has_one_pin_per_log_and_pins_are_limited() {
         let (board, topic) = (PinBoard::default(), Topic::new("t").expect("a name"));
-        let log = LogId { topic, range: RangeNumber::default() };
+        let log = LogId { topic, partition: RangeNumber::default() };
         let pin = |holder: &str, from| Pin { holder: holder.to_owned(), from: Offset(from), bytes_max: 100 };
         board.hold(&log, pin("a", 1));
         board.hold(&log, pin("b", 2));

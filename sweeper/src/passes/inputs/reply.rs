@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn only_a_deleted_or_absent_segment_counts_as_expired() {
-        let log = LogId { topic: Topic::new("t").expect("a name"), range: RangeNumber::default() };
+        let log = LogId { topic: Topic::new("t").expect("a name"), partition: RangeNumber::default() };
         let segment = SegmentId { log: log.clone(), seq: Seq::default() };
         let requested = Offset(0);
         let cases = [

@@ -129,7 +129,7 @@ fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<Ambiguou
 }
 
 async fn find(store: &Store, id: &LogId) -> Option<Log> {
-    store.find_async(&id.topic, id.range).await.ok()?
+    store.find_async(&id.topic, id.partition).await.ok()?
 }
 
 /// Corrects the dates that [`date`] had to assume. A segment that cannot be read keeps its store time.

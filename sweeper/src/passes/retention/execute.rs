@@ -81,7 +81,7 @@ impl Executor<'_> {
     fn open(&self, plans: Vec<LogPlan>) -> Vec<Job> {
         let store = self.source.store;
         let opening = stream::iter(plans).map(async |plan| {
-            let log = match store.find_for_reading(&plan.log.topic, plan.log.range).await {
+            let log = match store.find_for_reading(&plan.log.topic, plan.log.partition).await {
                 Ok(log) => log?,
                 Err(error) => {
                     self.fail(plan.deletions().next()?.segment.clone(), SegmentOperation::Expire, error);

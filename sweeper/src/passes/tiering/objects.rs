@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_deletion_of_a_needed_or_foreign_object_panics() {
-        let log = LogId { topic: crate::internal::topic("t"), range: Default::default() };
+        let log = LogId { topic: crate::internal::topic("t"), partition: Default::default() };
         let segment = SegmentId { log, seq: Seq::new(0).expect("a small number") };
         let record = SegmentRecord {
             uid: Uid(1),

@@ -11,7 +11,7 @@ use strandline::{LogId, OperationError, Store};
 const KEYS_PER_REQUEST: usize = 1_000;
 
 pub(crate) async fn claim_of(store: &Store) -> Result<Option<Claim>, OperationError> {
-    let any = LogId { topic: crate::internal::topic(crate::internal::OFFSETS_TOPIC), range: Default::default() };
+    let any = LogId { topic: crate::internal::topic(crate::internal::OFFSETS_TOPIC), partition: Default::default() };
     Ok(store.tiers().state_of(Some(any)).await?.1.remote.claim)
 }
 

@@ -53,7 +53,7 @@ pub fn replayed(bytes: &[u8]) -> (Vec<u8>, Vec<String>) {
 }
 
 fn store() -> SimWorld {
-    let log = LogId { topic: Topic::new("t0").expect("short"), range: RangeNumber::default() };
+    let log = LogId { topic: Topic::new("t0").expect("short"), partition: RangeNumber::default() };
     let segment = |seq| SegmentId { log: log.clone(), seq: Seq::new(seq).expect("small") };
     let (generation, size, look_ahead) = (Generation(0), SEGMENT_BYTES, 16 << 10);
     let mut edits = vec![Edit::LogCreated { log: log.clone() }];

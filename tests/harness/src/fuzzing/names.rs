@@ -20,8 +20,9 @@ pub fn check(bytes: &[u8]) {
     let topic_length = (topic.len() as u32).to_be_bytes();
     let term = [&TERM[..], &topic_length, topic, &[97, numbers[0], 98], &numbers[4..]].concat();
     name(URL_SAFE_NO_PAD.encode(term).as_bytes());
-    let [range, seq] = [0, 4].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|byte| numbers[at + byte])) & NUMBER_MAX);
-    for number in [range, range % 300] {
+    let [partition, seq] =
+        [0, 4].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|byte| numbers[at + byte])) & NUMBER_MAX);
+    for number in [partition, partition % 300] {
         segment(topic, number, seq);
     }
 }
@@ -48,10 +49,10 @@ fn name(bytes: &[u8]) {
 }
 
 /// Checks that any topic yields a directory name that cannot escape the root and parses back.
-fn segment(topic: &[u8], range: u32, seq: u32) {
+fn segment(topic: &[u8], partition: u32, seq: u32) {
     let Ok(topic) = Topic::new(topic) else { return };
-    let (range, seq) = (RangeNumber::new(range).expect("masked"), Seq::new(seq).expect("masked"));
-    let id = SegmentId { log: LogId { topic, range }, seq };
+    let (partition, seq) = (RangeNumber::new(partition).expect("masked"), Seq::new(seq).expect("masked"));
+    let id = SegmentId { log: LogId { topic, partition }, seq };
     let name = layout::directory_name(&id);
     let text = name.as_str();
     assert!((1..=NAME_BYTES_MAX).contains(&text.len()), "{text:?}");

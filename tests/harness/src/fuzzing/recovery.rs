@@ -41,7 +41,7 @@ fn expected(metadata: [u8; 16], length: usize) -> Expected {
 }
 
 fn segment() -> SegmentId {
-    let log = LogId { topic: Topic::new("t0").expect("short"), range: RangeNumber::default() };
+    let log = LogId { topic: Topic::new("t0").expect("short"), partition: RangeNumber::default() };
     SegmentId { log, seq: Seq::default() }
 }
 

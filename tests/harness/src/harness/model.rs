@@ -223,7 +223,7 @@ impl Model {
     pub fn log(&mut self, number: usize) -> &mut LogModel {
         while self.logs.len() <= number {
             let topic = Topic::new(format!("t{}", self.logs.len())).expect("a plain topic");
-            let id = LogId { topic, range: RangeNumber::new(0).expect("a small number") };
+            let id = LogId { topic, partition: RangeNumber::new(0).expect("a small number") };
             self.logs.push(LogModel {
                 id,
                 made: false,

@@ -182,7 +182,7 @@ pub enum Opening {
 /// The shard that a store assigns this log to.
 #[must_use]
 pub fn shard_of(log: &LogId, shards: usize) -> usize {
-    crc32c(log.topic.as_bytes()).wrapping_add(log.range.get()) as usize % shards.max(1)
+    crc32c(log.topic.as_bytes()).wrapping_add(log.partition.get()) as usize % shards.max(1)
 }
 
 type RemoverTask = Pin<Box<dyn Future<Output = Result<(), strandline::error::ManifestError>>>>;

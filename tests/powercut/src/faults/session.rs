@@ -218,7 +218,7 @@ impl<'a> Session<'a> {
     /// Merges a log's sealed segments into one, keeping every record.
     pub fn merge(&mut self, which: usize) {
         let Some(store) = self.store.take() else { return };
-        let log = LogId { topic: content::topic(which), range: RangeNumber::default() };
+        let log = LogId { topic: content::topic(which), partition: RangeNumber::default() };
         if let Some((compacting, info)) = self.record_call("beginning to compact", store.compacting(&log)) {
             let is_sealed = |segment: &&SegmentInfo| segment.state == SegmentState::Sealed;
             let sealed: Vec<Seq> = info.segments.iter().filter(is_sealed).map(|segment| segment.seq).collect();

@@ -29,7 +29,7 @@ impl Drive {
     /// Adds the groups that have a row for any of its partitions of a topic.
     pub(in crate::node) fn add_groups_of(&self, topic: &Topic, all: &mut BTreeSet<String>) {
         let state = self.state.offsets.state.lock();
-        let first = LogId { topic: topic.clone(), range: Default::default() };
+        let first = LogId { topic: topic.clone(), partition: Default::default() };
         state.with_groups(|groups| {
             for (id, names) in groups.logs.range(first..).take_while(|(id, _)| id.topic == *topic) {
                 if state.log(id).is_some() {

@@ -244,7 +244,7 @@ impl Drive {
         };
         let policies = self.store.policies().stored();
         for id in unknown.into_iter().filter(|id| !intent::was_deleted(&policies, &id.topic)) {
-            if let Some(log) = self.store.find(&id.topic, id.range)? {
+            if let Some(log) = self.store.find(&id.topic, id.partition)? {
                 self.state.offsets.state.lock().logs.entry(id).or_insert(Some(log));
             }
         }
@@ -487,7 +487,7 @@ impl Drive {
     /// Whether rows may exist for a topic of this name.
     pub(super) fn had_offsets(&self, topic: &strandline::Topic) -> bool {
         let state = self.state.offsets.state.lock();
-        let first = LogId { topic: topic.clone(), range: Default::default() };
+        let first = LogId { topic: topic.clone(), partition: Default::default() };
         state.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic)
             || state.with_groups(|groups| groups.logs.range(&first..).next().is_some_and(|(id, _)| id.topic == *topic))
     }

@@ -198,7 +198,7 @@ impl Exclusive<'_> {
         for (id, is_own) in state.with_groups(|groups| {
             HashMap::<_, _>::from_iter(groups.iter().map(|(_, id, row)| (id.clone(), is_own(row))))
         }) {
-            let log = self.store.find(&id.topic, id.range)?.filter(|_| !intent::was_deleted(&policies, &id.topic));
+            let log = self.store.find(&id.topic, id.partition)?.filter(|_| !intent::was_deleted(&policies, &id.topic));
             // A replica may not have the log yet.
             if log.is_some() || is_own {
                 state.logs.insert(id, log);
@@ -229,7 +229,7 @@ impl Exclusive<'_> {
                 gone.extend(state.gone().cloned());
             }
             for (topic, _) in intent::all(&policies).filter(|(_, intent)| *intent == intent::Intent::Delete) {
-                let first = LogId { topic, range: RangeNumber::default() };
+                let first = LogId { topic, partition: RangeNumber::default() };
                 let known = state.logs.range(&first..).map(|(id, _)| id).take_while(|id| id.topic == first.topic);
                 gone.extend(known.filter(|id| state.log(id).is_none()).cloned());
                 state.with_groups(|groups| {
@@ -246,7 +246,7 @@ impl Exclusive<'_> {
             self.offsets_table().filter(|table| (!gone.is_empty() || !rows.is_empty()) && is_own(table))
         {
             // The logs of a shard that died are closed too, but not deleted.
-            gone.iter().try_for_each(|id| self.store.find(&id.topic, id.range).map(drop))?;
+            gone.iter().try_for_each(|id| self.store.find(&id.topic, id.partition).map(drop))?;
             // Commits that were submitted before the deletion need tombstones too.
             table.apply_submitted()?;
             for id in &gone {

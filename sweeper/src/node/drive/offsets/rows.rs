@@ -102,13 +102,13 @@ pub(super) struct Groups {
 }
 
 pub(super) fn encode(group: &str, log: &LogId, committed: Option<&Committed>) -> Row {
-    let key = serde_json::to_vec(&(group, topic_text::show(&log.topic), log.range.get())).expect("plain data");
+    let key = serde_json::to_vec(&(group, topic_text::show(&log.topic), log.partition.get())).expect("plain data");
     (key, committed.map(|committed| serde_json::to_vec(committed).expect("plain data")))
 }
 
 fn decode_key(key: &[u8]) -> Option<(String, LogId)> {
     let (group, topic, partition): (String, String, u32) = serde_json::from_slice(key).ok()?;
-    Some((group, LogId { topic: topic_text::read(&topic).ok()?, range: RangeNumber::new(partition)? }))
+    Some((group, LogId { topic: topic_text::read(&topic).ok()?, partition: RangeNumber::new(partition)? }))
 }
 
 /// Whether a log starts with a committed offset.
