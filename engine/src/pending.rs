@@ -314,7 +314,7 @@ impl<A, B> Unfinished<A, B> {
 
     /// A result that is known already, and so needs no channel.
     pub(crate) fn ready(reply: A, finish: fn(A) -> B) -> Unfinished<A, B> {
-        Unfinished { ready: Some(reply.into()), ..Unfinished::new(Pending(Source::Taken), finish) }
+        Unfinished { ready: Some(antidote::Mutex::new(reply)), ..Unfinished::new(Pending(Source::Taken), finish) }
     }
 
     fn take_ready(&mut self) -> Option<B> {

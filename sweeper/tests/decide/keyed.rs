@@ -163,7 +163,7 @@ impl CleanerStorage for KeyedLog {
     ) -> Result<Option<FilterCounts>, OperationError> {
         let true = self.step() else { return Ok(None) };
         let Some(at) = self.position(&[segment]) else { return Ok(None) };
-        let (segment, mut filter) = (&self.segments[at], filter.lock().expect("whole"));
+        let (segment, mut filter) = (&self.segments[at], filter.lock());
         let mut sifted = FilterCounts::default();
         for batch in segment.batches.iter().filter(|batch| batch.header.end > from) {
             filter_batch(batch, &mut *filter, &mut sifted);

@@ -17,7 +17,7 @@ use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
-use crate::segment::filter::{CompactionFilter, FilterCounts, Merge, SharedFilter};
+use crate::segment::filter::{FilterCounts, Merge, SharedFilter};
 use crate::segment::group::Group;
 use crate::segment::pacer::{JobPacer, Pace};
 use crate::segment::reader::{SegmentError, SegmentReader};
