@@ -32,7 +32,6 @@ def deployed(sh: Terminal, page: str) -> None:
 
 def encrypted(sh: Terminal, page: str) -> None:
     deployed(sh, "encryption")
-    sh.inline("upgrade --finalize")
     sh.block("key generate")
     SETTINGS.write_text(sh.text("[encryption]"))
     sh.inline("systemctl restart")

@@ -355,10 +355,8 @@ def upgrade(sh: Terminal) -> None:
     sh.run(f"sudo tar xf tests/golden/store-2-closed.tar.gz -C {ROOT}; sudo chown -R strandline: {ROOT}")
     sh.inline("systemctl restart")
     await_broker(sh)
-    needs_format_4 = "strandline policy define new --set retention.rules=kafka"
-    sh.run(needs_format_4, 3)
-    sh.inline("upgrade --finalize")
-    sh.run(needs_format_4)
+    sh.run("strandline policy define new --set retention.rules=kafka")  # Format 2 lacks this field.
+    sh.inline("strandline upgrade")
     sh.run("strandline verify")
 
 
