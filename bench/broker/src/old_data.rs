@@ -88,7 +88,7 @@ impl OldData {
         let rate = self.bytes_per_second.max(2 * waiting * self.produced(now_us, 0));
         let cost_us = bytes as u64 * 1_000_000 / rate;
         let after = |next_us: u64| next_us.max(now_us) + cost_us;
-        let before = self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| Some(after(next_us)));
+        let before = self.next_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |next_us| Some(after(next_us)));
         let next_us = before.map_or(now_us, after);
         // The guard decrements the count even if the client disconnects during the wait.
         let _guard = WaitGuard(&self.waiting);

@@ -282,7 +282,7 @@ pub struct Image {
     /// Where its batches start, and the bytes before that unless they are still to be read.
     data: Position,
     prefix: Option<Vec<u8>>,
-    pages: SmallVec<[Page; 2]>,
+    pages: SmallVec<Page, 2>,
     until: Option<Cursor>,
 }
 
@@ -302,7 +302,7 @@ impl Image {
 
     /// Adds the bytes of the spilled extents.
     pub fn prepend(&mut self, extents: impl Iterator<Item = (Extent, Vec<u8>)>) {
-        self.pages.insert_many(0, extents.map(|(extent, bytes)| Page::new(extent.start, bytes)));
+        self.pages.splice(..0, extents.map(|(extent, bytes)| Page::new(extent.start, bytes)));
     }
 
     /// The position and header of each batch, including empty ones, of an image that is in memory.

@@ -38,7 +38,7 @@ pub struct WaiterKey {
 struct Slots {
     round: u64,
     vacant: usize,
-    waiters: SmallVec<[Option<Waiter>; 1]>,
+    waiters: SmallVec<Option<Waiter>, 1>,
     /// The first waiter's footprint. After a wake-up, it is the footprint to prefetch when that waiter registers again.
     footprint: Footprint,
 }

@@ -105,7 +105,7 @@ impl Log {
         if self.is_offsets_of_one_drive() {
             return Err(ReadError::Internal { log: self.id().clone(), reason: OFFSETS_OF_ONE_DRIVE });
         }
-        self.fetch_update(position, bytes, Offset(u64::MAX), false).await
+        self.try_update(position, bytes, Offset(u64::MAX), false).await
     }
 
     /// Whether it holds the consumer offsets of one of several drives.
@@ -115,7 +115,7 @@ impl Log {
 
     /// Like [`Log::fetch_for_replica`], for the records below `limit`. A replica that `is_verified` has had its records
     /// compared, and gets no fingerprint.
-    pub async fn fetch_update(
+    pub async fn try_update(
         &self,
         position: ReplicaPosition,
         bytes: usize,

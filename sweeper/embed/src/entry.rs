@@ -89,7 +89,7 @@ impl Entry {
 #[derive(Clone, Debug)]
 pub struct Entries {
     payload: SharedSlice,
-    fields: smallvec::IntoIter<[Fields; 1]>,
+    fields: smallvec::IntoIter<Fields, 1>,
 }
 
 impl Entries {

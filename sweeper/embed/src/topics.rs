@@ -67,9 +67,10 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::existing_log`].
     pub async fn existing_log_async(&self, topic: &str, partition: u32) -> Result<Log> {
-        let (partition, id) = (partition_of(partition)?, topic_of(topic)?);
+        let number = partition_of(partition)?;
+        let id = topic_of(topic)?;
         self.lock_name(topic)?.await;
-        let found = self.call(|node| async move { Ok(node.find(&id, partition).await?) }).await?;
+        let found = self.call(|node| async move { Ok(node.find(&id, number).await?) }).await?;
         Ok(self.wrap(found.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition })?))
     }
 

@@ -64,7 +64,7 @@ impl Budget {
     pub(crate) fn worker(&'static self, own: u32) -> Option<WorkerPermit> {
         let max = self.max.load(Relaxed);
         let take = |used: u32| (own == 0 || 2 * own < max.saturating_sub(used)).then_some(used + 1);
-        self.workers.fetch_update(Relaxed, Relaxed, take).ok().map(|_| WorkerPermit(self))
+        self.workers.try_update(Relaxed, Relaxed, take).ok().map(|_| WorkerPermit(self))
     }
 
     pub(crate) fn ring(&'static self) -> RingShare {

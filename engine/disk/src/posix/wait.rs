@@ -35,7 +35,7 @@ impl PosixState {
         let armed = sleeps.arm()?;
         let doorbell = self.base.doorbell.event();
         // The eventfds are reset by reading. The timer is reset by rearming, so poll it only while a sleep is pending.
-        let timer = Some(sleeps.timer()).filter(|_| !sleeps.is_empty());
+        let timer = (!sleeps.is_empty()).then(|| sleeps.timer());
         let mut watched = [Some(self.completions.event()), doorbell, timer].map(|descriptor| match descriptor {
             Some(descriptor) => PollFd::from_borrowed_fd(descriptor, PollFlags::IN),
             None => PollFd::from_borrowed_fd(self.completions.event(), PollFlags::empty()),

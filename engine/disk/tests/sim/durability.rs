@@ -55,7 +55,7 @@ fn any_of_several_unsynced_versions_may_be_what_persisted() {
         let world = world_with(seed, &[b'a'; BLOCK]);
         let disk = world.open();
         let file = open_f(&disk);
-        for byte in [b'b', b'c'] {
+        for byte in *b"bc" {
             write(&disk, &file, byte, 0, BLOCK, false);
         }
         world.power_failure(Loss::Random);

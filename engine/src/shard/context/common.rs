@@ -153,7 +153,7 @@ impl CommonState {
     /// Counts a new log, or returns false at the limit.
     pub fn reserve_log_slot(&self, limit: usize) -> bool {
         let taken =
-            self.logs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| (logs < limit).then_some(logs + 1));
+            self.logs.try_update(Ordering::Relaxed, Ordering::Relaxed, |logs| (logs < limit).then_some(logs + 1));
         taken.is_ok()
     }
 

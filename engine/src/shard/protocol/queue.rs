@@ -335,7 +335,7 @@ impl Queue {
         }
         // The requests of a hung shard keep their capacity. A suspended queue fails a new one at once.
         let reserve = |taken| (taken < self.limit as u64 || self.is_suspended()).then_some(taken + 1);
-        match self.capacities.0[class as usize].outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, reserve) {
+        match self.capacities.0[class as usize].outstanding.try_update(Ordering::AcqRel, Ordering::Acquire, reserve) {
             Ok(_) => Ok(Admitted { queue: self.clone(), class }),
             Err(taken) => Err(Refused::Overloaded(taken as usize)),
         }

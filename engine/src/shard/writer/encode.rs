@@ -111,7 +111,7 @@ impl Writer {
             None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
         let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
-        let mut pages = SmallVec::<[Page; 4]>::new();
+        let mut pages = SmallVec::<Page, 4>::new();
         let staged = self.spare_lists.take();
         let mut flight = encode_batches(cx, log, count, &mut buffer[kept..], staged, |position, header, batch| {
             let buffer = payloads::trimmed(batch.buffer);

@@ -121,7 +121,7 @@ impl Read {
         // The floor must cover each tombstone that the records lack, and none whose value they still have.
         loop {
             let floor = log.provenance().tombstone_floor;
-            let records = log.fetch_update(self.position, self.bytes, limit, self.is_verified).await?;
+            let records = log.try_update(self.position, self.bytes, limit, self.is_verified).await?;
             let provenance = log.provenance();
             check_whole(log)?;
             if provenance.tombstone_floor == floor {
