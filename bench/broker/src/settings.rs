@@ -177,7 +177,7 @@ pub(crate) fn changed(
         }
         Change::Set(value) if name == CLEANUP => Some(DELETE_FIRST).filter(|list| parts(value) == parts(list)),
         Change::Append(more) if name == CLEANUP => {
-            Some(DELETE_FIRST).filter(|_| current_cleanup == "delete" && parts(more).contains(&"compact".to_owned()))
+            (current_cleanup == "delete" && parts(more).contains(&"compact".to_owned())).then_some(DELETE_FIRST)
         }
         _ => None,
     };

@@ -86,7 +86,7 @@ impl<'bytes> Sums<'bytes> {
         }
         let prefixes = self.prefixes();
         let (before, up_to) = (*prefixes.get(start / SUM_EVERY)?, *prefixes.get(end / SUM_EVERY)?);
-        let sum = Checksum(up_to).with(whole.chunks_exact(SUM_EVERY).remainder());
+        let sum = Checksum(up_to).with(whole.as_chunks::<SUM_EVERY>().1);
         // crc(a + b) is crc(b) xor crc(a) shifted by the length of b.
         Some(Checksum(sum.get() ^ shifted(before, length)))
     }
@@ -95,7 +95,7 @@ impl<'bytes> Sums<'bytes> {
         self.prefixes.get_or_init(|| {
             let mut sum = Checksum::new();
             let empty = std::iter::once(sum.get());
-            let longer = self.bytes.chunks_exact(SUM_EVERY).map(|piece| {
+            let longer = self.bytes.as_chunks::<SUM_EVERY>().0.iter().map(|piece| {
                 sum = sum.with(piece);
                 sum.get()
             });

@@ -51,7 +51,8 @@ fn declared_length(path: &Path) -> Option<u64> {
 /// A store must treat a bad last frame as a torn write. A snapshot's manifest is written once, into the second half of
 /// a zeroed file, so anything but a header, valid frames and zeros is corruption.
 fn check_snapshot_copy(bytes: &[u8], store: StoreId) -> (bool, Option<usize>) {
-    let mut blocks = bytes.chunks_exact(BLOCK).enumerate().filter(|(_, block)| first_nonzero(block).is_some());
+    let mut blocks =
+        bytes.as_chunks::<BLOCK>().0.iter().enumerate().filter(|(_, block)| first_nonzero(*block).is_some());
     let header = blocks.find_map(|(index, block)| Some((index * BLOCK, RegionHeader::decode(block).ok()?)));
     let Some((start, RegionHeader { sequence, .. })) = header else { return (false, Some(bytes.len() / 2)) };
     let rest = |position: Position| bytes.get(start + position.0 as usize..).unwrap_or_default();

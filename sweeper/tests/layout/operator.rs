@@ -140,7 +140,10 @@ impl World {
     }
 
     fn create(&mut self, topic: &Topic) -> Option<()> {
-        let mut change = Some(self.node.layout.propose()).filter(|_| !self.node.layout.topics.contains_key(topic))?;
+        if self.node.layout.topics.contains_key(topic) {
+            return None;
+        }
+        let mut change = self.node.layout.propose();
         partitions(topic).into_iter().try_for_each(|id| self.place_empty(&mut change, id))?;
         self.node.commit(change).then_some(())
     }

@@ -17,7 +17,7 @@ pub fn read(mut bytes: &[u8]) -> Vec<Vec<u64>> {
         fields.push(field);
         bytes = rest;
     }
-    let records = Vec::from_iter(fields.chunks_exact(2).map(|pair| (pair[0], pair[1])));
+    let records = Vec::from_iter(fields.as_chunks().0.iter().map(|&[key, value]| (key, value)));
     let (start, groups) = replay_records::<u64>(&records);
     let mut offsets = BTreeSet::new();
     let mut indexes = Vec::new();

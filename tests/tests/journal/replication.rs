@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::pending::pair;
@@ -74,7 +74,7 @@ pub fn compact(sim: &mut Sim) {
         let ((reply, result), wanted) = (pair(), CompactionTask::Rewrite(group.clone(), Merge::IfSomethingGoes));
         sim.machine.running().compaction_queue().put([CompactRequest {
             wanted,
-            filter: Arc::new(Mutex::new(KeepMultiples)),
+            filter: Arc::new(antidote::Mutex::new(KeepMultiples)),
             layout: None,
             stops: Arc::default(),
             reply,

@@ -235,6 +235,7 @@ fn raft<C: openraft::RaftTypeConfig>() {
         Groups::open(store, topic, strandline::LogOptions::default()).await
     };
     let _ = |groups: &Groups<C>, entry: &C::Entry| Groups::check(groups, entry);
+    #[expect(deprecated, reason = "the manual of 0.1.7 shows the call")]
     let _ = async |group: &Group<C>| Group::recover(group, None).await;
     let _ = Snapshots::open;
 }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::config::Config;
 use strandline::format::batch::BatchHeader;
 use strandline::id::Cleaned;
@@ -232,7 +232,12 @@ fn a_truncation_and_a_compaction_that_want_the_same_segment_get_files_of_their_o
     for turns in 0..120 {
         let run = outcome(|| {
             let mut machine = sealed(4, small())?;
-            machine.submit_compaction(0, (0, 2), Arc::new(Mutex::new(DropThenKeep::default())), Merge::IfSomethingGoes);
+            machine.submit_compaction(
+                0,
+                (0, 2),
+                Arc::new(antidote::Mutex::new(DropThenKeep::default())),
+                Merge::IfSomethingGoes,
+            );
             machine.run(&[Step::Turn(turns), Step::Operation { log: 0, op: LogOp::Truncate(At::PerMille(100)) }])?;
             machine.run(&[Step::Respond, APPEND, Step::Respond, Step::Idle])?;
             merged += machine.running().compacted.len();

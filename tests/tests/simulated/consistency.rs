@@ -2,7 +2,7 @@
 
 use crate::cases::direct;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use strandline::format::batch::BatchHeader;
 use strandline::id::Seq;
@@ -104,7 +104,7 @@ impl CompactionFilter for KeepOdd {
 #[test]
 fn no_cache_serves_records_that_compaction_removed() {
     for mut store in with_and_without_cache() {
-        store.machine.submit_compaction(0, (0, 1), Arc::new(Mutex::new(KeepOdd)), Merge::Always);
+        store.machine.submit_compaction(0, (0, 1), Arc::new(antidote::Mutex::new(KeepOdd)), Merge::Always);
         store.machine.await_responses().expect("a compaction");
         assert_eq!(store.offsets(), [1, 3, 5, 6, 7]);
     }

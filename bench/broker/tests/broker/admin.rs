@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
     alter_configs_request, incremental_alter_configs_request,
 };
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::policy::FieldValue;
 use strandline::{
@@ -317,7 +317,7 @@ fn a_client_reaches_the_end_of_a_log_whose_last_records_were_removed() {
     log.seal().wait().expect("sealed");
     let (compacting, info) = broker.store.compacting(log.id()).expect("a log");
     let seqs: Vec<_> = info.segments.iter().filter(|one| one.sealed_at_ms.is_some()).map(|one| one.seq).collect();
-    let filter: SharedFilter = Arc::new(Mutex::new(DropAll));
+    let filter: SharedFilter = Arc::new(antidote::Mutex::new(DropAll));
     let rewritten = compacting.rewrite_while(&seqs, &filter, Merge::Always, || true, |_| true).expect("rewritten");
     assert!(matches!(rewritten, Rewritten::Done { .. }), "{rewritten:?}");
     drop((compacting, log));

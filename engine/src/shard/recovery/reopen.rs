@@ -26,7 +26,7 @@ pub enum Reopened {
     Damaged {
         closed: Box<Closed>,
         /// Fences the segment and clears the log's clean state.
-        edit: Edit,
+        edit: Box<Edit>,
         /// Messages for the operator.
         messages: Vec<String>,
     },
@@ -74,7 +74,7 @@ pub async fn reopen_segment<D: Disk>(
         let closed = Closed { fenced: true, loaded, known: None, ..closed.clone() };
         let mut report = OpenReport::default();
         let edit = fenced(&closed, idle.end_position, &mut report);
-        return Ok(Reopened::Damaged { closed: Box::new(closed), edit, messages: report.damaged });
+        return Ok(Reopened::Damaged { closed: Box::new(closed), edit: Box::new(edit), messages: report.damaged });
     }
     // Nothing should follow the end. Clear anything that does, so that it is never mistaken for data.
     torn::discard(disk, &prepared, &found, store_incarnation).await?;

@@ -134,7 +134,7 @@ impl Segments {
             Some(Reopened::Damaged { closed, edit, messages }) => {
                 segments.replace(*closed);
                 messages.iter().for_each(|sentence| tracing::error!("{sentence}"));
-                self.record(core, number, edit);
+                self.record(core, number, *edit);
             }
             None => {}
         }

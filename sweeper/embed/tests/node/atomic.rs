@@ -301,7 +301,7 @@ fn write_forever(roots: &str) -> ! {
         for (writer, last) in stored.into_iter().enumerate() {
             let transfers = &transfers;
             scope.spawn(move || {
-                for number in last + 1.. {
+                for number in last + 1..u64::MAX {
                     transfers.write(writer, number).expect("written");
                     println!("acknowledged {writer} {number}");
                 }

@@ -89,7 +89,7 @@ impl Model {
                 let table = self.table.clone().expect("open");
                 let key = [random.below(3) as u8];
                 let old = table.get(key).expect("a row");
-                let new = Some(self.value()).filter(|_| !random.one_in(4));
+                let new = (!random.one_in(4)).then(|| self.value());
                 assert!(table.compare_and_set(key, old.as_deref(), new.as_deref()).expect("a swap"));
             }
             9..=10 => {

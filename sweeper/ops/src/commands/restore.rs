@@ -167,7 +167,7 @@ impl Part<'_> {
                 {
                     erased_term = Some(retired.bucket_term);
                 } else {
-                    let kept = Some(self.all_logs.unwrap_or(&snapshot.state)).filter(|_| !self.options.discard_newer);
+                    let kept = (!self.options.discard_newer).then(|| self.all_logs.unwrap_or(&snapshot.state));
                     tiering::check_take_over(&*bucket, snapshot.store, kept).map_err(refusal)?;
                 }
             }

@@ -228,7 +228,7 @@ impl NodeSource {
             let bucket = bucket_of(&globals.settings()?.with_prefix(&drive.prefix), "--take-over")?;
             let is_later = !drive.is_retired && self.layout.0.find(drive.store).is_none();
             if is_later && !tiering::is_erased(&*bucket, &State::default()).map_err(refusal)? {
-                let kept = Some(logs).filter(|_| !options.discard_newer);
+                let kept = (!options.discard_newer).then_some(logs);
                 tiering::check_take_over(&*bucket, StoreId(drive.store), kept).map_err(refusal)?;
                 urls.push(bucket.url().to_owned());
             }

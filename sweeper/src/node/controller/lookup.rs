@@ -116,7 +116,8 @@ impl Controller {
         let found = match self.only() {
             Some(drive) if drive.is_changing(&id.topic) || self.is_elsewhere(&id) => None,
             Some(drive) => {
-                Some(drive.store.log_async(&id.topic, id.partition).await?).filter(|_| !drive.is_changing(&id.topic))
+                let log = drive.store.log_async(&id.topic, id.partition).await?;
+                (!drive.is_changing(&id.topic)).then_some(log)
             }
             None => self.view().open(&id)?,
         };

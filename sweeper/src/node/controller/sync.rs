@@ -78,7 +78,8 @@ impl Controller {
     pub fn change(&self, topic: &Topic) -> Result<Session<'_>> {
         let mut session = loop {
             self.drives().iter().for_each(|drive| drive.await_deletion(topic));
-            if let Some(session) = Some(self.session()).filter(|_| !self.is_reserved(topic)) {
+            let session = self.session();
+            if !self.is_reserved(topic) {
                 break session;
             }
         };

@@ -69,7 +69,6 @@ impl Content {
     }
 
     /// Its records, with `None` for each that is torn or corrupt.
-    #[must_use]
     pub fn lines(&self) -> impl DoubleEndedIterator<Item = Option<Line>> {
         self.0.split(|byte| matches!(byte, b'\n' | 0)).filter(|line| !line.is_empty()).map(Line::parse)
     }

@@ -16,13 +16,11 @@ const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Pre
 
 /// An observer that crashes copies of the world after every turn, with a kill and two kinds of power failure.
 /// Randomized crashes use `seeds` seeds each. `count` counts the images.
-#[must_use]
 pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
     crash_at(Sample::ALL, config, seeds, count)
 }
 
 /// Like [`crash_at_every_turn`], for a long script: it takes the first turn and a [`Sample`] of the others.
-#[must_use]
 pub fn crash_at_sampled_turns(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
     crash_at(Sample::one_in(7), config, seeds, count)
 }

@@ -93,7 +93,7 @@ pub fn child() {
     let incarnation = std::env::var(INCARNATION).ok().and_then(|text| text.parse().ok()).expect("a number");
     let mut waiting = std::collections::VecDeque::new();
     let mut out = std::io::stderr();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         for (which, log) in logs.iter().enumerate() {
             waiting.push_back((
                 which,

@@ -105,14 +105,34 @@ macro_rules! shortcuts {
     )*};
 }
 
-shortcuts!(read = SYS_read, write = SYS_write, pread64 = SYS_pread64, pwrite64 = SYS_pwrite64, close = SYS_close);
 shortcuts!(
+    pread64 = SYS_pread64,
+    pwrite64 = SYS_pwrite64,
     ppoll = SYS_ppoll,
     fcntl = SYS_fcntl,
     fstat64 = SYS_fstat,
     sched_yield = SYS_sched_yield,
     getpid = SYS_getpid
 );
+
+/// The standard library declares this and the next two, so the compiler checks their signatures.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn read(descriptor: c_int, buffer: *mut c_void, length: usize) -> isize {
+    // SAFETY: the system call has the same arguments.
+    unsafe { syscall(libc::SYS_read, descriptor.into(), buffer as i64, length as i64, 0, 0, 0) as isize }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(descriptor: c_int, buffer: *const c_void, length: usize) -> isize {
+    // SAFETY: the system call has the same arguments.
+    unsafe { syscall(libc::SYS_write, descriptor.into(), buffer as i64, length as i64, 0, 0, 0) as isize }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn close(descriptor: c_int) -> c_int {
+    // SAFETY: the system call has the same arguments.
+    unsafe { syscall(libc::SYS_close, descriptor.into(), 0, 0, 0, 0, 0) as c_int }
+}
 
 /// glibc serves this and the next without a system call.
 #[unsafe(no_mangle)]

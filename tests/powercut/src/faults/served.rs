@@ -7,9 +7,9 @@ use crate::clock::{Clock, Time};
 use crate::fuse::Fuse;
 use crate::server::lock;
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner, Mode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno as System;
@@ -327,31 +327,24 @@ impl Filesystem for FaultFs {
         attributes(reply, self.stat(ino));
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
-        let Some(size) = size else { return attributes(reply, self.stat(ino)) };
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let Some(size) = changes.size else { return attributes(reply, self.stat(ino)) };
         let number = ino.0 & u64::from(u32::MAX);
         let done = self.change(Kind::Truncate, (ino, None), &mut |tree| tree.resize(number, size));
         attributes(reply, done.and_then(|()| self.stat(ino)));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         let created =
             self.change(Kind::CreateDirectory, (parent, Some(name)), &mut |tree| tree.create_directory(at, name));
@@ -377,6 +370,7 @@ impl Filesystem for FaultFs {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let exclusive = flags.contains(RenameFlags::RENAME_NOREPLACE);
@@ -389,16 +383,28 @@ impl Filesystem for FaultFs {
         empty(reply, self.change(Kind::Rename, (parent, Some(name)), renamed));
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, flags: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        flags: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
         let at = lock(&self.0).node_of(parent).unwrap_or(u64::MAX);
         let created = self.change(Kind::Create, (parent, Some(name)), &mut |tree| tree.create(at, name));
         match created.and_then(|number| self.entry(number)) {
-            Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), opened(flags)),
+            Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), opened(flags.0)),
             Err(errno) => reply.error(errno),
         }
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         match self.change(Kind::Open, (ino, None), &mut |_| Ok(())) {
             Ok(()) => reply.opened(FileHandle(0), opened(flags.0)),
             Err(errno) => reply.error(errno),
@@ -496,10 +502,10 @@ impl Filesystem for FaultFs {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let mode = FallocateFlags::from_bits_retain(mode as u32);
+        let mode = FallocateFlags::from_bits_retain(mode.bits() as u32);
         let known = FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         if !known.contains(mode) {
             return reply.error(Errno::EOPNOTSUPP);

@@ -8,7 +8,7 @@ use crate::content::{self, LONG};
 use crate::history::LogContents;
 use crate::shape::Io;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use strandline::id::Seq;
 use strandline::{
     AppendError, Appending, Config, Level, Log, LogId, Merge, Offset, RangeNumber, ReadError, Rewritten, SegmentInfo,
@@ -222,7 +222,7 @@ impl<'a> Session<'a> {
         if let Some((compacting, info)) = self.record_call("beginning to compact", store.compacting(&log)) {
             let is_sealed = |segment: &&SegmentInfo| segment.state == SegmentState::Sealed;
             let sealed: Vec<Seq> = info.segments.iter().filter(is_sealed).map(|segment| segment.seq).collect();
-            let filter: SharedFilter = Arc::new(Mutex::new(KeepAll));
+            let filter: SharedFilter = Arc::new(antidote::Mutex::new(KeepAll));
             let merged = compacting.rewrite_while(&sealed, &filter, Merge::Always, || true, |_| true);
             let merged = self.record_call("a merge", merged);
             if merged.is_some_and(|merged| !matches!(merged, Rewritten::Done { .. })) && self.times_fired() == 0 {

@@ -15,7 +15,7 @@ const VALUE_BYTES: usize = 2_000;
 
 /// Notes the IDs of the values in `bytes`. A value repeats one word, so it suffices to look in a few places.
 fn search(bytes: &[u8], place: &str, found: &mut BTreeMap<Id, String>) {
-    for window in bytes.chunks_exact(512).map(|chunk| &chunk[..16]) {
+    for window in bytes.as_chunks::<512>().0.iter().map(|chunk| &chunk[..16]) {
         if window == [0; 16] || window[..8] != window[8..] {
             continue;
         }
