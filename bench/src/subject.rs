@@ -18,7 +18,7 @@ use strandline::{
     AppendError, Batch, Counters, Log, LogOptions, Offset, Pending, PendingOperation, RangeNumber, Receipt, Record,
     Sealed, Store, Topic,
 };
-pub use strandline::{Config, Options};
+pub use strandline::{Config};
 use strandline_measure::{Interrupt, Until, Window, noise};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
@@ -111,11 +111,11 @@ impl Subject {
     }
 
     /// Opens the store and `logs` logs.
-    pub fn open_many(options: impl Into<Options>, logs: usize) -> Result<Subject> {
+    pub fn open_many(options: impl Into<Config>, logs: usize) -> Result<Subject> {
         let config = options.into().check().context("cannot open the store")?;
         let segment_bytes = config.segment_bytes;
         let arena_bytes = config.arena_bytes;
-        let opened = Store::open_with(config.into()).context("cannot open the store")?;
+        let opened = Store::open(config.into()).context("cannot open the store")?;
         crate::limits::note_store(opened.capabilities(), arena_bytes);
         let mut subject = Subject { store: Arc::new(opened), segment_bytes, logs: Vec::new() };
         subject.logs = subject.logs_of("bench", logs, segment_bytes)?;

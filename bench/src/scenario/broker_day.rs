@@ -15,7 +15,7 @@ use crate::metrics::{Figures, Metric};
 use crate::paced;
 use crate::rounds::{Outcome, Rounds};
 use crate::search::{Failure, LoadCurve, Point, bisect, confirm_early_failures};
-use crate::subject::{LogHandle, Options, Subject, config};
+use crate::subject::{LogHandle, Config, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
@@ -73,7 +73,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let (logs, limit) = if is_smoke { (4, 1 << 20) } else { (100, 4 << 20) };
     let mut retention = DefaultRetention::default();
     retention.follows_max_bytes = true;
-    let subject = Subject::open_many(Options::new(context.config(config(&root))).default_retention(retention), logs)?;
+    let subject = Subject::open_many(context.config(config(&root)).default_retention(retention), logs)?;
     subject.keep_bytes("bench", limit)?;
     let fill = |log: &LogHandle, bytes: u64| {
         log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt)

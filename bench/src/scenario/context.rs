@@ -4,7 +4,7 @@ use super::{Plan, RemovalPlan, Scale, Scenario};
 use crate::events::Event;
 use crate::raw_baseline::{APPEND_FILE_BYTES, AppendBaseline};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Config, Options, Subject, config};
+use crate::subject::{Config, Subject, config};
 use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl Context<'_> {
     pub fn open_size_limited_with(&self, config: Config, log_bytes_max: u64) -> Result<Subject> {
         let mut retention = DefaultRetention::default();
         retention.follows_max_bytes = true;
-        let options = Options::new(config).default_retention(retention);
+        let options = config.default_retention(retention);
         let subject = Subject::open_many(options, self.logs())?;
         subject.keep_bytes("bench", log_bytes_max)?;
         Ok(subject)

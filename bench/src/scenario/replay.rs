@@ -7,7 +7,7 @@ use super::part::{Part, report};
 use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Options, Subject, config};
+use crate::subject::{Config, Subject, config};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::time::Instant;
@@ -31,8 +31,8 @@ pub struct KilledStore {
 }
 
 impl KilledStore {
-    fn options(&self) -> Options {
-        Options::new(config(&self.root)).journal_bytes((HEADROOM * self.replayed_bytes) as u64)
+    fn options(&self) -> Config {
+        config(&self.root).journal_bytes((HEADROOM * self.replayed_bytes) as u64)
     }
 
     fn records_per_log(&self) -> u64 {

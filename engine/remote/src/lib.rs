@@ -1,13 +1,13 @@
 //! Buckets for Strandline's tiered storage: S3 and compatible servers, or a directory.
 //!
 //! ```
-//! use strandline::{Config, Options, Store};
+//! use strandline::{Config, Store};
 //! use strandline_remote::Remote;
 //!
 //! # let (data, archive) = (tempfile::tempdir()?, tempfile::tempdir()?);
 //! # let (directory, url) = (data.path().join("store"), format!("file://{}", archive.path().display()));
 //! let bucket = Remote::new(url).connect()?; // or "s3://bucket/prefix"
-//! let store = Store::open_with(Options::new(Config::new(directory)).remote(bucket))?;
+//! let store = Store::open(Config::new(directory).remote(bucket))?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!

@@ -2,13 +2,13 @@
 //!
 //! ```
 //! use strandline::encryption::KeyFile;
-//! use strandline::{Config, Options, Store};
+//! use strandline::{Config, Store};
 //!
 //! # let directory = tempfile::tempdir()?;
 //! # let (root, path) = (directory.path().join("store"), directory.path().join("master.key"));
 //! let keys = KeyFile::new(path);
 //! keys.generate()?; // Once.
-//! let store = Store::open_with(Options::new(Config::new(root)).encryption(std::sync::Arc::new(keys)))?;
+//! let store = Store::open(Config::new(root).encryption(std::sync::Arc::new(keys)))?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::panic))]

@@ -170,13 +170,13 @@ fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shard
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Options};
+    use crate::{Config};
 
     fn config(root: impl AsRef<Path>) -> Config {
         Config { shards: 1, segment_bytes: 16 << 20, ..Config::new(root.as_ref()) }
     }
 
-    fn reserve(account: &'static Account, options: impl Into<Options>, limit: u64) -> DescriptorBudget {
+    fn reserve(account: &'static Account, options: impl Into<Config>, limit: u64) -> DescriptorBudget {
         account.reserve(&options.into().check().expect("valid"), Some(limit)).expect("a budget")
     }
 
@@ -231,7 +231,7 @@ mod tests {
     fn the_drives_of_a_node_keep_equal_budgets() {
         static ACCOUNT: Account = Account::new();
         for limit in [1_024, 4_099, 20_000, 1 << 20] {
-            let drives = ["a", "b", "c"].map(|root| reserve(&ACCOUNT, Options::from(config(root)).one_of(3), limit));
+            let drives = ["a", "b", "c"].map(|root| reserve(&ACCOUNT, config(root).one_of(3), limit));
             for drive in &drives {
                 assert_eq!(drive.config.descriptors_max, share(Some(limit), 3, None, 1).ok());
             }
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn the_descriptor_table_holds_all_budgets_from_the_start() {
-        let budgets = ["a", "b"].map(|root| budget(&Options::from(config(root)).check().expect("valid")));
+        let budgets = ["a", "b"].map(|root| budget(&config(root).check().expect("valid")));
         let wanted: u64 = budgets.into_iter().map(|budget| budget.expect("a budget").reservation.entry.1).sum();
         let status = std::fs::read_to_string("/proc/self/status").expect("readable");
         let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).expect("listed");

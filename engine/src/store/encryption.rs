@@ -162,7 +162,7 @@ impl Log {
 }
 
 impl Store {
-    /// Reloads the master keys from the [key provider](crate::Options::encryption), and durably wraps all topic keys
+    /// Reloads the master keys from the [key provider](crate::Config::encryption), and durably wraps all topic keys
     /// with the first, in snapshots too. No data is rewritten. Opening the store does the same, so the provider must
     /// return the previous key as well until one of the two has succeeded. Audited under `actor`.
     ///

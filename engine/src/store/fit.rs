@@ -90,7 +90,7 @@ pub(super) fn within_memory(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Options};
+    use crate::config::{Config};
 
     fn checked(config: Config) -> CheckedConfig {
         config.check().expect("valid")
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(of(Config { segment_bytes: 5 << 20, ..Config::new("store") }), ("segment_bytes", 8 << 20));
         assert_eq!(of(Config { manifest_bytes: 1 << 30, ..Config::new("store") }), ("manifest_bytes", 1 << 30));
         assert_eq!(of(Config { reserve_bytes: 1 << 31, ..Config::new("store") }), ("reserve_bytes", 1 << 31));
-        let journal = Options::new(Config::new("store")).journal_bytes(1 << 30).check().expect("valid");
+        let journal = Config::new("store").journal_bytes(1 << 30).check().expect("valid");
         assert_eq!(largest_file(&journal), ("journal_bytes", 1 << 30));
     }
 

@@ -31,7 +31,7 @@ impl Store {
     }
 
     /// A store that waits for its first [`Store::reopen`], with handles for the logs that it should have. No I/O.
-    pub fn unopened(options: crate::Options, id: StoreId, logs: &[LogId]) -> Result<(Store, Vec<Log>), OpenError> {
+    pub fn unopened(options: crate::Config, id: StoreId, logs: &[LogId]) -> Result<(Store, Vec<Log>), OpenError> {
         let store = Store::new(options)?;
         store.reopen_state.id.get_or_init(|| id);
         store.supervise();

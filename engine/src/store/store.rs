@@ -310,7 +310,7 @@ impl Store {
 
     /// The non-blocking form of [`Store::open_with`].
     pub fn open_async(config: Config) -> impl Future<Output = Result<Store, OpenError>> {
-        let opening = try_unblock(|| Store::open_with(config)).ok();
+        let opening = try_unblock(|| Store::open(config)).ok();
         async {
             match opening {
                 Some(opening) => opening.await,

@@ -266,7 +266,7 @@ fn other_drive(root: &Path) -> Option<Client> {
 fn open_node(root: &Path, settings: &Settings, mode: Mode) -> Result<Node, NodeError> {
     let options = with_kafka_layout(settings).restoring(mode == Mode::Restore).dry_run(mode == Mode::DryRun);
     if matches!(Discovery::of(root), Ok(None)) {
-        return Ok(Node::attach(Arc::new(Store::open_with(options)?), None));
+        return Ok(Node::attach(Arc::new(Store::open(options)?), None));
     }
     let mut drives = settings.drives().to_vec();
     drives.retain(|path| !matches!(Discovery::of(path), Ok(None)));
@@ -320,7 +320,7 @@ pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
 }
 
 /// Lets compaction read a broker's batches. It leaves batches in other layouts alone.
-pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Options {
+pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Config {
     settings.options().configure(|config| {
         config.layout = Some(strandline::SharedLayout(Arc::new(strandline_kafka::layout::KafkaLayout)))
     })

@@ -137,10 +137,10 @@ pub fn check(job: &Job, store: &Store) -> Fallible<()> {
         repair(store, segment)?;
     }
     let temp_dir = tempfile::tempdir_in(job.result_path.parent().ok_or("no directory")?)?;
-    let options = strandline::Options::from(store.config().clone())
+    let options = strandline::Config::from(store.config().clone())
         .configure(|config| config.root = temp_dir.path().join("restored"));
     restore(options.clone(), RestoreMode::ReadOnly)?;
-    let restored = Arc::new(Store::open_with(options)?);
+    let restored = Arc::new(Store::open(options)?);
     crate::consumer::check_restored(&restored)?;
     for which in 0..LOGS {
         let topic = content::topic(which);

@@ -3,7 +3,7 @@
 use crate::shape::Shape;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::Options;
+use strandline::Config;
 use strandline::encryption::MasterKey;
 use strandline_testkit::Random;
 
@@ -32,7 +32,7 @@ impl Shape {
     }
 
     /// Adds the options for this seed's features, except the bucket.
-    pub fn with_features(&self, mut options: Options, is_recovery: bool) -> Options {
+    pub fn with_features(&self, mut options: Config, is_recovery: bool) -> Config {
         let has_changed = is_recovery && self.has(Feature::ChangedSettings);
         if has_changed {
             options = options.configure(|config| config.shards = 3 - config.shards);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 use strandline::config::Sabotage;
-use strandline::{Config, DirectIo, Options, Removal, SmallCommits, SyncMode};
+use strandline::{Config, DirectIo, Removal, SmallCommits, SyncMode};
 use strandline_testkit::Random;
 
 /// I/O mode.
@@ -108,10 +108,10 @@ pub const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"
 
 impl Shape {
     /// Adds the defect to `config`, and a journal so small that it wraps many times.
-    pub fn options(&self, config: Config) -> Options {
+    pub fn options(&self, config: Config) -> Config {
         let mut random = Random::salted(self.seed, 12);
         // The frames of the smallest journal hold at most 8 KiB, so larger batches bypass it.
-        Options::new(config)
+        config
             .journal_bytes(random.pick(&[64 << 10, 64 << 10, 256 << 10, 1 << 20]))
             .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))
             .spill_from(random.pick(&[None, Some(1)]))

@@ -220,7 +220,7 @@ pub fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
         config.idle_clean_after = Duration::from_secs(1);
     }
     let options = job.shape.with_features(job.shape.options(config), matches!(job.task, Task::Check { .. }));
-    Store::open_with(if job.shape.has(Feature::Bucket) { options.remote(Arc::new(bucket)) } else { options })
+    Store::open(if job.shape.has(Feature::Bucket) { options.remote(Arc::new(bucket)) } else { options })
         .map_err(context("opening"))
 }
 

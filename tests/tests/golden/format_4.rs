@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::policy::RetentionRules;
-use strandline::{Config, Options, Policy, Store};
+use strandline::{Config, Policy, Store};
 use strandline_tests::real::{append, log_of, small, temp_dir, values};
 
 const ARCHIVE: &str = "golden/store-4-rules.tar.gz";
@@ -20,8 +20,8 @@ impl KeyProvider for Masters {
 }
 
 fn open(dir: &Path, masters: &'static [u8]) -> Store {
-    let options = Options::new(Config { reserve_bytes: 0, ..small(&dir.join("store")) }).journal_bytes(1 << 20);
-    Store::open_with(options.encryption(Arc::new(Masters(masters)))).expect("a store")
+    let options = Config { reserve_bytes: 0, ..small(&dir.join("store")) }.journal_bytes(1 << 20);
+    Store::open(options.encryption(Arc::new(Masters(masters)))).expect("a store")
 }
 
 #[test]

@@ -8,7 +8,7 @@ use strandline::encryption::MasterKey;
 use strandline::pending::pair;
 use strandline::simulation::{Class, Command, Queue, Shard};
 use strandline::view::View;
-use strandline::{Bounds, Config, FORMAT, Log, LogId, LogOptions, Options, Policies, Store, needs_migration};
+use strandline::{Bounds, Config, FORMAT, Log, LogId, LogOptions, Policies, Store, needs_migration};
 use strandline_disk::Disk;
 use strandline_disk::sim::{Driven, Loss, SimDisk, SimWorld, drive, drive_steps};
 use strandline_tests::real::{append, log_of, small, temp_dir, values};
@@ -39,9 +39,9 @@ fn unpack((archive, directory, ..): Golden, into: &Path) -> PathBuf {
     into.join(directory)
 }
 
-fn options((.., key): Golden, root: &Path) -> Options {
+fn options((.., key): Golden, root: &Path) -> Config {
     let config = Config { segment_max_age: None, reserve_bytes: 0, audit_bytes: 64 << 10, ..small(root) };
-    let options = Options::new(config).journal_bytes(256 << 10);
+    let options = config.journal_bytes(256 << 10);
     match key {
         Some(byte) => options.encryption(std::sync::Arc::new(MasterKey::new([byte; 32]))),
         None => options,
@@ -117,7 +117,7 @@ fn opening_migrates_a_store_once() {
         let root = unpack(golden, directory.path());
         for migrated_from in [Some(format), None] {
             assert_eq!(needs_migration(&root), migrated_from.is_some(), "{archive}");
-            let store = Store::open_with(options(golden, &root)).expect(archive);
+            let store = Store::open(options(golden, &root)).expect(archive);
             assert_eq!(store.report().migrated_from, migrated_from, "{archive}");
             store.close().expect("closed");
         }
@@ -177,7 +177,7 @@ fn a_dry_run_recovers_and_takes_a_snapshot_without_changing_a_file() {
         let directory = temp_dir();
         let root = unpack(golden, directory.path());
         let before = files(&root, &root);
-        let store = Store::open_with(options(golden, &root).dry_run(true)).expect(archive);
+        let store = Store::open(options(golden, &root).dry_run(true)).expect(archive);
         let logs = store.inventory().expect("an inventory").into_values().flatten();
         let ends = BTreeMap::from_iter(logs.map(|log| (log.id, log.bounds.end)));
         let snapshot = store.snapshot("copy", "test").expect("a snapshot").done;
@@ -198,7 +198,7 @@ fn a_dry_run_recovers_and_takes_a_snapshot_without_changing_a_file() {
         assert!(copied.expect("cp runs").success());
         std::fs::rename(copy.join("strandline.snapshot"), copy.join("strandline.format")).expect("a marker");
         let ends_of = |root: &Path| {
-            let logs = Store::open_with(options(golden, root)).expect(archive).inventory().expect("an inventory");
+            let logs = Store::open(options(golden, root)).expect(archive).inventory().expect("an inventory");
             BTreeMap::from_iter(logs.into_values().flatten().map(|log| (log.id, log.bounds.end)))
         };
         assert_eq!(ends_of(&copy), ends, "{archive}");

@@ -10,7 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use strandline::{Batch, Bound, Cleanup, Codec, Config, Header, Level, Log, Offset, Options, Policy, Record, Store};
+use strandline::{Batch, Bound, Cleanup, Codec, Config, Header, Level, Log, Offset, Policy, Record, Store};
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
@@ -168,7 +168,7 @@ fn a_killed_store_of_format_2_gets_its_records_back_from_the_journal() {
 }
 
 fn populate(root: &Path) -> Store {
-    let store = Store::open_with(Options::new(config(root)).journal_bytes(256 << 10)).expect("a store");
+    let store = Store::open(config(root).journal_bytes(256 << 10)).expect("a store");
     let [busy, compacted, compressed, _, fenced, rolled, torn, trimmed, truncated] =
         LOGS.map(|log| log_of(&store, log.0));
     let seal = |log: &Log| drop(log.seal().wait().expect("sealed"));

@@ -1,10 +1,10 @@
 //! The block cache and read-ahead save disk reads and change no result.
 
 use crate::fixture::*;
-use strandline::{Config, Offset, Options};
+use strandline::{Config, Offset};
 use strandline_testkit::Random;
 
-fn options(cache_bytes: usize) -> Options {
+fn options(cache_bytes: usize) -> Config {
     small_journal(Config { segment_bytes: 128 << 10, ..config() }).block_cache_bytes(cache_bytes)
 }
 

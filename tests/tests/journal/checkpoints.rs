@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use std::time::Duration;
-use strandline::{Config, Options, WriteCache, WriteRoute};
+use strandline::{Config, WriteCache, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Lie, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
@@ -14,7 +14,7 @@ const RECORDS: usize = 14;
 /// The file whose sync commits the file system.
 const COMMIT: &str = "journal/new.";
 
-fn options() -> Options {
+fn options() -> Config {
     let config = Config { shards: 1, segment_bytes: 128 << 10, spare_bytes_max: 4 << 20, ..config() };
     large_journal(config).journal_bytes(4 << 20).write_route(WriteRoute::Journal)
 }

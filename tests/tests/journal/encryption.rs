@@ -7,7 +7,7 @@ use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::format::key::{KeyRecord, Trailer};
 use strandline::format::segment::SegmentHeader;
 use strandline::simulation::{Command, KeyChange};
-use strandline::{AppendError, Options};
+use strandline::{AppendError, Config};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{BLOCK, Errno, OperationKind};
 use strandline_tests::harness::checker::walk;
@@ -23,7 +23,7 @@ impl KeyProvider for Masters {
     }
 }
 
-pub fn with_masters(masters: &'static [u8]) -> Options {
+pub fn with_masters(masters: &'static [u8]) -> Config {
     large_journal(config()).encryption(Arc::new(Masters(masters)))
 }
 

@@ -2,14 +2,14 @@
 
 use crate::fixture::*;
 use std::time::Duration;
-use strandline::{Offset, Options, Record};
+use strandline::{Offset, Config, Record};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
 const SECONDS: u64 = 40;
 const SECRET: u8 = 0x5e;
 
-fn erasing(options: Options) -> Options {
+fn erasing(options: Config) -> Config {
     options.erase_within(Duration::from_secs(SECONDS))
 }
 
@@ -77,7 +77,7 @@ fn truncated_records_are_erased() {
     }
 }
 
-fn trimmed(options: Options, secrets: usize, kept: usize) -> Sim {
+fn trimmed(options: Config, secrets: usize, kept: usize) -> Sim {
     let mut sim = Sim::new(options, 2);
     append_secrets(&mut sim, secrets);
     sim.commit(&[0, 1], kept);
@@ -133,7 +133,7 @@ fn a_failed_rewrite_or_unlink_is_retried() {
 }
 
 /// A killed store whose log 1 has lost its segment, so that the journal is kept. Also returns the segment's uid.
-fn with_a_missing_segment(options: Options) -> (Sim, strandline::id::Uid) {
+fn with_a_missing_segment(options: Config) -> (Sim, strandline::id::Uid) {
     let mut sim = Sim::new(options, 3);
     sim.commit(&[0, 1, 2], 1);
     append_secrets(&mut sim, 5);

@@ -6,7 +6,7 @@ use strandline::format::journal::{Entry, Frame, JournalHeader};
 use strandline::format::segment::SegmentHeader;
 use strandline::id::Uid;
 use strandline::simulation::Operation;
-use strandline::{AppendError, Appending, Batch, Config, Log, Offset, Options, ReadError, Record, StoredBatch};
+use strandline::{AppendError, Appending, Batch, Config, Log, Offset, ReadError, Record, StoredBatch};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Loss, SimWorld, Times};
 use strandline_disk::{BLOCK, OperationKind, transfer};
 use strandline_tests::harness::checker::walk;
@@ -34,12 +34,12 @@ pub fn config() -> Config {
 }
 
 /// A journal and a write-back buffer so large that lack of space forces no write-back.
-pub fn large_journal(config: Config) -> Options {
-    Options::new(config).journal_bytes(1 << 20).write_back_bytes(4 << 20)
+pub fn large_journal(config: Config) -> Config {
+    config.journal_bytes(1 << 20).write_back_bytes(4 << 20)
 }
 
 /// A journal that holds only a dozen small commits.
-pub fn small_journal(config: Config) -> Options {
+pub fn small_journal(config: Config) -> Config {
     large_journal(config).journal_bytes(64 << 10)
 }
 
@@ -67,18 +67,18 @@ pub struct Sim {
 }
 
 impl Sim {
-    pub fn new(options: Options, logs: usize) -> Sim {
+    pub fn new(options: Config, logs: usize) -> Sim {
         Sim::open(world(), options, vec![History::default(); logs])
     }
 
     /// A store on a drive without a volatile write cache, where commits need not wait for a slow flush.
-    pub fn write_through(options: Options, logs: usize) -> Sim {
+    pub fn write_through(options: Config, logs: usize) -> Sim {
         let world = world();
         world.report_write_through();
         Sim::open(world, options, vec![History::default(); logs])
     }
 
-    pub fn open(world: SimWorld, options: Options, histories: Vec<History>) -> Sim {
+    pub fn open(world: SimWorld, options: Config, histories: Vec<History>) -> Sim {
         let mut machine = Machine::on(world.clone(), options.check().expect("valid options"), Model::default());
         machine.journal = (0, machine.config.write_back_bytes());
         assert!(machine.start(None).expect("the store opens"));
@@ -99,7 +99,7 @@ impl Sim {
         self.wait(Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue).simulated_with_key())
     }
 
-    pub fn options(&self) -> Options {
+    pub fn options(&self) -> Config {
         self.machine.config.clone().into()
     }
 

@@ -1,13 +1,13 @@
 //! A journal starts small, and a larger one replaces it when the store gets busy.
 
 use crate::fixture::*;
-use strandline::{Config, Level, Options};
+use strandline::{Config, Level};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 
 /// The journal grows from 64 KiB to 512 KiB for each busy log.
 fn growing() -> Sim {
-    Sim::new(Options::new(config()).write_back_bytes(256 << 10), 2)
+    Sim::new(config().write_back_bytes(256 << 10), 2)
 }
 
 fn sizes_kib(sim: &Sim) -> Vec<u64> {
@@ -21,7 +21,7 @@ fn sizes_kib(sim: &Sim) -> Vec<u64> {
 
 #[test]
 fn the_journal_stays_small_in_a_quiet_store_and_grows_with_the_number_of_busy_logs() {
-    let options = Options::new(Config { segment_bytes: 8 << 20, ..config() }).write_back_bytes(1 << 20);
+    let options = Config { segment_bytes: 8 << 20, ..config() }.write_back_bytes(1 << 20);
     let mut sim = Sim::write_through(options, 2);
     for _ in 0..40 {
         sim.commit(&[0, 1], 1);

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use std::collections::VecDeque;
 use std::time::Duration;
-use strandline::{Appending, Config, Level, Offset, Options, WriteRoute};
+use strandline::{Appending, Config, Level, Offset, WriteRoute};
 use strandline_testkit::Random;
 
 const LOGS: usize = 32;
@@ -37,7 +37,7 @@ impl Run {
         world.set_pool_bytes(config.arena_bytes);
         world.report_write_through();
         world.report_block_bytes(block_bytes);
-        let options = Options::new(config).journal_bytes(64 << 20).write_back_bytes(20 << 20).write_route(route);
+        let options = config.journal_bytes(64 << 20).write_back_bytes(20 << 20).write_route(route);
         let mut sim = Sim::open(world, options, vec![History::default(); LOGS + 1]);
         sim.world.set_speed(BANDWIDTH, REQUESTS, LATENCY);
         sim.commit(&Vec::from_iter(0..=LOGS), 1);

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use strandline::config::ConfigError;
-use strandline::{AppendError, Config, Options, Store, SyncMode};
+use strandline::{AppendError, Config, Store, SyncMode};
 use strandline_disk::OperationKind;
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_tests::real::temp_dir;
@@ -64,7 +64,7 @@ fn an_idle_log_does_not_pin_the_journal() {
 }
 
 /// Sends 200 records of 1,000 bytes while write-back hangs, and returns how many are acknowledged meanwhile.
-fn acknowledged_without_write_back(options: Options) -> u64 {
+fn acknowledged_without_write_back(options: Config) -> u64 {
     let mut sim = Sim::write_through(options, 4);
     for kind in [OperationKind::Sync, OperationKind::DurableWrite] {
         inject(&sim.world, kind, "/data.", FaultEffect::Delay(5_000), Times::Forever);
@@ -141,13 +141,13 @@ fn on_a_full_disk_the_store_rejects_appends_and_still_opens_reads_and_deletes() 
 fn invalid_sizes_are_rejected_before_anything_is_created() {
     let directory = temp_dir();
     let root = directory.path().join("store");
-    let journal = |bytes| Options::new(Config::new(&root)).journal_bytes(bytes);
-    let buffer = |bytes| Options::new(Config::new(&root)).write_back_bytes(bytes);
+    let journal = |bytes| Config::new(&root).journal_bytes(bytes);
+    let buffer = |bytes| Config::new(&root).write_back_bytes(bytes);
     let journals =
         [0, 60 << 10, (64 << 10) + 1, (64 << 30) + 4096, u64::MAX].map(|bytes| (journal(bytes), "journal_bytes"));
     let buffers = [0, (16 << 10) - 1, (64 << 30) + 1].map(|bytes| (buffer(bytes), "write_back_bytes"));
     for (options, name) in journals.into_iter().chain(buffers) {
-        let error = Store::open_with(options).map(drop).expect_err("an invalid size").to_string();
+        let error = Store::open(options).map(drop).expect_err("an invalid size").to_string();
         assert!(error.contains(name) && !root.exists(), "{error}");
     }
     for (journal_bytes, buffer_bytes) in [(64 << 10, 16 << 10), (64 << 30, 64 << 30)] {

@@ -1,7 +1,7 @@
 //! A restart scans only what was appended since the last index checkpoint, which is never more than a hint.
 
 use crate::fixture::*;
-use strandline::{Config, Offset, Options, ReadError, Time};
+use strandline::{Config, Offset, ReadError, Time};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
@@ -9,7 +9,7 @@ const CHECKPOINTS: &str = "manifest/index.";
 const BATCHES: usize = 1_000;
 
 /// A checkpoint is due after every 128 KiB.
-fn options() -> Options {
+fn options() -> Config {
     large_journal(Config { segment_bytes: 4 << 20, ..config() }).write_back_bytes(64 << 10)
 }
 

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use crate::reads::check_reads_and_lookups;
 use strandline::config::Sabotage;
-use strandline::{Config, Options, SegmentState};
+use strandline::{Config, SegmentState};
 use strandline_disk::sim::{FaultEffect, Loss, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 
@@ -11,7 +11,7 @@ use strandline_disk::{Errno, OperationKind};
 const BYTES: usize = 8_000;
 const RECORDS: usize = 18;
 
-fn options() -> Options {
+fn options() -> Config {
     large_journal(Config { shards: 1, segment_bytes: 128 << 10, tail_cache_bytes: 0, ..config() })
 }
 

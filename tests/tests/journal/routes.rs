@@ -4,7 +4,7 @@
 use crate::fixture::*;
 use std::time::Duration;
 use strandline::config::Sabotage;
-use strandline::{AppendError, Config, Level, Offset, Options, Store, SyncMode, WriteRoute};
+use strandline::{AppendError, Config, Level, Offset, Store, SyncMode, WriteRoute};
 use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::real::{append, log_of, small, temp_dir};
@@ -12,13 +12,13 @@ use strandline_tests::real::{append, log_of, small, temp_dir};
 const LOGS: [usize; 4] = [0, 1, 2, 3];
 const LARGE_BYTES: usize = 140_000;
 
-fn direct(config: Config) -> Options {
+fn direct(config: Config) -> Config {
     large_journal(Config { flush_interval: Duration::from_millis(100), flush_bytes: 64 << 10, ..config })
         .write_route(WriteRoute::Direct)
 }
 
 /// A store that recently had 84 KB of appends in flight, so it holds back smaller amounts to coalesce more.
-fn coalescing(options: Options) -> Sim {
+fn coalescing(options: Config) -> Sim {
     let mut sim = Sim::new(options, LOGS.len());
     for append in Vec::from_iter((0..12).map(|number| sim.send(number % LOGS.len(), 7_000))) {
         sim.finish(append).expect("an append");
@@ -255,7 +255,7 @@ fn the_status_counts_what_a_prescribed_route_writes() {
         let root = temp_dir();
         let config = Config { segment_bytes: 4 << 20, idle_mark_after: Duration::from_secs(60), ..small(root.path()) };
         let store =
-            Store::open_with(Options::new(config).journal_bytes(256 << 10).write_route(route)).expect("a store");
+            Store::open(config.journal_bytes(256 << 10).write_route(route)).expect("a store");
         assert_eq!(store.write_status().route, route);
         let logs = ["a", "b"].map(|topic| log_of(&store, topic));
         for number in 0..100 {

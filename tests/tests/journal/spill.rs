@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline::config::Sabotage;
 use strandline::format::journal::JournalHeader;
 use strandline::view::View;
-use strandline::{AppendError, Config, Offset, Options, ReadError, Store};
+use strandline::{AppendError, Config, Offset, ReadError, Store};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::snapshot::restored;
@@ -18,12 +18,12 @@ use strandline_tests::real::{append, log_of, small, temp_dir};
 const LOGS: [usize; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 
 /// The buffer holds three records of each log, and the spill file has 512 KiB.
-fn options() -> Options {
+fn options() -> Config {
     small_journal(Config { tail_cache_bytes: 0, ..config() }).write_back_bytes(32 << 10).spill_from(Some(4))
 }
 
 /// Logs with twelve records each, none of them in a segment.
-fn spilled_with(options: Options) -> Sim {
+fn spilled_with(options: Config) -> Sim {
     let mut sim = Sim::new(options, LOGS.len());
     for _ in 0..12 {
         sim.world.let_pass(2);
@@ -276,7 +276,7 @@ fn a_view_shows_spilled_records() {
 #[test]
 fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
     let root = temp_dir();
-    let store = Store::open_with(small_journal(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1)))
+    let store = Store::open(small_journal(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1)))
         .expect("a store");
     let (logs, view) = (["t0", "t1"].map(|name| log_of(&store, name)), View::open(root.path()).expect("a store"));
     let append_all = |count| (0..count).for_each(|_| logs.iter().for_each(|log| _ = append(log, b"record")));

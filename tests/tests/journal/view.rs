@@ -65,7 +65,7 @@ fn a_view_of_a_killed_store_shows_what_replay_would_restore_and_changes_nothing(
 #[test]
 fn a_view_of_a_live_store_shows_every_acknowledged_record() {
     let root = temp_dir();
-    let store = Store::open_with(small_journal(small(root.path()))).expect("a store");
+    let store = Store::open(small_journal(small(root.path()))).expect("a store");
     let logs = ["t0", "t1"].map(|name| log_of(&store, name));
     for count in 1..=20 {
         for log in &logs {
@@ -98,7 +98,7 @@ fn a_view_reports_a_damaged_journal() {
 #[test]
 fn a_view_misses_nothing_while_a_writer_laps_the_ring() {
     let root = temp_dir();
-    let store = Store::open_with(small_journal(small(root.path()))).expect("a store");
+    let store = Store::open(small_journal(small(root.path()))).expect("a store");
     let (log, view) = (log_of(&store, "t0"), View::open(root.path()).expect("a store"));
     append(&log, b"record");
     std::thread::scope(|scope| {

@@ -14,7 +14,7 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
     let [first, second, third, away] = ["a", "b", "c", "away"].map(|name| host.path().join(name));
     let open = || {
         let config = Config { segment_bytes: 2 << 20, manifest_bytes: 1 << 20, shards: 1, ..Config::new(&first) };
-        Node::open_drives(strandline::Options::new(config).journal_bytes(1 << 20), &[second.clone(), third.clone()])
+        Node::open_drives(config.journal_bytes(1 << 20), &[second.clone(), third.clone()])
             .expect("opened")
     };
     let node = open();

@@ -234,9 +234,9 @@ async fn a_raft_log_is_not_tiered_by_default_and_refuses_to_open_after_a_restore
         let bucket =
             strandline_remote::Remote::new(format!("file://{}", archive.path().display())).connect().expect("a bucket");
         let options = |root: &TempDir| {
-            strandline::Options::new(Config::new(root.path())).journal_bytes(4 << 20).remote(bucket.clone())
+            Config::new(root.path()).journal_bytes(4 << 20).remote(bucket.clone())
         };
-        let store = Store::open_with(options(&old)).expect("a store");
+        let store = Store::open(options(&old)).expect("a store");
         if let Some(policy) = policy {
             store.policies().define("own", &policy, "test").expect("a policy");
             store.policies().bind(&log(&store).id().topic, "own", "test").expect("a binding");
@@ -245,7 +245,7 @@ async fn a_raft_log_is_not_tiered_by_default_and_refuses_to_open_after_a_restore
         let report = TierSweep::new(SharedClock::of(&store)).pass(&store, clock::read(), &Default::default());
         assert_eq!(report.expect("a pass").uploaded, uploads);
         restore(options(&new), RestoreMode::TakeOver).expect("a restore");
-        let restored = Store::open_with(options(&new)).expect("a store");
+        let restored = Store::open(options(&new)).expect("a store");
         let opened = Groups::<Types>::open(&restored, &topic(), LogOptions::default()).await;
         assert!(opened.is_err_and(|error| error.to_string().contains("new ID")));
     }

@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use strandline::{AppendError, Config, Log, Offset, Options, ReadError, Store, StoredBatch, WriteCache, WriteRoute};
+use strandline::{AppendError, Config, Log, Offset, ReadError, Store, StoredBatch, WriteCache, WriteRoute};
 use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, small};
 use tempfile::TempDir;
 
@@ -201,8 +201,8 @@ fn flushes() -> u64 {
 fn flushes_for_appends(cache: WriteCache, appends: u64) -> u64 {
     let directory = tempfile::tempdir().expect("a directory");
     let config = Config { shards: 1, segment_bytes: 8 << 20, ..small(directory.path()) };
-    let options = Options::new(config).journal_bytes(1 << 20).write_route(WriteRoute::Journal).write_cache(cache);
-    let store = Store::open_with(options).expect("a store");
+    let options = config.journal_bytes(1 << 20).write_route(WriteRoute::Journal).write_cache(cache);
+    let store = Store::open(options).expect("a store");
     let drive = store.capabilities().drive.clone();
     assert!(drive.has_native_fua() && drive.has_volatile_cache(), "{drive:?}");
     let log = log_of(&store, "counted");

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use strandline::{Options, Store};
+use strandline::{Config, Store};
 use strandline_tests::real::{append, eventually, log_of, open, small, temp_dir, topic, values};
 
 const SECRET: &str = "card 4111-1111-1111-1111 ";
@@ -29,7 +29,7 @@ fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
     store.close().expect("closes");
     assert!(is_found(&root.join("journal")));
 
-    let store = Store::open_with(Options::new(small(&root)).erase_within(Duration::from_secs(1))).expect("opens");
+    let store = Store::open(small(&root).erase_within(Duration::from_secs(1))).expect("opens");
     fill(&store);
     let aside = root.join("aside/secret-r0-s0");
     std::fs::create_dir_all(&aside).expect("created");

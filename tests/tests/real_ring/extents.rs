@@ -20,7 +20,7 @@ fn extent_block(mounted: &Mounted, file: &Path) -> Option<String> {
 fn extents_do_not_move_once_a_file_has_live_data() {
     let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let root = mounted.root();
-    let store = Store::open_with(strandline::Options::new(small(&root)).journal_bytes(4 << 20)).expect("a store");
+    let store = Store::open(small(&root).journal_bytes(4 << 20)).expect("a store");
     let log = log_of(&store, "t");
     let list = |directory| root.join(directory).read_dir().expect("a directory").flatten().map(|entry| entry.path());
     let files: Vec<_> = ["manifest", "journal", "t-r0-s0"].into_iter().flat_map(list).collect();

@@ -1,7 +1,7 @@
 //! Journalled appends and their replay, on both backends and under a memory limit.
 
 use std::path::Path;
-use strandline::{Config, Log, Options, Store, WriteRoute};
+use strandline::{Config, Log, Store, WriteRoute};
 use strandline_disk::host::BACKEND_VARIABLE;
 use strandline_testkit::child::{child_at, root_of_child};
 use strandline_testkit::control_group::{self, ControlGroup, Limit};
@@ -33,8 +33,8 @@ fn assert_records(logs: &[Log], count: usize) {
 fn child_appends_and_exits() {
     let Some(root) = root_of_child() else { return };
     // Large enough that nothing is written back.
-    let options = Options::new(Config::new(&root)).write_back_bytes(512 << 20).journal_bytes(128 << 20);
-    let store = Store::open_with(options.write_route(WriteRoute::Journal));
+    let options = Config::new(&root).write_back_bytes(512 << 20).journal_bytes(128 << 20);
+    let store = Store::open(options.write_route(WriteRoute::Journal));
     let store = store.expect("an open store");
     let logs = logs(&store);
     for offset in 0..RECORDS {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::encryption::MasterKey;
-use strandline::{Batch, Config, ForeignBatch, Offset, Options, Store};
+use strandline::{Batch, Config, ForeignBatch, Offset, Store};
 use strandline_tests::real::{block_on, log_of, read_from, small, temp_dir};
 
 fn check(config: &Config) {
     let bytes = config.batch_bytes_max;
     let open = |name| {
         let config = Config { root: config.root.join(name), ..config.clone() };
-        Store::open_with(Options::new(config).encryption(Arc::new(MasterKey::new([1; 32])))).expect("a store")
+        Store::open(config.encryption(Arc::new(MasterKey::new([1; 32])))).expect("a store")
     };
     let stores = [open("leader"), open("replica")];
     let [leader, replica] = stores.each_ref().map(|store| log_of(store, "t"));

@@ -1,6 +1,6 @@
 //! With the default configuration, disk usage follows the amount of data.
 
-use strandline::{Config, Log, Options, Stage, Store, WriteRoute};
+use strandline::{Config, Log, Stage, Store, WriteRoute};
 use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{log_of, one, open, values};
 
@@ -37,8 +37,8 @@ fn logs_that_grow_evenly_fill_most_of_a_small_disk() {
     for (mkfs, least_mib) in [(["mkfs.ext4", "-q", "-F"], 350), (["mkfs.xfs", "-q", "-f"], 315)] {
         let Some(image) = Mounted::new(512, &mkfs, &[], "defaults") else { return };
         // Fix the write route and the journal's size. With automatic routing, the padding would depend on timing.
-        let options = Options::new(Config::new(image.root())).write_route(WriteRoute::Journal).journal_bytes(8 << 20);
-        let store = Store::open_with(options).expect("a store");
+        let options = Config::new(image.root()).write_route(WriteRoute::Journal).journal_bytes(8 << 20);
+        let store = Store::open(options).expect("a store");
         let (logs, value) = (Vec::from_iter((0..60).map(|n| log_of(&store, format!("t{n}")))), vec![7; 64 << 10]);
         let mut taken = 0;
         loop {

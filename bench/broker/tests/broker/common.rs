@@ -64,12 +64,12 @@ pub fn start_secured(
 }
 
 pub fn start_configured(
-    config: impl Into<strandline::Options>,
+    config: impl Into<strandline::Config>,
     limits: Limits,
     users: Option<&str>,
     tls: Option<Arc<rustls::ServerConfig>>,
 ) -> Running {
-    let store = Arc::new(Store::open_with(config.into()).expect("a store"));
+    let store = Arc::new(Store::open(config.into()).expect("a store"));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let options = BrokerOptions {

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
-use strandline::{Config, Options, Topic};
+use strandline::{Config, Topic};
 use strandline_broker::limits::Limits;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::tiering::TierSweep;
@@ -152,7 +152,7 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_o
         strandline_remote::Remote::new(format!("file://{}", objects.path().display())).connect().expect("a bucket");
     let bucket = Arc::new(Gated { bucket, gate: Arc::default(), reads: 0.into() });
     let broker =
-        start_configured(Options::new(config(dir.path())).remote(bucket.clone()), Limits::default(), None, None);
+        start_configured(config(dir.path()).remote(bucket.clone()), Limits::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 41, &[("local.retention.bytes", "0")]);
     (0..41).for_each(|partition| produce_to(client, partition));

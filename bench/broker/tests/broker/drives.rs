@@ -107,11 +107,11 @@ fn every_loss_of_records_begins_a_leader_epoch() {
 fn a_replicated_log_takes_its_epochs_only_from_the_application() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = || {
-        strandline::Options::new(crate::common::config(dir.path()))
+        crate::common::config(dir.path())
             .default_retention(Rolling::Kafka.apply(Default::default()))
     };
     let topic = strandline::Topic::new("t").expect("a name");
-    let store = Store::open_with(options()).expect("a store");
+    let store = Store::open(options()).expect("a store");
     let logs = store.create_topic(&topic, 2).expect("created");
     logs.iter().for_each(|log| _ = log.reset(strandline::Offset(0)).wait().expect("rewound"));
     logs[0].begin_epoch(5).wait().expect("begun");

@@ -94,7 +94,7 @@ fn kcat_authenticates_over_tls() {
 fn kafka_batches_are_encrypted() {
     let dir = tempfile::tempdir().expect("a directory");
     let key = std::sync::Arc::new(strandline::encryption::MasterKey::new([1; 32]));
-    let options = || strandline::Options::new(crate::common::config(dir.path())).encryption(key.clone());
+    let options = || crate::common::config(dir.path()).encryption(key.clone());
     let start = || crate::common::start_configured(options(), Limits::default(), None, None);
     let broker = start();
     let Some(_) = kcat(broker.address, &["-P", "-t", "t", "-K:", "-H", "hidden=hidden"], "hidden:hidden\n") else {

@@ -11,7 +11,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderP
 use kafka_protocol::messages::*;
 use std::sync::Arc;
 use strandline::encryption::KeyFile;
-use strandline::{Bound, Config, Options};
+use strandline::{Bound, Config};
 use strandline_broker::limits::Limits;
 use strandline_kafka::{decompress, own};
 
@@ -173,7 +173,7 @@ fn producer_state_is_rebuilt_when_its_key_is_lost() {
     master.generate().expect("a key");
     let root = dir.path().join("store");
     let start =
-        || start_configured(Options::new(config(&root)).encryption(master.clone()), Limits::default(), None, None);
+        || start_configured(config(&root).encryption(master.clone()), Limits::default(), None, None);
     let keys = || {
         Vec::from_iter(root.join("strandline.keys").read_dir().expect("keys").map(|file| file.expect("a file").path()))
     };

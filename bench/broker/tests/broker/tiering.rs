@@ -8,7 +8,7 @@ use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use std::time::{Duration, Instant};
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE};
-use strandline::{Options, Topic};
+use strandline::{Config, Topic};
 use strandline_broker::limits::Limits;
 use strandline_remote::Remote;
 use strandline_sweeper::clock::{SharedClock, read_of};
@@ -24,7 +24,7 @@ fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
     let Some(minio) = Minio::start(dir.path()) else { return };
     let remote = Remote::new(format!("s3://{BUCKET}/broker")).endpoint(&minio.endpoint).credentials(KEY_ID, SECRET);
     let root = dir.path().join("store");
-    let options = || Options::new(config(&root)).remote(remote.connect().expect("a bucket"));
+    let options = || config(&root).remote(remote.connect().expect("a bucket"));
     let broker = start_configured(options(), Limits::default(), None, None);
     let sweeper = Sweeper::start(broker.store.clone(), Schedule::default()).expect("a sweeper");
     let configs = [
@@ -97,7 +97,7 @@ fn a_retry_of_an_evicted_batch_is_stored_once_after_a_kill() {
     let bucket = tempfile::tempdir().expect("a directory");
     let remote = Remote::new(format!("file://{}", bucket.path().display())).connect().expect("a bucket");
     let [root, copy] = ["store", "copy"].map(|name| dir.path().join(name));
-    let broker = start_configured(Options::new(config(&root)).remote(remote), Limits::default(), None, None);
+    let broker = start_configured(config(&root).remote(remote), Limits::default(), None, None);
     let client = &mut broker.client();
     assert_eq!(create(client, "t", 1, &[("local.retention.bytes", "0")]), 0);
     let batch = numbered(producer(client), 0, "v");

@@ -12,7 +12,7 @@ pub struct Settings {
     pub batch: usize,
     /// The guaranteed rate while there is enough free space.
     pub rate_min: u64,
-    /// A quarter of [`crate::Options::erase_within`], if that is set.
+    /// A quarter of [`crate::Config::erase_within`], if that is set.
     pub erase_step: Option<std::time::Duration>,
     pub marks: WatermarkConfig,
     pub reserve_bytes: u64,

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline::{Store, Topic};
-use strandline_embed::{Config, Options};
+use strandline_embed::{Config};
 use strandline_openraft::Groups;
 use tokio::sync::watch;
 
@@ -45,7 +45,7 @@ impl Storage {
             shards: 1,
             ..Config::new(directory.join(LOG))
         };
-        let store = unblock(|| Store::open_with(Options::new(config).journal_bytes(1 << 20))).await?;
+        let store = unblock(|| Store::open(config.journal_bytes(1 << 20))).await?;
         Ok(Storage { store, snapshots: SnapshotFile::open(directory.join(SNAPSHOTS)).await? })
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline::encryption::{KeyFile, MasterKey};
 use strandline::pending::block_on;
-use strandline::{Config, Offset, Options, Store};
+use strandline::{Config, Offset, Store};
 use strandline_embed::Strandline;
 use strandline_sweeper::node::{Node, Problem};
 use strandline_testkit::mounted::Mounted;
@@ -25,7 +25,7 @@ fn a_missing_segment_is_a_failure_from_the_start_until_it_is_back() {
         let file = segment_file(&dir.root(), seq);
         let aside = dir.root().with_file_name("aside");
         std::fs::rename(&file, &aside).expect("moved");
-        let node = Node::open(Options::new(Config::new(dir.root()))).expect("a node");
+        let node = Node::open(Config::new(dir.root())).expect("a node");
         assert_eq!(codes(&node.failures()), ["read_failed"], "segment {seq}");
         std::fs::rename(&aside, &file).expect("moved back");
         assert!(!codes(&node.problems()).contains(&"read_failed"), "segment {seq}");
@@ -41,7 +41,7 @@ fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
     let copy = dir.root().with_file_name("copy");
     assert!(std::process::Command::new("cp").arg("-a").args([&dir.root(), &copy]).status().expect("cp").success());
     std::fs::remove_file(segment_file(&copy, 0)).expect("removed");
-    let node = Node::open(Options::new(Config::new(&copy))).expect("a node");
+    let node = Node::open(Config::new(&copy)).expect("a node");
     assert!(codes(&node.failures()).contains(&"log_failed"), "{:?}", node.failures());
     node.store().delete_topic(&strandline::Topic::new("t").expect("a name")).expect("deleted");
     assert!(!codes(&node.failures()).contains(&"log_failed"));
@@ -134,12 +134,12 @@ fn no_lost_file_is_first_noticed_by_a_client() {
     let dir = StoreDir::new();
     let options = |root: &Path| {
         let config = Config { reserve_bytes: 0, manifest_bytes: 256 << 10, ..Config::new(root) };
-        Options::new(config).journal_bytes(1 << 20).encryption(Arc::new(MasterKey::new([1; 32])))
+        config.journal_bytes(1 << 20).encryption(Arc::new(MasterKey::new([1; 32])))
     };
     let copy = |from: &Path, to: &Path| {
         assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("cp").success());
     };
-    let store = Store::open_with(options(&dir.root())).expect("a store");
+    let store = Store::open(options(&dir.root())).expect("a store");
     fill(&log(&store, "a"), 1);
     fill(&log(&store, "b"), 3);
     store.close().expect("closed");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline::{Config, Offset, Options, Record, Store, Topic, needs_migration};
+use strandline::{Config, Offset, Record, Store, Topic, needs_migration};
 use strandline_embed::{Policy, Strandline};
 use strandline_sweeper::node::{BACKUP_TOPIC, Node, reencode_fetch_message};
 use strandline_testkit::mounted::Mounted;
@@ -124,7 +124,7 @@ fn a_dry_run_reads_a_node_and_changes_no_file() {
     for (archive, drives) in several.into_iter().chain([("node-6-leader", &ALL[..1])]) {
         let host = unpack(archive);
         let before = files(&host.path(""));
-        let options = Options::from(Config::new(host.path("a"))).dry_run(true);
+        let options = Config::new(host.path("a")).dry_run(true);
         let others = Vec::from_iter(drives[1..].iter().map(|drive| host.path(drive)));
         let node = Node::open_drives(options, &others).expect(archive);
         let read = contents(&node);

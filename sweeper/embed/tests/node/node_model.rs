@@ -21,7 +21,7 @@ struct Model {
     read: BTreeSet<Vec<u8>>,
 }
 
-fn options(dir: &StoreDir, options: strandline::Options) -> strandline::Options {
+fn options(dir: &StoreDir, options: strandline::Config) -> strandline::Config {
     let bucket = dir.root().with_file_name("bucket");
     std::fs::create_dir_all(&bucket).expect("a directory");
     let bucket = strandline_remote::Remote::new(format!("file://{}", bucket.display())).connect().expect("a bucket");

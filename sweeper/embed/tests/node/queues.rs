@@ -157,7 +157,7 @@ fn the_global_value_spares_tables_pins_and_topics_that_turn_it_off() {
 fn the_cap_of_a_pass_applies_and_a_dry_run_changes_nothing() {
     use strandline_sweeper::node::{Committed, NewPolicy, Node};
     let host = Host::new();
-    let node = Node::open(strandline::Options::new(strandline::Config::new(host.path("a")))).expect("opened");
+    let node = Node::open(strandline::Config::new(host.path("a"))).expect("opened");
     let topic = strandline::Topic::new("t").expect("a name");
     let log =
         Log::from(node.ensure_topic(&topic, 1, &NewPolicy::Own(queue().into()), "test").expect("created").remove(0));
@@ -296,7 +296,7 @@ fn a_queue_is_shown_as_one_and_its_idle_groups_do_not_expire() {
         let shown = host.succeed("a", &["policy", "get", "t"]);
         assert!(shown.lines().any(|line| line.contains("retention.consumed") && line.contains("true")), "{shown}");
         node.close().expect("closed");
-        let options = strandline::Options::new(strandline::Config::new(host.path("a")));
+        let options = strandline::Config::new(host.path("a"));
         let node = strandline_sweeper::node::Node::open(options).expect("opened");
         assert!(node.holds_queue("idle"));
         let delete = strandline::PolicyChange::Delete { name: "topic:t".to_owned(), forced: true };

@@ -52,7 +52,7 @@ fn open(root: &Path, more: &[(&str, &str)]) -> Store {
     let small =
         [("batch_bytes_max", "64KiB"), ("segment_bytes", "1MiB"), ("journal_bytes", "1MiB"), ("reserve_bytes", "0")];
     let settings = small.iter().chain(more).try_fold(Settings::new(root), |all, (name, value)| all.with(name, value));
-    Store::open_with(settings.expect("settings").options()).expect("a store")
+    Store::open(settings.expect("settings").options()).expect("a store")
 }
 
 fn batch(log: &Log, times: std::ops::Range<i64>, codec: Codec) -> strandline::Batch {

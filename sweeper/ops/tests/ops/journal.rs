@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strandline::{Config, Options, Store};
+use strandline::{Config, Store};
 use strandline_testkit::child::{child_at, root_of_child};
 
 const JOURNAL_BYTES: u64 = 2 << 20;
@@ -28,7 +28,7 @@ fn corrupt(file: &Path, position: usize) {
 /// Opens a store whose topics `a` and `b` have ten records each that were not written back.
 fn journalled(root: &Path) -> Store {
     let config = Config { segment_bytes: 2 << 20, manifest_bytes: 256 << 10, ..Config::new(root) };
-    let store = Store::open_with(Options::new(config).journal_bytes(JOURNAL_BYTES)).expect("a store");
+    let store = Store::open(config.journal_bytes(JOURNAL_BYTES)).expect("a store");
     for offset in 0..10 {
         for topic in ["a", "b"] {
             append(&store, topic, format!("record {offset} of {topic}").as_bytes());

@@ -289,7 +289,7 @@ fn no_offline_command_without_a_configuration_resizes_a_file() {
         std::fs::write(&file, format!("{configured}segment_bytes = \"4MiB\"\nmanifest_bytes = \"256KiB\"\n"))
             .expect("written");
         let settings = Settings::load(&dir.root(), Some(&file), []).expect("a configuration");
-        let store = Store::open_with(settings.options()).expect("a store");
+        let store = Store::open(settings.options()).expect("a store");
         fill(&log(&store, "orders"), 3);
         if has_audit_log {
             store.policies().define("any", strandline::Fields::new(), "test").expect("defined");

@@ -77,7 +77,7 @@ fn a_deleted_topic_leaves_the_metrics() {
 fn the_dashboard_counts_the_writes_of_all_drives() {
     let host = Host::new();
     let config = strandline::Config { shards: 1, ..crate::server::small(&host.path("a")) };
-    let options = strandline::Options::new(config).write_route(strandline::WriteRoute::Direct);
+    let options = config.write_route(strandline::WriteRoute::Direct);
     let node = Node::open_drives(options, &[host.path("b")]).expect("opened");
     for log in node.ensure_topic(&crate::server::topic("t"), 2, &NewPolicy::Inherited, "test").expect("created") {
         let mut batch = log.batch();

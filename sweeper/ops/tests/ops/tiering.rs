@@ -47,7 +47,7 @@ impl Tiered {
         let settings =
             Settings::new(root).with("remote.url", &self.url).and_then(|all| all.with("journal_bytes", "4MiB"));
         let (store, mut limits) =
-            (Store::open_with(settings.expect("settings").options()).expect("a store"), TierLimits::default());
+            (Store::open(settings.expect("settings").options()).expect("a store"), TierLimits::default());
         limits.delete_delay = std::time::Duration::ZERO;
         let report = TierSweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &limits).expect("a pass");
         report.error.map(|error| error.to_string())
@@ -164,7 +164,7 @@ fn a_served_store_reports_a_failing_bucket_and_its_backlog() {
     let tiered = Tiered::new();
     std::fs::remove_file(tiered.bucket.path().join("owner")).expect("a removal");
     let options = Settings::new(&tiered.dir.root()).with("remote.url", &tiered.url).expect("settings").options();
-    let store = Arc::new(Store::open_with(options.journal_bytes(4 << 20)).expect("a store"));
+    let store = Arc::new(Store::open(options.journal_bytes(4 << 20)).expect("a store"));
     log(&store, "t").seal().wait().expect("a seal");
     let sweeper = Arc::new(Sweeper::start(store.clone(), Default::default()).expect("a sweeper"));
     let started = std::time::Instant::now();
@@ -203,7 +203,7 @@ impl Tiered {
 
     fn open(&self) -> Store {
         let settings = Settings::new(&self.dir.root()).with("remote.url", &self.url).expect("settings");
-        Store::open_with(settings.options().journal_bytes(4 << 20)).expect("a store")
+        Store::open(settings.options().journal_bytes(4 << 20)).expect("a store")
     }
 
     fn restore(&self, name: &str) -> CliOutput {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::policy::DefaultRetention;
 use strandline::remote::Bucket;
-use strandline::{Config, Options};
+use strandline::{Config};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::Schedule;
 use strandline_sweeper::scrub::ScrubLimits;
@@ -318,8 +318,8 @@ impl Settings {
     }
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
-    pub fn options(&self) -> Options {
-        let mut options = Options::new(self.config.clone())
+    pub fn options(&self) -> Config {
+        let mut options = self.config.clone()
             .spare_max_age(self.spare_max_age)
             .default_retention(self.retention)
             .write_route(self.write_route)
@@ -342,7 +342,7 @@ impl Settings {
         if let Some(file) = self.key_file() {
             options = options.encryption(Arc::new(file));
         }
-        self.bucket.iter().cloned().fold(options, Options::remote)
+        self.bucket.iter().cloned().fold(options, Config::remote)
     }
 
     /// Returns the sweeper's intervals and limits.

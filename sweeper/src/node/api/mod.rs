@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use strandline::pending::Pool;
-use strandline::{LogId, Options, Store};
+use strandline::{LogId, Config, Store};
 
 /// One or more stores with their sweepers, topics, consumer offsets and health. Clones share it. The facade, the admin
 /// service and the Kafka broker are its front ends. Methods block unless they are `async` or say otherwise.
@@ -94,7 +94,7 @@ impl Node {
     ///
     /// A store of an earlier format is migrated, and so is a drive that joins later. In a dry run of the stores, the node
     /// changes no file either, apart from the snapshots that it is asked for.
-    pub fn open(options: Options) -> Result<Node> {
+    pub fn open(options: Config) -> Result<Node> {
         Node::open_drives(options, &[])
     }
 
@@ -102,7 +102,7 @@ impl Node {
     ///
     /// The node opens as long as one drive does, and the others join when they can. A directory without a store becomes
     /// a new drive only if every known drive is present, so that an empty mount point is never formatted.
-    pub fn open_drives(options: Options, others: &[PathBuf]) -> Result<Node> {
+    pub fn open_drives(options: Config, others: &[PathBuf]) -> Result<Node> {
         controller::open(options, others).map(Node::new)
     }
 

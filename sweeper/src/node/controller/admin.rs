@@ -19,7 +19,7 @@ use strandline::format::manifest::PolicyEdit;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
 use strandline::policy::{Levels, RETENTION_HOLD};
-use strandline::{Audited, OpenError, Options, Policies, Store};
+use strandline::{Audited, OpenError, Config, Policies, Store};
 
 impl Controller {
     /// `home` or, if it has failed, a drive that works.
@@ -121,7 +121,7 @@ impl Controller {
     /// Opens a directory's store for one call.
     fn with_store<T>(&self, record: &DriveRecord, call: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
         let options = self.options_for(record, self.drives().len() + 1)?;
-        let store = Store::open_with(options.configure(|config| config.lock_wait = Default::default()))?;
+        let store = Store::open(options.configure(|config| config.lock_wait = Default::default()))?;
         store.policies().note_enforced();
         let result = call(&store)?;
         Ok(store.close().map(|()| result)?)
@@ -129,7 +129,7 @@ impl Controller {
 }
 
 /// Creates an empty store with this ID.
-pub fn create_empty(options: Options, store: u128) -> Result<()> {
+pub fn create_empty(options: Config, store: u128) -> Result<()> {
     let config = options.check().map_err(OpenError::from)?;
     create_directories(&config.root)?;
     let state =

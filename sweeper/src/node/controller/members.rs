@@ -28,7 +28,7 @@ use strandline::id::StoreId;
 use strandline::outlined;
 use strandline::pending::{block_until, try_unblock};
 use strandline::policy::DefaultRetention;
-use strandline::{Audited, LogError, LogId, LogOptions, OpenError, Options, Snapshot, SnapshotError, Store};
+use strandline::{Audited, LogError, LogId, LogOptions, OpenError, Config, Snapshot, SnapshotError, Store};
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The drives record each other's layout versions once per this many intervals.
@@ -251,7 +251,7 @@ impl Controller {
         }
     }
 
-    pub(super) fn options_for(&self, record: &DriveRecord, drives: usize) -> Result<Options> {
+    pub(super) fn options_for(&self, record: &DriveRecord, drives: usize) -> Result<Config> {
         let options = self.options.lock().clone().expect("set before there is a layout");
         let options = options.one_of(drives).configure(|config| config.root.clone_from(&record.path));
         let remote = options.clone().check().map_err(OpenError::from)?.bucket().cloned();

@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use strandline::manifest::changes::TopicChanges;
-use strandline::{LogId, Options, Topic};
+use strandline::{LogId, Config, Topic};
 
 /// The sweeper's settings, if the drives get one.
 pub(super) type Sweeping = Option<(Schedule, PinBoard)>;
@@ -69,7 +69,7 @@ pub(super) struct Controller {
     first: Option<Drive>,
     has_layout: AtomicBool,
     /// The store options of every drive, apart from its directory and prefix.
-    options: Ranked<3, Option<Options>>,
+    options: Ranked<3, Option<Config>>,
     /// Set while the node is started.
     workers: Ranked<2, Option<Sweeping>>,
     /// Locked during any change.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::view::View;
-use strandline::{OpenError, Options, Store};
+use strandline::{OpenError, Config, Store};
 
 /// A drive whose recovery takes this much longer than `lock_wait` joins later.
 const OPEN_WAIT: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const OPEN_WAIT: Duration = Duration::from_secs(10);
 /// A node, and the first of its drives that opened.
 type Opened = (Arc<Owner>, Drive);
 
-pub(in crate::node) fn open(options: Options, others: &[PathBuf]) -> Result<Opened> {
+pub(in crate::node) fn open(options: Config, others: &[PathBuf]) -> Result<Opened> {
     let root = options.clone().check().map_err(OpenError::from)?.root.clone();
     if others.is_empty() && !files::exists(&root).unwrap_or(false) {
         check_complete(&root)?;
@@ -46,12 +46,12 @@ pub(super) fn check_complete(path: &Path) -> Result<()> {
         .because(format!("{path} is part of an unfinished restore: empty its directories and repeat it")))
 }
 
-fn open_store(options: Options) -> Result<Opened> {
+fn open_store(options: Config) -> Result<Opened> {
     let config = options.clone().check().map_err(OpenError::from)?;
     if !config.is_dry_run() {
         create_directories(&config.root)?;
     }
-    let (owner, drive) = attach(Arc::new(Store::open_with(options.clone())?));
+    let (owner, drive) = attach(Arc::new(Store::open(options.clone())?));
     *owner.options.lock() = Some(options);
     // An append could otherwise take the offsets of an unfinished write.
     owner.load_atomic_writes(&drive)?;
@@ -73,7 +73,7 @@ fn with_added((owner, home): Opened, new: &[Directory]) -> Result<Opened> {
 }
 
 /// Makes a node of directories that are new, restored, or one store and new ones.
-fn form(options: Options, mut all: Vec<Directory>) -> Result<Opened> {
+fn form(options: Config, mut all: Vec<Directory>) -> Result<Opened> {
     if let Some(Directory { path, error: Some(error), .. }) = all.iter().find(|found| found.error.is_some()) {
         return Err(Reason::BadDrive.because(format!("cannot read {}: {error}", path.display())));
     }
@@ -120,7 +120,7 @@ fn form(options: Options, mut all: Vec<Directory>) -> Result<Opened> {
     Ok((owner, home))
 }
 
-fn open_drives(options: Options, found: &Discovery) -> Result<Opened> {
+fn open_drives(options: Config, found: &Discovery) -> Result<Opened> {
     let owner = Owner::new(Controller { options: Some(options).into(), ..Controller::default() });
     let mut session = owner.session();
     session.install(found.layout.clone())?;

@@ -1,6 +1,6 @@
 //! Tiered storage: uploads sealed segments, evicts their local files, and deletes the objects of removed segments.
 //!
-//! A [`Sweeper`](crate::schedule::Sweeper) runs it if the store has a [bucket](strandline::Options::remote). The
+//! A [`Sweeper`](crate::schedule::Sweeper) runs it if the store has a [bucket](strandline::Config::remote). The
 //! manifest records each step before its effect, and a write with an unknown outcome is only ever repeated.
 
 mod audit;

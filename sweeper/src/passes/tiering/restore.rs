@@ -8,7 +8,7 @@ use strandline::id::StoreId;
 use strandline::manifest::state::{Stage, State};
 use strandline::pending::block_on;
 use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
-use strandline::{OpenError, Options};
+use strandline::{OpenError, Config};
 
 /// How often [`retry`] tries. A running owner may publish a new catalog during an attempt, which then fails.
 const ATTEMPTS: usize = 8;
@@ -28,7 +28,7 @@ pub enum RestoreMode {
 ///
 /// # Errors
 /// The directory is not empty, or the bucket is unavailable or holds no store.
-pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
+pub fn restore(options: Config, mode: RestoreMode) -> Result<(), TierError> {
     check_restore(options.clone())?;
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
@@ -39,7 +39,7 @@ pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
 ///
 /// # Errors
 /// The bucket is unavailable or holds no store, or the master key is another.
-pub fn check_restore(options: Options) -> Result<StoreId, TierError> {
+pub fn check_restore(options: Config) -> Result<StoreId, TierError> {
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
     let (store, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Record, StoredBatch};
 use strandline::config::{CheckedConfig, Config};
 use strandline::simulation::ShardState;
-use strandline::{Level, Offset, Options, ReadError, ReadResponse};
+use strandline::{Level, Offset, ReadError, ReadResponse};
 use strandline_disk::sim::SimWorld;
 use strandline_testkit::Random;
 
@@ -35,7 +35,7 @@ pub struct Machine {
     pub observer: Option<Observer>,
     /// Journal and write-back buffer sizes for the next open, unless `config` sizes the journal. Size 0 lets it grow.
     pub journal: (u64, usize),
-    /// For the next open: the values of `Options::spill_from` and `Options::change_route_every`.
+    /// For the next open: the values of `Config::spill_from` and `Config::change_route_every`.
     pub routes: (Option<usize>, Option<u64>),
     pub(super) serial: u64,
 }
@@ -213,8 +213,8 @@ impl Machine {
             _ => Ok(()),
         };
         // An idle simulation jumps from timer to timer, which would soon empty the pool.
-        let options = Options::from(self.config.clone()).spare_max_age(Duration::from_secs(366 * 86_400));
-        let options = Some(self.journal.0).filter(|bytes| *bytes > 0).into_iter().fold(options, Options::journal_bytes);
+        let options = self.config.clone().spare_max_age(Duration::from_secs(366 * 86_400));
+        let options = Some(self.journal.0).filter(|bytes| *bytes > 0).into_iter().fold(options, Config::journal_bytes);
         let options = options.spill_from(self.routes.0).change_route_every(self.routes.1);
         let small_journal = || options.write_back_bytes(self.journal.1).check().expect("valid sizes");
         let config = self.config.journal_bytes().map_or_else(small_journal, |_| self.config.clone());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline::config::{
     CheckedConfig, Config, DESCRIPTORS_MIN, Preallocate, Removal, Sabotage, SmallCommits, SyncMode,
 };
-use strandline::{Level, Options};
+use strandline::{Level, Config};
 use strandline_disk::sim::{Lie, Loss};
 use strandline_testkit::Random;
 
@@ -30,7 +30,7 @@ pub struct Variation {
 impl Variation {
     /// `config` with this variation's engine defects.
     pub(crate) fn apply(&self, config: Config) -> CheckedConfig {
-        Options::new(Config { sabotage: self.sabotage, ..config }).check().expect("a valid configuration")
+        Config { sabotage: self.sabotage, ..config }.check().expect("a valid configuration")
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt::{Debug, Display};
 use std::sync::OnceLock;
 use std::time::Duration;
 use strandline::config::Sabotage;
-use strandline_embed::{Cleanup, ErrorKind, Log, Options, Policy, Strandline, Table};
+use strandline_embed::{Cleanup, ErrorKind, Log, Config, Policy, Strandline, Table};
 
 pub const SETTINGS_FILE: &str = "/0/strandline.toml";
 pub const KEY_FILE: &str = "/0/master.key";
@@ -67,7 +67,7 @@ pub struct Application {
 
 impl Cluster {
     /// What the settings file cannot say.
-    pub fn options(&self, node: usize) -> impl FnOnce(Options) -> Options + Send + use<> {
+    pub fn options(&self, node: usize) -> impl FnOnce(Config) -> Config + Send + use<> {
         let bucket = self.configuration.is_tiered.then(|| self.machines[node].bucket.clone());
         move |mut options| {
             if let Some(bucket) = bucket {

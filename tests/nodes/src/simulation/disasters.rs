@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline::encryption::KeyFile;
 use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
-use strandline_embed::{Config, Log, Options};
+use strandline_embed::{Config, Log};
 use strandline_harness::bucket::Objects;
 use strandline_ops::commands;
 use strandline_ops::error::Exit;
@@ -224,7 +224,7 @@ impl Cluster {
         self.stop(node);
         self.wipe(node);
         let config = Config { manifest_bytes: 256 << 10, logs_max: 64, ..Config::new(&self.machines[node].paths()[0]) };
-        let mut options = self.options(node)(Options::new(config));
+        let mut options = self.options(node)(config);
         if self.configuration.is_encrypted {
             options = options.encryption(Arc::new(KeyFile::new(KEY_FILE)));
         }

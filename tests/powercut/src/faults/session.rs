@@ -100,7 +100,7 @@ impl<'a> Session<'a> {
 
     /// Opens the store but not its logs. Returns false on failure.
     pub fn open(&mut self) -> bool {
-        let opened = Store::open_with(self.job.shape.options(config(self.job)));
+        let opened = Store::open(self.job.shape.options(config(self.job)));
         self.store = self.record_call("opening", opened);
         // If the disk fails during an open, unreadable data counts as damaged until the next open.
         let fails = !self.strict && self.times_fired() > 0;

@@ -97,7 +97,7 @@ pub fn run(file: &Path) -> Result<(), RunError> {
     let commands = listen();
     let mut before = Counted::default();
     for opening in 0.. {
-        let store = match Store::open_with(job.shape.options(config(&job))) {
+        let store = match Store::open(job.shape.options(config(&job))) {
             Ok(store) => Arc::new(store),
             Err(error) => {
                 reporter.refused("opening", error);

@@ -19,14 +19,14 @@ use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::Location;
 use strandline::simulation::Operation;
-use strandline::{Offset, OperationError, Options, Repaired, layout};
+use strandline::{Offset, OperationError, Config, Repaired, layout};
 use strandline_disk::sim::SimWorld;
 use strandline_disk::{Disk, Wait};
 use strandline_sweeper::decide::{ClockGuard, Now};
 use strandline_sweeper::tiering::{PassInput, RestoreMode, TierLimits, TierReport, TierSweep, restored_state};
 use strandline_tests::bucket::{Failure, SimBucket};
 
-fn encrypted(options: Options) -> Options {
+fn encrypted(options: Config) -> Config {
     options.encryption(Arc::new(MasterKey::new([1; 32])))
 }
 
@@ -40,7 +40,7 @@ pub struct Tiered {
 
 impl Tiered {
     /// Opens a store that evicts every uploaded segment from disk, and deletes objects without delay.
-    pub fn open(world: SimWorld, options: Options, bucket: SimBucket, histories: Vec<History>) -> Tiered {
+    pub fn open(world: SimWorld, options: Config, bucket: SimBucket, histories: Vec<History>) -> Tiered {
         let (mut defaults, mut limits) = (DefaultRetention::default(), TierLimits::default());
         (defaults.tiering.local_max_bytes, limits.delete_delay) = (Some(0), Duration::ZERO);
         let sim = Sim::open(world, options.remote(Arc::new(bucket.clone())), histories);
@@ -58,7 +58,7 @@ impl Tiered {
         Tiered::filled_with(large_journal(config()), logs, segments)
     }
 
-    pub fn filled_with(options: Options, logs: usize, segments: usize) -> Tiered {
+    pub fn filled_with(options: Config, logs: usize, segments: usize) -> Tiered {
         let mut store =
             Tiered::open(world(), options, SimBucket::new(1, Default::default()), vec![History::default(); logs]);
         (0..logs).for_each(|log| store.fill(log, segments));

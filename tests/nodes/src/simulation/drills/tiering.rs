@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::PolicyChange;
 use strandline::encryption::KeyFile;
-use strandline_embed::{Cleanup, Config, Options, Policy};
+use strandline_embed::{Cleanup, Config, Policy};
 use strandline_harness::bucket::{Failure, SimBucket};
 use strandline_sweeper::tiering::{self, RestoreMode};
 use strandline_testkit::Random;
@@ -126,7 +126,7 @@ pub fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) 
 
 pub fn restore_to(mut rig: Rig, bucket: Arc<SimBucket>, is_encrypted: bool, mode: RestoreMode) -> Rig {
     let config = Config { manifest_bytes: 256 << 10, logs_max: 64, ..Config::new(&rig.roots()[0]) };
-    let mut options = Options::new(config).remote(bucket.clone());
+    let mut options = config.remote(bucket.clone());
     if is_encrypted {
         options = options.encryption(Arc::new(KeyFile::new(KEY_FILE)));
         rig.set("encryption.key_file", KEY_FILE);
