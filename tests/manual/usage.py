@@ -11,10 +11,10 @@ PROGRAMS = ("strandline", "strandline-broker", "replicated_broker")
 @dataclass
 class Command:
     takes_value: dict[str, bool]
-    subcommands: dict[str, "Command"]
+    subcommands: dict[str, Command]
 
     @staticmethod
-    def read(*words: str | Path) -> "Command":
+    def read(*words: str | Path) -> Command:
         text = subprocess.check_output([*words, "-h"], text=True)
         flags = re.findall(r"^ +(?:-\w, )?(--[\w-]+)( <)?(?:.*\[alias: (--[\w-]+))?", text, re.MULTILINE)
         listing = text.partition("Commands:\n")[2].partition("\n\n")[0]

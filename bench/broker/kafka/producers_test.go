@@ -25,10 +25,10 @@ type producer func(t *testing.T, address, topic string, acknowledge func(value s
 var producers = map[string]producer{
 	"java":                 program(nil, "java", "-XX:TieredStopAtLevel=1", "-cp", filepath.Join(os.Getenv("KAFKA_LIBS"), "*"), "producers/Producer.java"),
 	"librdkafka":           program(nil, os.Getenv("PYTHON"), "producers/producer.py", "librdkafka"),
-	"librdkafka-2.6":       program(oldClients, os.Getenv("PYTHON"), "producers/producer.py", "librdkafka"),
+	"librdkafka-2.6":       program(nil, oldPython, "producers/producer.py", "librdkafka"),
 	"kafka-python":         program(nil, os.Getenv("PYTHON"), "producers/producer.py", "kafka-python"),
-	"kafka-python-2.0":     program(oldClients, os.Getenv("PYTHON"), "producers/producer.py", "kafka-python"),
-	"kafkajs":              program(oldClients, "node", "producers/producer.js"),
+	"kafka-python-2.0":     program(nil, oldPython, "producers/producer.py", "kafka-python"),
+	"kafkajs":              program(nodeModules, "node", "producers/producer.js"),
 	"franz-go":             franzGo(),
 	"franz-go-round-robin": franzGo(kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.DisableIdempotentWrite()),
 	"sarama":               saramaFor(sarama.DefaultVersion),
@@ -36,10 +36,11 @@ var producers = map[string]producer{
 	"kafka-go":             kafkaGo,
 }
 
-var oldClients = []string{
-	"PYTHONPATH=" + os.Getenv("OLD_CLIENTS"),
-	"NODE_PATH=" + filepath.Join(os.Getenv("OLD_CLIENTS"), "node_modules"),
-}
+// .ci/old-clients installs both.
+var (
+	oldPython   = filepath.Join(os.Getenv("OLD_CLIENTS"), "bin", "python")
+	nodeModules = []string{"NODE_PATH=" + filepath.Join(os.Getenv("OLD_CLIENTS"), "node_modules")}
+)
 
 // program runs a client of the directory `producers`.
 func program(environment []string, name string, arguments ...string) producer {
