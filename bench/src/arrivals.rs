@@ -25,7 +25,7 @@ impl Wake for Notifier {
 
 /// Calls `start` at each of the times from now in `arrivals`, and counts latency from that time. `start` gets the time, and
 /// returns a function that polls an operation of `bytes` for completion, or `None` if the operation is rejected.
-pub fn follow<P: FnMut(&Waker) -> Result<bool>>(
+pub(crate) fn follow<P: FnMut(&Waker) -> Result<bool>>(
     arrivals: impl Iterator<Item = Duration>,
     bytes: u64,
     window: &mut Window,
@@ -65,7 +65,7 @@ pub fn follow<P: FnMut(&Waker) -> Result<bool>>(
 }
 
 /// Keeps `depth` operations in flight. `start` is as for [`follow`], but never rejects.
-pub fn keep_in_flight<P: FnMut(&Waker) -> Result<bool>>(
+pub(crate) fn keep_in_flight<P: FnMut(&Waker) -> Result<bool>>(
     depth: usize,
     bytes: u64,
     window: &mut Window,

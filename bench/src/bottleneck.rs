@@ -6,10 +6,10 @@ use crate::subject::Subject;
 use strandline_measure::{Window, mib, process};
 
 /// From this share of the machine on, other processes are blamed for a lack of CPU time.
-pub const OTHER_CPU_PERCENT_MIN: f64 = 25.0;
+pub(crate) const OTHER_CPU_PERCENT_MIN: f64 = 25.0;
 
 /// Cumulative counters. Reads do not count, since a catch-up reader takes whatever bandwidth is left.
-pub struct Usage {
+pub(crate) struct Usage {
     written_bytes: f64,
     shard_seconds: f64,
     throttled_seconds: f64,
@@ -17,7 +17,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn of(subject: &Subject) -> Usage {
+    pub(crate) fn of(subject: &Subject) -> Usage {
         Usage {
             written_bytes: process::disk_written_bytes(),
             shard_seconds: process::thread_seconds("strandline-0"),
@@ -27,7 +27,7 @@ impl Usage {
     }
 
     /// The use since `before`, per second of `window`.
-    pub fn since(&self, before: &Usage, window: &Window) -> Figures {
+    pub(crate) fn since(&self, before: &Usage, window: &Window) -> Figures {
         let seconds = window.seconds();
         let busy = self.cores.busy - before.cores.busy;
         let own = window.cpu_seconds() / self.cores.count.max(1) as f64;
@@ -44,7 +44,7 @@ impl Usage {
 }
 
 /// Whether a hypervisor has withheld a core since boot.
-pub fn has_ever_stolen() -> bool {
+pub(crate) fn has_ever_stolen() -> bool {
     CoreTimes::read().stolen > 0.0
 }
 
@@ -86,7 +86,7 @@ impl CoreTimes {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bottleneck {
+pub(crate) enum Bottleneck {
     Steal,
     Others,
     Removal,
@@ -97,7 +97,7 @@ pub enum Bottleneck {
 }
 
 /// How busy each resource was, in percent.
-pub struct Utilization {
+pub(crate) struct Utilization {
     pub steal: f64,
     pub others: f64,
     pub throttled: f64,
@@ -108,7 +108,11 @@ pub struct Utilization {
 
 impl Utilization {
     /// `value` looks up the figures of [`Usage::since`].
-    pub fn of(value: impl Fn(Metric) -> Option<f64>, cores: usize, drive_mib_per_second: f64) -> Option<Utilization> {
+    pub(crate) fn of(
+        value: impl Fn(Metric) -> Option<f64>,
+        cores: usize,
+        drive_mib_per_second: f64,
+    ) -> Option<Utilization> {
         Some(Utilization {
             steal: value(Metric::Steal)?,
             others: value(Metric::OtherCpu).unwrap_or(0.0),
@@ -121,7 +125,7 @@ impl Utilization {
     }
 
     /// Group commit always keeps a flush in flight, so flushes are the limit if nothing else is.
-    pub fn bottleneck(&self) -> Bottleneck {
+    pub(crate) fn bottleneck(&self) -> Bottleneck {
         let candidates = [
             // It comes in pauses of many milliseconds, so a few percent decide the p99.
             (30.0 * self.steal, Bottleneck::Steal),

@@ -4,19 +4,19 @@ use anyhow::{Context as _, Result};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// The calling thread's affinity, or nothing if it is unknown.
-pub fn allowed() -> Vec<usize> {
+pub(crate) fn allowed() -> Vec<usize> {
     let set = sched_getaffinity(None).unwrap_or_default();
     (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
 }
 
 /// The cores of the process's cpuset, as in a container. They exceed [`allowed`] if the user has set an affinity.
-pub fn permitted() -> Result<Vec<usize>> {
+pub(crate) fn permitted() -> Result<Vec<usize>> {
     // The kernel reduces a request for all cores to the cpuset.
     on(&Vec::from_iter(0..CpuSet::MAX_CPU), || Ok(allowed()))
 }
 
 /// Confines the calling thread.
-pub fn confine(cores: &[usize]) -> Result<()> {
+pub(crate) fn confine(cores: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     for core in cores {
         set.set(*core);
@@ -25,7 +25,7 @@ pub fn confine(cores: &[usize]) -> Result<()> {
 }
 
 /// Runs `work` on these cores. It gets a thread of its own, so that the caller's affinity never changes.
-pub fn on<T: Send>(cores: &[usize], work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+pub(crate) fn on<T: Send>(cores: &[usize], work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || confine(cores).and_then(|()| work()));
         thread.context("cannot start a thread")?.join().expect("the work panicked")

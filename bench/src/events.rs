@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::io::Write;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Event {
+pub(crate) enum Event {
     /// What is running now.
     Status(String),
     /// A case's results after one more round.
@@ -24,7 +24,7 @@ pub enum Event {
 
 /// Sends an event to the supervisor, preceded by the host limits hit so far.
 /// If the supervisor is gone, this process is killed.
-pub fn send(event: Event) {
+pub(crate) fn send(event: Event) {
     let mut output = std::io::stdout().lock();
     for event in [Event::Limits(limits::met()), event] {
         let _ = output.write_all(&rmp_serde::to_vec(&event).expect("plain data"));

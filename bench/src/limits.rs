@@ -10,14 +10,14 @@ use strandline_disk::host::{BACKEND_VARIABLE, Backend, DiskOptions};
 const LOCKED_MEMORY: &str = "locked memory";
 const RAISE_LOCKED_MEMORY: &str = "Raise the limit to 256 MiB: `memlock` in /etc/security/limits.conf, LimitMEMLOCK= \
                                    in systemd, or `--ulimit memlock=-1` in Docker.";
-pub const RAISE_OPEN_FILES: &str =
+pub(crate) const RAISE_OPEN_FILES: &str =
     "`nofile` in /etc/security/limits.conf, LimitNOFILE= in systemd, or `--ulimit nofile=` in Docker";
 
 /// Global, because stores are opened deep inside scenarios, and any of them can hit a per-user io_uring limit.
 static MET: Mutex<Vec<Limit>> = Mutex::new(Vec::new());
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Limit {
+pub(crate) struct Limit {
     pub name: String,
     pub effect: String,
     pub remedy: String,
@@ -30,23 +30,23 @@ impl fmt::Display for Limit {
 }
 
 /// The limits hit so far, in order.
-pub fn met() -> Vec<Limit> {
+pub(crate) fn met() -> Vec<Limit> {
     MET.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 /// Keeps the first report of each limit.
-pub fn note(limit: Limit) {
+pub(crate) fn note(limit: Limit) {
     let mut met = MET.lock().unwrap_or_else(PoisonError::into_inner);
     if met.iter().all(|known| known.name != limit.name) {
         met.push(limit);
     }
 }
 
-pub fn note_store(capabilities: &Capabilities, arena_bytes: usize) {
+pub(crate) fn note_store(capabilities: &Capabilities, arena_bytes: usize) {
     of_store(capabilities, arena_bytes).into_iter().for_each(note);
 }
 
-pub fn note_baseline(ring: &BareRing) {
+pub(crate) fn note_baseline(ring: &BareRing) {
     match ring.backend() {
         Backend::Uring if !ring.has_registered_buffer() => {
             let effect = "A raw baseline could not register its buffer, which slows it down a little.";
@@ -61,12 +61,12 @@ pub fn note_baseline(ring: &BareRing) {
 }
 
 /// Whether the environment selects the POSIX backend for every store.
-pub fn is_posix_chosen() -> bool {
+pub(crate) fn is_posix_chosen() -> bool {
     Backend::Auto.unless_overruled() == Ok(Backend::Posix)
 }
 
 /// The line that names the backend.
-pub fn backend_line(backend: &str) -> String {
+pub(crate) fn backend_line(backend: &str) -> String {
     match backend {
         "uring" => "backend: io_uring".to_owned(),
         _ if is_posix_chosen() => format!("backend: POSIX (blocking calls on threads), as {BACKEND_VARIABLE} says"),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-pub use strandline_measure::{PAUSED_PERCENT_MAX, is_inconclusive};
+pub(crate) use strandline_measure::{PAUSED_PERCENT_MAX, is_inconclusive};
 use strandline_measure::{Window, median, mib};
 
 macro_rules! metrics {
@@ -88,10 +88,10 @@ metrics! {
 }
 
 /// Values by metric.
-pub type Figures = BTreeMap<Metric, f64>;
+pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 /// The metrics that apply to a window, which is one timed measurement of the store or of its baseline.
-pub fn figures(window: &Window) -> Figures {
+pub(crate) fn figures(window: &Window) -> Figures {
     let (records, commits, cpu) = (window.records as f64, window.commits as f64, window.cpu_seconds());
     let has_latency = !window.latency().is_empty();
     let paused = window.paused_percent();
@@ -160,7 +160,7 @@ impl TryFrom<String> for Metric {
 
 /// One measured value and its baseline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Measurement {
+pub(crate) struct Measurement {
     /// The metric.
     pub metric: Metric,
     /// The store's value.

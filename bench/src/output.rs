@@ -6,16 +6,16 @@ use std::io::Write;
 use strandline_measure::workdir;
 
 /// Prints a line.
-pub fn print_line(line: impl std::fmt::Display) {
+pub(crate) fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-pub fn print_error(line: impl std::fmt::Display) {
+pub(crate) fn print_error(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// Writes the JSON and HTML reports. A failure of one does not skip the other.
-pub fn write_reports(options: &Options, json: &str, html: &str) -> Result<()> {
+pub(crate) fn write_reports(options: &Options, json: &str, html: &str) -> Result<()> {
     let json = options.json.iter().try_for_each(|file| workdir::write_report(file, json));
     json.and(workdir::write_report(&options.html, html))
 }

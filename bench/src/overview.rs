@@ -6,10 +6,10 @@ use crate::report::{Report, Row};
 use crate::scenario::{bandwidth, load_curve, removal};
 use strandline_measure::table::{figure, thousands};
 
-pub const TITLE: &str = "What this disk sustains";
+pub(crate) const TITLE: &str = "What this disk sustains";
 
 /// The label and text of each overview line for which this run has measurements.
-pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
+pub(crate) fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
         ("Sustained", sustained(report)),
         ("Host pauses", pauses(report)),

@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Window};
 
 /// The limit on outstanding operations. It exceeds the store's default limit, so that the store rejects first.
-pub const BACKLOG_MAX: usize = 8_192;
+pub(crate) const BACKLOG_MAX: usize = 8_192;
 
 /// An operation in flight. Operations complete in submission order, and unpark the thread when they do.
-pub trait Completion {
+pub(crate) trait Completion {
     /// Whether the operation has completed.
     fn is_complete(&mut self) -> Result<bool>;
 }
 
 /// A fixed-rate schedule of operations.
 #[derive(Clone, Copy)]
-pub struct Schedule<'a> {
+pub(crate) struct Schedule<'a> {
     /// Operations per second.
     pub rate: f64,
     /// The total number of operations.
@@ -33,7 +33,7 @@ pub struct Schedule<'a> {
 impl Schedule<'_> {
     /// Runs the schedule until all operations have completed, and returns how many were dropped. `start` submits an
     /// operation, or returns `None` if it is rejected.
-    pub fn follow<A: Completion>(
+    pub(crate) fn follow<A: Completion>(
         &self,
         window: &mut Window,
         mut start: impl FnMut() -> Result<Option<A>>,

@@ -12,7 +12,7 @@ use strandline_measure::table::figure;
 use strandline_measure::{Host, noise, workdir};
 
 /// Prints the host's description, its limits and a first figure. Opens a small store for them, if there is space for one.
-pub fn probe(directory: &Path) -> Result<(Host, Resources)> {
+pub(crate) fn probe(directory: &Path) -> Result<(Host, Resources)> {
     let mut host = Host::probe(directory);
     print_line(host.summary());
     let mut latency = None;
@@ -30,7 +30,7 @@ pub fn probe(directory: &Path) -> Result<(Host, Resources)> {
 }
 
 /// Like [`probe`], for the default run, which has its own first figure.
-pub fn probe_briefly(directory: &Path) -> Result<(Host, Resources)> {
+pub(crate) fn probe_briefly(directory: &Path) -> Result<(Host, Resources)> {
     let mut host = Host::probe(directory);
     let resources = with_store(directory, &mut host, |_| ())?;
     print_line(quick_text::host_line(&host));

@@ -4,11 +4,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 /// The progress of the run, with one step per case and round.
 #[derive(Debug)]
-pub struct Progress(ProgressBar);
+pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     /// Creates a bar of the given length.
-    pub fn over(steps: u64) -> Progress {
+    pub(crate) fn over(steps: u64) -> Progress {
         let bar = ProgressBar::new(steps);
         let style = ProgressStyle::with_template("{bar:30} {percent:>3} %  {elapsed} of about {duration}  {wide_msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
@@ -16,23 +16,23 @@ impl Progress {
     }
 
     /// Shows what runs next.
-    pub fn set_status(&self, what: String) {
+    pub(crate) fn set_status(&self, what: String) {
         self.0.set_message(what);
         self.0.tick();
     }
 
     /// Runs `print` with the bar hidden.
-    pub fn suspend(&self, print: impl FnOnce()) {
+    pub(crate) fn suspend(&self, print: impl FnOnce()) {
         self.0.suspend(print);
     }
 
     /// Advances by one step.
-    pub fn step(&self) {
+    pub(crate) fn step(&self) {
         self.0.inc(1);
     }
 
     /// Clears the bar before the results are printed.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.0.finish_and_clear();
     }
 }

@@ -10,13 +10,13 @@ use strandline_measure::table::{figure, thousands};
 const COLUMNS: usize = 80;
 
 /// Breaks lines between words.
-pub fn wrapped(text: &str) -> String {
+pub(crate) fn wrapped(text: &str) -> String {
     let options = textwrap::Options::new(COLUMNS).break_words(false).subsequent_indent("  ");
     // A flag must not be split at its hyphen.
     textwrap::fill(text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
 }
 
-pub fn host_line(host: &Host) -> String {
+pub(crate) fn host_line(host: &Host) -> String {
     let backend = match host.capabilities["backend"].as_str() {
         Some("uring") => ", io_uring",
         Some(_) => ", POSIX backend",
@@ -27,7 +27,7 @@ pub fn host_line(host: &Host) -> String {
 }
 
 /// The lines for one case, or `None` if it lacks a figure.
-pub fn case(outcome: &Outcome, cores: usize) -> Option<String> {
+pub(crate) fn case(outcome: &Outcome, cores: usize) -> Option<String> {
     match outcome.chart.case.as_str() {
         RAW => heading(outcome),
         RESTART => Some(format!("\nRestart after a kill: {} s.", figure(outcome.value(Metric::Open)? / 1e3))),

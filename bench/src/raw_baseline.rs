@@ -12,7 +12,7 @@ use strandline_disk::{BLOCK, DiskError};
 use strandline_measure::{Interrupt, Window, workdir};
 
 /// The size of the file that durable writes wrap around in. It equals the default segment size.
-pub const APPEND_FILE_BYTES: u64 = 64 << 20;
+pub(crate) const APPEND_FILE_BYTES: u64 = 64 << 20;
 
 /// No baseline write is larger than the largest commit.
 const APPEND_BLOCK_BYTES_MAX: usize = 4 << 20;
@@ -27,7 +27,7 @@ fn with_limits_recorded(ring: BareRing) -> BareRing {
 }
 
 /// Durable sequential writes, by default around a prewritten file.
-pub struct AppendBaseline {
+pub(crate) struct AppendBaseline {
     ring: BareRing,
     path: PathBuf,
     length: u64,
@@ -39,7 +39,7 @@ pub struct AppendBaseline {
 
 /// The payload that each baseline write represents.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Payload {
+pub(crate) struct Payload {
     /// Payload bytes.
     pub bytes: f64,
     /// Records.
@@ -48,7 +48,7 @@ pub struct Payload {
 
 impl AppendBaseline {
     /// Prewrites a file of `length` bytes. Writes start with one in flight and one record each, padded to whole blocks.
-    pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendBaseline, DiskError> {
+    pub(crate) fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendBaseline, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
         let ring = with_limits_recorded(BareRing::create(path, length, shape)?);
         let payload = Payload { bytes: record_bytes as f64, records: 1.0 };
@@ -56,7 +56,7 @@ impl AppendBaseline {
     }
 
     /// From now on each write is as large as `payload` in whole blocks, and `depth` of them are in flight.
-    pub fn reshape(&mut self, payload: Payload, depth: usize) -> Result<(), DiskError> {
+    pub(crate) fn reshape(&mut self, payload: Payload, depth: usize) -> Result<(), DiskError> {
         let bytes = (payload.bytes.max(1.0).ceil() as usize).next_multiple_of(BLOCK);
         let shape = Shape { block: bytes.min(APPEND_BLOCK_BYTES_MAX), depth };
         if shape != self.shape {
@@ -67,7 +67,7 @@ impl AppendBaseline {
     }
 
     /// Switches to a new fallocated file. It is written only once, so a window ends when it is full.
-    pub fn use_new_file(&mut self, path: PathBuf, length: u64) -> Result<()> {
+    pub(crate) fn use_new_file(&mut self, path: PathBuf, length: u64) -> Result<()> {
         workdir::allocate(&path, length)?;
         self.ring = with_limits_recorded(BareRing::reopen(&path, self.shape)?);
         (self.path, self.length, self.next, self.wraps) = (path, length, 0, false);
@@ -75,7 +75,7 @@ impl AppendBaseline {
     }
 
     /// Opens the file for synchronous writes, direct where possible. Also returns its length.
-    pub fn durable_file(&self) -> Result<(std::fs::File, u64)> {
+    pub(crate) fn durable_file(&self) -> Result<(std::fs::File, u64)> {
         use rustix::fs::{Mode, OFlags};
         let open = |flags| rustix::fs::open(&self.path, OFlags::WRONLY | OFlags::DSYNC | flags, Mode::empty());
         Ok((open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?.into(), self.length))
@@ -83,11 +83,11 @@ impl AppendBaseline {
 
     /// Runs group commit on a schedule. Each durable write includes all due records, and latency counts from the due
     /// time.
-    pub fn open_loop(&self, schedule: Schedule<'_>) -> Result<Window> {
+    pub(crate) fn open_loop(&self, schedule: Schedule<'_>) -> Result<Window> {
         self.open_loop_in(Window::new(), schedule)
     }
 
-    pub fn open_loop_in(&self, mut window: Window, schedule: Schedule<'_>) -> Result<Window> {
+    pub(crate) fn open_loop_in(&self, mut window: Window, schedule: Schedule<'_>) -> Result<Window> {
         let Schedule { rate, count, bytes, interrupt } = schedule;
         let ((file, _), write_bytes_max) = (self.durable_file()?, bytes.max(APPEND_BLOCK_BYTES_MAX));
         let memory = strandline_measure::noise(write_bytes_max + 2 * BLOCK);
@@ -111,7 +111,7 @@ impl AppendBaseline {
     }
 
     /// Writes for `time`.
-    pub fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
+    pub(crate) fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         let AppendBaseline { ring, length, shape, payload, next, wraps, .. } = self;
         let block = shape.block as u64;
@@ -133,7 +133,7 @@ impl AppendBaseline {
 }
 
 /// Writes one block to each of many files per round, like a store with that many logs.
-pub struct ManyFilesBaseline {
+pub(crate) struct ManyFilesBaseline {
     ring: BareRing,
     files: u64,
     next: u64,
@@ -141,7 +141,7 @@ pub struct ManyFilesBaseline {
 
 impl ManyFilesBaseline {
     /// Creates and prewrites the files in `directory`.
-    pub fn create(directory: &Path, files: usize) -> Result<ManyFilesBaseline, DiskError> {
+    pub(crate) fn create(directory: &Path, files: usize) -> Result<ManyFilesBaseline, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("baseline-{file}"))).collect();
         let ring = with_limits_recorded(BareRing::create_many(
             &paths,
@@ -152,7 +152,7 @@ impl ManyFilesBaseline {
     }
 
     /// Writes to all files repeatedly for `time`. If `durable`, each write is synced individually; otherwise none is.
-    pub fn window(&mut self, time: Duration, durable: bool, interrupt: &Interrupt) -> Result<Window, DiskError> {
+    pub(crate) fn window(&mut self, time: Duration, durable: bool, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         window.timed(|window| {
             let end = Instant::now() + time;
@@ -173,7 +173,7 @@ impl ManyFilesBaseline {
 }
 
 /// Reads of one size, a fixed number of them in flight.
-pub struct ReadBaseline {
+pub(crate) struct ReadBaseline {
     ring: BareRing,
     shape: Shape,
     record_bytes: u64,
@@ -181,24 +181,32 @@ pub struct ReadBaseline {
 
 impl ReadBaseline {
     /// Creates a file of `length` bytes to read from.
-    pub fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
+    pub(crate) fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
         // Reopen the file read-only after writing it, as the store does.
         drop(BareRing::create(path, length, shape)?);
         ReadBaseline::open(path, shape, record_bytes)
     }
 
     /// Opens an existing file. `record_bytes` is the size that counts as one record.
-    pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
+    pub(crate) fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadBaseline, DiskError> {
         Ok(ReadBaseline { ring: with_limits_recorded(BareRing::open(path, shape)?), shape, record_bytes })
     }
 
     /// Reads a block at each of `positions` and adds them to `window`.
-    pub fn read_raw(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+    pub(crate) fn read_raw(
+        &mut self,
+        window: &mut Window,
+        positions: impl Iterator<Item = u64>,
+    ) -> Result<(), DiskError> {
         self.read(window, positions, |_| {})
     }
 
     /// Like [`ReadBaseline::read_raw`], but checksums every record, as the store must.
-    pub fn verify(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+    pub(crate) fn verify(
+        &mut self,
+        window: &mut Window,
+        positions: impl Iterator<Item = u64>,
+    ) -> Result<(), DiskError> {
         let record_bytes = self.record_bytes as usize;
         self.read(window, positions, |block| {
             block.chunks(record_bytes).for_each(|record| _ = std::hint::black_box(crc32c(record)));

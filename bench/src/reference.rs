@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 8;
 const ARENA_BYTES_MIN: usize = 4 << 20;
 
 /// Appends `value` from `producers`, using the file of `raw`.
-pub fn append(raw: &AppendBaseline, producers: Producers, value: &[u8], until: Until<'_>) -> Result<Window> {
+pub(crate) fn append(raw: &AppendBaseline, producers: Producers, value: &[u8], until: Until<'_>) -> Result<Window> {
     let (Producers::Threads(in_flight) | Producers::Outstanding(in_flight)) = producers;
     let mut writer = Writer::new(raw, in_flight * (HEADER_BYTES + value.len()))?;
     let (queue, load, mut window) = (&Queue::default(), until.appending(value.len()), Window::new());
@@ -43,7 +43,7 @@ pub fn append(raw: &AppendBaseline, producers: Producers, value: &[u8], until: U
 }
 
 /// Appends one record at a time without a writer thread, like a producer that drives its shard.
-pub fn append_inline(raw: &AppendBaseline, value: &[u8], until: Until<'_>) -> Result<Window> {
+pub(crate) fn append_inline(raw: &AppendBaseline, value: &[u8], until: Until<'_>) -> Result<Window> {
     let (mut writer, mut record, mut window) =
         (Writer::new(raw, HEADER_BYTES + value.len())?, Vec::new(), Window::new());
     let append = || {

@@ -6,7 +6,7 @@ use crate::scenario::removal::CASES;
 use strandline_measure::table::figure;
 
 /// Renders the SVG image, omitting the cases that were not measured.
-pub fn removal(report: &Report) -> String {
+pub(crate) fn removal(report: &Report) -> String {
     let chart = |caption, cases: &[&str]| {
         let [governed, naive] = [cases[0], cases[1]].map(|case| report.row("removal", case, Metric::P99All));
         let bars = [

@@ -15,7 +15,7 @@ use strandline_measure::table::figure;
 
 /// A measurement, evaluated against its target.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// The scenario.
     pub scenario: &'static str,
     /// The case.
@@ -43,7 +43,7 @@ pub struct Row {
 
 impl Row {
     /// The description of its scenario and baseline.
-    pub fn about(&self) -> &'static str {
+    pub(crate) fn about(&self) -> &'static str {
         Scenario::ALL.into_iter().find(|scenario| scenario.name() == self.scenario).map_or("", Scenario::about)
     }
 
@@ -63,7 +63,7 @@ impl Row {
 
 /// The results of the planned cases. A case that stopped after some rounds also has an outcome.
 #[derive(Debug, Default)]
-pub struct Results {
+pub(crate) struct Results {
     pub outcomes: Vec<Outcome>,
     pub skipped: Vec<Skipped>,
     pub failed: Vec<Skipped>,
@@ -72,7 +72,7 @@ pub struct Results {
 
 impl Results {
     /// Marks a finished case as failed if it did not measure a metric that has a target.
-    pub fn check(&mut self, targets: &Targets) {
+    pub(crate) fn check(&mut self, targets: &Targets) {
         for Outcome { chart, measurements } in &self.outcomes {
             let name = format!("{}, {}", chart.scenario, chart.case);
             let mut unfinished = self.skipped.iter().chain(&self.failed).chain(&self.interrupted);
@@ -87,7 +87,7 @@ impl Results {
 
 /// A whole run.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Where it ran.
     pub host: Host,
     /// Whether it ran on one core, and why.
@@ -121,7 +121,7 @@ pub struct Report {
 
 impl Report {
     /// Evaluates the measurements against the targets.
-    pub fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
+    pub(crate) fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
         let Results { outcomes, skipped, failed, interrupted } = measured;
         let quick = outcomes.iter().filter(|outcome| quick::is_own(outcome)).cloned().collect();
         let (mut results, mut charts) = (Vec::new(), Vec::new());
@@ -146,7 +146,7 @@ impl Report {
     }
 
     /// Converts the result of `broker-day` to a load test summary.
-    pub fn as_load_test(&self) -> Option<Summary> {
+    pub(crate) fn as_load_test(&self) -> Option<Summary> {
         let rate = self.results.iter().find(|row| row.metric == Metric::WithinTarget).map(|row| row.value);
         let chart = self.charts.iter().find(|chart| chart.load.is_some())?;
         let paused = self.row(&chart.scenario, &chart.case, Metric::Paused);
@@ -154,34 +154,34 @@ impl Report {
     }
 
     /// The trials of `broker-day`.
-    pub fn broker_day_curve(&self) -> Option<&LoadCurve> {
+    pub(crate) fn broker_day_curve(&self) -> Option<&LoadCurve> {
         self.charts.iter().find(|chart| chart.scenario == Scenario::BrokerDay.name())?.load.as_ref()
     }
 
     /// One metric of one case.
-    pub fn row(&self, scenario: &str, case: &str, metric: Metric) -> Option<&Row> {
+    pub(crate) fn row(&self, scenario: &str, case: &str, metric: Metric) -> Option<&Row> {
         self.results.iter().find(|row| (row.scenario, row.case.as_str(), row.metric) == (scenario, case, metric))
     }
 
     /// For a p99 row, which can omit appends, a remark that gives the p99 over all appends.
-    pub fn whole_p99(&self, row: &Row) -> Option<String> {
+    pub(crate) fn whole_p99(&self, row: &Row) -> Option<String> {
         let all = self.row(row.scenario, &row.case, Metric::P99All).filter(|_| row.metric == Metric::P99)?;
         let ratio = all.ratio.map(|ratio| format!(", {ratio:.2} x")).unwrap_or_default();
         Some(format!("(all appends: {} us{ratio})", figure(all.value)))
     }
 
     /// The line that names the store's backend, unless no store could be opened.
-    pub fn backend(&self) -> Option<String> {
+    pub(crate) fn backend(&self) -> Option<String> {
         self.host.capabilities["backend"].as_str().map(crate::limits::backend_line)
     }
 
     /// Says whether the run was confined to one core, if that was tried.
-    pub fn confinement_text(&self) -> Option<String> {
+    pub(crate) fn confinement_text(&self) -> Option<String> {
         self.confinement.as_ref()?.text()
     }
 
     /// A line for each case that has no complete result.
-    pub fn gaps(&self) -> Vec<String> {
+    pub(crate) fn gaps(&self) -> Vec<String> {
         let failed = self.failed.iter().map(|case| format!("{}: FAILED: {}", case.name, case.reason));
         let cut_short = self.interrupted.iter().filter(|case| case.reason != "interrupted");
         let cut_short = cut_short.map(|case| format!("{}: {}", case.name, case.reason));
@@ -191,27 +191,27 @@ impl Report {
     }
 
     /// The rows, grouped by case.
-    pub fn cases(&self) -> impl Iterator<Item = &[Row]> {
+    pub(crate) fn cases(&self) -> impl Iterator<Item = &[Row]> {
         self.results.chunk_by(|a, b| (a.scenario, &a.case) == (b.scenario, &b.case))
     }
 
     /// The chart data of a case.
-    pub fn chart(&self, scenario: &str, case: &str) -> Option<&Chart> {
+    pub(crate) fn chart(&self, scenario: &str, case: &str) -> Option<&Chart> {
         self.charts.iter().find(|chart| chart.scenario == scenario && chart.case == case)
     }
 
     /// Rows whose target was missed.
-    pub fn missed(&self) -> impl Iterator<Item = &Row> {
+    pub(crate) fn missed(&self) -> impl Iterator<Item = &Row> {
         self.results.iter().filter(|row| row.met == Some(false))
     }
 
     /// Rows that have a target but no verdict, because of pauses of the whole machine.
-    pub fn inconclusive(&self) -> impl Iterator<Item = &Row> {
+    pub(crate) fn inconclusive(&self) -> impl Iterator<Item = &Row> {
         self.results.iter().filter(|row| row.inconclusive)
     }
 
     /// The line that counts the verdicts.
-    pub fn tally(&self) -> String {
+    pub(crate) fn tally(&self) -> String {
         let met = self.results.iter().filter(|row| row.met == Some(true)).count();
         let text = format!("{met} of {} targets met", self.target_count());
         match self.inconclusive().count() {
@@ -224,12 +224,12 @@ impl Report {
     }
 
     /// The number of rows that have a target.
-    pub fn target_count(&self) -> usize {
+    pub(crate) fn target_count(&self) -> usize {
         self.results.iter().filter(|row| row.target.is_some()).count()
     }
 
     /// As JSON, for `--json`.
-    pub fn to_json(&self) -> serde_json::Result<String> {
+    pub(crate) fn to_json(&self) -> serde_json::Result<String> {
         serde_json::to_string_pretty(self).map(|text| text + "\n")
     }
 }

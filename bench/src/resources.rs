@@ -11,7 +11,7 @@ use strandline_measure::workdir;
 /// A case's measured peak usage, plus a margin. It excludes data whose size depends on the drive's speed, which
 /// `Plan::round_bytes_max` limits.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Needs {
+pub(crate) struct Needs {
     pub disk_mib: u64,
     pub memory_mib: u64,
     pub open_files: u64,
@@ -20,16 +20,16 @@ pub struct Needs {
 
 impl Needs {
     /// The needs of opening a store without logs.
-    pub const PROBE: Needs = Needs { disk_mib: 96, memory_mib: 32, open_files: 64, io_uring: false };
+    pub(crate) const PROBE: Needs = Needs { disk_mib: 96, memory_mib: 32, open_files: 64, io_uring: false };
 
-    pub const fn mib(disk_mib: u64, memory_mib: u64) -> Needs {
+    pub(crate) const fn mib(disk_mib: u64, memory_mib: u64) -> Needs {
         Needs { disk_mib, memory_mib, open_files: 256, io_uring: false }
     }
 }
 
 /// What the host has before the run.
 #[derive(Clone, Copy, Debug)]
-pub struct Resources {
+pub(crate) struct Resources {
     disk_mib: u64,
     memory_mib: u64,
     open_files: u64,
@@ -39,7 +39,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    pub fn of(directory: &Path) -> Result<Resources> {
+    pub(crate) fn of(directory: &Path) -> Result<Resources> {
         let available = proc_number("/proc/meminfo", "MemAvailable").map_or(u64::MAX, |kib| kib << 10);
         Ok(Resources {
             disk_mib: workdir::free_bytes(directory)? >> 20,
@@ -51,7 +51,7 @@ impl Resources {
     }
 
     /// Why a case cannot run here, and what to change.
-    pub fn shortage(&self, needs: Needs) -> Option<String> {
+    pub(crate) fn shortage(&self, needs: Needs) -> Option<String> {
         let count = |count: u64| thousands(count as f64);
         let memory_mib = needs.memory_mib + if self.is_tmpfs { needs.disk_mib } else { 0 };
         if needs.disk_mib > self.disk_mib {
@@ -72,7 +72,7 @@ impl Resources {
     }
 
     /// The free space that remains after subtracting `needs`.
-    pub fn spare_bytes(&self, needs: Needs) -> u64 {
+    pub(crate) fn spare_bytes(&self, needs: Needs) -> u64 {
         let memory_mib = if self.is_tmpfs { self.memory_mib.saturating_sub(needs.memory_mib) } else { u64::MAX };
         self.disk_mib.min(memory_mib).saturating_sub(needs.disk_mib) << 20
     }

@@ -7,7 +7,7 @@ use strandline_measure::Window;
 
 /// The result of a case.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// One measurement per metric.
     pub measurements: Vec<Measurement>,
     /// The chart data.
@@ -16,12 +16,12 @@ pub struct Outcome {
 
 impl Outcome {
     /// The store's value of a metric.
-    pub fn value(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn value(&self, metric: Metric) -> Option<f64> {
         self.measurements.iter().find(|measurement| measurement.metric == metric).map(|measurement| measurement.value)
     }
 
     /// Adds a value that covers all rounds.
-    pub fn add(&mut self, metric: Metric, value: f64) {
+    pub(crate) fn add(&mut self, metric: Metric, value: f64) {
         self.measurements.push(Measurement { metric, value, baseline: None, raw: None });
         self.measurements.sort_by_key(|measurement| measurement.metric);
     }
@@ -29,7 +29,7 @@ impl Outcome {
 
 /// The rounds of one case, in which the store and the baseline alternate.
 #[derive(Debug, Default)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     store: Side,
     baseline: Side,
     raw: Side,
@@ -45,28 +45,28 @@ struct Side {
 
 impl Rounds {
     /// Adds the store's and the baseline's measurements for one round.
-    pub fn pair(&mut self, store: &Window, baseline: &Window) {
+    pub(crate) fn pair(&mut self, store: &Window, baseline: &Window) {
         self.store(store, Figures::new());
         self.baseline(baseline, Figures::new());
     }
 
     /// Adds the store's window for a round, with any scenario-specific metrics.
-    pub fn store(&mut self, window: &Window, extra: Figures) {
+    pub(crate) fn store(&mut self, window: &Window, extra: Figures) {
         self.store.add(window, extra);
     }
 
     /// Adds the baseline's window for a round, with any scenario-specific metrics.
-    pub fn baseline(&mut self, window: &Window, extra: Figures) {
+    pub(crate) fn baseline(&mut self, window: &Window, extra: Figures) {
         self.baseline.add(window, extra);
     }
 
     /// Adds the raw I/O window for a round. It is reported, but no target refers to it.
-    pub fn raw(&mut self, window: &Window, extra: Figures) {
+    pub(crate) fn raw(&mut self, window: &Window, extra: Figures) {
         self.raw.add(window, extra);
     }
 
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
-    pub fn outcome(&self, scenario: &str, case: &str) -> Outcome {
+    pub(crate) fn outcome(&self, scenario: &str, case: &str) -> Outcome {
         let measurement = |metric| {
             let (value, baseline) = (self.store.figure(metric)?, self.baseline.figure(metric));
             Some(Measurement { metric, value, baseline, raw: self.raw.figure(metric) })

@@ -12,7 +12,7 @@ const STEPS: usize = 6;
 const EARLY_STEPS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Failure {
+pub(crate) enum Failure {
     #[serde(rename = "the store fell behind")]
     StoreBehind,
     #[serde(rename = "p99 above the target")]
@@ -23,7 +23,7 @@ pub enum Failure {
 
 /// One trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Point {
+pub(crate) struct Point {
     pub rate: f64,
     pub p50_ms: f64,
     /// The p99 without the appends that were rejected or that overlapped a pause of the whole machine.
@@ -38,7 +38,7 @@ pub struct Point {
 }
 
 impl Point {
-    pub fn new(rate: f64, trial: &Trial, target: Duration, time: Duration) -> Point {
+    pub(crate) fn new(rate: f64, trial: &Trial, target: Duration, time: Duration) -> Point {
         let [p50_ms, p99_ms] = [0.5, 0.99].map(|quantile| trial.window.quantile_us(quantile) / 1e3);
         // A rejected batch counts as slower than any other.
         let quantile = 0.99 / (1.0 - trial.unserved_percent / 100.0);
@@ -62,7 +62,7 @@ impl Point {
     }
 
     /// Whether the trial shows that its rate meets the target.
-    pub fn holds(&self) -> bool {
+    pub(crate) fn holds(&self) -> bool {
         self.failure.is_none() && !self.inconclusive
     }
 }
@@ -89,7 +89,7 @@ impl fmt::Display for Point {
 
 /// Latency against rate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LoadCurve {
+pub(crate) struct LoadCurve {
     pub target_ms: f64,
     /// In ascending order of rate.
     pub points: Vec<Point>,
@@ -97,7 +97,7 @@ pub struct LoadCurve {
 
 /// The trials of one store.
 #[derive(Debug, Default, Serialize)]
-pub struct Variant {
+pub(crate) struct Variant {
     pub name: String,
     pub passed: bool,
     /// It neither passed nor failed, because too many appends of the deciding trial overlapped a pause of the machine.
@@ -114,14 +114,14 @@ pub struct Variant {
 
 /// The load test's JSON fields, for a run with `--p99` but no workload flags.
 #[derive(Debug, Serialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     workload: &'static str,
     target_p99_ms: f64,
     variants: [Variant; 1],
 }
 
 impl Summary {
-    pub fn new(curve: &LoadCurve, highest_rate: Option<f64>, inconclusive: bool) -> Summary {
+    pub(crate) fn new(curve: &LoadCurve, highest_rate: Option<f64>, inconclusive: bool) -> Summary {
         let variant = Variant {
             name: "store".to_owned(),
             passed: highest_rate.is_some(),
@@ -133,14 +133,14 @@ impl Summary {
         Summary { workload: "broker-day", target_p99_ms: curve.target_ms, variants: [variant] }
     }
 
-    pub fn passed(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.variants[0].passed
     }
 }
 
 /// Bisects `rates` for the highest one at which `holds` is true. `given` is a rate that was already tried, and its
 /// result.
-pub fn bisect(
+pub(crate) fn bisect(
     given: Option<(f64, bool)>,
     rates: std::ops::Range<f64>,
     mut holds: impl FnMut(f64) -> Result<bool>,
@@ -159,7 +159,7 @@ pub fn bisect(
 }
 
 /// Repeats a failed trial in the first steps of a bisection, where one stall would rule out a wide range of rates.
-pub fn confirm_early_failures(mut holds: impl FnMut(f64) -> Result<bool>) -> impl FnMut(f64) -> Result<bool> {
+pub(crate) fn confirm_early_failures(mut holds: impl FnMut(f64) -> Result<bool>) -> impl FnMut(f64) -> Result<bool> {
     let mut step = 0;
     move |rate| {
         step += 1;

@@ -7,18 +7,18 @@ mod expiry;
 mod orphans;
 
 use anyhow::{Context as _, Result, bail, ensure};
-pub use delivery::{Deliveries, with_consumers};
-pub use driven::DrivenShard;
-pub use expiry::Expiry;
+pub(crate) use delivery::{Deliveries, with_consumers};
+pub(crate) use driven::DrivenShard;
+pub(crate) use expiry::Expiry;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-pub use strandline::config::Removal;
+pub(crate) use strandline::Config;
+pub(crate) use strandline::config::Removal;
 use strandline::{
     AppendError, Batch, Counters, Log, LogOptions, Offset, Pending, PendingOperation, RangeNumber, Receipt, Record,
     Sealed, Store, Topic,
 };
-pub use strandline::{Config};
 use strandline_measure::{Interrupt, Until, Window, noise};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
@@ -37,7 +37,7 @@ const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const SMALL_BATCH_BYTES_MAX: u32 = 64 << 10;
 
 /// A store with its logs.
-pub struct Subject {
+pub(crate) struct Subject {
     store: Arc<Store>,
     segment_bytes: u64,
     logs: Vec<LogHandle>,
@@ -45,10 +45,10 @@ pub struct Subject {
 
 /// A handle to one log. Each thread can have its own clone.
 #[derive(Clone)]
-pub struct LogHandle(Log);
+pub(crate) struct LogHandle(Log);
 
 /// Broker-style size retention, which trims a growing log to a few segments, one segment at a time.
-pub struct Retention {
+pub(crate) struct Retention {
     log: LogHandle,
     keep_records: u64,
     start: u64,
@@ -56,13 +56,13 @@ pub struct Retention {
 
 impl Retention {
     /// Keeps a few segments' worth of records of this size.
-    pub fn new(subject: &Subject, record_bytes: usize) -> Retention {
+    pub(crate) fn new(subject: &Subject, record_bytes: usize) -> Retention {
         let per_segment = (subject.segment_bytes / record_bytes as u64).max(1);
         Retention { log: subject.log().clone(), keep_records: SEGMENTS_KEPT * per_segment, start: 0 }
     }
 
     /// Given the log end offset, starts a trim if a segment's worth is over the limit. Does not wait for the trim.
-    pub fn grown_to(&mut self, end: u64) {
+    pub(crate) fn grown_to(&mut self, end: u64) {
         if end - self.start.min(end) >= self.keep_records + self.keep_records / SEGMENTS_KEPT {
             self.start = end - self.keep_records;
             drop(self.log.0.trim(Offset(self.start)));
@@ -71,11 +71,11 @@ impl Retention {
 }
 
 /// An append in flight.
-pub struct Appending(Pending<Result<Receipt, AppendError>>);
+pub(crate) struct Appending(Pending<Result<Receipt, AppendError>>);
 
 /// The result of a read.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadBack {
+pub(crate) struct ReadBack {
     /// Payload bytes of whole, verified batches.
     pub bytes: u64,
     /// Their records.
@@ -85,12 +85,12 @@ pub struct ReadBack {
 }
 
 /// The store's default configuration.
-pub fn config(root: &Path) -> Config {
+pub(crate) fn config(root: &Path) -> Config {
     Config::new(root)
 }
 
 /// A configuration for many logs, with small segments and a sufficient `logs_max`.
-pub fn many_logs_config(root: &Path, logs: usize) -> Config {
+pub(crate) fn many_logs_config(root: &Path, logs: usize) -> Config {
     let mut config = config(root);
     config.segment_bytes = SMALL_SEGMENT_BYTES;
     config.batch_bytes_max = SMALL_BATCH_BYTES_MAX;
@@ -99,19 +99,19 @@ pub fn many_logs_config(root: &Path, logs: usize) -> Config {
 }
 
 /// Changes the segment size.
-pub fn with_segments_of(mut config: Config, bytes: u64) -> Config {
+pub(crate) fn with_segments_of(mut config: Config, bytes: u64) -> Config {
     config.segment_bytes = bytes;
     config
 }
 
 impl Subject {
     /// Opens the store and one log.
-    pub fn open(config: Config) -> Result<Subject> {
+    pub(crate) fn open(config: Config) -> Result<Subject> {
         Subject::open_many(config, 1)
     }
 
     /// Opens the store and `logs` logs.
-    pub fn open_many(options: impl Into<Config>, logs: usize) -> Result<Subject> {
+    pub(crate) fn open_many(options: impl Into<Config>, logs: usize) -> Result<Subject> {
         let config = options.into().check().context("cannot open the store")?;
         let segment_bytes = config.segment_bytes;
         let arena_bytes = config.arena_bytes;
@@ -123,18 +123,18 @@ impl Subject {
     }
 
     /// Opens a log without overriding any setting.
-    pub fn default_log(&self, index: usize) -> Result<LogHandle> {
+    pub(crate) fn default_log(&self, index: usize) -> Result<LogHandle> {
         let partition = RangeNumber::new(index as u32).expect("a range number");
         self.store.log(&Topic::new("bench")?, partition).map(LogHandle).context("cannot open a log")
     }
 
     /// Creates this many logs with one call.
-    pub fn create_topic(&self, logs: u32) -> Result<()> {
+    pub(crate) fn create_topic(&self, logs: u32) -> Result<()> {
         self.store.create_topic(&Topic::new("bench")?, logs).map(drop).context("cannot create a topic")
     }
 
     /// Opens `logs` logs of a topic, with the given segment size.
-    pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<LogHandle>> {
+    pub(crate) fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<LogHandle>> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(segment_bytes), ..LogOptions::default() };
         let open = |number: usize| {
@@ -145,7 +145,7 @@ impl Subject {
     }
 
     /// Fills the spare pool with about `segments` files, and rolls the first log into one of them.
-    pub fn warm(&self, segments: u64, interrupt: &Interrupt) -> Result<()> {
+    pub(crate) fn warm(&self, segments: u64, interrupt: &Interrupt) -> Result<()> {
         const VALUE_BYTES: u64 = 256 << 10;
         let topic = Topic::new("warm").context("cannot name a topic")?;
         let records = segments * self.segment_bytes / VALUE_BYTES;
@@ -170,18 +170,18 @@ impl Subject {
     }
 
     /// Deletes a topic and its data.
-    pub fn delete(&self, topic: &str) -> Result<()> {
+    pub(crate) fn delete(&self, topic: &str) -> Result<()> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
         self.store.delete_topic(&topic).context("cannot delete a topic")
     }
 
     /// Starts the background workers.
-    pub fn sweeper(&self, schedule: Schedule) -> Result<Sweeper> {
+    pub(crate) fn sweeper(&self, schedule: Schedule) -> Result<Sweeper> {
         Sweeper::start(self.store.clone(), schedule).context("cannot start the sweeper")
     }
 
     /// Waits until no file is queued for removal.
-    pub fn wait_for_removal(&self, interrupt: &Interrupt) -> Result<()> {
+    pub(crate) fn wait_for_removal(&self, interrupt: &Interrupt) -> Result<()> {
         while self.store.counters().removal.waiting > 0 {
             interrupt.sleep(Duration::from_millis(1))?;
         }
@@ -189,28 +189,28 @@ impl Subject {
     }
 
     /// Closes the store cleanly.
-    pub fn close(self) -> Result<()> {
+    pub(crate) fn close(self) -> Result<()> {
         drop(self.logs);
         Arc::into_inner(self.store).context("the store is still in use")?.close().context("cannot close the store")
     }
 
     /// The size of its segments, in bytes.
-    pub fn segment_bytes(&self) -> u64 {
+    pub(crate) fn segment_bytes(&self) -> u64 {
         self.segment_bytes
     }
 
     /// Its first log.
-    pub fn log(&self) -> &LogHandle {
+    pub(crate) fn log(&self) -> &LogHandle {
         &self.logs[0]
     }
 
     /// All its logs.
-    pub fn logs(&self) -> &[LogHandle] {
+    pub(crate) fn logs(&self) -> &[LogHandle] {
         &self.logs
     }
 
     /// Times `work` in `window`, and adds the store's commits and `io_uring_enter` calls during that time.
-    pub fn timed(&self, window: &mut Window, work: impl FnOnce(&mut Window) -> Result<()>) -> Result<()> {
+    pub(crate) fn timed(&self, window: &mut Window, work: impl FnOnce(&mut Window) -> Result<()>) -> Result<()> {
         let before = self.store.counters();
         window.timed(work)?;
         let Counters { commits, enters, .. } = self.store.counters();
@@ -220,29 +220,29 @@ impl Subject {
     }
 
     /// For how long appends have been delayed until space was reclaimed.
-    pub fn throttled(&self) -> Duration {
+    pub(crate) fn throttled(&self) -> Duration {
         Duration::from_millis(self.store.reclaim_status().append_delay_ms)
     }
 
     /// The host capabilities that the store detected.
-    pub fn capabilities(&self) -> serde_json::Value {
+    pub(crate) fn capabilities(&self) -> serde_json::Value {
         serde_json::to_value(self.store.capabilities()).unwrap_or_default()
     }
 }
 
 impl LogHandle {
     /// Starts a durable append of one record in its own batch.
-    pub fn start(&self, value: &[u8]) -> Result<Appending> {
+    pub(crate) fn start(&self, value: &[u8]) -> Result<Appending> {
         self.0.append(self.batch(value)?).map(Appending).context("cannot append")
     }
 
     /// Starts a durable append of several records. `None` under back-pressure.
-    pub fn try_start_batch(&self, value: &[u8], records: u32) -> Result<Option<Appending>> {
+    pub(crate) fn try_start_batch(&self, value: &[u8], records: u32) -> Result<Option<Appending>> {
         Ok(self.0.append(self.batch_of(value, records)?).ok().map(Appending))
     }
 
     /// The readable offsets.
-    pub fn offsets(&self) -> std::ops::Range<u64> {
+    pub(crate) fn offsets(&self) -> std::ops::Range<u64> {
         let bounds = self.0.bounds();
         bounds.start.0..bounds.end.0
     }
@@ -260,17 +260,17 @@ impl LogHandle {
     }
 
     /// Seals the active segment, so that the next append starts a new one.
-    pub fn seal(&self) -> PendingOperation<Sealed> {
+    pub(crate) fn seal(&self) -> PendingOperation<Sealed> {
         self.0.seal()
     }
 
     /// Appends one record in a batch of its own and waits until it is durable.
-    pub fn append(&self, value: &[u8]) -> Result<u64> {
+    pub(crate) fn append(&self, value: &[u8]) -> Result<u64> {
         self.start(value)?.wait()
     }
 
     /// Appends `records` single-record batches, pipelined, and waits until all are durable.
-    pub fn fill(&self, value: &[u8], records: u64, interrupt: &Interrupt) -> Result<()> {
+    pub(crate) fn fill(&self, value: &[u8], records: u64, interrupt: &Interrupt) -> Result<()> {
         let load = Until::new(Duration::MAX, records * value.len() as u64, interrupt).appending(value.len());
         load.pipelined(
             FILL_DEPTH,
@@ -281,7 +281,7 @@ impl LogHandle {
     }
 
     /// Reads whole batches from `offset` on, at most `bytes`.
-    pub fn read(&self, offset: u64, bytes: usize) -> Result<ReadBack> {
+    pub(crate) fn read(&self, offset: u64, bytes: usize) -> Result<ReadBack> {
         let read = self.0.read(Offset(offset), bytes).wait().context("cannot read")?;
         if read.batches.is_empty() {
             bail!("cannot read: no records at offset {offset}");
@@ -294,13 +294,13 @@ impl LogHandle {
 
 impl Appending {
     /// Whether the append is acknowledged. If not, `waker` is woken once it is.
-    pub fn poll(&mut self, waker: &std::task::Waker) -> Result<bool> {
+    pub(crate) fn poll(&mut self, waker: &std::task::Waker) -> Result<bool> {
         let polled = std::pin::Pin::new(&mut self.0).poll(&mut std::task::Context::from_waker(waker));
         Ok(polled.map(|result| result.context("cannot append"))?.is_ready())
     }
 
     /// Waits for the acknowledgement, and returns the append's end offset.
-    pub fn wait(self) -> Result<u64> {
+    pub(crate) fn wait(self) -> Result<u64> {
         self.0.wait().map(|receipt| receipt.end.0).context("cannot append")
     }
 }

@@ -21,7 +21,7 @@ use strandline_measure::{Interrupt, describe, workdir};
 
 const INTERRUPT_POLL: Duration = Duration::from_millis(50);
 
-pub struct Supervisor<'a> {
+pub(crate) struct Supervisor<'a> {
     pub directory: &'a Path,
     pub plan: Plan,
     pub resources: Resources,
@@ -39,12 +39,12 @@ enum Stop {
 
 impl Supervisor<'_> {
     /// The cases that this host cannot run, with the reasons.
-    pub fn shortages(&self, jobs: &[Job]) -> Vec<Skipped> {
+    pub(crate) fn shortages(&self, jobs: &[Job]) -> Vec<Skipped> {
         let of_job = |job: &Job| self.resources.shortage(job.needs).map(|reason| unfinished(job, &[], &reason));
         jobs.iter().filter_map(of_job).flatten().collect()
     }
 
-    pub fn run(&self, jobs: &[Job]) -> Results {
+    pub(crate) fn run(&self, jobs: &[Job]) -> Results {
         let mut results = Results { skipped: self.shortages(jobs), ..Results::default() };
         let runnable = Vec::from_iter(jobs.iter().filter(|job| self.resources.shortage(job.needs).is_none()));
         let progress = Progress::over(runnable.iter().map(|job| job.steps(self.plan)).sum());

@@ -8,13 +8,13 @@ use strandline_measure::table::figure;
 const HEADINGS: [&str; 7] = ["metric", "strandline", "baseline", "ratio", "raw I/O", "target", ""];
 
 /// The overview at the top of the output.
-pub fn overview(report: &Report) -> String {
+pub(crate) fn overview(report: &Report) -> String {
     let lines: String = overview::lines(report).iter().map(|(label, text)| format!("  {label:<21} {text}\n")).collect();
     if lines.is_empty() { lines } else { format!("\n{}\n{lines}", overview::TITLE) }
 }
 
 /// One line per case that measured raw I/O beside its baseline, for the first metric with a target.
-pub fn raw_limits(report: &Report) -> String {
+pub(crate) fn raw_limits(report: &Report) -> String {
     let line = |rows: &[Row]| {
         let (row, raw) = rows.iter().filter(|row| row.target.is_some()).find_map(|row| Some((row, row.raw?)))?;
         let (name, ratio) = (format!("{}, {}: {}", row.scenario, row.case, row.metric), row.value / raw);
@@ -26,7 +26,7 @@ pub fn raw_limits(report: &Report) -> String {
 }
 
 /// Renders a report: a block per case, a line per metric.
-pub fn render(report: &Report) -> String {
+pub(crate) fn render(report: &Report) -> String {
     let mut text = String::new();
     let mut described = "";
     for case in report.cases() {
@@ -45,7 +45,7 @@ pub fn render(report: &Report) -> String {
 }
 
 /// One line per scenario, with its first missed target, or else its first inconclusive one, or else its first.
-pub fn summary(report: &Report) -> String {
+pub(crate) fn summary(report: &Report) -> String {
     let mut text = format!(
         "\nTargets\n  {:<21} {:>5}  {:<44} {:>8}  target\n",
         "scenario", "met", "first miss, or first target", "result"

@@ -11,7 +11,7 @@ const TEXT: &str = include_str!("../targets.toml");
 /// A bound on a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Target {
+pub(crate) enum Target {
     /// The maximum ratio to the baseline.
     RatioMax(f64),
     /// The minimum ratio to the baseline.
@@ -27,7 +27,7 @@ pub enum Target {
 /// A bound relative to the baseline, and an absolute value that is acceptable whatever the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// The maximum ratio to the baseline.
     pub ratio_max: f64,
     /// Or the value itself is at most this.
@@ -36,7 +36,7 @@ pub struct Budget {
 
 impl Target {
     /// Whether a value meets the target. NaN never does, nor does a missing ratio where one is needed.
-    pub fn met(self, value: f64, ratio: Option<f64>) -> bool {
+    pub(crate) fn met(self, value: f64, ratio: Option<f64>) -> bool {
         match self {
             Target::RatioMax(bound) => ratio.is_some_and(|ratio| ratio <= bound),
             Target::RatioMin(bound) => ratio.is_some_and(|ratio| ratio >= bound),
@@ -64,11 +64,11 @@ impl fmt::Display for Target {
 
 /// All targets, by scenario, case and metric.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-pub struct Targets(BTreeMap<String, BTreeMap<String, BTreeMap<Metric, Target>>>);
+pub(crate) struct Targets(BTreeMap<String, BTreeMap<String, BTreeMap<Metric, Target>>>);
 
 /// An invalid targets file.
 #[derive(Debug, thiserror::Error)]
-pub enum TargetsError {
+pub(crate) enum TargetsError {
     /// The file does not parse.
     #[error("cannot parse bench/targets.toml: {0}")]
     Parse(toml::de::Error),
@@ -79,7 +79,7 @@ pub enum TargetsError {
 
 impl Targets {
     /// The targets that this program was built with.
-    pub fn load(scenarios: &[&str]) -> Result<Targets, TargetsError> {
+    pub(crate) fn load(scenarios: &[&str]) -> Result<Targets, TargetsError> {
         Targets::parse(TEXT, scenarios)
     }
 
@@ -92,12 +92,12 @@ impl Targets {
     }
 
     /// The target of one figure.
-    pub fn of(&self, scenario: &str, case: &str, metric: Metric) -> Option<Target> {
+    pub(crate) fn of(&self, scenario: &str, case: &str, metric: Metric) -> Option<Target> {
         self.0.get(scenario)?.get(case)?.get(&metric).copied()
     }
 
     /// The metrics of a case that have a target but no measurement, and so could never be missed.
-    pub fn unmeasured(&self, scenario: &str, case: &str, measured: &[Measurement]) -> Vec<Metric> {
+    pub(crate) fn unmeasured(&self, scenario: &str, case: &str, measured: &[Measurement]) -> Vec<Metric> {
         let targeted = self.0.get(scenario).and_then(|cases| cases.get(case)).into_iter().flat_map(BTreeMap::keys);
         targeted.copied().filter(|&metric| measured.iter().all(|measurement| measurement.metric != metric)).collect()
     }

@@ -9,7 +9,7 @@ const POINTS_PER_NINE: u32 = 16;
 
 /// A point of a percentile curve.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Point {
+pub(crate) struct Point {
     /// The percentile in nines: 1 is the 90th, 2 the 99th. It is infinite for the maximum.
     pub nines: f64,
     /// The latency at that percentile, in microseconds.
@@ -18,7 +18,7 @@ pub struct Point {
 
 /// The chart data of either the store or its baseline.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Trace {
+pub(crate) struct Trace {
     /// Latencies by percentile, as far as the sample size allows, ending with the maximum. Empty without latencies.
     pub curve: Vec<Point>,
     /// The time series of each round.
@@ -27,7 +27,7 @@ pub struct Trace {
 
 /// The chart data of a case.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Chart {
+pub(crate) struct Chart {
     /// The scenario.
     pub scenario: String,
     /// The case.
@@ -42,14 +42,14 @@ pub struct Chart {
 
 /// A value that was sampled while a case ran.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Gauge {
+pub(crate) struct Gauge {
     pub caption: String,
     /// Seconds since the start, and the value then.
     pub samples: Vec<(f64, f64)>,
 }
 
 /// The percentiles of latencies in nanoseconds.
-pub fn curve(latency: &Histogram<u64>) -> Vec<Point> {
+pub(crate) fn curve(latency: &Histogram<u64>) -> Vec<Point> {
     if latency.is_empty() {
         return Vec::new();
     }

@@ -16,7 +16,7 @@ use strandline::layout::{AUDIT_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY,
 type Identity = (u64, Option<SystemTime>);
 
 /// The files and directories seen since the first scan.
-pub struct Turnover {
+pub(crate) struct Turnover {
     root: PathBuf,
     files: Seen,
     directories: Seen,
@@ -31,7 +31,7 @@ struct Seen {
 
 /// The changes between the first scan and the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// Data files created.
     pub files_created: usize,
     /// Data files unlinked.
@@ -42,7 +42,7 @@ pub struct Changes {
 
 impl Turnover {
     /// Starts with a scan of the store's current files.
-    pub fn begin(root: &Path) -> Result<Turnover> {
+    pub(crate) fn begin(root: &Path) -> Result<Turnover> {
         let mut turnover = Turnover { root: root.to_owned(), files: Seen::default(), directories: Seen::default() };
         turnover.scan()?;
         for seen in [&mut turnover.files, &mut turnover.directories] {
@@ -52,7 +52,7 @@ impl Turnover {
     }
 
     /// Scans the store. A concurrently renamed entry can be missed, so nothing counts as removed until the end.
-    pub fn scan(&mut self) -> Result<()> {
+    pub(crate) fn scan(&mut self) -> Result<()> {
         self.files.now.clear();
         self.directories.now.clear();
         let root = self.root.clone();
@@ -60,7 +60,7 @@ impl Turnover {
     }
 
     /// Scans twice more, since one scan can miss a directory that is being recycled.
-    pub fn end(mut self) -> Result<Changes> {
+    pub(crate) fn end(mut self) -> Result<Changes> {
         self.scan()?;
         self.scan_below(&self.root.clone())?;
         let (files, directories) = (self.files, self.directories);

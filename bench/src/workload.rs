@@ -14,7 +14,7 @@ use strandline_measure::{Interrupt, Pauses, Skew, Until, Window, poisson_arrival
 const FETCH_INTERVAL: Duration = Duration::from_millis(10);
 const FETCH_BYTES: usize = 1 << 20;
 
-pub struct Workload<'a> {
+pub(crate) struct Workload<'a> {
     pub logs: &'a [LogHandle],
     pub value: Vec<u8>,
     pub batch_records: u32,
@@ -22,7 +22,7 @@ pub struct Workload<'a> {
 }
 
 /// The result of one open-loop run.
-pub struct Trial {
+pub(crate) struct Trial {
     pub window: Window,
     pub unserved_percent: f64,
     /// How long the consumers needed after the last append.
@@ -31,7 +31,7 @@ pub struct Trial {
 
 /// State that lets another thread observe a run's progress.
 #[derive(Default)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Pauses of the whole machine. Appends that overlap one are left out of the latencies.
     pub pauses: Option<Pauses>,
     /// Records that the consumers have passed, in total, and how many of those had expired unread.
@@ -59,17 +59,17 @@ impl Workload<'_> {
     }
 
     /// Records per second with `depth` batches in flight.
-    pub fn peak(&self, depth: usize, time: Duration) -> Result<f64> {
+    pub(crate) fn peak(&self, depth: usize, time: Duration) -> Result<f64> {
         Ok(self.saturate(depth, time)?.stats().records_per_second * f64::from(self.batch_records))
     }
 
     /// Keeps `depth` batches in flight. The window counts batches.
-    pub fn saturate(&self, depth: usize, time: Duration) -> Result<Window> {
+    pub(crate) fn saturate(&self, depth: usize, time: Duration) -> Result<Window> {
         self.saturate_until(depth, Until::new(time, 1 << 30, self.interrupt))
     }
 
     /// Like [`Workload::saturate`], with the caller's limit on the payload.
-    pub fn saturate_until(&self, depth: usize, until: Until<'_>) -> Result<Window> {
+    pub(crate) fn saturate_until(&self, depth: usize, until: Until<'_>) -> Result<Window> {
         let mut window = Window::without_series();
         let mut pick = Skew::Uniform.picker(self.logs.len(), 0);
         let load = until.appending(self.batch_bytes());
@@ -80,14 +80,14 @@ impl Workload<'_> {
     }
 
     /// Like [`Workload::peak`] with a consumer. The clock runs until the consumer has caught up.
-    pub fn delivered_peak(&self, depth: usize, until: Until<'_>) -> Result<f64> {
+    pub(crate) fn delivered_peak(&self, depth: usize, until: Until<'_>) -> Result<f64> {
         let (window, lag) = self.with_consumers(1, &Watch::default(), || self.saturate_until(depth, until))?;
         Ok(window.records as f64 * f64::from(self.batch_records) / (window.seconds() + lag.as_secs_f64()))
     }
 
     /// Appends about `records` with a consumer, in batches that arrive at random, at a mean of `rate` records per
     /// second. Leaves out appends that overlap a pause of the whole machine.
-    pub fn run_poisson(&self, rate: f64, records: u64, seed: u64) -> Result<Trial> {
+    pub(crate) fn run_poisson(&self, rate: f64, records: u64, seed: u64) -> Result<Trial> {
         let batches = (records / u64::from(self.batch_records)).max(1);
         let times = poisson_arrivals(rate / f64::from(self.batch_records), seed).take(batches as usize);
         let mut pick = Skew::Uniform.picker(self.logs.len(), !seed);
@@ -106,18 +106,18 @@ impl Workload<'_> {
     }
 
     /// Appends `rate` records per second. Each consumer reads all of them.
-    pub fn run(&self, rate: f64, consumers: usize, time: Duration) -> Result<Trial> {
+    pub(crate) fn run(&self, rate: f64, consumers: usize, time: Duration) -> Result<Trial> {
         self.run_watched(rate, consumers, time, &Watch::default())
     }
 
     /// Like [`Workload::run`] without consumers, leaving out appends that overlap a pause of the whole machine.
-    pub fn run_excluding_pauses(&self, rate: f64, time: Duration) -> Result<Trial> {
+    pub(crate) fn run_excluding_pauses(&self, rate: f64, time: Duration) -> Result<Trial> {
         Pauses::watch(|pauses| {
             self.run_watched(rate, 0, time, &Watch { pauses: Some(pauses.clone()), ..Watch::default() })
         })
     }
 
-    pub fn run_watched(&self, rate: f64, consumers: usize, time: Duration, watch: &Watch) -> Result<Trial> {
+    pub(crate) fn run_watched(&self, rate: f64, consumers: usize, time: Duration, watch: &Watch) -> Result<Trial> {
         let rate = rate / f64::from(self.batch_records);
         let schedule = Schedule {
             rate,

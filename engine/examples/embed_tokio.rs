@@ -53,7 +53,7 @@ async fn main() -> Outcome<()> {
     let directory = std::env::temp_dir().join(format!("strandline-tokio-{}", std::process::id()));
     let config = Config::new(&directory);
     // Open (recovery) and close (draining requests) block, so keep them off the runtime's threads.
-    let store = Store::open_async(config.into()).await?;
+    let store = Store::open_async(config).await?;
     let log = store.log_async(&Topic::new("clicks")?, RangeNumber::default()).await?;
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;

@@ -32,15 +32,19 @@ pub mod pending;
 pub mod policy;
 pub mod remote;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
 mod removal;
 mod role;
 mod route;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
 mod scheduler;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
 mod segment;
 mod semaphore;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
 mod shard;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
@@ -82,7 +86,7 @@ pub use removal::workers::scrubber::ScrubCounters;
 pub use role::StoredRole;
 pub use scheduler::Scheduler;
 pub use scheduler::backlog::{Backlog, Work};
-pub use scheduler::latencies::Seen as CommitTimes;
+pub use scheduler::latencies::CommitTimes;
 pub use scheduler::sweeps::{Demand, Listener};
 pub use segment::export::Export;
 pub use segment::filter::{CompactionFilter, FilterCounts, Merge, Rewritten, SharedFilter};

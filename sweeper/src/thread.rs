@@ -6,7 +6,7 @@ use strandline::outlined;
 
 /// The owner must signal the thread to stop before dropping this.
 #[derive(Debug)]
-pub struct Thread {
+pub(crate) struct Thread {
     handle: Option<JoinHandle<()>>,
     process: u32,
 }
@@ -16,7 +16,7 @@ impl Thread {
     ///
     /// # Errors
     /// The OS could not create it.
-    pub fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
+    pub(crate) fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
         let explain = |error: io::Error| io::Error::new(error.kind(), format!("cannot start a thread: {error}"));
         let handle = Some(outlined::spawn(name, Box::new(run)).map_err(explain)?);
         Ok(Thread { handle, process: std::process::id() })

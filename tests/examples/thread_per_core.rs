@@ -35,7 +35,7 @@ fn main() -> Result<()> {
     let (directory, (done, results)) = (tempfile::tempdir()?, std::sync::mpsc::channel());
     let (config, mut cores) =
         (Config { shards: 2, ..Config::new(directory.path().join("store")) }, std::collections::BTreeMap::new());
-    let store = Store::open_driven(config.into(), |shard| {
+    let store = Store::open_driven(config, |shard| {
         let ((assign, mut logs), done, index) = (mpsc::unbounded_channel(), done.clone(), shard.index());
         let core = std::thread::spawn(move || {
             let shard = shard.start().ok_or("the store did not open")?;

@@ -31,13 +31,13 @@ pub(crate) struct Priority<'a> {
 
 impl Fairness {
     /// Bulk producers wait while this is held.
-    pub fn prioritize(&self) -> Priority<'_> {
+    pub(crate) fn prioritize(&self) -> Priority<'_> {
         self.0.send_modify(|state| state.reads += 1);
         Priority { state: &self.0, started: Instant::now() }
     }
 
     /// Waits until a request of this size may be stored.
-    pub async fn admit(&self, bytes: usize) {
+    pub(crate) async fn admit(&self, bytes: usize) {
         let wait = async {
             let until = self.0.subscribe().wait_for(|state| state.reads == 0).await.ok()?.sending_until?;
             if until > Instant::now() {

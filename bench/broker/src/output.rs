@@ -30,21 +30,21 @@ impl From<BytesMut> for Output {
 }
 
 impl Output {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.buffer.len() + self.shared_bytes
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Appends bytes without copying them.
-    pub fn share(&mut self, bytes: SharedSlice) {
+    pub(crate) fn share(&mut self, bytes: SharedSlice) {
         self.shared_bytes += bytes.len();
         self.shared.push((self.buffer.len(), bytes));
     }
 
-    pub fn append(&mut self, other: Output) {
+    pub(crate) fn append(&mut self, other: Output) {
         if self.is_empty() {
             *self = other;
             return;
@@ -58,7 +58,7 @@ impl Output {
         self.buffer.extend_from_slice(&other.buffer);
     }
 
-    pub fn slices(&self) -> Vec<IoSlice<'_>> {
+    pub(crate) fn slices(&self) -> Vec<IoSlice<'_>> {
         let mut slices = Vec::with_capacity(2 * self.shared.len() + 1);
         let mut start = 0;
         for (position, bytes) in &self.shared {
@@ -70,7 +70,7 @@ impl Output {
     }
 
     /// Copies the shared bytes, which releases the store's buffers.
-    pub fn flatten(self) -> BytesMut {
+    pub(crate) fn flatten(self) -> BytesMut {
         if self.shared.is_empty() {
             return self.buffer;
         }

@@ -28,7 +28,7 @@ pub(crate) struct Sequencer {
 }
 
 impl Sequencer {
-    pub fn track(&mut self, batch: BatchId, appending: &Appending) {
+    pub(crate) fn track(&mut self, batch: BatchId, appending: &Appending) {
         match appending.duplicate() {
             Some(appending) => self.in_flight.push_back((batch, appending)),
             None => self.producers.record_result(batch, AppendResult::Refused),
@@ -56,7 +56,7 @@ pub(crate) struct SharedSequencer(std::sync::Arc<Mutex<Sequencer>>);
 
 impl SharedSequencer {
     /// Locks it, and applies the append results that have arrived.
-    pub fn lock(&self) -> MutexGuard<'_, Sequencer> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Sequencer> {
         let mut sequencer = self.0.lock();
         sequencer.collect_results();
         sequencer
@@ -64,7 +64,7 @@ impl SharedSequencer {
 }
 
 impl Partition {
-    pub fn new(log: Log) -> Partition {
+    pub(crate) fn new(log: Log) -> Partition {
         let is_new = log.is_available() && log.latest() == Offset(0) && !log.was_rewound();
         Partition {
             is_restored: is_new.into(),
@@ -74,12 +74,12 @@ impl Partition {
         }
     }
 
-    pub fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
+    pub(crate) fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
         self.sequencer.lock()
     }
 
     /// Searches the log for batches whose write failed, if there are any. Blocks.
-    pub fn resolve_doubts(&self) -> Result<(), ReadError> {
+    pub(crate) fn resolve_doubts(&self) -> Result<(), ReadError> {
         let Some(from) = self.sequencer().producers.search_start() else { return Ok(()) };
         let end =
             scan_idempotent_batches(&self.log, from, |batch, at, _| self.sequencer().producers.mark_found(batch, at))?;

@@ -40,7 +40,7 @@ pub(crate) struct ProduceRules {
 
 impl ProduceRules {
     /// A topic's rules, with times relative to now. [`ProduceRules::at`] makes them absolute.
-    pub fn of(settings: &TopicSettings, config: &Config) -> ProduceRules {
+    pub(crate) fn of(settings: &TopicSettings, config: &Config) -> ProduceRules {
         let field = |name| settings.host_field(name);
         let append_time_ms = field(TIMESTAMP_TYPE).filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime")).map(|_| 0);
         let [before_ms, after_ms] =
@@ -56,7 +56,7 @@ impl ProduceRules {
         }
     }
 
-    pub fn at(self, now_ms: impl Fn() -> i64) -> ProduceRules {
+    pub(crate) fn at(self, now_ms: impl Fn() -> i64) -> ProduceRules {
         let shifted = |ms: i64| ms.saturating_add(now_ms());
         let timestamps = self.timestamps.map(|(earliest, latest)| (shifted(earliest), shifted(latest)));
         ProduceRules { append_time_ms: self.append_time_ms.map(shifted), timestamps, ..self }

@@ -37,7 +37,7 @@ pub(crate) struct ServedTopic {
 }
 
 impl ServedTopic {
-    pub fn id(&self) -> Uuid {
+    pub(crate) fn id(&self) -> Uuid {
         Uuid::from_u128(self.entry.id.as_u128())
     }
 
@@ -84,15 +84,15 @@ impl Default for Topics {
 }
 
 impl Topics {
-    pub fn listing(&self) -> Arc<Listing> {
+    pub(crate) fn listing(&self) -> Arc<Listing> {
         self.listing.read().clone()
     }
 
-    pub fn get(&self, name: &str) -> Option<Arc<ServedTopic>> {
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<ServedTopic>> {
         self.listing().topics.get(name).cloned()
     }
 
-    pub fn name_of(&self, id: Uuid) -> Option<String> {
+    pub(crate) fn name_of(&self, id: Uuid) -> Option<String> {
         self.listing().catalog.name_of(id.as_u128())?.as_readable().map(str::to_owned)
     }
 
@@ -100,12 +100,12 @@ impl Topics {
         self.deleted.lock()
     }
 
-    pub fn name_of_deleted(&self, id: Uuid) -> Option<String> {
+    pub(crate) fn name_of_deleted(&self, id: Uuid) -> Option<String> {
         self.deleted().iter().find(|topic| topic.id == id).map(|topic| topic.name.clone())
     }
 
     /// The producers of a partition in the deleted topics of this name, the latest first.
-    pub fn deleted_partitions(&self, name: &str, partition: i32) -> Vec<SharedSequencer> {
+    pub(crate) fn deleted_partitions(&self, name: &str, partition: i32) -> Vec<SharedSequencer> {
         self.deleted()
             .iter()
             .filter(|topic| topic.name == name)
@@ -113,23 +113,23 @@ impl Topics {
             .collect()
     }
 
-    pub fn log(&self, name: &str, partition: i32) -> Option<Log> {
+    pub(crate) fn log(&self, name: &str, partition: i32) -> Option<Log> {
         self.get(name)?.partitions.get(&partition).map(|partition| partition.log.clone())
     }
 
-    pub fn has(&self, log: &strandline::LogId) -> bool {
+    pub(crate) fn has(&self, log: &strandline::LogId) -> bool {
         log.topic.as_readable().and_then(|name| self.log(name, log.partition.get() as i32)).is_some()
     }
 
     /// The partitions that clients can write to.
-    pub fn writable(&self) -> Vec<Arc<Partition>> {
+    pub(crate) fn writable(&self) -> Vec<Arc<Partition>> {
         let listing = self.listing();
         let writable = listing.topics.iter().filter(|(name, _)| !internal::is_internal(name));
         writable.flat_map(|(_, topic)| topic.partitions.values().cloned()).collect()
     }
 
     /// Loads the latest catalog. Blocks.
-    pub fn refresh(&self, node: &Node) -> Result<(), NodeError> {
+    pub(crate) fn refresh(&self, node: &Node) -> Result<(), NodeError> {
         let _exclusive = self.refreshing.lock();
         let old = self.listing();
         let mut next = Listing { catalog: node.catalog()?, topics: old.topics.clone() };

@@ -30,12 +30,12 @@ pub(crate) struct Series {
 
 impl Series {
     /// An empty series. Latencies are clamped to `latency_ns_max`.
-    pub fn new(latency_ns_max: u64) -> Series {
+    pub(crate) fn new(latency_ns_max: u64) -> Series {
         Series { latency_ns_max, slices: Vec::new() }
     }
 
     /// Records an operation that ended at time `at` of the window.
-    pub fn record(&mut self, at: Duration, latency_ns: u64) {
+    pub(crate) fn record(&mut self, at: Duration, latency_ns: u64) {
         let slice = (at.as_nanos() / SLICE.as_nanos()) as usize;
         if slice < SLICES_MAX {
             self.grow_to(slice + 1);
@@ -44,7 +44,7 @@ impl Series {
     }
 
     /// Merges the series that another thread recorded in the same window.
-    pub fn absorb(&mut self, other: &Series) {
+    pub(crate) fn absorb(&mut self, other: &Series) {
         self.grow_to(other.slices.len());
         for (slice, seen) in self.slices.iter_mut().zip(&other.slices) {
             slice.add(seen).expect("all slices have the same bounds");
@@ -53,7 +53,7 @@ impl Series {
 
     /// Summarises each slice of a window of this length. The last slice extends to the end of the window, and includes
     /// any remainder shorter than half a slice.
-    pub fn slices(&self, length: Duration) -> Vec<Slice> {
+    pub(crate) fn slices(&self, length: Duration) -> Vec<Slice> {
         let whole = (length.as_secs_f64() / SLICE.as_secs_f64()).round() as usize;
         let count = whole.clamp(1, SLICES_MAX);
         let mut slices = self.slices.clone();

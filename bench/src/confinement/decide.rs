@@ -14,7 +14,7 @@ const RATE_SHARE_MIN: f64 = 0.9;
 
 /// The figures of a short load. They cover all its appends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Trial {
+pub(crate) struct Trial {
     /// The steal column of `/proc/stat`, as a share of the time of the cores in use.
     pub steal_percent: f64,
     pub other_cpu_percent: f64,
@@ -24,7 +24,7 @@ pub struct Trial {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Decision {
+pub(crate) enum Decision {
     Confined,
     /// `--no-confine` or `--smoke`.
     Off,
@@ -40,7 +40,7 @@ pub enum Decision {
 }
 
 /// The decision, if it needs no trial. `permitted` are the cores of the cpuset, and `allowed` those of the affinity.
-pub fn without_trial(allowed: &[usize], permitted: &[usize], has_ever_stolen: bool) -> Option<Decision> {
+pub(crate) fn without_trial(allowed: &[usize], permitted: &[usize], has_ever_stolen: bool) -> Option<Decision> {
     if allowed != permitted {
         Some(Decision::AffinitySet)
     } else if allowed.len() < 2 {
@@ -53,12 +53,12 @@ pub fn without_trial(allowed: &[usize], permitted: &[usize], has_ever_stolen: bo
 }
 
 /// Whether one core is worth a trial.
-pub fn shows_steal(all_cores: &Trial) -> bool {
+pub(crate) fn shows_steal(all_cores: &Trial) -> bool {
     all_cores.steal_percent >= STEAL_PERCENT_MIN
 }
 
 /// Compares two trials of the same load. The latency and the load of other processes do not count.
-pub fn after_trials(all_cores: &Trial, one_core: &Trial) -> Decision {
+pub(crate) fn after_trials(all_cores: &Trial, one_core: &Trial) -> Decision {
     let left = one_core.steal_percent;
     if !shows_steal(all_cores) {
         Decision::NoSteal

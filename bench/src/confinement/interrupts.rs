@@ -13,7 +13,7 @@ type Counts = BTreeMap<usize, u64>;
 /// How the core was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Source {
+pub(crate) enum Source {
     /// The disk's lines in `/proc/interrupts`.
     Interrupts,
     /// The `BLOCK` line in `/proc/softirqs`. A container may hide the disk or its interrupts, and LVM has none.
@@ -24,13 +24,13 @@ pub enum Source {
 
 /// The interrupts since boot.
 #[derive(Debug, Default)]
-pub struct Interrupts {
+pub(crate) struct Interrupts {
     of_disk: Counts,
     of_any_disk: Counts,
 }
 
 impl Interrupts {
-    pub fn of(directory: &Path) -> Interrupts {
+    pub(crate) fn of(directory: &Path) -> Interrupts {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         Interrupts {
             of_disk: counts(&read("/proc/interrupts"), &lines_of_disk(directory).unwrap_or_default()),
@@ -39,7 +39,7 @@ impl Interrupts {
     }
 
     /// The allowed core that has taken the most since `before`.
-    pub fn busiest_since(&self, before: &Interrupts, allowed: &[usize]) -> Option<(usize, Source)> {
+    pub(crate) fn busiest_since(&self, before: &Interrupts, allowed: &[usize]) -> Option<(usize, Source)> {
         if let Some(core) = busiest(&before.of_disk, &self.of_disk, allowed) {
             return Some((core, Source::Interrupts));
         }

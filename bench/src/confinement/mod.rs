@@ -23,7 +23,7 @@ use strandline_measure::{Host, Interrupt, describe};
 
 /// Whether the run is confined, and why.
 #[derive(Clone, Debug, Serialize)]
-pub struct Confinement {
+pub(crate) struct Confinement {
     decision: Decision,
     /// The cores that the process was started with.
     allowed_cores: Vec<usize>,
@@ -38,7 +38,7 @@ pub struct Confinement {
 impl Confinement {
     /// Runs the trials in `directory`, and prints the result. If one core is kept, confines the calling thread, which
     /// must be the one that starts all later work, and corrects `host`.
-    pub fn choose(
+    pub(crate) fn choose(
         options: &Options,
         directory: &Path,
         resources: &Resources,
@@ -104,12 +104,12 @@ impl Confinement {
         Ok(decision)
     }
 
-    pub fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         self.decision == Decision::Confined
     }
 
     /// What a reader of the results has to know, if anything.
-    pub fn text(&self) -> Option<String> {
+    pub(crate) fn text(&self) -> Option<String> {
         if let Some(error) = &self.error {
             return Some(format!("Not confined to one core, because the trial for CPU steal failed: {error}."));
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_measure::partitions::wait_for_writes;
 use strandline_measure::{Interrupt, Skew, Until, Window, noise, poisson_arrivals, workdir};
 
-pub const NEEDS: Needs = Needs::mib(1_500, 300);
+pub(crate) const NEEDS: Needs = Needs::mib(1_500, 300);
 
 const LOGS: usize = 8;
 const RECORD_BYTES: usize = 1 << 10;
@@ -27,7 +27,7 @@ const PEAK_BYTES_MAX: u64 = 128 << 20;
 const RECORDS_PER_SECOND_MAX: f64 = 250_000.0;
 
 /// Offers `rate` records per second to a new store, or else half of its saturated rate. Also returns the offered rate.
-pub fn run(root: &Path, rate: Option<f64>, interrupt: &Interrupt) -> Result<(Trial, f64)> {
+pub(crate) fn run(root: &Path, rate: Option<f64>, interrupt: &Interrupt) -> Result<(Trial, f64)> {
     let measured = Subject::open_many(config(root), LOGS).and_then(|subject| {
         // This also warms the store up, so both trials do it.
         let peak = saturate(&subject, interrupt)?;

@@ -10,7 +10,7 @@ const NINES_MAX: f64 = 5.0;
 const NINES_PLOTTED: f64 = 4.5;
 
 /// Draws the latencies of the store and the baseline, or returns `None` if there are none.
-pub fn percentiles(chart: &Chart) -> Option<Markup> {
+pub(crate) fn percentiles(chart: &Chart) -> Option<Markup> {
     let (store, baseline) = (plotted(&chart.store.curve), plotted(&chart.baseline.curve));
     if store.is_empty() {
         return None;

@@ -8,20 +8,20 @@ use strandline_measure::chart::{Drawing, Line, Scale};
 const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];
 
 /// One line of the chart. `ms` selects the latency to plot from each trial.
-pub struct Series<'a> {
+pub(crate) struct Series<'a> {
     pub name: &'static str,
     pub points: &'a [Point],
     pub ms: fn(&Point) -> f64,
 }
 
-pub fn curve(LoadCurve { target_ms, points }: &LoadCurve) -> Markup {
+pub(crate) fn curve(LoadCurve { target_ms, points }: &LoadCurve) -> Markup {
     let p99 = Series { name: "p99", points, ms: |point| point.p99_all_ms };
     let p50 = Series { name: "p50", points, ms: |point| point.p50_ms };
     chart("append latency in ms against records per second", *target_ms, &[p99, p50])
 }
 
 /// Draws up to four series and the target.
-pub fn chart(caption: &str, target_ms: f64, series: &[Series<'_>]) -> Markup {
+pub(crate) fn chart(caption: &str, target_ms: f64, series: &[Series<'_>]) -> Markup {
     let across = Scale::from_zero(series.iter().flat_map(|series| series.points).map(|point| point.rate));
     let up =
         Scale::logarithmic(series.iter().flat_map(|series| series.points.iter().map(series.ms)).chain([target_ms]));

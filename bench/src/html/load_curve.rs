@@ -40,7 +40,7 @@ fn curves(report: &Report) -> Option<Curves> {
 }
 
 /// Returns `None` if the scenario did not run.
-pub fn chart(report: &Report) -> Option<Markup> {
+pub(crate) fn chart(report: &Report) -> Option<Markup> {
     let Curves { all, judged, targets, inconclusive } = curves(report)?;
     let loads = Scale::from_zero(all.iter().map(|(percent, _)| *percent));
     let up = Scale::logarithmic(all.iter().chain(&judged).chain(&targets).map(|(_, ms)| *ms));

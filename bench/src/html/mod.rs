@@ -1,7 +1,7 @@
 //! The HTML report, which is one self-contained file without scripts or external resources.
 
 mod latency;
-pub mod load;
+pub(crate) mod load;
 mod load_curve;
 mod quick;
 mod series;
@@ -13,10 +13,10 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use strandline_measure::Host;
 use strandline_measure::table::figure;
 
-pub const STYLE: &str = include_str!("style.css");
+pub(crate) const STYLE: &str = include_str!("style.css");
 
 /// Renders a report.
-pub fn page(report: &Report) -> String {
+pub(crate) fn page(report: &Report) -> String {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {

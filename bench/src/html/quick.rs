@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use strandline_measure::Host;
 use strandline_measure::table::figure;
 
-pub fn section(host: &Host, outcomes: &[Outcome]) -> Markup {
+pub(crate) fn section(host: &Host, outcomes: &[Outcome]) -> Markup {
     html! {
         @if !outcomes.is_empty() {
             section id="quick" {

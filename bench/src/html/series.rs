@@ -6,7 +6,7 @@ use strandline_measure::chart::{Drawing, Line, Mark, Scale};
 use strandline_measure::series::{SLICE, Slice};
 
 /// Draws the p99 of each slice. `None` where there are no latencies.
-pub fn p99(chart: &Chart) -> Option<Markup> {
+pub(crate) fn p99(chart: &Chart) -> Option<Markup> {
     let figures = |trace: &Trace| all(trace).filter_map(|slice| slice.p99_us).collect::<Vec<_>>();
     let (store, baseline) = (figures(&chart.store), figures(&chart.baseline));
     if store.is_empty() {
@@ -18,7 +18,7 @@ pub fn p99(chart: &Chart) -> Option<Markup> {
 }
 
 /// Draws the records per second of each slice. `None` where there were none.
-pub fn throughput(chart: &Chart) -> Option<Markup> {
+pub(crate) fn throughput(chart: &Chart) -> Option<Markup> {
     all(&chart.store).find(|slice| slice.per_second > 0.0)?;
     let up = Scale::from_zero(all(&chart.store).chain(all(&chart.baseline)).map(|slice| slice.per_second));
     let caption = format!("records per second over time, {} ms intervals", SLICE.as_millis());
@@ -26,7 +26,7 @@ pub fn throughput(chart: &Chart) -> Option<Markup> {
 }
 
 /// Draws a sampled gauge.
-pub fn gauge(Gauge { caption, samples }: &Gauge) -> Markup {
+pub(crate) fn gauge(Gauge { caption, samples }: &Gauge) -> Markup {
     let seconds = samples.last().map_or(0.0, |(at, _)| *at).max(SLICE.as_secs_f64());
     let up = Scale::from_zero(samples.iter().map(|(_, value)| *value).chain([1.0]));
     let points = samples.iter().map(|(at, value)| Some((at / seconds, up.place(*value)))).collect();

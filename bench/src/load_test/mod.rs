@@ -27,7 +27,7 @@ use strandline_settings::settings::Settings;
 const NEEDS: Needs = Needs::mib(512, 200);
 
 /// Returns whether the test passed for every variant. After an error or a signal, the report has the finished trials.
-pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<bool> {
+pub(crate) fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<bool> {
     let time = options.plan().time;
     let scratch = workdir::create(options.dir.as_deref(), crate::DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
     let root = scratch.path().join("store");

@@ -13,14 +13,14 @@ use strandline_measure::table::{figure, thousands};
 
 /// Durable writes to one file with group commit, at a rate that the store did not sustain.
 #[derive(Serialize)]
-pub struct RawDisk {
+pub(crate) struct RawDisk {
     pub rate: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
 }
 
 #[derive(Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     host: Host,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confinement: Option<Confinement>,
@@ -34,7 +34,10 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new(host: Host, &LoadTest { logs, record_bytes, batch_records, consumers, p99, .. }: &LoadTest) -> Report {
+    pub(crate) fn new(
+        host: Host,
+        &LoadTest { logs, record_bytes, batch_records, consumers, p99, .. }: &LoadTest,
+    ) -> Report {
         let workload = format!(
             "logs: {logs}, batch: {batch_records} x {record_bytes} bytes, consumers: {consumers}, p99 target: {p99:?}"
         );
@@ -50,12 +53,12 @@ impl Report {
     }
 
     /// The rate at which a variant failed, if one did: `--rate`, or else the lowest rate that it tried.
-    pub fn failed_rate(&self) -> Option<f64> {
+    pub(crate) fn failed_rate(&self) -> Option<f64> {
         let mut failed = self.variants.iter().filter(|variant| !variant.passed && variant.error.is_none());
         failed.find_map(|variant| Some(variant.at_rate.as_ref().or(variant.points.first())?.rate))
     }
 
-    pub fn page(&self) -> String {
+    pub(crate) fn page(&self) -> String {
         let series = Vec::from_iter(self.variants.iter().map(|variant| {
             // The legend has space for the value only, and takes static text.
             let name = variant.name.split_once('=').map_or(&*variant.name, |(_, value)| value).to_owned().leak();

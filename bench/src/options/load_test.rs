@@ -11,12 +11,12 @@ use strandline_settings::text::{count_within, time_with_units};
 /// An upper bound on the framing bytes of one record in a batch.
 const RECORD_OVERHEAD_BYTES: u64 = 32;
 /// The minimum number of batches per trial for a meaningful p99.
-pub const BATCHES_MIN: f64 = 100.0;
+pub(crate) const BATCHES_MIN: f64 = 100.0;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Load test (any of these runs your own workload instead of the scenarios)")]
 #[group(conflicts_with_all = ["suite", "scenarios", "list", "smoke", "full", "rounds", "directories", "min_payload_mib", "removal_batch", "removal_workers"])]
-pub struct LoadTest {
+pub(crate) struct LoadTest {
     /// The store's TOML configuration; STRANDLINE_* variables apply too
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub struct LoadTest {
 }
 
 /// The flags that describe a workload, which is all of them but `--p99`.
-pub const WORKLOAD_FLAGS: [&str; 8] =
+pub(crate) const WORKLOAD_FLAGS: [&str; 8] =
     ["config", "logs", "record_bytes", "batch_records", "rate", "consumers", "retention", "compare"];
 
 fn size(text: &str) -> Result<u64> {
@@ -70,12 +70,12 @@ fn retention(text: &str) -> Result<Policy> {
 }
 
 impl LoadTest {
-    pub fn batch_bytes(&self) -> u64 {
+    pub(crate) fn batch_bytes(&self) -> u64 {
         self.record_bytes.saturating_add(RECORD_OVERHEAD_BYTES).saturating_mul(self.batch_records.into())
     }
 
     /// The name and settings of each store to test, for trials of length `time`.
-    pub fn variants(
+    pub(crate) fn variants(
         &self,
         root: &Path,
         time: Duration,

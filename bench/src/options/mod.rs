@@ -1,6 +1,6 @@
 //! The command line.
 
-pub mod load_test;
+pub(crate) mod load_test;
 
 use crate::scenario::{Plan, RemovalPlan, Scale, Scenario};
 use clap::parser::ValueSource;
@@ -18,7 +18,7 @@ const P99_DEFAULT: Duration = Duration::from_millis(10);
 /// which is removed afterwards.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
-pub struct Options {
+pub(crate) struct Options {
     /// Check the targets of the main scenarios (see --list), in 5 to 10 minutes. Every flag but --dir, --allow-tmpfs,
     /// --no-confine and --html implies it, unless something else is selected; for the default run, add --scenario quick
     #[arg(long, conflicts_with_all = ["scenarios", "smoke", "full"])]
@@ -90,7 +90,7 @@ pub struct Options {
 
 impl Options {
     /// Parses a command line, or exits.
-    pub fn of(arguments: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>) -> Options {
+    pub(crate) fn of(arguments: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>) -> Options {
         let matches = Options::command().get_matches_from(arguments);
         let mut options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         if load_test::WORKLOAD_FLAGS.iter().all(|flag| matches.value_source(flag) != Some(ValueSource::CommandLine)) {
@@ -108,17 +108,17 @@ impl Options {
     }
 
     /// Whether only `quick` runs, as by default. It then has its own output.
-    pub fn is_quick(&self) -> bool {
+    pub(crate) fn is_quick(&self) -> bool {
         self.scenarios() == [Scenario::Quick]
     }
 
     /// Whether the run may be confined to one core. A smoke run measures nothing, and so needs no trial.
-    pub fn may_confine(&self) -> bool {
+    pub(crate) fn may_confine(&self) -> bool {
         !self.no_confine && !self.smoke
     }
 
     /// The scenarios to run, deduplicated and in run order.
-    pub fn scenarios(&self) -> Vec<Scenario> {
+    pub(crate) fn scenarios(&self) -> Vec<Scenario> {
         let core = self.is_core();
         let wanted = |scenario: &Scenario| match self.scenarios.as_slice() {
             [] if self.p99.is_some() => *scenario == Scenario::BrokerDay,
@@ -129,7 +129,7 @@ impl Options {
     }
 
     /// The duration and size of the run.
-    pub fn plan(&self) -> Plan {
+    pub(crate) fn plan(&self) -> Plan {
         let core = self.is_core();
         let (scale, time, rounds) = match (self.smoke, self.full, core) {
             (true, ..) => (Scale::Smoke, Duration::from_millis(200), 1),
@@ -152,7 +152,7 @@ impl Options {
     }
 
     /// Whether to print the detailed tables too. The HTML report always has them.
-    pub fn shows_details(&self) -> bool {
+    pub(crate) fn shows_details(&self) -> bool {
         self.details || self.full || !self.scenarios.is_empty()
     }
 

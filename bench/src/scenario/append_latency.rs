@@ -18,16 +18,16 @@ use strandline_measure::{Producers, Until, Window, noise};
 
 /// Where the I/O happens.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Mode {
+pub(crate) enum Mode {
     ShardThread,
     /// The producer drives the shard on its own thread.
     Driven,
     Posix,
 }
 
-pub const COMPARE_BACKENDS: &str = "1 KiB, plain calls and a ring";
+pub(crate) const COMPARE_BACKENDS: &str = "1 KiB, plain calls and a ring";
 
-pub const CASES: [(&str, (usize, Mode)); 6] = [
+pub(crate) const CASES: [(&str, (usize, Mode)); 6] = [
     ("1 KiB, driven", (1 << 10, Mode::Driven)),
     ("1 KiB", (1 << 10, Mode::ShardThread)),
     ("4 KiB", (4 << 10, Mode::ShardThread)),
@@ -57,7 +57,7 @@ fn compare_backends(context: &Context<'_>, name: &str, record_bytes: usize) -> R
     posix.close().map(|()| outcome)
 }
 
-pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode)) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode)) -> Result<Outcome> {
     if mode == Mode::Posix {
         return compare_backends(context, name, record_bytes);
     }

@@ -17,16 +17,16 @@ use strandline_measure::{Producers, Until, Window, noise};
 
 /// The record size, the concurrency, and the queue depth of the raw writes.
 #[derive(Clone, Copy)]
-pub struct Case {
+pub(crate) struct Case {
     pub record_bytes: usize,
     pub producers: Producers,
     pub raw_depth: usize,
 }
 
 /// The load that other scenarios also use.
-pub const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), raw_depth: 1 };
+pub(crate) const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), raw_depth: 1 };
 
-pub const CASES: [(&str, Case); 5] = [
+pub(crate) const CASES: [(&str, Case); 5] = [
     ("64 outstanding", BUSY),
     ("64 threads", Case { producers: Producers::Threads(64), ..BUSY }),
     ("1024 outstanding", Case { producers: Producers::Outstanding(1024), ..BUSY }),
@@ -35,7 +35,7 @@ pub const CASES: [(&str, Case); 5] = [
     ("256 KiB", Case { record_bytes: 256 << 10, producers: Producers::Outstanding(16), raw_depth: 4 }),
 ];
 
-pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let raw = context.append_baseline(&directory, case.record_bytes)?;
     let subject = context.open(&directory)?;
@@ -60,7 +60,7 @@ fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut r
 }
 
 /// Appends for `time`.
-pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Duration) -> Result<Window> {
+pub(crate) fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Duration) -> Result<Window> {
     let value = noise(case.record_bytes);
     let mut window = Window::new();
     let until = Until::new(time, bytes_max(context.plan), context.interrupt);
@@ -74,14 +74,14 @@ pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Durat
 }
 
 /// The mean payload per commit in a window.
-pub fn per_commit(window: &Window, record_bytes: usize) -> Payload {
+pub(crate) fn per_commit(window: &Window, record_bytes: usize) -> Payload {
     let commits = window.commits.max(1) as f64;
     let records = (window.records as f64 / commits).max(1.0);
     Payload { bytes: records * record_bytes as f64, records }
 }
 
 /// The payload limit of one measurement. It bounds disk use, since not every scenario deletes data.
-pub fn bytes_max(plan: Plan) -> u64 {
+pub(crate) fn bytes_max(plan: Plan) -> u64 {
     let of_case: u64 = plan.scale.pick(256 << 20, 10 << 30, 16 << 30);
     plan.round_bytes_max(of_case / u64::from(plan.rounds))
 }

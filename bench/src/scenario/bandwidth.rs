@@ -15,12 +15,12 @@ use strandline_measure::{Until, Window, mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
 #[derive(Clone, Copy)]
-pub struct Case {
+pub(crate) struct Case {
     batch_records: u32,
     in_flight: usize,
 }
 
-pub const CASES: [(&str, Case); 2] = [
+pub(crate) const CASES: [(&str, Case); 2] = [
     ("100 logs, 4096 x 1 KiB", Case { batch_records: 1, in_flight: 4_096 }),
     ("100 logs, 64 x 16 KiB", Case { batch_records: 16, in_flight: 64 }),
 ];
@@ -33,7 +33,7 @@ const WINDOW_MIN: Duration = Duration::from_secs(3);
 const RAW_WRITE_BYTES: usize = 1 << 20;
 const RAW_DEPTH: usize = 4;
 
-pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let interrupt = context.interrupt;
     let is_smoke = context.plan.scale == Scale::Smoke;
     let directory = context.new_directory()?;

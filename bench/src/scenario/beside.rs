@@ -55,7 +55,7 @@ fn append(context: &Context<'_>, subject: &Subject, window: &mut Window, wanted:
 }
 
 /// In each round, calls `prepare`, measures the producer alone as the baseline, and then again while `job` runs.
-pub fn compare(
+pub(crate) fn compare(
     context: &Context<'_>,
     name: &str,
     subject: Subject,

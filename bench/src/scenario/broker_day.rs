@@ -15,7 +15,7 @@ use crate::metrics::{Figures, Metric};
 use crate::paced;
 use crate::rounds::{Outcome, Rounds};
 use crate::search::{Failure, LoadCurve, Point, bisect, confirm_early_failures};
-use crate::subject::{LogHandle, Config, Subject, config};
+use crate::subject::{LogHandle, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
@@ -27,7 +27,7 @@ use strandline_measure::partitions::allocated_bytes_with;
 use strandline_measure::{Pauses, Stats, Window, mib, noise};
 use strandline_sweeper::schedule::Schedule;
 
-pub const CASE: &str = "100 logs";
+pub(crate) const CASE: &str = "100 logs";
 const RECORD_BYTES: usize = 1 << 10;
 const FILL_RECORD_BYTES: u64 = 64 << 10;
 const CONSUMERS: usize = 2;
@@ -65,7 +65,7 @@ struct Measured {
     samples: Vec<Sample>,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let interrupt = context.interrupt;
     let directory = context.new_directory()?;
     let root = directory.join("store");

@@ -15,7 +15,7 @@ use strandline_measure::{Interrupt, runner::Runner};
 const QUIET_PAUSE: Duration = Duration::from_millis(150);
 const SMOKE_FILE_BYTES: u64 = 8 << 20;
 
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub scenario: Scenario,
     pub directory: &'a Path,
     pub plan: Plan,
@@ -25,12 +25,12 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Shows what is running now.
-    pub fn status(&self, what: &str) {
+    pub(crate) fn status(&self, what: &str) {
         (self.send)(Event::Status(format!("{}, {what}", self.scenario.name())));
     }
 
     /// Replaces the previous case directory with an empty one.
-    pub fn new_directory(&self) -> Result<PathBuf> {
+    pub(crate) fn new_directory(&self) -> Result<PathBuf> {
         self.status("preparing");
         let path = self.directory.join("case");
         let removed = if path.exists() { std::fs::remove_dir_all(&path) } else { Ok(()) };
@@ -39,12 +39,12 @@ impl Context<'_> {
     }
 
     /// Runs the rounds of a case.
-    pub fn rounds(&self, case: &str, mut round: impl FnMut(&mut Rounds) -> Result<()>) -> Result<Outcome> {
+    pub(crate) fn rounds(&self, case: &str, mut round: impl FnMut(&mut Rounds) -> Result<()>) -> Result<Outcome> {
         Ok(self.joint_rounds([case], |[rounds]| round(rounds))?.remove(0))
     }
 
     /// Runs rounds that each measure several cases.
-    pub fn joint_rounds<const N: usize>(
+    pub(crate) fn joint_rounds<const N: usize>(
         &self,
         cases: [&str; N],
         mut round: impl FnMut(&mut [Rounds; N]) -> Result<()>,
@@ -64,14 +64,14 @@ impl Context<'_> {
         Ok(outcomes)
     }
 
-    pub fn append_baseline(&self, directory: &Path, record_bytes: usize) -> Result<AppendBaseline> {
+    pub(crate) fn append_baseline(&self, directory: &Path, record_bytes: usize) -> Result<AppendBaseline> {
         let length = if self.plan.scale == Scale::Smoke { SMOKE_FILE_BYTES } else { APPEND_FILE_BYTES };
         AppendBaseline::create(&directory.join("baseline"), length, record_bytes)
             .context("cannot set up the raw baseline")
     }
 
     /// Applies the command line's removal settings, and small segments in a smoke run.
-    pub fn config(&self, mut config: Config) -> Config {
+    pub(crate) fn config(&self, mut config: Config) -> Config {
         let RemovalPlan { batch, workers } = self.plan.removal;
         config.removal_batch = batch.unwrap_or(config.removal_batch);
         config.removal_workers = workers.unwrap_or(config.removal_workers);
@@ -79,22 +79,22 @@ impl Context<'_> {
     }
 
     /// Opens a store with one log.
-    pub fn open(&self, directory: &Path) -> Result<Subject> {
+    pub(crate) fn open(&self, directory: &Path) -> Result<Subject> {
         Subject::open(self.config(config(&directory.join("store"))))
     }
 
     /// The number of logs in a size-limited store.
-    pub fn logs(&self) -> usize {
+    pub(crate) fn logs(&self) -> usize {
         self.plan.scale.pick(4, 100, 100)
     }
 
     /// Opens a store whose logs a sweeper keeps at `log_bytes_max` each.
-    pub fn open_size_limited(&self, directory: &Path, log_bytes_max: u64) -> Result<Subject> {
+    pub(crate) fn open_size_limited(&self, directory: &Path, log_bytes_max: u64) -> Result<Subject> {
         self.open_size_limited_with(self.config(config(&directory.join("store"))), log_bytes_max)
     }
 
     /// Like [`Context::open_size_limited`], with the caller's configuration.
-    pub fn open_size_limited_with(&self, config: Config, log_bytes_max: u64) -> Result<Subject> {
+    pub(crate) fn open_size_limited_with(&self, config: Config, log_bytes_max: u64) -> Result<Subject> {
         let mut retention = DefaultRetention::default();
         retention.follows_max_bytes = true;
         let options = config.default_retention(retention);
@@ -104,7 +104,7 @@ impl Context<'_> {
     }
 
     /// Waits until background writes, such as a new journal's fill, cannot slow down the next measurement.
-    pub fn wait_for_quiet_disk(&self) -> Result<()> {
+    pub(crate) fn wait_for_quiet_disk(&self) -> Result<()> {
         if self.plan.scale == Scale::Smoke {
             return self.interrupt.sleep(QUIET_PAUSE / 8);
         }

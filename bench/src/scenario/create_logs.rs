@@ -14,10 +14,10 @@ use strandline_measure::{Window, noise, workdir};
 
 /// Each case with its number of threads. `Store::log` blocks, so a thread creates one log at a time. With `None`, one
 /// `create_topic` call creates them all, and nothing is appended.
-pub const CASES: [(&str, Option<usize>); 3] =
+pub(crate) const CASES: [(&str, Option<usize>); 3] =
     [("1000 logs", Some(1)), ("1000 logs, 16 threads", Some(16)), ("10000 logs, one call", None)];
 
-pub fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<Outcome> {
     let round = || threads.map_or_else(|| measure_bulk(context), |threads| measure(context, threads));
     context.rounds(name, |rounds| {
         rounds.store(&Window::new(), round()?);
@@ -35,7 +35,7 @@ fn logs(context: &Context<'_>, is_bulk: bool) -> usize {
 }
 
 /// Durably creates a directory with a file of `content` for each log. Returns the elapsed milliseconds.
-pub fn plain_logs(parent: &Path, logs: usize, content: &[u8], syncs_each: bool) -> Result<f64> {
+pub(crate) fn plain_logs(parent: &Path, logs: usize, content: &[u8], syncs_each: bool) -> Result<f64> {
     let started = Instant::now();
     for log in 0..logs {
         let directory = parent.join(format!("plain-{log}"));

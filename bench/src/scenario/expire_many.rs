@@ -12,7 +12,7 @@ use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 use strandline_measure::noise;
 
-pub const CASE: &str = "10000 segments";
+pub(crate) const CASE: &str = "10000 segments";
 
 const TOPIC: &str = "many";
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -31,7 +31,7 @@ struct Size {
     segments_per_log: u64,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let config = Config { batch_bytes_max: BATCH_BYTES_MAX, ..config(&context.new_directory()?.join("store")) };
     let subject = Subject::open(context.config(config))?;
     let size = match context.plan.scale {

@@ -10,11 +10,11 @@ use crate::subject::{Subject, many_logs_config};
 use anyhow::Result;
 use strandline_measure::{Window, mib, noise, process};
 
-pub const CASE: &str = "100 logs";
+pub(crate) const CASE: &str = "100 logs";
 
 const LOGS: usize = 100;
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let subject = Subject::open_many(many_logs_config(&directory.join("store"), LOGS), LOGS)?;
     let value = noise(1 << 10);

@@ -10,7 +10,7 @@ type Run = Box<dyn Fn(&Context<'_>) -> Result<Vec<Outcome>>>;
 /// For each job, the names of its cases and the function that measures them.
 type Definition = Vec<(Vec<&'static str>, Run)>;
 
-pub struct Job {
+pub(crate) struct Job {
     pub scenario: Scenario,
     /// Its position among the scenario's jobs.
     pub index: usize,
@@ -20,12 +20,12 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn run(&self, context: &Context<'_>) -> Result<Vec<Outcome>> {
+    pub(crate) fn run(&self, context: &Context<'_>) -> Result<Vec<Outcome>> {
         (self.run)(context)
     }
 
     /// Steps of progress: one per case and round.
-    pub fn steps(&self, plan: Plan) -> u64 {
+    pub(crate) fn steps(&self, plan: Plan) -> u64 {
         self.cases.len() as u64 * u64::from(self.scenario.rounds(plan))
     }
 }
@@ -53,11 +53,11 @@ fn each<T: Copy + 'static>(
 
 impl Scenario {
     /// The names of its cases. With `core`, only those of the suite.
-    pub fn cases(self, core: bool) -> Vec<&'static str> {
+    pub(crate) fn cases(self, core: bool) -> Vec<&'static str> {
         self.definition(core).into_iter().flat_map(|(cases, _)| cases).collect()
     }
 
-    pub fn jobs(self, plan: Plan) -> Vec<Job> {
+    pub(crate) fn jobs(self, plan: Plan) -> Vec<Job> {
         let job = |(index, (cases, run)): (usize, (Vec<_>, Run))| Job {
             scenario: self,
             index,

@@ -12,8 +12,8 @@ use strandline_measure::{Until, noise};
 use strandline_sweeper::schedule::Schedule;
 
 /// Each case's name, and its load in percent of the saturated rate.
-pub const CASES: [(&str, f64); 3] = [("30 % load", 30.0), ("50 % load", 50.0), ("70 % load", 70.0)];
-pub const BASELINE_PERCENT: f64 = 10.0;
+pub(crate) const CASES: [(&str, f64); 3] = [("30 % load", 30.0), ("50 % load", 50.0), ("70 % load", 70.0)];
+pub(crate) const BASELINE_PERCENT: f64 = 10.0;
 
 const RECORD_BYTES: usize = 1 << 10;
 const BATCH_RECORDS: u32 = 16;
@@ -23,7 +23,7 @@ const WINDOW_MIN: Duration = Duration::from_millis(3_500);
 /// Limits each step of a smoke run, which has no space for retention to lag.
 const SMOKE_BYTES_MAX: u64 = 4 << 20;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let interrupt = context.interrupt;
     let is_smoke = context.plan.scale == Scale::Smoke;
     let subject = context.open_size_limited(&context.new_directory()?, LOG_BYTES_MAX)?;

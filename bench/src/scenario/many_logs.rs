@@ -12,13 +12,13 @@ use anyhow::Result;
 use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise};
 
-pub const CASES: [(&str, usize); 4] = [("1 log", 1), ("16 logs", 16), ("128 logs", 128), ("1000 logs", 1_000)];
+pub(crate) const CASES: [(&str, usize); 4] = [("1 log", 1), ("16 logs", 16), ("128 logs", 128), ("1000 logs", 1_000)];
 
 const VALUE_BYTES: usize = 4 << 10;
 /// The maximum number of logs in a smoke run.
 const SMOKE_LOGS_MAX: usize = 24;
 
-pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let logs = if context.plan.scale == Scale::Smoke { logs.min(SMOKE_LOGS_MAX) } else { logs };
     let mut baseline = ManyFilesBaseline::create(&directory, logs)?;

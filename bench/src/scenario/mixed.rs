@@ -12,10 +12,9 @@ use crate::subject::{LogHandle, Subject, config};
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use strandline::Config;
 use strandline_measure::{Producers, Until, Window, noise};
 
-pub const CASES: [&str; 3] = ["appends", "tail reader", "cold scan"];
+pub(crate) const CASES: [&str; 3] = ["appends", "tail reader", "cold scan"];
 
 const COLD_RECORD_BYTES: u64 = 16 << 10;
 const COLD_READ_BYTES: usize = 1 << 20;
@@ -29,12 +28,11 @@ struct ProducerState {
     over: AtomicBool,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.new_directory()?;
     let cold_bytes: u64 = context.plan.scale.pick(8 << 20, 256 << 20, 1 << 30);
     // The scan repeats, and must not find its log in the block cache.
-    let options =
-        context.config(config(&directory.join("store"))).block_cache_bytes(cold_bytes as usize / 4);
+    let options = context.config(config(&directory.join("store"))).block_cache_bytes(cold_bytes as usize / 4);
     let (subject, cold_records) = (Subject::open_many(options, 2)?, cold_bytes / COLD_RECORD_BYTES);
     subject.logs()[1].fill(&noise(COLD_RECORD_BYTES as usize), cold_records, context.interrupt)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;

@@ -2,7 +2,7 @@
 
 mod append_latency;
 mod append_throughput;
-pub mod bandwidth;
+pub(crate) mod bandwidth;
 mod beside;
 mod broker_day;
 mod context;
@@ -10,7 +10,7 @@ mod create_logs;
 mod expire_many;
 mod idle;
 mod job;
-pub mod load_curve;
+pub(crate) mod load_curve;
 mod many_logs;
 mod mixed;
 mod needs;
@@ -18,18 +18,18 @@ mod orphans;
 mod part;
 mod partitions;
 mod produce;
-pub mod quick;
+pub(crate) mod quick;
 mod read_cold;
 mod read_tail;
 mod recovery;
-pub mod removal;
+pub(crate) mod removal;
 mod replay;
 mod steady_state;
 
 use clap::ValueEnum;
-pub use context::Context;
-pub use job::Job;
-pub use part::Part;
+pub(crate) use context::Context;
+pub(crate) use job::Job;
+pub(crate) use part::Part;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -38,17 +38,17 @@ macro_rules! scenarios {
     ($($variant:ident  $name:literal $about:literal $baseline:literal,)*) => {
         /// A benchmark scenario.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-        pub enum Scenario { $(#[value(help = $about)] $variant,)* }
+        pub(crate) enum Scenario { $(#[value(help = $about)] $variant,)* }
 
         impl Scenario {
             /// All scenarios, in run order.
-            pub const ALL: [Scenario; [$($name),*].len()] = [$(Scenario::$variant),*];
+            pub(crate) const ALL: [Scenario; [$($name),*].len()] = [$(Scenario::$variant),*];
 
             /// The name in reports, targets and options.
-            pub fn name(self) -> &'static str { [$($name),*][self as usize] }
+            pub(crate) fn name(self) -> &'static str { [$($name),*][self as usize] }
 
             /// What it measures and what it is compared with.
-            pub fn about(self) -> &'static str { [$(concat!($about, ". Baseline: ", $baseline, ".")),*][self as usize] }
+            pub(crate) fn about(self) -> &'static str { [$(concat!($about, ". Baseline: ", $baseline, ".")),*][self as usize] }
         }
     };
 }
@@ -96,7 +96,7 @@ const ROUND_BYTES_MIN: u64 = 16 << 20;
 
 /// The size of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Scale {
+pub(crate) enum Scale {
     /// A functional check.
     Smoke,
     /// A normal measurement.
@@ -113,7 +113,7 @@ impl Scale {
 
 /// The duration, size and settings of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub scale: Scale,
     /// The measurement time per case, for the store and the baseline together.
     pub time: Duration,
@@ -135,7 +135,7 @@ pub struct Plan {
 
 /// Removal settings. `None` keeps the store's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemovalPlan {
+pub(crate) struct RemovalPlan {
     /// Files unlinked per batch.
     pub batch: Option<usize>,
     /// The maximum number of kernel workers.
@@ -144,7 +144,7 @@ pub struct RemovalPlan {
 
 impl Plan {
     /// The number of spare files that the warm-up prepares.
-    pub fn spare_segments(self) -> u64 {
+    pub(crate) fn spare_segments(self) -> u64 {
         if self.scale == Scale::Smoke { 3 } else { 8 }
     }
 
@@ -162,7 +162,7 @@ impl Plan {
 
 impl Scenario {
     /// Whether it is part of the suite.
-    pub fn is_core(self) -> bool {
+    pub(crate) fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
             || matches!(self, BrokerDay | Removal | Bandwidth | LoadCurve | CreateLogs | Replay)

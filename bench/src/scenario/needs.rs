@@ -4,7 +4,7 @@ use super::{Plan, ROUND_BYTES_MIN, Scale, Scenario, append_latency};
 use crate::resources::Needs;
 
 /// The needs of the job whose first case is `case`.
-pub fn of(scenario: Scenario, case: &str, plan: Plan) -> Needs {
+pub(crate) fn of(scenario: Scenario, case: &str, plan: Plan) -> Needs {
     let is_smoke = plan.scale == Scale::Smoke;
     let mut needs = if is_smoke { Needs::mib(220, 170) } else { at_full_size(scenario, case, plan) };
     if scenario == Scenario::Partitions {

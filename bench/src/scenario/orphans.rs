@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use strandline_disk::BLOCK;
 use strandline_measure::{Window, workdir};
 
-pub const CASE: &str = "10000 directories";
-pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
+pub(crate) const CASE: &str = "10000 directories";
+pub(crate) const CASE_UNDER_LOAD: &str = "10000 directories under load";
 
 /// The files of a directory: its data, a second generation, and a torn tail that recovery set aside.
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
 /// Compares unpaced removal with `remove_dir_all` and `rm -rf`.
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");
@@ -59,7 +59,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 }
 
 /// Measures removal with default settings while a producer appends.
-pub fn run_under_load(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run_under_load(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");
@@ -86,7 +86,7 @@ fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce
 }
 
 /// Creates segment directories that the manifest does not list. Their header blocks are blank.
-pub fn create_orphans(root: &Path, count: u64) -> Result<()> {
+pub(crate) fn create_orphans(root: &Path, count: u64) -> Result<()> {
     let block = [0; BLOCK];
     for number in 0..count {
         let directory = root.join(format!("orphan-r0-s{number}"));

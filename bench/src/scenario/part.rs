@@ -17,7 +17,7 @@ use strandline_measure::partitions::DoesNotFit;
 use strandline_measure::{Interrupt, describe};
 
 #[derive(serde::Serialize, serde::Deserialize)]
-pub enum Part {
+pub(crate) enum Part {
     /// The scenario's job with this index, in a directory.
     Job(Scenario, usize, Plan, PathBuf),
     /// `recovery`: writes this many bytes to one unsealed segment.
@@ -33,18 +33,18 @@ pub enum Part {
 }
 
 impl Part {
-    pub fn command(&self) -> Result<Command> {
+    pub(crate) fn command(&self) -> Result<Command> {
         // Unlike its path, this stays valid if the program is rebuilt during the run.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("strandline-bench").arg("--part").arg(serde_json::to_string(self)?);
         Ok(command)
     }
 
-    pub fn run_in_child(&self) -> Result<Figures> {
+    pub(crate) fn run_in_child(&self) -> Result<Figures> {
         Child::spawn("a child process", &mut self.command()?)?.receive()
     }
 
-    pub fn run(json: &str) -> Result<()> {
+    pub(crate) fn run(json: &str) -> Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         let _ = rustix::thread::set_name(c"strandline-part");
         match serde_json::from_str(json)? {
@@ -78,7 +78,7 @@ fn is_shortage(error: &anyhow::Error) -> bool {
 }
 
 /// Reports to the parent, and waits to be killed. No store is closed, even if the parent is gone.
-pub fn report(figures: &Figures) -> Result<()> {
+pub(crate) fn report(figures: &Figures) -> Result<()> {
     send(std::io::stdout(), figures)?;
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     std::process::exit(0);

@@ -18,11 +18,11 @@ use strandline_measure::{Producers, Until, Window, mib, noise, process};
 const BULK_RECORD_BYTES: usize = 256 << 10;
 
 /// All cases, or with `core` those of the default run.
-pub fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
+pub(crate) fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
     CASES.into_iter().filter(move |(_, case)| !core || matches!((case.logs, case.record_bytes), (1, _) | (100, 1_024)))
 }
 
-pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
     let directory = &context.new_directory()?;
     let bytes_max = context.plan.round_bytes_max(ROUND_BYTES_MAX);
     let (time, interrupt) = (context.plan.window(), context.interrupt);

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use strandline_measure::{Until, Window};
 
 /// Keeps `depth` appends in flight, round-robin over `logs`. `durable` receives the end offset of each.
-pub fn keep_in_flight(
+pub(crate) fn keep_in_flight(
     logs: &[LogHandle],
     value: &[u8],
     depth: usize,
@@ -20,7 +20,7 @@ pub fn keep_in_flight(
 }
 
 /// Runs threads with one append in flight each. `durable` receives the end offsets that the first thread sees.
-pub fn append_on_threads(
+pub(crate) fn append_on_threads(
     log: &LogHandle,
     value: &[u8],
     threads: usize,

@@ -15,7 +15,7 @@ use std::time::Instant;
 use strandline_disk::bare::Shape;
 use strandline_measure::{Window, noise, process, workdir};
 
-pub const CASES: [(&str, u64); 2] = [("1 reader", 1), ("4 readers", 4)];
+pub(crate) const CASES: [(&str, u64); 2] = [("1 reader", 1), ("4 readers", 4)];
 
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
@@ -24,7 +24,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// discard.
 const TURNS: u64 = 2;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.new_directory()?;
     let store = directory.join("store");
     let bytes: u64 = context.plan.scale.pick(32, if context.plan.core { 256 } else { 512 }, 2_048) << 20;

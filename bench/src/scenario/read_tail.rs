@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise, process};
 
-pub const CASE: &str = "1 KiB";
+pub(crate) const CASE: &str = "1 KiB";
 
 const RECORD_BYTES: usize = 1 << 10;
 /// Slow enough that each append is acknowledged before the next is due, so that appends do not queue.
@@ -25,7 +25,7 @@ const CACHED_RECORDS: u64 = 64;
 /// Reads the record at an offset.
 type Source<'a> = &'a (dyn Fn(u64) -> Result<ReadBack> + Sync);
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;

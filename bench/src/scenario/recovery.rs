@@ -16,12 +16,12 @@ use std::time::Instant;
 use strandline_disk::bare::Shape;
 use strandline_measure::{Interrupt, Window, mib, noise, process, workdir};
 
-pub const CASE: &str = "unsealed";
+pub(crate) const CASE: &str = "unsealed";
 
 const RECORD_BYTES: u64 = 16 << 10;
 const READ: Shape = Shape { block: 1 << 20, depth: 4 };
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let root = context.new_directory()?.join("store");
     let bytes = context.plan.scale.pick(32 << 20, 1 << 30, 2 << 30);
     Part::RecoveryWriter(root.clone(), bytes).run_in_child()?;
@@ -55,14 +55,14 @@ fn remove_index_checkpoints(root: &Path) -> Result<()> {
     Ok(())
 }
 
-pub fn write(root: &Path, bytes: u64) -> Result<()> {
+pub(crate) fn write(root: &Path, bytes: u64) -> Result<()> {
     let subject = open(root, bytes)?;
     subject.log().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, &Interrupt::default())?;
     report(&Figures::new())
 }
 
 /// Times the open, then checks that the last record is there.
-pub fn reopen(root: &Path, bytes: u64) -> Result<()> {
+pub(crate) fn reopen(root: &Path, bytes: u64) -> Result<()> {
     let started = Instant::now();
     let subject = open(root, bytes)?;
     let seconds = started.elapsed().as_secs_f64();

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use strandline_measure::{mib, noise};
 
-pub const CASES: [&str; 4] = [
+pub(crate) const CASES: [&str; 4] = [
     "expired segments, governed",
     "expired segments, naive",
     "orphan directories, governed",
@@ -24,7 +24,7 @@ const RECORDS_PER_SECOND: f64 = 5_000.0;
 const TOPIC: &str = "expired";
 const VALUE_BYTES: u64 = 256 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     context.joint_rounds(CASES, |[segments, naive_segments, orphans, naive_orphans]| {
         measure(context, Removal::Governed, segments, orphans)?;
         measure(context, Removal::Unpaced, naive_segments, naive_orphans)

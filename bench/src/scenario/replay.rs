@@ -14,7 +14,7 @@ use std::time::Instant;
 use strandline::format::journal::ENTRY_BYTES;
 use strandline_measure::{Window, mib, noise, process, workdir};
 
-pub const CASE: &str = "1000 logs";
+pub(crate) const CASE: &str = "1000 logs";
 
 const RECORD_BYTES: usize = 1 << 10;
 /// A record with its batch and record headers and its journal entry.
@@ -24,7 +24,7 @@ const HEADROOM: usize = 3;
 
 /// The arguments of both child processes.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct KilledStore {
+pub(crate) struct KilledStore {
     root: PathBuf,
     logs: usize,
     replayed_bytes: usize,
@@ -40,7 +40,7 @@ impl KilledStore {
     }
 }
 
-pub fn run(context: &Context<'_>) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome> {
     let (logs, bytes) = if context.plan.scale == Scale::Smoke { (20, 4 << 20) } else { (1_000, 256 << 20) };
     context.rounds(CASE, |rounds| {
         let directory = context.new_directory()?;
@@ -58,7 +58,7 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
 }
 
 /// Appends to all logs in turn, then waits to be killed.
-pub fn write(store: &KilledStore) -> Result<()> {
+pub(crate) fn write(store: &KilledStore) -> Result<()> {
     let subject = Subject::open_many(store.options().write_back_bytes(HEADROOM * store.replayed_bytes), store.logs)?;
     let value = noise(RECORD_BYTES);
     for _ in 0..store.records_per_log() {
@@ -69,7 +69,7 @@ pub fn write(store: &KilledStore) -> Result<()> {
 }
 
 /// Times the open, then checks that every log has its last record.
-pub fn reopen(store: &KilledStore) -> Result<()> {
+pub(crate) fn reopen(store: &KilledStore) -> Result<()> {
     let started = Instant::now();
     let subject = Subject::open_many(store.options(), store.logs)?;
     let (open_ms, end) = (started.elapsed().as_secs_f64() * 1e3, store.records_per_log());

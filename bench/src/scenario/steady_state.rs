@@ -17,7 +17,7 @@ use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
 /// Each case, and whether its store has a pool of spare files.
-pub const CASES: [(&str, bool); 2] = [("pool", true), ("no pool", false)];
+pub(crate) const CASES: [(&str, bool); 2] = [("pool", true), ("no pool", false)];
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// The size retention of the log.
@@ -33,7 +33,7 @@ const PASS_EVERY: Duration = Duration::from_millis(10);
 /// A time limit long enough that the byte limit always applies first.
 const UNBOUNDED: Duration = Duration::from_secs(600);
 
-pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome> {
+pub(crate) fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let mut baseline = context.append_baseline(&directory, RECORD_BYTES)?;
     let root = directory.join("store");

@@ -16,7 +16,7 @@ fn log_of(topic: &str) -> Result<LogId> {
 
 impl Subject {
     /// Writes `bytes` of records to a topic, with each key `versions` times, and seals the log.
-    pub fn fill_keyed(&self, topic: &str, bytes: u64, versions: u64, interrupt: &Interrupt) -> Result<()> {
+    pub(crate) fn fill_keyed(&self, topic: &str, bytes: u64, versions: u64, interrupt: &Interrupt) -> Result<()> {
         let log = log_of(topic)?;
         let log = self.store.log(&log.topic, log.partition).context("cannot open a log")?;
         let (batches, value) = (bytes / (RECORDS * VALUE_BYTES as u64), noise(VALUE_BYTES));
@@ -37,7 +37,7 @@ impl Subject {
     }
 
     /// Binds a topic to a policy under which every sweeper pass compacts it.
-    pub fn bind_compaction(&self, topic: &str) -> Result<()> {
+    pub(crate) fn bind_compaction(&self, topic: &str) -> Result<()> {
         let log = log_of(topic)?;
         let policy =
             Policy { cleanup: Some(Cleanup::Compact), min_cleanable_dirty_ratio: Bound::Is(0), ..Policy::default() };

@@ -17,7 +17,7 @@ const FETCH_BYTES: usize = 1 << 20;
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// What the consumers have received.
-pub struct Deliveries {
+pub(crate) struct Deliveries {
     /// For each batch, the nanoseconds from its due time until it was read.
     pub latency: Histogram<u64>,
     pub records: u64,
@@ -31,7 +31,7 @@ fn nanoseconds(time: Instant) -> u64 {
 
 impl LogHandle {
     /// Starts a durable append of a batch that is timed from `due`. `None` under back-pressure.
-    pub fn try_start_timed(&self, value: &[u8], records: u32, due: Instant) -> Result<Option<Appending>> {
+    pub(crate) fn try_start_timed(&self, value: &[u8], records: u32, due: Instant) -> Result<Option<Appending>> {
         let batch = self.timed_batch(value, records, due).context("cannot build a batch")?;
         Ok(self.0.append(batch).ok().map(Appending))
     }
@@ -48,7 +48,7 @@ impl LogHandle {
 }
 
 /// Runs `produce`, which appends timed batches, while one thread tails all logs. Returns when it has reached their ends.
-pub fn with_consumers<T>(logs: &[LogHandle], produce: impl FnOnce() -> Result<T>) -> Result<(T, Deliveries)> {
+pub(crate) fn with_consumers<T>(logs: &[LogHandle], produce: impl FnOnce() -> Result<T>) -> Result<(T, Deliveries)> {
     LazyLock::force(&ORIGIN);
     let starts = Vec::from_iter(logs.iter().map(|log| log.0.latest()));
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;

@@ -10,14 +10,14 @@ use tokio::sync::mpsc;
 type Job = Box<dyn FnOnce(&mut ShardDriver) + Send>;
 
 /// The shard's thread, which ends with the store.
-pub struct DrivenShard(mpsc::UnboundedSender<Job>);
+pub(crate) struct DrivenShard(mpsc::UnboundedSender<Job>);
 
 impl DrivenShard {
     /// Opens a store with one log.
-    pub fn open(config: Config) -> Result<(Subject, DrivenShard)> {
+    pub(crate) fn open(config: Config) -> Result<(Subject, DrivenShard)> {
         let segment_bytes = config.segment_bytes;
         let mut thread = None;
-        let store = Store::open_driven(config.into(), |shard| {
+        let store = Store::open_driven(config, |shard| {
             let (sender, mut jobs) = mpsc::unbounded_channel::<Job>();
             thread = Some(DrivenShard(sender));
             std::thread::spawn(move || {
@@ -34,7 +34,7 @@ impl DrivenShard {
     }
 
     /// Appends one record at a time on that thread.
-    pub fn append_for(&self, subject: &Subject, value: &[u8], time: std::time::Duration) -> Result<Window> {
+    pub(crate) fn append_for(&self, subject: &Subject, value: &[u8], time: std::time::Duration) -> Result<Window> {
         let (log, value, (sender, result)) = (subject.log().clone(), value.to_vec(), std::sync::mpsc::channel());
         let (mut window, mut retention) = (Window::new(), super::Retention::new(subject, value.len()));
         let _ = self.0.send(Box::new(move |driver| {

@@ -14,7 +14,7 @@ const HOLD_MS: u64 = 3_600_000;
 impl Subject {
     /// Quarantines `directories` orphans in one pass, without a confirming scan and whatever their age, then removes
     /// them at once. Returns the time of the removal alone.
-    pub fn remove_orphans(&self, directories: u64) -> Result<Duration> {
+    pub(crate) fn remove_orphans(&self, directories: u64) -> Result<Duration> {
         let limits = OrphanLimits {
             review: ReviewLimits {
                 mode: Mode::Delete,

@@ -23,7 +23,7 @@ const LISTED_AT_ONCE: usize = 1_000;
 const LARGE_BYTES: usize = 64 << 10;
 const DEADLINE_FACTOR_MAX: u32 = 16;
 
-pub struct Target {
+pub(crate) struct Target {
     pub store: Arc<dyn ObjectStore>,
     /// Like `store`, without a deadline for each attempt.
     pub upload_store: Arc<dyn ObjectStore>,
@@ -42,7 +42,7 @@ struct Client {
     runtime: tokio::runtime::Handle,
 }
 
-pub struct ObjectBucket {
+pub(crate) struct ObjectBucket {
     client: Arc<Client>,
     runtime: Option<Runtime>,
 }
@@ -69,7 +69,7 @@ impl<T> Drop for AbortOnDrop<T> {
 }
 
 impl ObjectBucket {
-    pub fn start(url: &str, target: Target, settings: Remote) -> std::io::Result<ObjectBucket> {
+    pub(crate) fn start(url: &str, target: Target, settings: Remote) -> std::io::Result<ObjectBucket> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(THREADS)
             .max_blocking_threads(16)

@@ -9,23 +9,23 @@ use std::time::UNIX_EPOCH;
 use strandline::format::object::{CATALOG_DIRECTORY, OWNER_KEY, SEGMENTS_DIRECTORY};
 use strandline::remote::Condition;
 
-pub struct Directory {
+pub(crate) struct Directory {
     root: PathBuf,
     cleaned: Once,
 }
 
 /// A directory has no ETags to rely on, so an object's contents are its version.
-pub fn version_of(bytes: &[u8]) -> String {
+pub(crate) fn version_of(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
 impl Directory {
-    pub fn new(root: PathBuf) -> Directory {
+    pub(crate) fn new(root: PathBuf) -> Directory {
         Directory { root, cleaned: Once::new() }
     }
 
     /// Atomically and durably replaces an object. Returns false if `condition` does not hold.
-    pub fn put(&self, key: &str, bytes: &[u8], condition: &Condition) -> io::Result<bool> {
+    pub(crate) fn put(&self, key: &str, bytes: &[u8], condition: &Condition) -> io::Result<bool> {
         self.cleaned.call_once(|| self.remove_staging_files());
         if *condition == Condition::Always {
             return self.write(key, bytes).map(|()| true);

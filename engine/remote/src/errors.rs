@@ -8,7 +8,7 @@ use strandline::remote::RemoteErrorKind::{Conflict, Full, Invalid, NotFound, Una
 
 const CAUSE_CHARS_MAX: usize = 200;
 
-pub fn explain(url: &str, target: &Target, error: &Error) -> RemoteError {
+pub(crate) fn explain(url: &str, target: &Target, error: &Error) -> RemoteError {
     let text = error.to_string();
     // The rest of a response may repeat the request's signature and token.
     let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<')).map(|(code, _)| code);
@@ -48,6 +48,6 @@ pub fn explain(url: &str, target: &Target, error: &Error) -> RemoteError {
     RemoteError::new(kind, format!("{}: {advice} ({cause})", location(url, target)))
 }
 
-pub fn location(url: &str, target: &Target) -> String {
+pub(crate) fn location(url: &str, target: &Target) -> String {
     target.endpoint.as_ref().map_or(url.to_owned(), |endpoint| format!("{url} at {endpoint}"))
 }

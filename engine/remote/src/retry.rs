@@ -9,7 +9,7 @@ use object_store::client::{
 };
 
 #[derive(Debug)]
-pub struct RetryingConnector;
+pub(crate) struct RetryingConnector;
 
 impl HttpConnector for RetryingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {

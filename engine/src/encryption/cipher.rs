@@ -18,13 +18,13 @@ use zeroize::Zeroizing;
 const COUNTER_MAX: u64 = 1 << 24;
 const COUNTED_BYTES: usize = 4 << 10;
 
-pub fn random<const N: usize>() -> [u8; N] {
+pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).expect("the kernel supplies random bytes");
     bytes
 }
 
-pub struct Key {
+pub(crate) struct Key {
     pub id: KeyId,
     secret: Zeroizing<[u8; KEY_BYTES]>,
     sealing: ArcSwapOption<Subkey>,
@@ -64,12 +64,12 @@ fn nonce(counter: u32) -> Nonce {
 }
 
 impl Key {
-    pub fn new(secret: Zeroizing<[u8; KEY_BYTES]>) -> Key {
+    pub(crate) fn new(secret: Zeroizing<[u8; KEY_BYTES]>) -> Key {
         let id = expand(&*secret, &[b"strandline key id"]);
         Key { id: KeyId(u64::from_le_bytes(id)), secret, sealing: ArcSwapOption::empty() }
     }
 
-    pub fn generate() -> Key {
+    pub(crate) fn generate() -> Key {
         Key::new(Zeroizing::new(random()))
     }
 
@@ -117,12 +117,12 @@ impl Key {
     }
 
     /// A tag that only holders of this key can compute.
-    pub fn authenticate(&self, message: &[u8]) -> [u8; 16] {
+    pub(crate) fn authenticate(&self, message: &[u8]) -> [u8; 16] {
         expand(&*self.secret, &[b"strandline fingerprint", message])
     }
 
     /// Encrypts the topic key `key` with this master key. `salt` must never be used for another key.
-    pub fn wrap(&self, key: &Key, generation: u32, salt: [u8; 16]) -> WrappedKey {
+    pub(crate) fn wrap(&self, key: &Key, generation: u32, salt: [u8; 16]) -> WrappedKey {
         let counter = WRAP_COUNTER_MIN.saturating_add(generation);
         let mut bytes = Vec::with_capacity(KEY_BYTES + OVERHEAD_BYTES);
         bytes.extend(key.secret.iter());
@@ -134,27 +134,27 @@ impl Key {
         WrappedKey { id: key.id, sealed: bytes.try_into().expect("a fixed overhead") }
     }
 
-    pub fn unwrap(&self, wrapped: &WrappedKey) -> Option<Key> {
+    pub(crate) fn unwrap(&self, wrapped: &WrappedKey) -> Option<Key> {
         let mut secret = Zeroizing::new(Vec::new());
         self.open(&wrapped.id.0.to_le_bytes(), &wrapped.sealed, &mut secret, &mut None);
         Some(Key::new(Zeroizing::new(secret.as_slice().try_into().ok()?)))
     }
 
     /// Encrypts a payload in place, and returns its header.
-    pub fn encrypt(&self, header: BatchHeader, payload: &mut Vec<u8>) -> BatchHeader {
+    pub(crate) fn encrypt(&self, header: BatchHeader, payload: &mut Vec<u8>) -> BatchHeader {
         self.seal(&header.authenticated(), payload, 0);
         let (payload_bytes, payload_crc) = (payload.len() as u32, crc32c(payload));
         BatchHeader { payload_bytes, payload_crc, uncompressed_bytes: header.uncompressed_bytes | ENCRYPTED, ..header }
     }
 
-    pub fn encrypt_batch(&self, batch: &mut Batch) {
+    pub(crate) fn encrypt_batch(&self, batch: &mut Batch) {
         self.seal(&batch.header(Offset(0)).authenticated(), &mut batch.buffer, batch.payload_start.into());
         batch.payload_crc = crc32c(batch.payload());
         batch.uncompressed_bytes |= ENCRYPTED;
     }
 
     /// Undoes [`Key::encrypt_batch`], for a batch that goes back to its caller.
-    pub fn decrypt_batch(&self, batch: &mut Batch) {
+    pub(crate) fn decrypt_batch(&self, batch: &mut Batch) {
         let mut plain = Vec::new();
         if self.open(&batch.header(Offset(0)).authenticated(), batch.payload(), &mut plain, &mut None) {
             (batch.payload_crc, batch.buffer, batch.payload_start) = (crc32c(&plain), plain, 0);

@@ -15,14 +15,14 @@ const POOLED_BUFFERS: usize = 4;
 const POOLED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
-pub enum NotDecrypted {
+pub(crate) enum NotDecrypted {
     NoKey(KeyError),
     /// The checksums match, but the tag does not.
     Forged,
 }
 
 #[derive(Clone)]
-pub struct Decryptor {
+pub(crate) struct Decryptor {
     keyring: Arc<Keyring>,
     pub topic: Topic,
     last: Option<(Arc<Key>, Option<Arc<Subkey>>)>,
@@ -35,17 +35,17 @@ impl std::fmt::Debug for Decryptor {
 }
 
 impl Decryptor {
-    pub fn new(keyring: &Arc<Keyring>, topic: &Topic) -> Decryptor {
+    pub(crate) fn new(keyring: &Arc<Keyring>, topic: &Topic) -> Decryptor {
         Decryptor { keyring: keyring.clone(), topic: topic.clone(), last: None }
     }
 
     /// Whether the store has destroyed any topic's keys since it was opened.
-    pub fn has_destroyed_keys(&self) -> bool {
+    pub(crate) fn has_destroyed_keys(&self) -> bool {
         self.keyring.destructions() > 0
     }
 
     /// Appends the plaintext to `output`. Returns its header, and the key.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         header: &BatchHeader,
         payload: &[u8],
@@ -65,7 +65,7 @@ impl Decryptor {
     }
 
     /// Replaces encrypted batches with their plaintext. Stops at the first failure, and returns its index.
-    pub fn open_all(&mut self, batches: &mut [StoredBatch]) -> Result<(), (usize, NotDecrypted)> {
+    pub(crate) fn open_all(&mut self, batches: &mut [StoredBatch]) -> Result<(), (usize, NotDecrypted)> {
         let encrypted = || batches.iter().enumerate().filter(|(_, batch)| batch.header().is_encrypted());
         let memory = self.keyring.memory.get_or_init(|| ReadMemory::new(POOLED_BUFFERS, POOLED_BYTES_MAX)).clone();
         let mut opened = Vec::with_capacity(batches.len());

@@ -13,7 +13,7 @@ const HARD_LINKED_MAX: usize = 100;
 
 /// A topic key and its file.
 #[derive(Clone, Debug)]
-pub struct StoredKey {
+pub(crate) struct StoredKey {
     pub record: KeyRecord,
     pub file: u128,
     /// The file has the `.deleting` suffix: a log of the topic was about to be deleted.
@@ -26,7 +26,7 @@ pub struct StoredKey {
 
 impl StoredKey {
     /// Whether a peer's wrapping of this key should replace the stored one.
-    pub fn is_superseded_by(&self, other: &WrappedKey) -> bool {
+    pub(crate) fn is_superseded_by(&self, other: &WrappedKey) -> bool {
         let stored = &self.record.wrapped;
         // All wrappings of earlier releases have generation 0.
         let is_newer = other.generation() > stored.generation() || stored.generation() == 0;
@@ -35,7 +35,7 @@ impl StoredKey {
 }
 
 #[derive(Debug)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     /// Whether there is any key. Appends and reads on unencrypted stores check only this.
     is_active: AtomicBool,
     keys: RwLock<Keys>,
@@ -89,17 +89,17 @@ impl Keyring {
     }
 
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
     }
 
     /// Unwraps the topic keys and makes the first of `masters` current. If they are wrong, nothing changes.
-    pub fn set_masters(&self, masters: Vec<MasterKey>) -> Result<KeyId, KeyError> {
+    pub(crate) fn set_masters(&self, masters: Vec<MasterKey>) -> Result<KeyId, KeyError> {
         self.unlock(masters.into_iter().map(|MasterKey(secret)| Arc::new(Key::new(secret))).collect())
     }
 
     /// Like [`Keyring::set_masters`], with those of `other`.
-    pub fn copy_masters(&self, other: &Keyring) -> Result<KeyId, KeyError> {
+    pub(crate) fn copy_masters(&self, other: &Keyring) -> Result<KeyId, KeyError> {
         self.unlock(other.read().masters.clone())
     }
 
@@ -131,7 +131,7 @@ impl Keyring {
 
     /// Switches to the keys loaded by a store open. A key whose file was lost while in use is kept, since memory has
     /// the last copy.
-    pub fn adopt(&self, loaded: &Keyring) {
+    pub(crate) fn adopt(&self, loaded: &Keyring) {
         let mut keys = self.write();
         let old = std::mem::replace(&mut *keys, std::mem::take(&mut loaded.write()));
         keys.destructions = old.destructions;
@@ -145,12 +145,12 @@ impl Keyring {
         self.is_active.fetch_or(loaded.is_active(), Ordering::Release);
     }
 
-    pub fn master(&self) -> Option<Arc<Key>> {
+    pub(crate) fn master(&self) -> Option<Arc<Key>> {
         self.read().masters.first().cloned()
     }
 
     /// Wraps a key with the current master key, in succession to `previous`. `None` without a master key.
-    pub fn rewrap(&self, key: &Key, previous: &WrappedKey, salt: [u8; 16]) -> Option<WrappedKey> {
+    pub(crate) fn rewrap(&self, key: &Key, previous: &WrappedKey, salt: [u8; 16]) -> Option<WrappedKey> {
         let masters = &self.read().masters;
         // A store that was down for several rotations catches up on all of them.
         let rotations = masters.iter().position(|master| master.id == previous.master()).unwrap_or(1);
@@ -158,7 +158,7 @@ impl Keyring {
     }
 
     /// A master key that is in use and not among `masters`.
-    pub fn master_missing_from(&self, masters: &[MasterKey]) -> Option<KeyId> {
+    pub(crate) fn master_missing_from(&self, masters: &[MasterKey]) -> Option<KeyId> {
         let offered = Vec::from_iter(masters.iter().map(MasterKey::id));
         let keys = self.read();
         let usable = keys.topics.values().flatten().filter(|stored| stored.key.is_some());
@@ -166,17 +166,17 @@ impl Keyring {
         usable.map(|stored| stored.record.wrapped.master()).chain(current).find(|id| !offered.contains(id))
     }
 
-    pub fn unwrap(&self, wrapped: &WrappedKey) -> Option<Arc<Key>> {
+    pub(crate) fn unwrap(&self, wrapped: &WrappedKey) -> Option<Arc<Key>> {
         unwrap(&self.read().masters, wrapped)
     }
 
-    pub fn insert(&self, stored: StoredKey) {
+    pub(crate) fn insert(&self, stored: StoredKey) {
         self.insert_if(stored, |_| true);
     }
 
     /// Inserts a key if `is_current` accepts the count of [destructions](Keyring::destructions). Returns whether it
     /// did.
-    pub fn insert_if(&self, stored: StoredKey, is_current: impl FnOnce(u64) -> bool) -> bool {
+    pub(crate) fn insert_if(&self, stored: StoredKey, is_current: impl FnOnce(u64) -> bool) -> bool {
         let mut keys = self.write();
         if !is_current(keys.destructions) {
             return false;
@@ -188,7 +188,7 @@ impl Keyring {
     }
 
     /// Replaces a key's entry, unless it was removed meanwhile.
-    pub fn update(&self, stored: StoredKey) {
+    pub(crate) fn update(&self, stored: StoredKey) {
         let mut keys = self.write();
         if let Some(old) =
             keys.topics.get_mut(&stored.record.topic).into_iter().flatten().find(|old| old.file == stored.file)
@@ -197,18 +197,18 @@ impl Keyring {
         }
     }
 
-    pub fn remove(&self, topic: &Topic) -> Vec<StoredKey> {
+    pub(crate) fn remove(&self, topic: &Topic) -> Vec<StoredKey> {
         let mut keys = self.write();
         keys.destructions += 1;
         keys.topics.remove(topic).unwrap_or_default()
     }
 
-    pub fn destructions(&self) -> u64 {
+    pub(crate) fn destructions(&self) -> u64 {
         self.read().destructions
     }
 
     /// Records a key file whose old contents survive under another hard link.
-    pub fn note_hard_linked(&self, path: String) {
+    pub(crate) fn note_hard_linked(&self, path: String) {
         tracing::warn!(path, "another hard link to this key file keeps its old contents");
         let unreached = &mut self.write().unreached;
         unreached.truncate(HARD_LINKED_MAX - 1);
@@ -216,25 +216,25 @@ impl Keyring {
     }
 
     /// Returns and clears the paths recorded by [`Keyring::note_hard_linked`].
-    pub fn take_hard_linked(&self) -> Vec<String> {
+    pub(crate) fn take_hard_linked(&self) -> Vec<String> {
         std::mem::take(&mut self.write().unreached)
     }
 
-    pub fn of_topic(&self, topic: &Topic) -> Vec<StoredKey> {
+    pub(crate) fn of_topic(&self, topic: &Topic) -> Vec<StoredKey> {
         self.read().topics.get(topic).cloned().unwrap_or_default()
     }
 
-    pub fn all(&self) -> Vec<StoredKey> {
+    pub(crate) fn all(&self) -> Vec<StoredKey> {
         self.read().topics.values().flatten().cloned().collect()
     }
 
     /// Whether any key could not be unwrapped.
-    pub fn lacks_master(&self) -> bool {
+    pub(crate) fn lacks_master(&self) -> bool {
         self.read().topics.values().flatten().any(|stored| stored.key.is_none())
     }
 
     /// The key for a topic's appends, or `None` if they are stored in plaintext.
-    pub fn append_key(&self, topic: &Topic) -> Result<Option<Arc<Key>>, KeyError> {
+    pub(crate) fn append_key(&self, topic: &Topic) -> Result<Option<Arc<Key>>, KeyError> {
         let keys = self.read();
         let own = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.is_own);
         match own.and_then(|stored| stored.key.clone()) {
@@ -249,11 +249,11 @@ impl Keyring {
     }
 
     /// Whether the topic should have a key for its appends and has none.
-    pub fn lacks_key(&self, topic: &Topic) -> bool {
+    pub(crate) fn lacks_key(&self, topic: &Topic) -> bool {
         self.is_active() && self.append_key(topic).is_err() && self.master().is_some()
     }
 
-    pub fn key(&self, topic: &Topic, id: KeyId) -> Result<Arc<Key>, KeyError> {
+    pub(crate) fn key(&self, topic: &Topic, id: KeyId) -> Result<Arc<Key>, KeyError> {
         let keys = self.read();
         let stored = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.wrapped.id == id);
         let Some(StoredKey { key, record, .. }) = stored else {

@@ -16,26 +16,26 @@ enum Action {
 type Counts = HashMap<(Topic, Action), usize>;
 
 #[derive(Debug, Default)]
-pub struct TopicGate {
+pub(crate) struct TopicGate {
     running: Mutex<Counts>,
     finished: Event,
 }
 
 /// An open or a deletion counts as running until its guard is dropped.
-pub struct TopicGuard {
+pub(crate) struct TopicGuard {
     gate: Arc<TopicGate>,
     key: (Topic, Action),
 }
 
 impl TopicGate {
     /// Waits for the topic's running deletions, and then registers an open.
-    pub async fn open(self: &Arc<Self>, topic: &Topic) -> TopicGuard {
+    pub(crate) async fn open(self: &Arc<Self>, topic: &Topic) -> TopicGuard {
         let mut running = self.wait_for(topic, Action::Delete).await;
         self.start(&mut running, topic, Action::Open)
     }
 
     /// Stops further opens, and waits for those in progress.
-    pub async fn delete(self: &Arc<Self>, topic: &Topic) -> TopicGuard {
+    pub(crate) async fn delete(self: &Arc<Self>, topic: &Topic) -> TopicGuard {
         let guard = self.start(&mut self.lock(), topic, Action::Delete);
         drop(self.wait_for(topic, Action::Open).await);
         guard
@@ -75,7 +75,7 @@ impl Drop for TopicGuard {
 
 impl TopicGuard {
     /// Keeps the guard alive until the response is sent, even if the caller stops waiting.
-    pub fn until<T: NoResponse + Send + 'static>(self, reply: Answer<T>) -> Answer<T> {
+    pub(crate) fn until<T: NoResponse + Send + 'static>(self, reply: Answer<T>) -> Answer<T> {
         let (guarded, pending) = pair();
         pending.on_ready(move |response| {
             drop(self);

@@ -12,7 +12,7 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 const CONCURRENCY: usize = 4;
 
 /// The bytes of each range. An unreadable block fails only the ranges that it belongs to.
-pub async fn read_all<D: Disk>(
+pub(crate) async fn read_all<D: Disk>(
     source: &SegmentSource<D>,
     ranges: &[Range<Position>],
 ) -> Vec<Result<Vec<u8>, DiskError>> {

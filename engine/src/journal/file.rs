@@ -12,7 +12,7 @@ use strandline_disk::{
 };
 
 /// A journal is a ring. Its tail advances in steps of this fraction (1/n) of it.
-pub const CHECKPOINT_FRACTION: u64 = 8;
+pub(crate) const CHECKPOINT_FRACTION: u64 = 8;
 /// The default size is this many write-back buffers, within the limits below.
 const BUFFERS_PER_JOURNAL: u64 = 4;
 /// Until a store gets busy, its journal is this fraction (1/n) of a write-back buffer.
@@ -29,7 +29,7 @@ const FREE_FRACTION: u64 = 8;
 
 /// A file's role, which is the prefix of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A shard's journal.
     Ring,
     /// Batches that were moved out of a journal: a shard's spill file, or those of a log whose write-back failed.
@@ -50,18 +50,18 @@ impl Kind {
 }
 
 #[derive(Clone, Debug)]
-pub struct JournalFile {
+pub(crate) struct JournalFile {
     pub file: File,
     pub header: JournalHeader,
 }
 
 impl JournalFile {
-    pub fn name(&self) -> Name {
+    pub(crate) fn name(&self) -> Name {
         layout::plain(self.file.path().rsplit('/').next().unwrap_or_default())
     }
 
     /// Whether frames may have been cut off.
-    pub fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         !self.header.closed && self.file.length() < self.header.file_bytes()
     }
 }
@@ -75,7 +75,7 @@ async fn directory<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
 }
 
 /// The store's own files in the journal directory.
-pub async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskError> {
+pub(crate) async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskError> {
     let entries = match directory(disk).await {
         Err(error) if error.is_absent() => return Ok(Vec::new()),
         opened => disk.list(&opened?)?,
@@ -91,7 +91,7 @@ pub async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskError> {
 }
 
 /// Opens a journal. `None` if both headers can be read and neither is valid for this store.
-pub async fn open<D: Disk>(
+pub(crate) async fn open<D: Disk>(
     disk: &D,
     store: StoreId,
     name: &Name,
@@ -117,7 +117,7 @@ pub(super) async fn create_unnamed<D: Disk>(disk: &D) -> Result<File, DiskError>
 }
 
 /// Needs no sync: replaying the file once more would be harmless.
-pub async fn remove<D: Disk>(disk: &D, name: &Name) {
+pub(crate) async fn remove<D: Disk>(disk: &D, name: &Name) {
     let result = async { files::remove(disk, &directory(disk).await?, name).await }.await;
     if let Some(error) = result.err().filter(|error| !error.is_absent()) {
         tracing::warn!(%error, "cannot remove an unused journal file");
@@ -125,7 +125,7 @@ pub async fn remove<D: Disk>(disk: &D, name: &Name) {
 }
 
 /// Removes a file durably, so that a power failure cannot bring deleted records back.
-pub async fn erase<D: Disk>(disk: &D, name: &Name) -> Result<(), DiskError> {
+pub(crate) async fn erase<D: Disk>(disk: &D, name: &Name) -> Result<(), DiskError> {
     let directory = directory(disk).await?;
     match files::remove(disk, &directory, name).await {
         Err(error) if !error.is_absent() => Err(error),
@@ -134,12 +134,12 @@ pub async fn erase<D: Disk>(disk: &D, name: &Name) -> Result<(), DiskError> {
 }
 
 /// Both copies of a header.
-pub async fn header_buffer<D: Disk>(disk: &D, header: &JournalHeader) -> Buffer {
+pub(crate) async fn header_buffer<D: Disk>(disk: &D, header: &JournalHeader) -> Buffer {
     transfer::buffer_of(disk, [header.encode(); 2].as_flattened()).await
 }
 
 /// Creates a file whose frames `fill` writes. It gets its name last, so an invalid header always means corruption.
-pub async fn create<D: Disk>(
+pub(crate) async fn create<D: Disk>(
     disk: &D,
     kind: Kind,
     fill: impl AsyncFnOnce(&File) -> Result<JournalHeader, DiskError>,
@@ -171,7 +171,7 @@ async fn sync_names<D: Disk>(disk: &D, directory: &Directory) -> Result<(), Disk
 }
 
 /// Starts an empty journal for this incarnation, in the `replayed` file if its size still suits.
-pub async fn start<D: Disk>(
+pub(crate) async fn start<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     (store, store_incarnation): (StoreId, StoreIncarnation),
@@ -199,7 +199,7 @@ pub async fn start<D: Disk>(
 }
 
 /// Creates a journal of up to `wanted` bytes to replace `current` at LSN `head`. `None` if that would gain little.
-pub async fn successor<D: Disk>(
+pub(crate) async fn successor<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     current: JournalHeader,
@@ -217,7 +217,7 @@ pub async fn successor<D: Disk>(
 }
 
 /// Creates the spill file of a shard with this many logs.
-pub async fn create_spill<D: Disk>(
+pub(crate) async fn create_spill<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     owner: (StoreId, StoreIncarnation),
@@ -236,7 +236,7 @@ pub async fn create_spill<D: Disk>(
 
 /// The journal size for a busy shard on which `backlogs` logs await write-back. A larger ring would only take longer to
 /// write through once, and to search after a crash. With a write cache, it also holds what waits for a checkpoint.
-pub fn busy_bytes(config: &CheckedConfig, backlogs: usize, has_write_cache: bool) -> u64 {
+pub(crate) fn busy_bytes(config: &CheckedConfig, backlogs: usize, has_write_cache: bool) -> u64 {
     let buffer = config.write_back_bytes() as u64;
     let unsynced = if has_write_cache { buffer / 2 } else { 0 };
     let bytes = (backlogs as u64 * BYTES_PER_BACKLOG + unsynced).next_power_of_two();

@@ -9,7 +9,7 @@ use strandline_disk::{Disk, DiskError, File, transfer};
 
 /// Each thread needs its own, and runs one commit at a time.
 #[derive(Default)]
-pub struct FilesystemCommit {
+pub(crate) struct FilesystemCommit {
     /// An empty file without a name, created on first use.
     file: RefCell<Option<File>>,
     length: Cell<u64>,
@@ -20,7 +20,7 @@ impl FilesystemCommit {
     ///
     /// # Errors
     /// The flush failed.
-    pub async fn run<D: Disk>(&self, disk: &D) -> Result<bool, DiskError> {
+    pub(crate) async fn run<D: Disk>(&self, disk: &D) -> Result<bool, DiskError> {
         if !disk.commits_in_order() {
             return Ok(false);
         }

@@ -3,11 +3,11 @@
 //! An entry says which bytes belong where in a segment file. Within an epoch those bytes never change, so entries can
 //! be replayed any number of times and in any order.
 
-pub mod extents;
-pub mod file;
+pub(crate) mod extents;
+pub(crate) mod file;
 pub(crate) mod filesystem_commit;
-pub mod patch;
-pub mod replay;
-pub mod rescue;
-pub mod retained;
-pub mod scan;
+pub(crate) mod patch;
+pub(crate) mod replay;
+pub(crate) mod rescue;
+pub(crate) mod retained;
+pub(crate) mod scan;

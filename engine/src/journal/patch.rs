@@ -16,7 +16,7 @@ use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 /// A segment whose file may lack journalled batches.
 #[derive(Debug)]
-pub struct Target {
+pub(crate) struct Target {
     pub id: SegmentId,
     pub record: SegmentRecord,
     pub epoch: Epoch,
@@ -25,7 +25,7 @@ pub struct Target {
 /// The segments that replay may write to: the unsealed ones of logs that are not clean. A segment is sealed, or its log
 /// recorded as clean, only after write-back. Released and reused files have no entry here, because uids are never used
 /// twice.
-pub fn targets(state: &State) -> BTreeMap<Uid, Target> {
+pub(crate) fn targets(state: &State) -> BTreeMap<Uid, Target> {
     let logs = state.logs.iter().filter(|(_, log)| log.clean.is_none());
     let segments =
         logs.flat_map(|(id, log)| log.segments.iter().map(|(seq, record)| (id.clone(), *seq, *record, log.epoch)));
@@ -37,7 +37,7 @@ pub fn targets(state: &State) -> BTreeMap<Uid, Target> {
 
 impl Target {
     /// A truncation writes everything back before it raises the epoch, so older entries are obsolete.
-    pub fn accepts(&self, entry: &Entry) -> bool {
+    pub(crate) fn accepts(&self, entry: &Entry) -> bool {
         entry.epoch == self.epoch
             && entry.position >= DATA_START
             && entry.position.plus(entry.length).0 <= self.record.size
@@ -46,7 +46,7 @@ impl Target {
 
 /// Byte ranges of one segment file. Their contents are in a buffer that several patches can share.
 #[derive(Debug, Default)]
-pub struct Patch(Vec<Part>);
+pub(crate) struct Patch(Vec<Part>);
 
 #[derive(Debug)]
 struct Part {
@@ -57,12 +57,12 @@ struct Part {
 
 impl Patch {
     /// The bytes that an entry adds, with the segment's header if it is the first.
-    pub fn bytes_of(entry: &Entry) -> usize {
+    pub(crate) fn bytes_of(entry: &Entry) -> usize {
         entry.length + if entry.position == DATA_START { BLOCK } else { 0 }
     }
 
     /// Adds an entry's batches, or those that verify if it is not intact.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         contents: &mut Vec<u8>,
         journal: &JournalHeader,
@@ -121,7 +121,7 @@ impl Patch {
         contents.extend_from_slice(data);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -132,7 +132,7 @@ impl Patch {
     }
 
     /// A copy of each range, with its position.
-    pub fn to_ranges(&self, contents: &[u8]) -> Vec<(Position, Vec<u8>)> {
+    pub(crate) fn to_ranges(&self, contents: &[u8]) -> Vec<(Position, Vec<u8>)> {
         let mut ranges = Vec::new();
         for (span, run) in self.runs() {
             let mut bytes = vec![0; span.end.since(span.start) as usize];
@@ -143,7 +143,7 @@ impl Patch {
     }
 
     /// Writes the ranges without a sync. The bytes around them stay, as they may have bypassed the journal.
-    pub async fn write<D: Disk>(self, contents: &[u8], disk: &D, file: &File) -> Result<(), DiskError> {
+    pub(crate) async fn write<D: Disk>(self, contents: &[u8], disk: &D, file: &File) -> Result<(), DiskError> {
         let piece_bytes = (disk.pool().largest() / 32).max(BLOCK);
         let source = SegmentSource::new(disk, file);
         for (Range { start: at, end }, run) in self.runs() {

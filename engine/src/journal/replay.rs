@@ -20,7 +20,7 @@ const CONCURRENCY: usize = 16;
 
 /// What log recovery needs to know after replay.
 #[derive(Debug, Default)]
-pub struct Replayed {
+pub(crate) struct Replayed {
     /// How far each segment is known to have been durable.
     pub durable_ends: HashMap<Uid, Offset>,
     /// Segments that may lack acknowledged batches. Their journals are kept for the next open.
@@ -48,7 +48,7 @@ impl Replayed {
 }
 
 /// Replays every journal, whichever shard wrote it.
-pub async fn replay<D: Disk>(
+pub(crate) async fn replay<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     store: StoreId,

@@ -3,7 +3,7 @@
 use crate::format::journal::{ENTRY_BYTES, Entry, FrameBuilder, JournalHeader, RING_START};
 use strandline_disk::{Buffer, Disk, DiskError, File, transfer};
 
-pub struct RescueWriter<'a, D> {
+pub(crate) struct RescueWriter<'a, D> {
     disk: &'a D,
     file: &'a File,
     header: JournalHeader,
@@ -14,13 +14,13 @@ pub struct RescueWriter<'a, D> {
 
 impl<'a, D: Disk> RescueWriter<'a, D> {
     /// `source` is the journal that the batches were written to.
-    pub fn new(disk: &'a D, file: &'a File, source: JournalHeader) -> Self {
+    pub(crate) fn new(disk: &'a D, file: &'a File, source: JournalHeader) -> Self {
         let header = JournalHeader { salt: disk.random() as u64, tail: 0, ..source };
         RescueWriter { disk, file, header, builder: FrameBuilder::default(), buffer: None, lsn: 0 }
     }
 
     /// Adds an entry, which must fit a frame. `fill` writes its batches.
-    pub async fn push(&mut self, entry: Entry, fill: impl FnOnce(&mut [u8])) -> Result<(), DiskError> {
+    pub(crate) async fn push(&mut self, entry: Entry, fill: impl FnOnce(&mut [u8])) -> Result<(), DiskError> {
         if self.builder.bytes() + entry.length + ENTRY_BYTES > self.header.frame_bytes {
             self.write_frame().await?;
         }
@@ -32,7 +32,7 @@ impl<'a, D: Disk> RescueWriter<'a, D> {
     }
 
     /// Writes the last frames, and returns the file's header.
-    pub async fn finish(mut self) -> Result<JournalHeader, DiskError> {
+    pub(crate) async fn finish(mut self) -> Result<JournalHeader, DiskError> {
         if self.buffer.is_some() {
             self.write_frame().await?;
         }

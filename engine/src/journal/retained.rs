@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, OperationKind};
 
 #[derive(Debug, Default)]
-pub struct Retained(Mutex<Files>);
+pub(crate) struct Retained(Mutex<Files>);
 
 #[derive(Debug, Default)]
 struct Files {
@@ -26,23 +26,23 @@ impl Retained {
         self.0.lock()
     }
 
-    pub fn set(&self, names: Vec<Name>, needed: impl Iterator<Item = Uid>, state: &State) {
+    pub(crate) fn set(&self, names: Vec<Name>, needed: impl Iterator<Item = Uid>, state: &State) {
         let mut targets = if names.is_empty() { BTreeMap::new() } else { super::patch::targets(state) };
         let needed = needed.filter_map(|uid| Some((uid, targets.remove(&uid)?.id.log))).collect();
         *self.lock() = Files { needed, names: names.into_iter().map(|name| (name, None)).collect() };
     }
 
     /// Call it once the log's deletion is durable.
-    pub fn forget_log(&self, log: &LogId) {
+    pub(crate) fn forget_log(&self, log: &LogId) {
         self.lock().needed.retain(|_, other| other != log);
     }
 
-    pub fn forget_segment(&self, uid: Uid) {
+    pub(crate) fn forget_segment(&self, uid: Uid) {
         self.lock().needed.remove(&uid);
     }
 
     /// Rewrites or removes the files that may hold batches which nothing needs. A failed one is left for the next call.
-    pub async fn erase<D: Disk>(&self, disk: &D, store: StoreId) -> Result<(), DiskError> {
+    pub(crate) async fn erase<D: Disk>(&self, disk: &D, store: StoreId) -> Result<(), DiskError> {
         let (needed, names) = {
             let files = self.lock();
             (HashSet::from_iter(files.needed.keys().copied()), files.names.clone())

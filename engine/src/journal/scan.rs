@@ -9,7 +9,7 @@ use crate::segment::source::SegmentSource;
 use crate::segment::stream::ByteStream;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
-pub struct FrameScanner<'a, D> {
+pub(crate) struct FrameScanner<'a, D> {
     stream: ByteStream<D>,
     journal: &'a JournalFile,
     next: u64,
@@ -26,7 +26,7 @@ pub struct FrameScanner<'a, D> {
     pub unreadable_end: Option<DiskError>,
 }
 
-pub struct ScannedFrame<'a> {
+pub(crate) struct ScannedFrame<'a> {
     pub position: Position,
     pub frame: Frame<'a>,
     /// Whether all its batches verify.
@@ -35,7 +35,7 @@ pub struct ScannedFrame<'a> {
 
 impl<'a> ScannedFrame<'a> {
     /// Each entry with its unverified batches, and their position in the file.
-    pub fn entries(&self) -> impl Iterator<Item = (Position, Entry, &'a [u8])> + use<'a> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (Position, Entry, &'a [u8])> + use<'a> {
         self.frame.entries().scan(self.position.plus(FRAME_HEADER_BYTES), |at, (entry, data)| {
             Some((std::mem::replace(at, at.plus(entry.length)), entry, data))
         })
@@ -43,7 +43,7 @@ impl<'a> ScannedFrame<'a> {
 }
 
 impl<'a, D: Disk> FrameScanner<'a, D> {
-    pub fn new(disk: &'a D, journal: &'a JournalFile, search_bytes: u64) -> Self {
+    pub(crate) fn new(disk: &'a D, journal: &'a JournalFile, search_bytes: u64) -> Self {
         FrameScanner {
             stream: ByteStream::new(SegmentSource::new(disk, &journal.file), Position(journal.header.file_bytes())),
             journal,
@@ -57,7 +57,7 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
         }
     }
 
-    pub async fn next(&mut self) -> Result<Option<ScannedFrame<'_>>, DiskError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<ScannedFrame<'_>>, DiskError> {
         let header = self.journal.header;
         while !header.closed && self.next < header.tail + header.capacity {
             let (lsn, position) = (self.next, header.position(self.next));
@@ -95,7 +95,7 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
     }
 
     /// The LSN that the scan has reached.
-    pub fn lsn(&self) -> u64 {
+    pub(crate) fn lsn(&self) -> u64 {
         self.next
     }
 

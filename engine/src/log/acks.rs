@@ -25,7 +25,7 @@ type Outcome = Result<Receipt, AppendError>;
 pub struct Ticket(u64);
 
 /// What the callers of one shard use to block on an acknowledgement.
-pub struct Waiters {
+pub(crate) struct Waiters {
     pub(crate) poller: Poller,
     /// Counts commits, and selects the wait queue. Callers that wait for the same commit thus share a queue, and one
     /// system call wakes them all.
@@ -50,7 +50,7 @@ struct SlowPath {
     errors: Vec<(u8, AppendError)>,
 }
 
-pub struct Block {
+pub(crate) struct Block {
     /// A bit for each slot that holds its result. It changes only under the lock, so no waker is missed.
     published: Published,
     /// Each slot's receipt: first offset, end offset, append time, and the loss count packed with the level. An
@@ -90,7 +90,7 @@ impl Block {
     }
 
     /// Like [`Block::abandon`], for a shard that may yet fill the block.
-    pub fn mark_overdue(&self) {
+    pub(crate) fn mark_overdue(&self) {
         let mut slow_path = self.slow_path();
         self.is_overdue.store(true, Release);
         let wakers = std::mem::take(&mut slow_path.wakers);
@@ -99,7 +99,7 @@ impl Block {
     }
 
     /// Fails every append that has no result. Call it only once no ledger can fill the block any more.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         let (open, mut wakers) = (ALL_SLOTS & !self.published.0.load(Relaxed), Vec::new());
         (0..SLOTS as u8)
             .filter(|slot| open >> slot & 1 == 1)
@@ -150,7 +150,7 @@ impl Slots<Outcome> for Block {
 }
 
 /// The callers' side: assigns tickets.
-pub struct Issuer {
+pub(crate) struct Issuer {
     next: u64,
     /// Recent blocks, oldest first, to be reused. The next tickets are issued from the last one.
     blocks: VecDeque<Arc<Block>>,
@@ -161,7 +161,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    pub fn new(outstanding_max: usize, waiters: Arc<Waiters>) -> Issuer {
+    pub(crate) fn new(outstanding_max: usize, waiters: Arc<Waiters>) -> Issuer {
         Issuer {
             next: 0,
             blocks: VecDeque::new(),
@@ -172,7 +172,7 @@ impl Issuer {
     }
 
     #[inline]
-    pub fn issue(&mut self) -> (Ticket, Pending<Outcome>) {
+    pub(crate) fn issue(&mut self) -> (Ticket, Pending<Outcome>) {
         let (ticket, slot) = (Ticket(self.next), (self.next % SLOTS) as u8);
         if slot == 0 {
             self.start_block();
@@ -182,7 +182,7 @@ impl Issuer {
     }
 
     /// The blocks that may have appends without a result.
-    pub fn blocks(&self) -> Vec<Arc<Block>> {
+    pub(crate) fn blocks(&self) -> Vec<Arc<Block>> {
         self.blocks.iter().cloned().collect()
     }
 
@@ -220,7 +220,7 @@ struct OpenBlock {
 
 /// The shard's side: collects results and released capacity until they are published.
 #[derive(Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// The number of the first block.
     first: u64,
     blocks: VecDeque<OpenBlock>,
@@ -239,27 +239,27 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn adopt(&mut self, blocks: impl Iterator<Item = Arc<Block>>) {
+    pub(crate) fn adopt(&mut self, blocks: impl Iterator<Item = Arc<Block>>) {
         self.blocks.extend(blocks.map(|block| OpenBlock { block: Some(block), filled: 0, published: 0 }));
     }
 
     /// Stores the receipt that an append gets if it succeeds. Appends arrive in slot order, which is cheaper to write
     /// than the order of their acknowledgements.
     #[inline]
-    pub fn prepare(&self, Ticket(number): Ticket, receipt: &Receipt) {
+    pub(crate) fn prepare(&self, Ticket(number): Ticket, receipt: &Receipt) {
         let open = &self.blocks[(number / SLOTS - self.first) as usize];
         open.block.as_ref().expect("a block stays until it is full").fill((number % SLOTS) as u8, receipt);
     }
 
     /// Acknowledges an append with its prepared receipt.
     #[inline]
-    pub fn acknowledge(&mut self, ticket: Ticket) {
+    pub(crate) fn acknowledge(&mut self, ticket: Ticket) {
         self.claim(ticket);
     }
 
     /// Acknowledges an append before its write. With `may_free`, its queue slot is freed at once, up to a limit.
     #[inline]
-    pub fn accept(&mut self, ticket: Ticket, may_free: bool) {
+    pub(crate) fn accept(&mut self, ticket: Ticket, may_free: bool) {
         self.claim(ticket);
         self.accepted += 1;
         if may_free && self.freed_early < self.freed_early_max {
@@ -268,32 +268,32 @@ impl Ledger {
         }
     }
 
-    pub fn freed_early(&self) -> usize {
+    pub(crate) fn freed_early(&self) -> usize {
         self.freed_early
     }
 
-    pub fn set_freed_early_max(&mut self, slots: usize) {
+    pub(crate) fn set_freed_early_max(&mut self, slots: usize) {
         self.freed_early_max = slots;
     }
 
     /// Counts an append that joins its log's queue.
     #[inline]
-    pub fn note_queued(&mut self, payload_bytes: usize) {
+    pub(crate) fn note_queued(&mut self, payload_bytes: usize) {
         self.unwritten_bytes += payload_bytes;
     }
 
-    pub fn unwritten_bytes(&self) -> usize {
+    pub(crate) fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }
 
     /// Ends an append instead of queueing it.
-    pub fn refuse(&mut self, ticket: Ticket, payload_bytes: usize, error: &AppendError) {
+    pub(crate) fn refuse(&mut self, ticket: Ticket, payload_bytes: usize, error: &AppendError) {
         self.note_queued(payload_bytes);
         self.reject(Some(ticket), payload_bytes, error);
     }
 
     /// Ends a queued append that will not be written. It has no ticket if it was acknowledged at a weaker level.
-    pub fn reject(&mut self, ticket: Option<Ticket>, payload_bytes: usize, error: &AppendError) {
+    pub(crate) fn reject(&mut self, ticket: Option<Ticket>, payload_bytes: usize, error: &AppendError) {
         self.release(ticket, payload_bytes);
         if let Some((block, slot)) = ticket.map(|ticket| self.claim(ticket)) {
             block.fill_error(slot, error.clone());
@@ -302,7 +302,7 @@ impl Ledger {
 
     /// Frees the queue capacity of one append. It has no ticket if it was [accepted](Ledger::accept).
     #[inline]
-    pub fn release(&mut self, ticket: Option<Ticket>, payload_bytes: usize) {
+    pub(crate) fn release(&mut self, ticket: Option<Ticket>, payload_bytes: usize) {
         self.released.1 += payload_bytes;
         self.unwritten_bytes = self.unwritten_bytes.saturating_sub(payload_bytes);
         self.accepted -= usize::from(ticket.is_none());
@@ -326,13 +326,13 @@ impl Ledger {
     }
 
     #[inline]
-    pub fn has_unpublished(&self) -> bool {
+    pub(crate) fn has_unpublished(&self) -> bool {
         self.released != (0, 0) || !self.changed.is_empty()
     }
 
     /// Publishes the results. `release` gets the freed capacity first, so that a caller can reuse it at once.
     #[inline]
-    pub fn publish(&mut self, release: impl FnOnce((usize, usize))) {
+    pub(crate) fn publish(&mut self, release: impl FnOnce((usize, usize))) {
         if self.released != (0, 0) {
             release(std::mem::take(&mut self.released));
         }

@@ -23,7 +23,7 @@ const SMALL_PAGE_BYTES_MAX: usize = 8 << 10;
 const REPLACED_BYTES_MAX: usize = 1 << 10;
 
 /// The LSN of a backlog that is spilled entirely, and so needs no frame of the journal.
-pub const NO_LSN: u64 = u64::MAX;
+pub(crate) const NO_LSN: u64 = u64::MAX;
 
 /// The start of a journal entry: in the journal, the segment and the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct Cursor {
 }
 
 #[derive(Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     uid: Uid,
     /// The segment's bytes from the preceding block boundary up to the backlog's start, without the zero padding of a
     /// header block. `None` if they must be read back from the segment.
@@ -61,40 +61,40 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
     /// Whether the log has ever appended through the journal.
-    pub fn has_used_journal(&self) -> bool {
+    pub(crate) fn has_used_journal(&self) -> bool {
         self.has_used_journal
     }
 
     /// The length of its batches in the segment.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.memory
     }
 
     /// The length of the batches that it has in memory.
-    pub fn resident_bytes(&self) -> usize {
+    pub(crate) fn resident_bytes(&self) -> usize {
         self.resident
     }
 
-    pub fn spilled(&self) -> Option<&Spilled> {
+    pub(crate) fn spilled(&self) -> Option<&Spilled> {
         self.spilled.as_deref()
     }
 
     /// The oldest journal frame that it needs, or [`NO_LSN`].
-    pub fn lsn(&self) -> Option<u64> {
+    pub(crate) fn lsn(&self) -> Option<u64> {
         (!self.is_empty()).then_some(self.start.lsn)
     }
 
     /// Where it starts. Everything before that is durable in the segment.
-    pub fn start(&self) -> Option<(Position, Offset)> {
+    pub(crate) fn start(&self) -> Option<(Position, Offset)> {
         let start = self.first();
         (!self.is_empty()).then_some((start.position, start.offset))
     }
@@ -105,13 +105,13 @@ impl Backlog {
     }
 
     /// Takes all batches, and leaves an empty backlog for the next segment.
-    pub fn detach(&mut self) -> Backlog {
+    pub(crate) fn detach(&mut self) -> Backlog {
         let next = Backlog { has_used_journal: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
         std::mem::replace(self, next)
     }
 
     /// Starts the backlog. Call it before pushing the first entry.
-    pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
+    pub(crate) fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
         (self.uid, self.start, self.has_used_journal) = (uid, start, true);
         self.set_prefix(prefix);
     }
@@ -127,14 +127,14 @@ impl Backlog {
 
     /// Prefetches the memory for `bytes` that will follow `skipped` others.
     #[inline]
-    pub fn prefetch(&self, skipped: usize, bytes: usize) {
+    pub(crate) fn prefetch(&self, skipped: usize, bytes: usize) {
         self.writer.as_ref().inspect(|writer| writer.prefetch(skipped, bytes));
     }
 
     /// Adds an entry, and lists its page in the `tail` cache if one is given. Returns how much more memory the backlog
     /// takes.
     #[inline]
-    pub fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
+    pub(crate) fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
         assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
         if self.resident == 0 {
             self.start = start;
@@ -179,13 +179,13 @@ impl Backlog {
         pool.put(std::mem::replace(last, page));
     }
 
-    pub fn into_pages(self) -> VecDeque<Page> {
+    pub(crate) fn into_pages(self) -> VecDeque<Page> {
         self.pages
     }
 
     /// A snapshot for write-back of everything before the entry at `until`, or of all. If the backlog is spilled, its
     /// [extents](Image::prepend) and perhaps its [prefix](Image::missing_prefix) are still to be added.
-    pub fn image(&mut self, until: Option<Cursor>) -> Image {
+    pub(crate) fn image(&mut self, until: Option<Cursor>) -> Image {
         let (image, data) = (self.resident_image(until), self.first().position);
         let mut prefix = self.prefix.clone();
         prefix.iter_mut().for_each(|prefix| prefix.resize(self.prefix_bytes.into(), 0));
@@ -193,7 +193,7 @@ impl Backlog {
     }
 
     /// Like [`Backlog::image`], for the batches in memory only.
-    pub fn resident_image(&mut self, until: Option<Cursor>) -> Image {
+    pub(crate) fn resident_image(&mut self, until: Option<Cursor>) -> Image {
         self.writer = None;
         let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
         let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
@@ -208,7 +208,7 @@ impl Backlog {
     }
 
     /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
-    pub fn release(&mut self, image: &Image, free: impl FnMut(Page)) -> Option<Vec<u8>> {
+    pub(crate) fn release(&mut self, image: &Image, free: impl FnMut(Page)) -> Option<Vec<u8>> {
         let end = image.span.end;
         self.free_pages(image, free);
         (self.spilled, self.bytes) = (None, self.resident);
@@ -224,7 +224,7 @@ impl Backlog {
 
     /// Frees the memory of an image that is now durable in the spill file, at position `at` in frame `lsn`. The image
     /// ends at offset `end`.
-    pub fn spill(
+    pub(crate) fn spill(
         &mut self,
         image: &Image,
         end: Offset,
@@ -264,7 +264,7 @@ impl Backlog {
     }
 
     /// About `bytes` of batches, if `offsets` starts in memory.
-    pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
+    pub(crate) fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
         if self.is_empty() || offsets.start < self.start.offset {
             return None;
         }
@@ -276,7 +276,7 @@ impl Backlog {
 }
 
 /// The contents of a byte range of a segment file.
-pub struct Image {
+pub(crate) struct Image {
     pub uid: Uid,
     pub span: Range<Position>,
     /// Where its batches start, and the bytes before that unless they are still to be read.
@@ -287,26 +287,26 @@ pub struct Image {
 }
 
 impl Image {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.span.end.since(self.span.start) as usize
     }
 
     /// The range at its start that has to be read from the segment and [added](Image::set_prefix).
-    pub fn missing_prefix(&self) -> Option<Range<Position>> {
+    pub(crate) fn missing_prefix(&self) -> Option<Range<Position>> {
         self.prefix.is_none().then_some(self.span.start..self.data)
     }
 
-    pub fn set_prefix(&mut self, bytes: Vec<u8>) {
+    pub(crate) fn set_prefix(&mut self, bytes: Vec<u8>) {
         self.prefix = Some(bytes);
     }
 
     /// Adds the bytes of the spilled extents.
-    pub fn prepend(&mut self, extents: impl Iterator<Item = (Extent, Vec<u8>)>) {
+    pub(crate) fn prepend(&mut self, extents: impl Iterator<Item = (Extent, Vec<u8>)>) {
         self.pages.splice(..0, extents.map(|(extent, bytes)| Page::new(extent.start, bytes)));
     }
 
     /// The position and header of each batch, including empty ones, of an image that is in memory.
-    pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
+    pub(crate) fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
         let data = self.span.clone();
         let all = self
             .pages
@@ -316,7 +316,7 @@ impl Image {
     }
 
     /// Fills `buffer` with the bytes from `from` on, and with zeros past the end.
-    pub fn copy_to(&self, from: Position, buffer: &mut [u8]) {
+    pub(crate) fn copy_to(&self, from: Position, buffer: &mut [u8]) {
         let to = from.plus(buffer.len()).min(self.span.end);
         buffer[to.since(from) as usize..].fill(0);
         let mut put = |at: Position, bytes: &[u8]| {

@@ -21,7 +21,7 @@ struct FailedAppend {
 
 /// The faults of one shard.
 #[derive(Debug, Default)]
-pub struct Faults {
+pub(crate) struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
     /// The segments in which a read or a scrub has found corruption, each with the offset after it.
     corruptions: Mutex<BTreeMap<SegmentId, Offset>>,
@@ -33,13 +33,13 @@ pub struct Faults {
 
 impl Faults {
     /// Forgets the failures of writes, before a recovery.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.appends.lock().clear();
         self.logs.lock().clear();
     }
     /// Remembers the error, unless it is the caller's fault or disk pressure already reports it.
     #[cold]
-    pub fn note_append(&self, log: &Arc<SharedLog>, error: &AppendError) {
+    pub(crate) fn note_append(&self, log: &Arc<SharedLog>, error: &AppendError) {
         use AppendError::*;
         if matches!(
             error,
@@ -58,7 +58,7 @@ impl Faults {
     }
 
     /// The last error of each log that has stored nothing since.
-    pub fn appends(&self) -> Vec<AppendError> {
+    pub(crate) fn appends(&self) -> Vec<AppendError> {
         let mut appends = self.appends.lock();
         appends.retain(|_, failed| failed.log.is_open() && failed.log.bounds().written_end <= failed.end);
         appends.values().map(|failed| failed.error.clone()).collect()
@@ -66,7 +66,7 @@ impl Faults {
 
     /// Records why a log rejects appends, or that it has recovered.
     #[cold]
-    pub fn set_failure(&self, log: &Arc<SharedLog>, cause: Option<&DiskError>) {
+    pub(crate) fn set_failure(&self, log: &Arc<SharedLog>, cause: Option<&DiskError>) {
         match cause {
             Some(cause) => self.logs.lock().insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
             None => self.logs.lock().remove(&log.id),
@@ -74,38 +74,38 @@ impl Faults {
     }
 
     /// The logs that reject appends, whether or not one was tried.
-    pub fn logs(&self) -> Vec<(LogId, DiskError)> {
+    pub(crate) fn logs(&self) -> Vec<(LogId, DiskError)> {
         let mut logs = self.logs.lock();
         logs.retain(|_, (log, _)| log.upgrade().is_some_and(|log| log.is_open()));
         logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
     }
 
-    pub fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {
+    pub(crate) fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {
         self.unverified.lock().insert(log.id.clone(), (Arc::downgrade(log), end));
     }
 
     /// The replicas that still have records which could not be compared with their leader's.
-    pub fn unverified(&self) -> Vec<LogId> {
+    pub(crate) fn unverified(&self) -> Vec<LogId> {
         let mut logs = self.unverified.lock();
         logs.retain(|_, (log, end)| log.upgrade().is_some_and(|log| log.is_open() && log.bounds().start < *end));
         logs.keys().cloned().collect()
     }
 
-    pub fn forget_unverified(&self, log: &LogId) {
+    pub(crate) fn forget_unverified(&self, log: &LogId) {
         self.unverified.lock().remove(log);
     }
 
     /// The last failed read of each segment.
-    pub fn reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
+    pub(crate) fn reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
         self.reads.lock().clone()
     }
 
-    pub fn forget_read(&self, segment: &SegmentId) {
+    pub(crate) fn forget_read(&self, segment: &SegmentId) {
         self.reads.lock().remove(segment);
     }
 
     #[cold]
-    pub fn note_corruption(&self, segment: &SegmentId, end: Offset) {
+    pub(crate) fn note_corruption(&self, segment: &SegmentId, end: Offset) {
         let mut corruptions = self.corruptions.lock();
         if corruptions.len() >= READS_MAX {
             corruptions.pop_first();
@@ -114,11 +114,11 @@ impl Faults {
         *known = end.max(*known);
     }
 
-    pub fn corruptions(&self) -> BTreeMap<SegmentId, Offset> {
+    pub(crate) fn corruptions(&self) -> BTreeMap<SegmentId, Offset> {
         self.corruptions.lock().clone()
     }
 
-    pub fn forget_corruption(&self, segment: &SegmentId) {
+    pub(crate) fn forget_corruption(&self, segment: &SegmentId) {
         self.corruptions.lock().remove(segment);
         self.forget_read(segment);
     }

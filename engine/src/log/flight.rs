@@ -83,7 +83,7 @@ pub struct Receipt {
 }
 
 /// An accepted batch waiting to be staged.
-pub struct Queued {
+pub(crate) struct Queued {
     pub batch: Batch,
     pub receipt: Receipt,
     pub arrival: Arrival,
@@ -104,19 +104,19 @@ pub struct Queued {
 impl Queued {
     /// Whether only its write can acknowledge it.
     #[must_use]
-    pub fn awaits_write(&self) -> bool {
+    pub(crate) fn awaits_write(&self) -> bool {
         self.receipt.level > Level::Accepted || self.awaits_space
     }
 
     /// Whether the batch must start a new segment because append time went backwards.
     #[must_use]
-    pub fn rolls(&self) -> bool {
+    pub(crate) fn rolls(&self) -> bool {
         self.receipt.store_time_ms < self.previous_store_time_ms
     }
 }
 
 /// A batch in a write. It holds queue capacity until it reaches its level, or at least is written.
-pub struct Staged {
+pub(crate) struct Staged {
     /// Its `level` is the one that the caller requested.
     pub receipt: Receipt,
     pub arrival: Arrival,
@@ -125,7 +125,7 @@ pub struct Staged {
 }
 
 /// An in-flight write of batches, or of a durable marker (an empty batch).
-pub struct Flight {
+pub(crate) struct Flight {
     pub staged: Vec<Staged>,
     /// Where it starts, if it is an entry of a journal frame.
     pub entry: Option<Cursor>,
@@ -140,13 +140,13 @@ pub struct Flight {
 
 impl Flight {
     /// The strongest level that its batches wait for.
-    pub fn level(&self) -> Option<Level> {
+    pub(crate) fn level(&self) -> Option<Level> {
         self.staged.iter().map(|staged| staged.receipt.level).max()
     }
 }
 
 /// A request waiting for an append to become durable.
-pub struct Waiting<A> {
+pub(crate) struct Waiting<A> {
     pub receipt: Receipt,
     pub reply: Answer<Result<(), AppendError>>,
     pub admitted: A,

@@ -5,7 +5,7 @@ use crate::id::{Cut, SegmentId};
 use strandline_disk::{DiskError, Position};
 
 #[derive(Default)]
-pub struct Health {
+pub(crate) struct Health {
     failure: Option<Box<LogFailure>>,
     resumable: bool,
     retry_at_ns: u64,
@@ -15,51 +15,51 @@ pub struct Health {
 
 impl Health {
     /// Why the log rejects appends.
-    pub fn failure(&self) -> Option<&LogFailure> {
+    pub(crate) fn failure(&self) -> Option<&LogFailure> {
         self.failure.as_deref()
     }
 
-    pub fn is_failed(&self) -> bool {
+    pub(crate) fn is_failed(&self) -> bool {
         self.failure.is_some()
     }
 
     /// Whether the log failed in a way that lost nothing, such as ENOSPC.
-    pub fn is_resumable(&self) -> bool {
+    pub(crate) fn is_resumable(&self) -> bool {
         self.resumable
     }
 
     /// A segment that recovery could not read. The log's true end is then unknown.
-    pub fn unreadable(&self) -> Option<&LogFailure> {
+    pub(crate) fn unreadable(&self) -> Option<&LogFailure> {
         self.failure().filter(|_| self.unreadable)
     }
 
     /// A durable truncation whose dropped bytes are still in the active segment.
-    pub fn uncleared(&self) -> Option<Cut> {
+    pub(crate) fn uncleared(&self) -> Option<Cut> {
         self.uncleared.as_deref().copied()
     }
 
     /// Keeps the first failure. The log can resume only if all its failures were `transient`.
-    pub fn fail(&mut self, failure: LogFailure, transient: bool) {
+    pub(crate) fn fail(&mut self, failure: LogFailure, transient: bool) {
         self.resumable = transient && (self.resumable || !self.is_failed());
         self.failure.get_or_insert_with(|| Box::new(failure));
     }
 
-    pub fn fail_unreadable(&mut self, segment: &SegmentId, source: DiskError) {
+    pub(crate) fn fail_unreadable(&mut self, segment: &SegmentId, source: DiskError) {
         self.failure = Some(Box::new(LogFailure { segment: segment.clone(), position: Position(0), source }));
         self.unreadable = true;
     }
 
-    pub fn set_uncleared(&mut self, cut: Cut) {
+    pub(crate) fn set_uncleared(&mut self, cut: Cut) {
         self.uncleared = Some(Box::new(cut));
     }
 
     /// Makes the current failure last until the store is reopened.
-    pub fn make_permanent(&mut self) {
+    pub(crate) fn make_permanent(&mut self) {
         self.resumable = false;
     }
 
     /// Returns whether an attempt to resume may start now. It allows one per `interval_ns`.
-    pub fn take_attempt(&mut self, now_ns: u64, interval_ns: u64) -> bool {
+    pub(crate) fn take_attempt(&mut self, now_ns: u64, interval_ns: u64) -> bool {
         let due = now_ns >= self.retry_at_ns;
         if due {
             self.retry_at_ns = now_ns.saturating_add(interval_ns);
@@ -68,7 +68,7 @@ impl Health {
     }
 
     /// Lets the next attempt start at once.
-    pub fn reset_attempts(&mut self) {
+    pub(crate) fn reset_attempts(&mut self) {
         self.retry_at_ns = 0;
     }
 

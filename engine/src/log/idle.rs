@@ -19,26 +19,26 @@ impl<A> Log<A> {
     }
 
     /// Whether it is drained, has nothing left to write back, and no operation is using it.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         let busy = self.gate.is_exclusive() || self.gate.has_truncation() || self.segments.is_reopening();
         self.is_drained() && !self.has_backlog() && !busy && !self.meta.is_deleted()
     }
 
     /// Whether it is quiet and its durable end is recorded on disk, so that its files may be closed.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         (self.segments.active().is_some() || self.segments.idle().is_some())
             && self.is_quiet()
             && self.appends.is_marked()
     }
 
     /// Whether a durable marker should be written now.
-    pub fn needs_mark(&self) -> bool {
+    pub(crate) fn needs_mark(&self) -> bool {
         // An exclusive operation may be truncating the place where the marker would go.
         self.is_drained() && !self.gate.is_exclusive() && self.segments.active().is_some() && !self.appends.is_marked()
     }
 
     /// Whether its file was closed without a durable marker, as recovery does when descriptors are scarce.
-    pub fn needs_reopen_for_mark(&self) -> bool {
+    pub(crate) fn needs_reopen_for_mark(&self) -> bool {
         self.segments.idle().is_some()
             && !self.segments.is_reopening()
             && !self.health.is_failed()
@@ -46,16 +46,16 @@ impl<A> Log<A> {
     }
 
     /// The active segment, once it has been written to and the manifest edit that makes it live was submitted.
-    pub fn active_in_manifest(&self) -> Option<&Active> {
+    pub(crate) fn active_in_manifest(&self) -> Option<&Active> {
         self.segments.active().filter(|active| active.announced && !active.is_new())
     }
 
-    pub fn active_file(&self) -> Option<&File> {
+    pub(crate) fn active_file(&self) -> Option<&File> {
         self.segments.active()?.file.as_ref()
     }
 
     /// Closes the active segment's file while appends continue through the journal.
-    pub fn drop_active_file(&mut self) {
+    pub(crate) fn drop_active_file(&mut self) {
         if !self.has_direct_writes()
             && let Some(active) = self.segments.active_mut().filter(|active| !active.is_new())
         {
@@ -64,12 +64,12 @@ impl<A> Log<A> {
     }
 
     /// Whether its active or next segment is open.
-    pub fn has_open_files(&self) -> bool {
+    pub(crate) fn has_open_files(&self) -> bool {
         self.active_file().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing)
     }
 
     /// Closes the active segment's file. Everything staged must be written back.
-    pub fn close_active_file(&mut self) {
+    pub(crate) fn close_active_file(&mut self) {
         if self.active_in_manifest().is_some()
             && let Some(active) = self.segments.take_active()
         {
@@ -82,7 +82,7 @@ impl<A> Log<A> {
     }
 
     /// The edit that records the log as clean, if it is drained, written back and has its durable marker.
-    pub fn clean_edit(&self) -> Option<Edit> {
+    pub(crate) fn clean_edit(&self) -> Option<Edit> {
         if !self.is_drained() || self.has_backlog() || !self.appends.is_marked() {
             return None;
         }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub store: StoreId,
     pub store_incarnation: StoreIncarnation,
     pub incarnation: Option<NonZeroU64>,
@@ -15,7 +15,7 @@ pub struct Origin {
 }
 
 #[derive(Debug, Default)]
-pub struct Lineage {
+pub(crate) struct Lineage {
     origin: OnceLock<Origin>,
     /// The store's current incarnation. It exceeds that of `origin` once the store is reopened in place.
     store_incarnation: AtomicU64,
@@ -26,30 +26,30 @@ pub struct Lineage {
 
 impl Lineage {
     /// Call it before the log is handed out, and after each recovery.
-    pub fn begin(&self, origin: Origin, epoch: Epoch) {
+    pub(crate) fn begin(&self, origin: Origin, epoch: Epoch) {
         self.origin.get_or_init(|| origin);
         self.store_incarnation.store(origin.store_incarnation.0, Ordering::Release);
         self.set_epoch(epoch);
     }
 
     /// The store incarnations during which callers have held this handle.
-    pub fn store_incarnations(&self) -> std::ops::RangeInclusive<u64> {
+    pub(crate) fn store_incarnations(&self) -> std::ops::RangeInclusive<u64> {
         self.origin().map_or(0, |origin| origin.store_incarnation.0)..=self.store_incarnation.load(Ordering::Acquire)
     }
 
-    pub fn origin(&self) -> Option<Origin> {
+    pub(crate) fn origin(&self) -> Option<Origin> {
         self.origin.get().copied()
     }
 
-    pub fn incarnation(&self) -> Option<NonZeroU64> {
+    pub(crate) fn incarnation(&self) -> Option<NonZeroU64> {
         self.origin()?.incarnation
     }
 
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    pub fn set_epoch(&self, epoch: Epoch) {
+    pub(crate) fn set_epoch(&self, epoch: Epoch) {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 }

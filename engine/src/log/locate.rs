@@ -8,7 +8,7 @@ use crate::segment::time::Time;
 
 /// Where a read starts.
 #[derive(Debug)]
-pub enum ReadStart<'a> {
+pub(crate) enum ReadStart<'a> {
     /// The index of a rolled or idle segment in `SegmentList::closed`.
     Closed(usize),
     /// The active segment, or the [rolled](super::Rolled) one that still has a backlog.
@@ -21,7 +21,7 @@ pub enum ReadStart<'a> {
 /// # Errors
 /// [`ReadError::OutOfRange`], or [`ReadError::Disk`] in or after an unrecovered segment: its extent is unknown, so it
 /// must not look like the end of the log.
-pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<ReadStart<'_>, ReadError> {
+pub(crate) fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<ReadStart<'_>, ReadError> {
     let end =
         if past_durable { log.appends.written_end().max(log.appends.durable_end()) } else { log.appends.durable_end() };
     if let Some(unread) = log.health.unreadable().filter(|_| offset >= end) {
@@ -52,7 +52,12 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Rea
 ///
 /// # Errors
 /// [`ReadError::Disk`] if an unrecovered segment may hold it.
-pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> Result<ReadStart<'_>, ReadError> {
+pub(crate) fn locate_time<A>(
+    log: &Log<A>,
+    time: Time,
+    from: Offset,
+    until: Offset,
+) -> Result<ReadStart<'_>, ReadError> {
     let from = from.max(log.meta.start());
     // A linear search, because append times go backwards after a clock correction.
     let first = log.segments.closed().partition_point(|closed| closed.end <= from);

@@ -4,7 +4,7 @@ use crate::id::{Cleaned, Cut, Epoch, Offset};
 
 /// Each setter is called once the matching manifest edit is durable.
 #[derive(Default)]
-pub struct Meta {
+pub(crate) struct Meta {
     start: Offset,
     epoch: Epoch,
     fence: Option<Offset>,
@@ -20,36 +20,36 @@ pub struct Meta {
 }
 
 impl Meta {
-    pub fn new(start: Offset, epoch: Epoch, fence: Option<Offset>, cleaned: Option<Cleaned>) -> Meta {
+    pub(crate) fn new(start: Offset, epoch: Epoch, fence: Option<Offset>, cleaned: Option<Cleaned>) -> Meta {
         Meta { start, epoch, fence, cleaned: cleaned.map(Box::new), ..Meta::default() }
     }
 
     /// The first readable offset.
-    pub fn start(&self) -> Offset {
+    pub(crate) fn start(&self) -> Offset {
         self.start
     }
 
     /// Incremented by each truncation.
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
     /// If set, the log accepts only replicated batches, up to this offset.
-    pub fn fence(&self) -> Option<Offset> {
+    pub(crate) fn fence(&self) -> Option<Offset> {
         self.fence
     }
 
     /// Compaction progress.
-    pub fn cleaned(&self) -> Option<Cleaned> {
+    pub(crate) fn cleaned(&self) -> Option<Cleaned> {
         self.cleaned.as_deref().copied()
     }
 
     /// The lowest truncation point since compaction progress was last recorded.
-    pub fn truncated_since_cleaned(&self) -> Option<Offset> {
+    pub(crate) fn truncated_since_cleaned(&self) -> Option<Offset> {
         self.truncated_since_cleaned
     }
 
-    pub fn is_deleted(&self) -> bool {
+    pub(crate) fn is_deleted(&self) -> bool {
         self.deleted
     }
 
@@ -57,13 +57,13 @@ impl Meta {
         self.fence = until;
     }
 
-    pub fn set_cleaned(&mut self, cleaned: Cleaned) {
+    pub(crate) fn set_cleaned(&mut self, cleaned: Cleaned) {
         self.cleaned = Some(Box::new(cleaned));
         self.truncated_since_cleaned = None;
     }
 
     /// Notes that the log may now have offset gaps.
-    pub fn allow_gaps(&mut self) {
+    pub(crate) fn allow_gaps(&mut self) {
         self.cleaned.get_or_insert_default();
     }
 
@@ -80,7 +80,7 @@ impl Meta {
         self.truncated_since_cleaned = Some(self.truncated_since_cleaned.map_or(end, |cut| cut.min(end)));
     }
 
-    pub fn reset_start(&mut self, start: Offset) {
+    pub(crate) fn reset_start(&mut self, start: Offset) {
         self.start = start;
     }
 

@@ -15,8 +15,8 @@ const OVERHEAD_BYTES: usize = 176;
 /// Capacities have this many bits after their highest, which wastes at most an eighth.
 const CLASS_BITS: u32 = 3;
 
-pub type PageBytes = AppendOnly<PageMeta>;
-pub type PageWriter = Appender<PageMeta>;
+pub(crate) type PageBytes = AppendOnly<PageMeta>;
+pub(crate) type PageWriter = Appender<PageMeta>;
 
 #[derive(Default)]
 pub struct PageMeta {
@@ -85,7 +85,7 @@ impl Page {
 }
 
 /// Collects whole batches from consecutive pages, without copying them.
-pub struct PageRead {
+pub(crate) struct PageRead {
     pub batches: Vec<StoredBatch>,
     /// The offsets that are still to be read.
     pub offsets: Range<Offset>,
@@ -93,13 +93,13 @@ pub struct PageRead {
 }
 
 impl PageRead {
-    pub fn new(offsets: Range<Offset>, bytes: usize) -> PageRead {
+    pub(crate) fn new(offsets: Range<Offset>, bytes: usize) -> PageRead {
         PageRead { batches: Vec::new(), offsets, bytes }
     }
 
     /// Adds the wanted batches of `page`. Returns whether the read continues in the next page.
     #[inline]
-    pub fn extend(&mut self, page: &Page) -> bool {
+    pub(crate) fn extend(&mut self, page: &Page) -> bool {
         let PageMeta { header, hints } = &page.bytes.meta;
         if let Some((header, payload_start)) = header.as_deref() {
             return self.push(page, header, 0, *payload_start) && !self.offsets.is_empty();
@@ -153,7 +153,7 @@ impl PageRead {
 
 /// Free pages by capacity. The allocator would touch several cold chunks for each.
 #[derive(Default)]
-pub struct PagePool {
+pub(crate) struct PagePool {
     /// A logical clock for the age of pages: the total bytes that have entered the tail cache.
     pub clock: u64,
     classes: Vec<Vec<Arc<PageBytes>>>,
@@ -171,12 +171,12 @@ fn class_of(bytes: usize) -> (usize, usize) {
 }
 
 impl PagePool {
-    pub fn new(bytes_max: usize) -> PagePool {
+    pub(crate) fn new(bytes_max: usize) -> PagePool {
         PagePool { bytes_max, ..PagePool::default() }
     }
 
     /// An empty page for at least `bytes`.
-    pub fn take(&mut self, start: Cursor, bytes: usize) -> (Page, PageWriter) {
+    pub(crate) fn take(&mut self, start: Cursor, bytes: usize) -> (Page, PageWriter) {
         let (class, capacity) = class_of(bytes);
         let free = self.classes.get_mut(class).and_then(Vec::pop).inspect(|_| self.bytes -= capacity + OVERHEAD_BYTES);
         if free.is_none() && self.refused > 4 * self.bytes_max {
@@ -188,7 +188,7 @@ impl PagePool {
     }
 
     /// Keeps a page from [`PagePool::take`], unless a reader still has it.
-    pub fn put(&mut self, page: Page) {
+    pub(crate) fn put(&mut self, page: Page) {
         if self.bytes + page.memory() > self.bytes_max {
             self.refused += page.memory();
         } else if Arc::strong_count(&page.bytes) == 1 {

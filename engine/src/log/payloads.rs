@@ -8,14 +8,14 @@ use strandline_disk::prefetch::prefetch_for_write;
 /// Larger buffers are not kept.
 const BUFFER_BYTES_MAX: usize = 2 << 20;
 /// A thread refills its local cache with up to `TAKEN_AT_ONCE` buffers, and stops once they total this many bytes.
-pub const TAKEN_BYTES: usize = 64 << 10;
+pub(crate) const TAKEN_BYTES: usize = 64 << 10;
 /// Beyond this length, the hardware prefetcher keeps up with a copy.
-pub const PREFETCH_BYTES: usize = 1280;
+pub(crate) const PREFETCH_BYTES: usize = 1280;
 const TAKEN_AT_ONCE: usize = 32;
 
 /// Frees most of a large buffer that holds a small payload. Otherwise every pooled buffer would grow to the largest batch.
 #[inline]
-pub fn trimmed(payload: Vec<u8>) -> Vec<u8> {
+pub(crate) fn trimmed(payload: Vec<u8>) -> Vec<u8> {
     if payload.capacity() > TAKEN_BYTES.max(4 * payload.len()) { payload.as_slice().to_vec() } else { payload }
 }
 
@@ -32,14 +32,14 @@ struct Free {
 
 #[derive(Debug)]
 #[repr(align(128))]
-pub struct PayloadPool {
+pub(crate) struct PayloadPool {
     free: Mutex<Free>,
     buffers_max: usize,
     bytes_max: usize,
 }
 
 impl PayloadPool {
-    pub fn new(buffers_max: usize, bytes_max: usize) -> PayloadPool {
+    pub(crate) fn new(buffers_max: usize, bytes_max: usize) -> PayloadPool {
         PayloadPool { free: Mutex::default(), buffers_max, bytes_max }
     }
 
@@ -49,7 +49,7 @@ impl PayloadPool {
 
     /// A buffer with stale contents, or a new one.
     #[inline]
-    pub fn take(&self) -> Vec<u8> {
+    pub(crate) fn take(&self) -> Vec<u8> {
         let take = |taken: &RefCell<Vec<Vec<u8>>>| {
             let mut taken = taken.borrow_mut();
             let buffer = taken.pop().or_else(|| self.refill(&mut taken));
@@ -76,7 +76,7 @@ impl PayloadPool {
     }
 
     /// Keeps the buffers that fit, and frees the others.
-    pub fn give_back(&self, buffers: impl Iterator<Item = Vec<u8>>) {
+    pub(crate) fn give_back(&self, buffers: impl Iterator<Item = Vec<u8>>) {
         let mut buffers = buffers.filter(|buffer| (1..=BUFFER_BYTES_MAX).contains(&buffer.capacity())).peekable();
         if buffers.peek().is_none() {
             return;

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use strandline_disk::Position;
 
 /// How far a store timestamp may be ahead of the clock, in ms.
-pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
+pub(crate) const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 /// After this many batches in a row that overlapped no other, their producer is taken to wait for each.
 const SEQUENTIAL_BATCHES: u8 = 16;
 
@@ -25,7 +25,7 @@ const LONG_LISTS_MAX: usize = 64;
 
 /// The points at which accepted batches were dropped. Earlier receipts are void from there on.
 #[derive(Clone, Default)]
-pub struct Losses {
+pub(crate) struct Losses {
     count: u32,
     /// For each loss: its sequence number and the first offset dropped. Both ascend.
     from: Vec<(u32, Offset)>,
@@ -68,18 +68,18 @@ struct FlushState {
 /// A shard's empty queues. A log has its own only while it has appends, so they stay in the CPU's cache, and idle logs
 /// take no memory for them.
 #[derive(Default)]
-pub struct SpareQueues(Vec<(VecDeque<Queued>, VecDeque<Flight>)>);
+pub(crate) struct SpareQueues(Vec<(VecDeque<Queued>, VecDeque<Flight>)>);
 
 /// A shard's empty lists for the batches of a write.
 #[derive(Default)]
-pub struct SpareLists(Vec<Vec<Staged>>);
+pub(crate) struct SpareLists(Vec<Vec<Staged>>);
 
 impl SpareLists {
-    pub fn take(&mut self) -> Vec<Staged> {
+    pub(crate) fn take(&mut self) -> Vec<Staged> {
         self.0.pop().unwrap_or_default()
     }
 
-    pub fn put(&mut self, list: Vec<Staged>) {
+    pub(crate) fn put(&mut self, list: Vec<Staged>) {
         if self.0.len() < LONG_LISTS_MAX || list.capacity() <= SPARE_SLOTS_MAX {
             self.0.push(list);
         }
@@ -94,7 +94,7 @@ fn free_if_long<T>(queue: &mut VecDeque<T>, logs: usize) {
 }
 
 /// `A` is the admission permit that a waiter holds.
-pub struct Pipeline<A> {
+pub(crate) struct Pipeline<A> {
     ends: Ends,
     flush: FlushState,
     pub losses: Losses,
@@ -138,58 +138,58 @@ impl<A> Pipeline<A> {
     }
 
     /// The offset of the next record to be accepted.
-    pub fn end(&self) -> Offset {
+    pub(crate) fn end(&self) -> Offset {
         self.ends.accepted
     }
 
-    pub fn staged_end(&self) -> Offset {
+    pub(crate) fn staged_end(&self) -> Offset {
         self.ends.staged
     }
 
-    pub fn written_end(&self) -> Offset {
+    pub(crate) fn written_end(&self) -> Offset {
         self.ends.written
     }
 
-    pub fn durable_end(&self) -> Offset {
+    pub(crate) fn durable_end(&self) -> Offset {
         self.ends.durable
     }
 
     /// Whether the durable end is recorded on disk.
-    pub fn is_marked(&self) -> bool {
+    pub(crate) fn is_marked(&self) -> bool {
         self.ends.marked >= self.ends.durable
     }
 
-    pub fn last_store_time_ms(&self) -> u64 {
+    pub(crate) fn last_store_time_ms(&self) -> u64 {
         self.last_store_time_ms
     }
 
     /// When the last write or flush completed, in ns since boot.
-    pub fn last_commit_ns(&self) -> u64 {
+    pub(crate) fn last_commit_ns(&self) -> u64 {
         self.last_commit_ns
     }
 
-    pub fn accepted_batches(&self) -> u64 {
+    pub(crate) fn accepted_batches(&self) -> u64 {
         self.accepted_batches
     }
 
-    pub fn accepted_bytes(&self) -> u64 {
+    pub(crate) fn accepted_bytes(&self) -> u64 {
         self.accepted_bytes
     }
 
     /// The rate at which payload arrives.
-    pub fn rate(&self) -> Rate {
+    pub(crate) fn rate(&self) -> Rate {
         self.rate
     }
 
     /// Whether no further batch will come before the queued ones are acknowledged, as from a replica, an atomic write
     /// or a producer with one append in flight.
-    pub fn has_blocked_producer(&self) -> bool {
+    pub(crate) fn has_blocked_producer(&self) -> bool {
         let is_sequential = self.lone_batches >= SEQUENTIAL_BATCHES;
         self.queued.back().is_some_and(|last| last.awaits_write() && (last.repairs || is_sequential))
     }
 
     /// Takes the ticket of the queued `Accepted` batch at this offset, if it only waited for a shorter queue.
-    pub fn take_deferred(&mut self, first: Offset) -> Option<(&Batch, Ticket)> {
+    pub(crate) fn take_deferred(&mut self, first: Offset) -> Option<(&Batch, Ticket)> {
         let index = self.queued.binary_search_by_key(&first, |queued| queued.receipt.first).ok()?;
         let may_be_rejected = self.queued[0].awaits_space;
         let queued = &mut self.queued[index];
@@ -200,77 +200,77 @@ impl<A> Pipeline<A> {
     }
 
     /// Makes the I/O scheduler count the latency of the queued batches from `arrival` at the earliest.
-    pub fn postpone_arrivals(&mut self, arrival: Arrival) {
+    pub(crate) fn postpone_arrivals(&mut self, arrival: Arrival) {
         for queued in &mut self.queued {
             queued.arrival = queued.arrival.max(arrival);
         }
     }
 
-    pub fn queued(&self) -> &VecDeque<Queued> {
+    pub(crate) fn queued(&self) -> &VecDeque<Queued> {
         &self.queued
     }
 
     /// Flags the first queued batch as waiting for disk space.
-    pub fn await_space(&mut self) {
+    pub(crate) fn await_space(&mut self) {
         self.queued.front_mut().into_iter().for_each(|first| first.awaits_space = true);
     }
 
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 
     /// Whether a caller waits for the write of a queued batch.
-    pub fn has_queued_caller(&self) -> bool {
+    pub(crate) fn has_queued_caller(&self) -> bool {
         self.ends.awaited > self.ends.staged
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    pub fn flights(&self) -> &VecDeque<Flight> {
+    pub(crate) fn flights(&self) -> &VecDeque<Flight> {
         &self.flights
     }
 
-    pub fn is_flushing(&self) -> bool {
+    pub(crate) fn is_flushing(&self) -> bool {
         self.flush.in_flight
     }
 
-    pub fn has_io(&self) -> bool {
+    pub(crate) fn has_io(&self) -> bool {
         self.flush.in_flight || !self.flights.is_empty()
     }
 
     /// Whether a flush is running or certain to come.
-    pub fn expects_flush(&self) -> bool {
+    pub(crate) fn expects_flush(&self) -> bool {
         !self.unflushed.is_empty() || self.flush.in_flight || self.flush.requested
     }
 
-    pub fn is_flush_urgent(&self) -> bool {
+    pub(crate) fn is_flush_urgent(&self) -> bool {
         self.ends.durable < self.flush.through
     }
 
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         !self.waiters.is_empty()
     }
 
     /// Sets every end except the one recorded on disk (`marked`). Nothing may be queued or in flight.
-    pub fn reset_to(&mut self, end: Offset) {
+    pub(crate) fn reset_to(&mut self, end: Offset) {
         self.ends =
             Ends { accepted: end, staged: end, written: end, durable: end, marked: self.ends.marked, awaited: end };
     }
 
-    pub fn set_marked_end(&mut self, end: Offset) {
+    pub(crate) fn set_marked_end(&mut self, end: Offset) {
         self.ends.marked = end;
     }
 
     /// Continues timestamps from the newest batch on disk; 0 stands for no batch.
-    pub fn restore_store_time(&mut self, last_ms: u64) {
+    pub(crate) fn restore_store_time(&mut self, last_ms: u64) {
         if last_ms > 0 {
             self.last_store_time_ms = last_ms;
         }
     }
 
-    pub fn touch(&mut self, now_ns: u64) {
+    pub(crate) fn touch(&mut self, now_ns: u64) {
         self.last_commit_ns = now_ns;
     }
 
@@ -281,13 +281,13 @@ impl<A> Pipeline<A> {
     }
 
     /// The receipt for the next batch.
-    pub fn next_receipt(&self, records: u32, level: Level, wall_ms: u64) -> Receipt {
+    pub(crate) fn next_receipt(&self, records: u32, level: Level, wall_ms: u64) -> Receipt {
         let (first, store_time_ms) = (self.end(), self.stamp(wall_ms));
         Receipt { first, end: first.plus(u64::from(records)), store_time_ms, level, losses: self.losses.count }
     }
 
     #[inline]
-    pub fn borrow_queues(&mut self, spare: &mut SpareQueues) {
+    pub(crate) fn borrow_queues(&mut self, spare: &mut SpareQueues) {
         if self.queued.capacity() == 0
             && self.flights.is_empty()
             && let Some(queues) = spare.0.pop()
@@ -298,7 +298,7 @@ impl<A> Pipeline<A> {
 
     /// Shares or frees the queues that are empty. The shard has this many `logs`.
     #[inline]
-    pub fn return_queues(&mut self, spare: &mut SpareQueues, logs: usize) {
+    pub(crate) fn return_queues(&mut self, spare: &mut SpareQueues, logs: usize) {
         free_if_long(&mut self.queued, logs);
         free_if_long(&mut self.flights, logs);
         if self.queued.is_empty() && self.flights.is_empty() && self.queued.capacity() <= SPARE_SLOTS_MAX {
@@ -311,7 +311,7 @@ impl<A> Pipeline<A> {
     }
 
     #[inline]
-    pub fn enqueue(&mut self, queued: Queued, now_ns: u64) {
+    pub(crate) fn enqueue(&mut self, queued: Queued, now_ns: u64) {
         self.lone_batches =
             if self.ends.written < self.ends.accepted { 0 } else { self.lone_batches.saturating_add(1) };
         self.rate.add(queued.batch.payload().len(), now_ns);
@@ -327,20 +327,20 @@ impl<A> Pipeline<A> {
 
     /// Takes the next batch for a write.
     #[inline]
-    pub fn stage_next(&mut self) -> Option<Queued> {
+    pub(crate) fn stage_next(&mut self) -> Option<Queued> {
         let next = self.queued.front()?;
         self.queued_bytes -= next.batch.payload().len();
         self.ends.staged = next.receipt.end;
         self.queued.pop_front()
     }
 
-    pub fn begin_write(&mut self, flight: Flight) {
+    pub(crate) fn begin_write(&mut self, flight: Flight) {
         push_sparingly(&mut self.flights, flight);
     }
 
     /// Notes that the journal entry which ends at `end` is written but not durable. Removes and returns its batches
     /// that do not wait for durability.
-    pub fn take_written(&mut self, end: Position) -> impl Iterator<Item = Staged> {
+    pub(crate) fn take_written(&mut self, end: Position) -> impl Iterator<Item = Staged> {
         let flight = self
             .flights
             .iter_mut()
@@ -351,7 +351,7 @@ impl<A> Pipeline<A> {
     }
 
     /// Completes the write that ends at `end`.
-    pub fn complete_write(&mut self, end: Position) {
+    pub(crate) fn complete_write(&mut self, end: Position) {
         if let Some(flight) = self.flights.iter_mut().find(|flight| flight.end == end && !flight.completed) {
             flight.completed = true;
         }
@@ -369,40 +369,40 @@ impl<A> Pipeline<A> {
         self.ends.durable = self.ends.durable.max(end);
     }
 
-    pub fn hold_until_flushed(&mut self, staged: Staged) {
+    pub(crate) fn hold_until_flushed(&mut self, staged: Staged) {
         self.unflushed.push_back(staged);
     }
 
-    pub fn pop_flushed(&mut self, logs: usize) -> Option<Staged> {
+    pub(crate) fn pop_flushed(&mut self, logs: usize) -> Option<Staged> {
         let flushed = self.unflushed.pop_front_if(|staged| staged.receipt.end <= self.ends.durable);
         free_if_long(&mut self.unflushed, logs);
         flushed
     }
 
     /// Returns false if a flush was already requested.
-    pub fn request_flush(&mut self) -> bool {
+    pub(crate) fn request_flush(&mut self) -> bool {
         !std::mem::replace(&mut self.flush.requested, true)
     }
 
-    pub fn flush_through(&mut self, end: Offset) {
+    pub(crate) fn flush_through(&mut self, end: Offset) {
         self.flush.through = self.flush.through.max(end);
     }
 
     /// Consumes the flush request, with or without starting a flush.
-    pub fn take_flush_request(&mut self, started: bool) {
+    pub(crate) fn take_flush_request(&mut self, started: bool) {
         (self.flush.requested, self.flush.in_flight) = (false, started);
     }
 
-    pub fn end_flush(&mut self) {
+    pub(crate) fn end_flush(&mut self) {
         self.flush.in_flight = false;
     }
 
     /// Starts the flush interval unless it is running, and returns when it began.
-    pub fn start_flush_interval(&mut self, now_ns: u64) -> u64 {
+    pub(crate) fn start_flush_interval(&mut self, now_ns: u64) -> u64 {
         *self.flush.dirty_since_ns.get_or_insert(now_ns)
     }
 
-    pub fn stop_flush_interval(&mut self) {
+    pub(crate) fn stop_flush_interval(&mut self) {
         self.flush.dirty_since_ns = None;
     }
 
@@ -410,7 +410,7 @@ impl<A> Pipeline<A> {
         (self.flush.through, self.flush.dirty_since_ns) = (self.ends.durable, None);
     }
 
-    pub fn add_waiter(&mut self, waiter: Waiting<A>) {
+    pub(crate) fn add_waiter(&mut self, waiter: Waiting<A>) {
         self.waiters.push(waiter);
     }
 
@@ -438,7 +438,7 @@ impl<A> Pipeline<A> {
     }
 
     /// Fails every batch whose write has completed and that is not acknowledged yet.
-    pub fn fail_written(&mut self, error: &AppendError, ledger: &mut Ledger) {
+    pub(crate) fn fail_written(&mut self, error: &AppendError, ledger: &mut Ledger) {
         let completed =
             self.flights.iter_mut().filter(|flight| flight.completed).flat_map(|flight| flight.staged.drain(..));
         for Staged { ticket, payload_bytes, .. } in self.unflushed.drain(..).chain(completed) {

@@ -7,7 +7,7 @@ use strandline_disk::BLOCK;
 /// How many rolled segments count as a log's recent data.
 const RECENT_SEGMENTS: usize = 3;
 /// The bytes that the active and the next segment may each allocate, however little data the log has.
-pub const BYTES_MIN: u64 = 128 << 10;
+pub(crate) const BYTES_MIN: u64 = 128 << 10;
 /// Among `MANY_LOGS`, a log with at most a block of data starts with room for the header, two blocks and the index.
 const SMALL_BYTES: u64 = 20 << 10;
 const MANY_LOGS: usize = 256;
@@ -27,18 +27,18 @@ fn active_bytes<A>(log: &Log<A>) -> u64 {
 }
 
 /// How far one of a shard's `logs` may allocate ahead of its data.
-pub fn headroom<A>(log: &Log<A>, logs: usize) -> u64 {
+pub(crate) fn headroom<A>(log: &Log<A>, logs: usize) -> u64 {
     let most = (AHEAD_BYTES / logs.max(1) as u64).max(STEP_BYTES_MIN);
     ((recent(log).sum::<u64>() + active_bytes(log)) / 2 + BYTES_MIN).min(most)
 }
 
 /// How much a log's next segment is likely to hold, from its recent segments and the appends that wait for it.
-pub fn expected_bytes<A>(log: &Log<A>) -> u64 {
+pub(crate) fn expected_bytes<A>(log: &Log<A>) -> u64 {
     recent(log).chain([active_bytes(log), log.appends.queued_bytes() as u64]).max().unwrap_or(0)
 }
 
 /// The first allocation of a log's next file of `size` bytes.
-pub fn for_next_segment<A>(log: &Log<A>, size: u64, logs: usize) -> u64 {
+pub(crate) fn for_next_segment<A>(log: &Log<A>, size: u64, logs: usize) -> u64 {
     if logs > MANY_LOGS && expected_bytes(log) <= BLOCK as u64 {
         return SMALL_BYTES.min(size);
     }

@@ -4,21 +4,21 @@
 const PERIOD_BITS: u32 = 27;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Rate {
+pub(crate) struct Rate {
     bytes: u32,
     period: u32,
 }
 
 impl Rate {
     #[inline]
-    pub fn add(&mut self, bytes: usize, now_ns: u64) {
+    pub(crate) fn add(&mut self, bytes: usize, now_ns: u64) {
         self.bytes = self.count(now_ns).saturating_add(bytes as u32);
         self.period = (now_ns >> PERIOD_BITS) as u32;
     }
 
     /// The bytes to expect in the next `ns`.
     #[inline]
-    pub fn bytes_in(&self, ns: u64, now_ns: u64) -> usize {
+    pub(crate) fn bytes_in(&self, ns: u64, now_ns: u64) -> usize {
         // The earlier periods together weigh as much as one.
         let counted_ns = (1 << PERIOD_BITS) + now_ns % (1 << PERIOD_BITS);
         (f64::from(self.count(now_ns)) * ns as f64 / counted_ns as f64) as usize

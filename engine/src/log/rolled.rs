@@ -8,7 +8,7 @@ use super::backlog::Backlog;
 use crate::id::Offset;
 use crate::segment::active::Active;
 
-pub struct Rolled {
+pub(crate) struct Rolled {
     /// The segment as it was at the roll. The log also lists it as closed.
     pub segment: Active,
     pub end: Offset,
@@ -18,31 +18,31 @@ pub struct Rolled {
 
 impl<A> Log<A> {
     /// Whether any of its batches awaits write-back.
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty() || self.rolled.is_some()
     }
 
     /// The backlog that is written back first. The journal frames that it keeps include those of the other.
-    pub fn oldest_backlog(&self) -> &Backlog {
+    pub(crate) fn oldest_backlog(&self) -> &Backlog {
         self.rolled.as_ref().map_or(&self.backlog, |rolled| &rolled.backlog)
     }
 
-    pub fn oldest_backlog_mut(&mut self) -> &mut Backlog {
+    pub(crate) fn oldest_backlog_mut(&mut self) -> &mut Backlog {
         self.rolled.as_mut().map_or(&mut self.backlog, |rolled| &mut rolled.backlog)
     }
 
     /// The memory of both backlogs.
-    pub fn backlog_memory(&self) -> usize {
+    pub(crate) fn backlog_memory(&self) -> usize {
         self.backlog.memory() + self.rolled.as_ref().map_or(0, |rolled| rolled.backlog.memory())
     }
 
     /// The rolled segment, if `offset` is in it.
-    pub fn rolled_at(&self, offset: Offset) -> Option<&Rolled> {
+    pub(crate) fn rolled_at(&self, offset: Offset) -> Option<&Rolled> {
         self.rolled.as_deref().filter(|rolled| (rolled.segment.base..rolled.end).contains(&offset))
     }
 
     /// The backlog and the end of the active or the rolled segment, given the log's `end`.
-    pub fn backlog_of(&self, segment: &Active, end: Offset) -> (&Backlog, Offset) {
+    pub(crate) fn backlog_of(&self, segment: &Active, end: Offset) -> (&Backlog, Offset) {
         match self.rolled.as_deref() {
             Some(rolled) if rolled.segment.uid == segment.uid => (&rolled.backlog, rolled.end),
             _ => (&self.backlog, end),

@@ -19,7 +19,7 @@ pub struct IdleSegment {
 
 /// The state of changing the active segment's allocation.
 #[derive(Default)]
-pub enum Growth {
+pub(crate) enum Growth {
     #[default]
     None,
     Running,
@@ -28,7 +28,7 @@ pub enum Growth {
 }
 
 #[derive(Default)]
-pub struct SegmentList {
+pub(crate) struct SegmentList {
     closed: VecDeque<Closed>,
     active: Option<Box<Active>>,
     idle: Option<Box<IdleSegment>>,
@@ -41,79 +41,79 @@ pub struct SegmentList {
 
 impl SegmentList {
     /// The rolled segments, oldest first, followed by the idle one if there is one.
-    pub fn closed(&self) -> &VecDeque<Closed> {
+    pub(crate) fn closed(&self) -> &VecDeque<Closed> {
         &self.closed
     }
 
-    pub fn closed_mut(&mut self) -> impl Iterator<Item = &mut Closed> {
+    pub(crate) fn closed_mut(&mut self) -> impl Iterator<Item = &mut Closed> {
         self.closed.iter_mut()
     }
 
-    pub fn get(&self, seq: Seq) -> Option<&Closed> {
+    pub(crate) fn get(&self, seq: Seq) -> Option<&Closed> {
         self.closed.get(self.index_of(seq)?)
     }
 
     /// A segment's index among the closed ones.
-    pub fn index_of(&self, seq: Seq) -> Option<usize> {
+    pub(crate) fn index_of(&self, seq: Seq) -> Option<usize> {
         self.closed.binary_search_by_key(&seq, |closed| closed.id.seq).ok()
     }
 
-    pub fn get_mut(&mut self, seq: Seq) -> Option<&mut Closed> {
+    pub(crate) fn get_mut(&mut self, seq: Seq) -> Option<&mut Closed> {
         self.index_of(seq).map(|index| &mut self.closed[index])
     }
 
-    pub fn active(&self) -> Option<&Active> {
+    pub(crate) fn active(&self) -> Option<&Active> {
         self.active.as_deref()
     }
 
-    pub fn active_mut(&mut self) -> Option<&mut Active> {
+    pub(crate) fn active_mut(&mut self) -> Option<&mut Active> {
         self.active.as_deref_mut()
     }
 
-    pub fn idle(&self) -> Option<&IdleSegment> {
+    pub(crate) fn idle(&self) -> Option<&IdleSegment> {
         self.idle.as_deref()
     }
 
     /// The idle segment's entry among the closed ones.
-    pub fn idle_entry(&self) -> Option<&Closed> {
+    pub(crate) fn idle_entry(&self) -> Option<&Closed> {
         self.closed.back().filter(|last| self.is_idle(last.id.seq))
     }
 
-    pub fn is_active(&self, seq: Seq) -> bool {
+    pub(crate) fn is_active(&self, seq: Seq) -> bool {
         self.active().is_some_and(|active| active.id.seq == seq)
     }
 
-    pub fn is_idle(&self, seq: Seq) -> bool {
+    pub(crate) fn is_idle(&self, seq: Seq) -> bool {
         self.idle().is_some_and(|idle| idle.seq == seq)
     }
 
     /// Whether the manifest records the log's end. It must record the log as dirty before the next write.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.clean
     }
 
-    pub fn needs_reopen(&self) -> bool {
+    pub(crate) fn needs_reopen(&self) -> bool {
         self.clean || self.idle.is_some()
     }
 
-    pub fn is_reopening(&self) -> bool {
+    pub(crate) fn is_reopening(&self) -> bool {
         self.reopening
     }
 
-    pub fn is_compacting(&self, uid: Uid) -> bool {
+    pub(crate) fn is_compacting(&self, uid: Uid) -> bool {
         self.compacting.contains(&uid)
     }
 
-    pub fn growth(&self) -> &Growth {
+    pub(crate) fn growth(&self) -> &Growth {
         &self.growth
     }
 
-    pub fn set_growth(&mut self, growth: Growth) {
+    pub(crate) fn set_growth(&mut self, growth: Growth) {
         self.growth = growth;
     }
 
     /// Records the allocation of the active or idle segment, if it is this file.
-    pub fn set_allocated(&mut self, uid: Uid, bytes: u64) {
+    pub(crate) fn set_allocated(&mut self, uid: Uid, bytes: u64) {
         match (&mut self.active, self.closed.back_mut()) {
             (Some(active), _) if active.uid == uid => active.set_allocated(bytes),
             (_, Some(last)) if last.uid == uid => last.allocated = bytes,
@@ -121,23 +121,23 @@ impl SegmentList {
         }
     }
 
-    pub fn set_clean(&mut self, clean: bool) {
+    pub(crate) fn set_clean(&mut self, clean: bool) {
         self.clean = clean;
     }
 
-    pub fn set_reopening(&mut self, reopening: bool) {
+    pub(crate) fn set_reopening(&mut self, reopening: bool) {
         self.reopening = reopening;
     }
 
-    pub fn set_compacting(&mut self, files: Vec<Uid>) {
+    pub(crate) fn set_compacting(&mut self, files: Vec<Uid>) {
         self.compacting = files;
     }
 
-    pub fn reserve(&mut self, count: usize) {
+    pub(crate) fn reserve(&mut self, count: usize) {
         self.closed.reserve_exact(count);
     }
 
-    pub fn push(&mut self, closed: Closed) {
+    pub(crate) fn push(&mut self, closed: Closed) {
         // Doubling would waste up to half of a large store's memory.
         if self.closed.len() == self.closed.capacity() {
             self.reserve(self.closed.len() / 8 + 1);
@@ -145,17 +145,17 @@ impl SegmentList {
         self.closed.push_back(closed);
     }
 
-    pub fn push_front(&mut self, closed: Closed) {
+    pub(crate) fn push_front(&mut self, closed: Closed) {
         self.closed.push_front(closed);
     }
 
-    pub fn push_idle(&mut self, closed: Closed, idle: IdleSegment) {
+    pub(crate) fn push_idle(&mut self, closed: Closed, idle: IdleSegment) {
         self.push(closed);
         self.idle = Some(Box::new(idle));
     }
 
     /// Installs the active segment, in place of the idle one if there is one.
-    pub fn activate(&mut self, active: Active) {
+    pub(crate) fn activate(&mut self, active: Active) {
         if let Some(idle) = self.idle.take() {
             self.index_of(idle.seq).and_then(|index| self.closed.remove(index));
             if self.closed.is_empty() {
@@ -165,12 +165,12 @@ impl SegmentList {
         self.active = Some(Box::new(active));
     }
 
-    pub fn take_active(&mut self) -> Option<Active> {
+    pub(crate) fn take_active(&mut self) -> Option<Active> {
         self.active.take().map(|active| *active)
     }
 
     /// Replaces the closed or idle segment with the same number by a closed one.
-    pub fn replace(&mut self, next: Closed) {
+    pub(crate) fn replace(&mut self, next: Closed) {
         self.idle.take_if(|idle| idle.seq == next.id.seq);
         if let Some(closed) = self.get_mut(next.id.seq) {
             *closed = next;
@@ -178,7 +178,7 @@ impl SegmentList {
     }
 
     /// Removes segments. The uid must match too, since a rewritten segment keeps its number.
-    pub fn remove(&mut self, files: impl IntoIterator<Item = (Seq, Uid)>) {
+    pub(crate) fn remove(&mut self, files: impl IntoIterator<Item = (Seq, Uid)>) {
         for (seq, uid) in files {
             self.active.take_if(|active| active.uid == uid);
             if let Some(index) = self.index_of(seq).filter(|index| self.closed[*index].uid == uid) {
@@ -191,7 +191,7 @@ impl SegmentList {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.active, self.idle, self.closed) = Default::default();
     }
 

@@ -7,7 +7,7 @@ use strandline_disk::{File, Position};
 
 /// Whole batches, contiguous in the spill file and in their segment.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub(crate) struct Extent {
     /// Its start in the segment and the log. The LSN is that of the spill file's frame.
     pub start: Cursor,
     pub end: Offset,
@@ -17,25 +17,25 @@ pub struct Extent {
 }
 
 impl Extent {
-    pub fn range(&self) -> Range<Position> {
+    pub(crate) fn range(&self) -> Range<Position> {
         self.at..self.at.plus(self.length)
     }
 }
 
 /// Consecutive extents; at least one.
 #[derive(Clone)]
-pub struct Spilled {
+pub(crate) struct Spilled {
     pub file: File,
     pub extents: Vec<Extent>,
 }
 
 impl Spilled {
-    pub fn start(&self) -> Cursor {
+    pub(crate) fn start(&self) -> Cursor {
         self.extents[0].start
     }
 
     /// The extents for a read of about `bytes`, if `offset` is in one.
-    pub fn select(&self, offset: Offset, bytes: usize) -> Option<Spilled> {
+    pub(crate) fn select(&self, offset: Offset, bytes: usize) -> Option<Spilled> {
         let first = self.extents.iter().position(|extent| (extent.start.offset..extent.end).contains(&offset))?;
         let limit = self.extents[first].start.position.plus(bytes);
         let extents =

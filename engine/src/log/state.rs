@@ -22,7 +22,7 @@ use strandline_disk::Position;
 use strandline_disk::prefetch::prefetch;
 
 /// One log, owned by its shard. `A` is the admission permit that a waiter for durability holds.
-pub struct Log<A> {
+pub(crate) struct Log<A> {
     pub id: LogId,
     /// Overrides of the store's segment size and age.
     pub options: LogOptions,
@@ -45,7 +45,7 @@ pub struct Log<A> {
 
 impl<A> Log<A> {
     /// A log without segments.
-    pub fn new(id: LogId, meta: Meta, next_seq: Option<Seq>) -> Log<A> {
+    pub(crate) fn new(id: LogId, meta: Meta, next_seq: Option<Seq>) -> Log<A> {
         let (options, segments, backlog, health, gate, is_cached) = Default::default();
         let (shared, next) = (Arc::new(SharedLog::new(id.clone())), NextSegment::new(next_seq));
         let mut log = Log {
@@ -70,23 +70,23 @@ impl<A> Log<A> {
     }
 
     /// Call it once the manifest edit is durable.
-    pub fn set_fence(&mut self, until: Option<Offset>) {
+    pub(crate) fn set_fence(&mut self, until: Option<Offset>) {
         self.meta.set_fence(until);
         self.shared.access.set_fence(until);
     }
 
     /// Prefetches the memory outside this struct that an append touches.
-    pub fn prefetch_for_append(&self) {
+    pub(crate) fn prefetch_for_append(&self) {
         // Following a pointer in it would wait for this very prefetch.
         self.segments.active().inspect(|active| prefetch(*active));
     }
 
-    pub fn segment_id(&self, seq: Seq) -> SegmentId {
+    pub(crate) fn segment_id(&self, seq: Seq) -> SegmentId {
         SegmentId { log: self.id.clone(), seq }
     }
 
     /// The sealed segment `seq`, or why there is none.
-    pub fn sealed_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
+    pub(crate) fn sealed_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
         match self.segments.get(seq) {
             Some(closed) if closed.sealed => Ok(closed),
             None if !self.segments.is_active(seq) => {
@@ -97,7 +97,7 @@ impl<A> Log<A> {
     }
 
     /// Like [`Log::sealed_segment`], for a change to its file.
-    pub fn local_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
+    pub(crate) fn local_segment(&self, seq: Seq) -> Result<&Closed, OperationError> {
         match self.sealed_segment(seq)? {
             closed @ Closed { evicted: None, .. } => Ok(closed),
             Closed { id, .. } => {
@@ -107,17 +107,17 @@ impl<A> Log<A> {
     }
 
     /// Whether a pin or the high watermark protects an offset below `end` from deletion.
-    pub fn is_pinned_below(&self, end: Offset) -> bool {
+    pub(crate) fn is_pinned_below(&self, end: Offset) -> bool {
         self.held_from().is_some_and(|held| held < end)
     }
 
     /// The lower of the lowest pin and the high watermark.
-    pub fn held_from(&self) -> Option<Offset> {
+    pub(crate) fn held_from(&self) -> Option<Offset> {
         self.shared.pins.lowest().into_iter().chain(self.shared.replica.high_watermark()).min()
     }
 
     /// Who needs the space for its next append.
-    pub fn claimant(&self) -> Claimant {
+    pub(crate) fn claimant(&self) -> Claimant {
         if self.appends.queued().front().is_some_and(|first| first.is_reserved) {
             return Claimant::Bookkeeping;
         }
@@ -125,7 +125,7 @@ impl<A> Log<A> {
     }
 
     /// Whether it has a role and does not lead, so that only its leader may move its start.
-    pub fn may_follow(&self, config: &CheckedConfig) -> bool {
+    pub(crate) fn may_follow(&self, config: &CheckedConfig) -> bool {
         if crate::config::sabotaged!(config, ExpireWithoutLeading) {
             return false;
         }
@@ -135,62 +135,62 @@ impl<A> Log<A> {
     }
 
     /// The age at which its segments are rolled.
-    pub fn segment_max_age(&self, config: &CheckedConfig) -> Option<Duration> {
+    pub(crate) fn segment_max_age(&self, config: &CheckedConfig) -> Option<Duration> {
         self.options.segment_max_age.unwrap_or(config.segment_max_age)
     }
 
     /// The size of its next segment.
-    pub fn next_segment_bytes(&self, config: &CheckedConfig) -> u64 {
+    pub(crate) fn next_segment_bytes(&self, config: &CheckedConfig) -> u64 {
         grade(self.options.segment_bytes.unwrap_or(config.segment_bytes))
     }
 
     /// Whether a batch or durable marker is written and not durable.
-    pub fn has_unflushed(&self) -> bool {
+    pub(crate) fn has_unflushed(&self) -> bool {
         self.segments.active().is_some_and(|active| active.unflushed_bytes() > 0)
     }
 
     /// Whether everything staged is durable, possibly only in the journal. Batches may still be queued.
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         !self.appends.has_io() && !self.has_unflushed()
     }
 
     /// Whether a write straight to the segment is not durable yet.
-    pub fn has_direct_writes(&self) -> bool {
+    pub(crate) fn has_direct_writes(&self) -> bool {
         self.appends.is_flushing()
             || self.has_unflushed()
             || self.appends.flights().front().is_some_and(|flight| flight.entry.is_none())
     }
 
     /// Whether everything staged is durable in the segment itself.
-    pub fn is_written_back(&self) -> bool {
+    pub(crate) fn is_written_back(&self) -> bool {
         self.is_settled() && !self.has_backlog()
     }
 
     /// How many queued batches come before the next control operation.
-    pub fn batches_before_operation(&self) -> usize {
+    pub(crate) fn batches_before_operation(&self) -> usize {
         self.gate.batches_ahead(self.appends.accepted_batches() - self.appends.queued().len() as u64)
     }
 
     /// The error for appends, if the log has failed.
-    pub fn failure_error(&self) -> Option<AppendError> {
+    pub(crate) fn failure_error(&self) -> Option<AppendError> {
         self.health
             .failure()
             .map(|failure| AppendError::Latched { log: self.id.clone(), failure: Box::new(failure.clone()) })
     }
 
-    pub fn publish_bounds(&self) {
+    pub(crate) fn publish_bounds(&self) {
         self.store_bounds();
         self.shared.wake_tailing_readers();
     }
 
     /// Like [`Log::publish_bounds`], for a caller that wakes the tailing readers later.
     #[inline]
-    pub fn store_bounds(&self) {
+    pub(crate) fn store_bounds(&self) {
         self.shared.store_bounds(self.meta.start(), self.appends.durable_end(), self.appends.written_end());
     }
 
     /// Takes the oldest write if it has completed, and says whether the log is now durable up to its end.
-    pub fn pop_completed_write(&mut self) -> Option<(Flight, bool)> {
+    pub(crate) fn pop_completed_write(&mut self) -> Option<(Flight, bool)> {
         let flight = self.appends.pop_completed()?;
         let durable = flight.durable && !self.has_unflushed();
         if durable {
@@ -201,7 +201,7 @@ impl<A> Log<A> {
         Some((flight, durable))
     }
 
-    pub fn advance_durable(&mut self, end: Offset, position: Position) {
+    pub(crate) fn advance_durable(&mut self, end: Offset, position: Position) {
         if let Some(active) = self.segments.active_mut() {
             active.note_durable(position);
         }
@@ -209,14 +209,14 @@ impl<A> Log<A> {
     }
 
     /// Responds to callers waiting for an append that is now durable or never will be.
-    pub fn notify_waiters(&mut self) {
+    pub(crate) fn notify_waiters(&mut self) {
         if self.appends.has_waiters() {
             self.appends.notify_waiters(&self.id, self.health.failure());
         }
     }
 
     /// Rejects the queued batches after the first `kept`. Counts in `lost` those already acknowledged as accepted.
-    pub fn reject_queued(&mut self, kept: usize, error: &AppendError, lost: &AtomicU64, ledger: &mut Ledger) {
+    pub(crate) fn reject_queued(&mut self, kept: usize, error: &AppendError, lost: &AtomicU64, ledger: &mut Ledger) {
         let rejected = self.appends.unqueue(kept);
         if !rejected.is_empty() {
             self.shared.note_refusal();
@@ -229,14 +229,14 @@ impl<A> Log<A> {
         self.notify_waiters();
     }
 
-    pub fn trim(&mut self, start: Offset) {
+    pub(crate) fn trim(&mut self, start: Offset) {
         self.meta.trim(start);
         self.shared.replica.with(|replica| replica.trim(start));
         self.publish_bounds();
     }
 
     /// Applies a durable truncation, after the segments were updated.
-    pub fn truncate(&mut self, cut: Cut) {
+    pub(crate) fn truncate(&mut self, cut: Cut) {
         self.meta.truncate(cut);
         self.shared.eviction.truncate(cut.end);
         self.appends.set_marked_end(Offset(0));
@@ -254,7 +254,7 @@ impl<A> Log<A> {
     }
 
     /// Clears a transient failure. `end` is where the active segment was found to end.
-    pub fn resume(&mut self, end: Offset) {
+    pub(crate) fn resume(&mut self, end: Offset) {
         self.health.resume();
         self.rewind(end);
         self.appends.cancel_flushes();
@@ -263,7 +263,7 @@ impl<A> Log<A> {
     }
 
     /// Moves a recovered log into the shared state that callers still hold from before the store was reopened.
-    pub fn continue_from(&mut self, shared: Arc<SharedLog>) {
+    pub(crate) fn continue_from(&mut self, shared: Arc<SharedLog>) {
         let recovered = std::mem::replace(&mut self.shared, shared);
         let shared = &*self.shared;
         let end = self.appends.durable_end();
@@ -302,7 +302,7 @@ impl<A> Log<A> {
     }
 
     /// Marks the log deleted and forgets its files.
-    pub fn delete(&mut self) {
+    pub(crate) fn delete(&mut self) {
         self.meta.delete();
         self.shared.mark_deleted();
         self.segments.clear();

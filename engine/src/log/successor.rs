@@ -8,7 +8,7 @@ use strandline_disk::DiskError;
 
 /// The segment that comes after the active one.
 #[derive(Debug)]
-pub enum Successor {
+pub(crate) enum Successor {
     None,
     Preparing,
     Ready(Box<PreparedFile>),
@@ -17,13 +17,13 @@ pub enum Successor {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unprepared {
+pub(crate) enum Unprepared {
     Disk(DiskError),
     Host(Refusal),
 }
 
 /// A log's next segment, open or not.
-pub struct NextSegment {
+pub(crate) struct NextSegment {
     state: Successor,
     /// The preallocated file, if its descriptor was closed (*parked*). `state` is then `None`, or shows the reopening.
     parked: Option<Box<Unopened>>,
@@ -35,34 +35,34 @@ impl NextSegment {
         NextSegment { state: Successor::None, parked: None, seq }
     }
 
-    pub fn state(&self) -> &Successor {
+    pub(crate) fn state(&self) -> &Successor {
         &self.state
     }
 
     /// The preallocated file, if its descriptor is closed.
-    pub fn parked(&self) -> Option<&Unopened> {
+    pub(crate) fn parked(&self) -> Option<&Unopened> {
         self.parked.as_deref()
     }
 
     /// The number of the next file to create; `None` when the numbers are used up.
-    pub fn seq(&self) -> Option<Seq> {
+    pub(crate) fn seq(&self) -> Option<Seq> {
         self.seq
     }
 
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.seq.is_none() && self.parked.is_none()
     }
 
-    pub fn set_state(&mut self, state: Successor) {
+    pub(crate) fn set_state(&mut self, state: Successor) {
         self.state = state;
     }
 
-    pub fn set_parked(&mut self, file: Option<Unopened>) {
+    pub(crate) fn set_parked(&mut self, file: Option<Unopened>) {
         self.parked = file.map(Box::new);
     }
 
     /// Installs a preallocated file. Returns the parked file that it replaces, if that is a different one.
-    pub fn set_ready(&mut self, prepared: PreparedFile) -> Option<Unopened> {
+    pub(crate) fn set_ready(&mut self, prepared: PreparedFile) -> Option<Unopened> {
         let replaced = self.release_parked().filter(|parked| parked.uid != prepared.uid);
         self.seq = prepared.id.seq.next();
         self.state = Successor::Ready(Box::new(prepared));
@@ -73,24 +73,24 @@ impl NextSegment {
         (self.state, self.parked) = (Successor::None, None);
     }
 
-    pub fn set_exhausted(&mut self) {
+    pub(crate) fn set_exhausted(&mut self) {
         (self.state, self.seq) = (Successor::None, None);
     }
 
-    pub fn take_ready(&mut self) -> Option<PreparedFile> {
+    pub(crate) fn take_ready(&mut self) -> Option<PreparedFile> {
         let Successor::Ready(prepared) = &self.state else { return None };
         let prepared = PreparedFile::clone(prepared);
         self.state = Successor::None;
         Some(prepared)
     }
 
-    pub fn release_parked(&mut self) -> Option<Unopened> {
+    pub(crate) fn release_parked(&mut self) -> Option<Unopened> {
         self.parked.take().map(|parked| *parked)
     }
 
     /// Closes the preallocated file's descriptor, and keeps the file for later. Returns how many descriptors that
     /// frees.
-    pub fn park(&mut self) -> usize {
+    pub(crate) fn park(&mut self) -> usize {
         let Successor::Ready(prepared) = &self.state else { return 0 };
         self.set_parked(Some(Unopened::from(&**prepared)));
         self.state = Successor::None;

@@ -135,7 +135,7 @@ impl WakeList {
 }
 
 /// Wakes tasks whose state another core has written, and overlaps those cache misses.
-pub fn wake_all(wakers: &mut Vec<Waker>) {
+pub(crate) fn wake_all(wakers: &mut Vec<Waker>) {
     const AHEAD: usize = 8;
     let prefetch = |waker: &Waker| strandline_disk::prefetch::prefetch_for_write(waker.data(), 1);
     wakers.iter().take(AHEAD).for_each(prefetch);

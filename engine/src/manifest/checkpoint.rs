@@ -31,7 +31,7 @@ pub(super) struct CheckpointWriter<D> {
 impl<D: Disk> CheckpointWriter<D> {
     /// Doubles both files, so that the new space becomes the second region, which odd sequences use. `None` if they
     /// cannot be extended.
-    pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
+    pub(crate) async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
         let bytes = 2 * copies.region_bytes();
         let needed = self.free_min.saturating_add(2 * bytes);
         if self.free_min > 0 && self.disk.space().is_ok_and(|space| space.free < needed) {
@@ -67,7 +67,7 @@ impl<D: Disk> CheckpointWriter<D> {
     }
 
     /// Makes the frames of `state` durable in the region of `sequence`, and returns the page to continue with.
-    pub async fn write(
+    pub(crate) async fn write(
         &self,
         watch: &impl FlushWatch,
         copies: &Copies,

@@ -23,7 +23,7 @@ fn name(file: u128, suffix: &str) -> Name {
     plain(&format!("{file:032x}{suffix}"))
 }
 
-pub fn name_of(stored: &StoredKey) -> Name {
+pub(crate) fn name_of(stored: &StoredKey) -> Name {
     name(stored.file, if stored.is_marked { MARKED } else { "" })
 }
 
@@ -31,7 +31,7 @@ fn found<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
     result.map(Some).or_else(|error| if error.is_absent() { Ok(None) } else { Err(error) })
 }
 
-pub struct KeyFiles<'a, D, W> {
+pub(crate) struct KeyFiles<'a, D, W> {
     disk: &'a D,
     watch: &'a W,
     store: StoreId,
@@ -40,14 +40,14 @@ pub struct KeyFiles<'a, D, W> {
 
 /// What is in the directory besides keys.
 #[derive(Debug, Default)]
-pub struct Others {
+pub(crate) struct Others {
     /// Files left by an interrupted creation or destruction.
     pub remains: Vec<Name>,
     pub damage: Vec<String>,
 }
 
 /// Reads the keys under the root into `keyring`, and changes nothing.
-pub async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskError> {
+pub(crate) async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskError> {
     match found(transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await)? {
         Some(directory) => load_from(disk, directory, keyring).await,
         None => Ok(Others::default()),
@@ -90,7 +90,7 @@ async fn load_from<D: Disk>(disk: &D, directory: Directory, keyring: &Keyring) -
 
 impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
     /// Opens or creates the directory in `root`.
-    pub async fn open(disk: &'a D, watch: &'a W, store: StoreId, root: &Directory) -> Result<Self, DiskError> {
+    pub(crate) async fn open(disk: &'a D, watch: &'a W, store: StoreId, root: &Directory) -> Result<Self, DiskError> {
         Ok(KeyFiles {
             disk,
             watch,
@@ -113,12 +113,12 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         transfer::open(self.disk, &self.directory, name, how, Access::Auto).await
     }
 
-    pub async fn sync(&self) -> Result<(), DiskError> {
+    pub(crate) async fn sync(&self) -> Result<(), DiskError> {
         transfer::sync_directory(self.disk, &self.directory).await
     }
 
     /// Durably adds a file, and returns its number.
-    pub async fn create(&self, number: u128, record: &KeyRecord) -> Result<u128, DiskError> {
+    pub(crate) async fn create(&self, number: u128, record: &KeyRecord) -> Result<u128, DiskError> {
         let created = self.replace(number, &name(number, ""), record).await;
         for suffix in [NEW, ""].iter().filter(|_| created.is_err()) {
             let _absent = self.remove(&name(number, suffix)).await;
@@ -160,7 +160,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
 
     /// The file number under which snapshots keep a lost key. The restored file must reuse it, or destroying the key
     /// would miss the snapshots' copies.
-    pub async fn number_in_snapshots(&self, record: &KeyRecord) -> Result<Option<u128>, DiskError> {
+    pub(crate) async fn number_in_snapshots(&self, record: &KeyRecord) -> Result<Option<u128>, DiskError> {
         let copies = Keyring::default();
         self.for_each_snapshot(async |_, files| load_from(self.disk, files.directory.clone(), &copies).await.map(drop))
             .await?;
@@ -194,7 +194,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         apply("", self).await
     }
 
-    pub async fn rewrite(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
+    pub(crate) async fn rewrite(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
         let block = stored.record.encode(self.store);
         let second = Position(BLOCK as u64);
         self.for_each_copy(keyring, stored.file, async |files, target, file| {
@@ -216,12 +216,12 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
     }
 
     /// Adds or removes the `.deleting` suffix. The rename is durable after [`KeyFiles::sync`].
-    pub async fn set_mark(&self, stored: &mut StoredKey, is_marked: bool) -> Result<(), DiskError> {
+    pub(crate) async fn set_mark(&self, stored: &mut StoredKey, is_marked: bool) -> Result<(), DiskError> {
         let next = StoredKey { is_marked, ..stored.clone() };
         transfer::rename(self.disk, &self.directory, &name_of(stored), &name_of(&next)).await.map(|()| *stored = next)
     }
 
-    pub async fn destroy(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
+    pub(crate) async fn destroy(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
         self.for_each_copy(keyring, stored.file, async |files, name, file| {
             if let Some(file) = file {
                 match files.write(&file, &[0; BLOCK]).await {
@@ -236,17 +236,17 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
     }
 
     /// Undoes [`KeyFiles::create`].
-    pub async fn discard(&self, stored: &StoredKey) -> Result<(), DiskError> {
+    pub(crate) async fn discard(&self, stored: &StoredKey) -> Result<(), DiskError> {
         self.remove(&name_of(stored)).await?;
         self.sync().await
     }
 
-    pub async fn remove(&self, name: &Name) -> Result<(), DiskError> {
+    pub(crate) async fn remove(&self, name: &Name) -> Result<(), DiskError> {
         strandline_disk::files::remove(self.disk, &self.directory, name).await
     }
 
     /// Wraps every key that is unwrapped here with the current master key, repairs files, and counts those rewritten.
-    pub async fn rewrap(&self, keyring: &Keyring) -> Result<u64, DiskError> {
+    pub(crate) async fn rewrap(&self, keyring: &Keyring) -> Result<u64, DiskError> {
         let (master, mut count) = (keyring.master(), 0);
         for mut stored in keyring.all() {
             match master.as_ref().zip(stored.key.as_ref()) {

@@ -149,7 +149,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(policies: Arc<Policies>) -> Publisher {
+    pub(crate) fn new(policies: Arc<Policies>) -> Publisher {
         let mut index = Index::new();
         for (topic, name) in &policies.bindings {
             index.entry(name.clone()).or_default().insert(topic.clone());
@@ -164,7 +164,7 @@ impl Publisher {
         Publisher { published: PublishedPolicies(Arc::new(published)), edited: Vec::new(), retired: Vec::new() }
     }
 
-    pub fn move_to(&mut self, readers: PublishedPolicies) {
+    pub(crate) fn move_to(&mut self, readers: PublishedPolicies) {
         *readers.index() = std::mem::take(&mut self.published.index());
         readers.history().clear();
         readers.0.group_markers.store(self.published.0.group_markers.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -174,7 +174,7 @@ impl Publisher {
 
     /// Call this before applying `entries` to `policies`. It replaces `policies` with an equal value that is not
     /// shared.
-    pub fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Edit]) {
+    pub(crate) fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Edit]) {
         let is_published = self.edited.is_empty();
         self.edited.extend(entries.iter().filter_map(|entry| Key::of(entry, policies)));
         if is_published
@@ -191,7 +191,7 @@ impl Publisher {
     }
 
     /// Call this once the edits are durable.
-    pub fn publish(&mut self, policies: &Arc<Policies>) {
+    pub(crate) fn publish(&mut self, policies: &Arc<Policies>) {
         let shared = &self.published.0;
         let mut edited = std::mem::take(&mut self.edited);
         if Arc::ptr_eq(&shared.policies.load(), policies) {

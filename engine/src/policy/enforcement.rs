@@ -88,12 +88,12 @@ impl Policies {
 }
 
 impl Enforcement {
-    pub fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
+    pub(crate) fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
         self.defaults.lock()
     }
 
     /// Whether some policy needs a sweeper, and none is running.
-    pub fn is_missing(&self, policies: &Policies) -> bool {
+    pub(crate) fn is_missing(&self, policies: &Policies) -> bool {
         let removes = |policy: &Policy| {
             matches!(policy.max_age_ms, Bound::Is(_))
                 || matches!(policy.max_bytes, Bound::Is(_))
@@ -104,14 +104,14 @@ impl Enforcement {
         !self.is_enforced.load(Relaxed) && (removes(&self.defaults().under(&policies.global)) || bound.any(removes))
     }
 
-    pub fn check(&self, policies: &Policies, now_ns: u64) {
+    pub(crate) fn check(&self, policies: &Policies, now_ns: u64) {
         if now_ns >= self.first_check_ns.get_or_init(|| now_ns) + GRACE_NS {
             self.warn(policies);
         }
     }
 
     /// Warns at most once.
-    pub fn warn(&self, policies: &Policies) {
+    pub(crate) fn warn(&self, policies: &Policies) {
         if !self.has_warned.load(Relaxed) && self.is_missing(policies) {
             self.has_warned.store(true, Relaxed);
             tracing::warn!(

@@ -1,6 +1,6 @@
 //! Background work on files: deleting released ones, recycling them for new segments, compacting and scrubbing.
 
-pub mod pool;
-pub mod reclaim;
-pub mod space;
-pub mod workers;
+pub(crate) mod pool;
+pub(crate) mod reclaim;
+pub(crate) mod space;
+pub(crate) mod workers;

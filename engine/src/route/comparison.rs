@@ -36,17 +36,17 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub fn is_journals_turn(&self) -> bool {
+    pub(crate) fn is_journals_turn(&self) -> bool {
         self.turn_windows > 0
     }
 
     /// Whether the journal has a queue, under a load for which direct writes had none or carried more.
-    pub fn has_journal_lost(&self, load: Load) -> bool {
+    pub(crate) fn has_journal_lost(&self, load: Load) -> bool {
         load > Load::Light && (self.load_before_turn == Load::Light || MARGIN * self.journal_rate < self.direct_rate)
     }
 
     /// Takes a window in which appends were diverted.
-    pub fn observe_direct(&mut self, window: &Traffic, load: Load, elapsed_ns: u64) {
+    pub(crate) fn observe_direct(&mut self, window: &Traffic, load: Load, elapsed_ns: u64) {
         let rate = window.journal_equivalent_bytes() / elapsed_ns as f64;
         self.direct_rate += WEIGHT * (rate - self.direct_rate);
         // A turn shows in p99, so a load that the drive carries with pauses gets none.
@@ -79,7 +79,7 @@ impl Comparison {
     }
 
     /// Takes any other window.
-    pub fn observe_journal(&mut self, window: &Traffic, load: Load, elapsed_ns: u64) {
+    pub(crate) fn observe_journal(&mut self, window: &Traffic, load: Load, elapsed_ns: u64) {
         // Large writes still bypass the journal, and must not count twice for it.
         let rate = window.journal_equivalent_bytes().min(window.drive_bytes()) / elapsed_ns as f64;
         let is_first = self.doubtful_windows > 0 || self.slow_windows > 0;

@@ -69,12 +69,12 @@ impl Default for RequestCost {
 
 impl RequestCost {
     /// The estimate, once the drive has been saturated.
-    pub fn measured(&self) -> Option<usize> {
+    pub(crate) fn measured(&self) -> Option<usize> {
         self.mean.map(|_| self.bytes as usize)
     }
 
     /// The estimate, or 0 while noise could explain it. Direct writes then increase, and so measure it.
-    pub fn proven(&self) -> usize {
+    pub(crate) fn proven(&self) -> usize {
         if self.bytes < CLEAR_FACTOR * self.variance.sqrt() {
             return 0;
         }
@@ -82,12 +82,12 @@ impl RequestCost {
     }
 
     /// The highest plausible cost.
-    pub fn upper_bound(&self) -> usize {
+    pub(crate) fn upper_bound(&self) -> usize {
         (self.bytes + self.variance.sqrt()) as usize
     }
 
     /// Takes a window in which the drive was saturated.
-    pub fn observe(&mut self, sample: Sample) {
+    pub(crate) fn observe(&mut self, sample: Sample) {
         let mean = self.mean.or(self.fastest.filter(|fastest| fastest.ns < sample.ns)).unwrap_or(sample);
         self.variance += (DRIFT * self.bytes.max(DEVIATION_UNKNOWN)).powi(2);
         self.variance = self.variance.min(COST_MAX.powi(2));
@@ -109,7 +109,7 @@ impl RequestCost {
 
     /// Takes a window in which the journal could not carry appends of this size. Only direct writes can correct a cost
     /// that a stall or new files have inflated, and trying them loses little if it is below twice that size.
-    pub fn doubt_if_near(&mut self, append_bytes: u64) {
+    pub(crate) fn doubt_if_near(&mut self, append_bytes: u64) {
         if self.proven() > 0 && self.bytes < 2.0 * append_bytes as f64 {
             self.variance += (DRIFT_IF_NEAR * self.bytes).powi(2);
         }
@@ -129,7 +129,7 @@ impl RequestCost {
     }
 
     /// Takes a window in which the drive was not saturated, which shows only that it is at least this fast.
-    pub fn observe_if_faster(&mut self, sample: Sample) {
+    pub(crate) fn observe_if_faster(&mut self, sample: Sample) {
         match self.mean {
             Some(mean) if sample.ns < mean.ns => self.observe(sample),
             None if self.fastest.is_none_or(|fastest| sample.ns < fastest.ns) => self.fastest = Some(sample),

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Destination {
+pub(crate) enum Destination {
     Journal,
     Direct,
     WriteBack,
@@ -11,7 +11,7 @@ pub enum Destination {
 }
 
 #[derive(Debug, Default)]
-pub struct WriteCounters {
+pub(crate) struct WriteCounters {
     requests: AtomicU64,
     bytes: [AtomicU64; 4],
 }
@@ -19,23 +19,23 @@ pub struct WriteCounters {
 impl WriteCounters {
     /// Counts a completed write. Only the shard's thread may call it.
     #[inline]
-    pub fn note(&self, destination: Destination, bytes: usize) {
+    pub(crate) fn note(&self, destination: Destination, bytes: usize) {
         for (counter, more) in [(&self.requests, 1), (&self.bytes[destination as usize], bytes as u64)] {
             counter.store(counter.load(Relaxed) + more, Relaxed);
         }
     }
 
     /// Counts the request that a durable write to unwritten extents adds. Only the shard's thread may call it.
-    pub fn note_conversion(&self) {
+    pub(crate) fn note_conversion(&self) {
         self.requests.store(self.requests.load(Relaxed) + 1, Relaxed);
     }
 
-    pub fn bytes(&self, destination: Destination) -> u64 {
+    pub(crate) fn bytes(&self, destination: Destination) -> u64 {
         self.bytes[destination as usize].load(Relaxed)
     }
 
     /// All requests, and their bytes.
-    pub fn total(&self) -> (u64, u64) {
+    pub(crate) fn total(&self) -> (u64, u64) {
         (self.requests.load(Relaxed), self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum())
     }
 }

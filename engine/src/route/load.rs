@@ -9,7 +9,7 @@ const MEMORY_COMMITS: u64 = 1_024;
 
 /// How hard a drive works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Load {
+pub(crate) enum Load {
     #[default]
     Light,
     /// Commits queue for half of the time.
@@ -41,7 +41,7 @@ impl Load {
 
 /// How a shard has spent some interval.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ShardTime {
+pub(crate) struct ShardTime {
     /// With a commit in flight for longer than an idle drive needs.
     pub busy_ns: u64,
     /// Waiting for a commit that had queued.
@@ -65,24 +65,24 @@ impl ShardTime {
 
 /// Weighs commits by time and not by number, because a token bucket makes most of them quick and a few very slow.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CommitTimer {
+pub(crate) struct CommitTimer {
     quickest_ns: Option<u64>,
     last_end_ns: u64,
 }
 
 impl CommitTimer {
     /// The longest that a commit takes on a drive with neither a queue nor other flushes.
-    pub fn limit_ns(&self) -> u64 {
+    pub(crate) fn limit_ns(&self) -> u64 {
         QUEUED_FACTOR * self.quickest_ns()
     }
 
-    pub fn quickest_ns(&self) -> u64 {
+    pub(crate) fn quickest_ns(&self) -> u64 {
         self.quickest_ns.unwrap_or(0)
     }
 
     /// Adds a commit that has just ended to `time`. Commits that overlap count once. One without `is_whole`
     /// has failed, or is only a write or a flush, and so may be quicker than any real commit.
-    pub fn note(&mut self, time: &mut ShardTime, started_ns: u64, now_ns: u64, is_whole: bool) {
+    pub(crate) fn note(&mut self, time: &mut ShardTime, started_ns: u64, now_ns: u64, is_whole: bool) {
         let ns = now_ns - started_ns;
         let mut quickest_ns = self.quickest_ns.unwrap_or(ns);
         if started_ns > self.last_end_ns + ns {

@@ -13,10 +13,10 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-pub use counters::{Destination, WriteCounters};
-pub use load::{CommitTimer, Load, ShardTime};
-pub use plan::{Candidate, Flush, Plan, WRITE_ONCE_FROM};
-pub use policy::WINDOW_NS;
+pub(crate) use counters::{Destination, WriteCounters};
+pub(crate) use load::{CommitTimer, Load, ShardTime};
+pub(crate) use plan::{Candidate, Flush, Plan, WRITE_ONCE_FROM};
+pub(crate) use policy::WINDOW_NS;
 
 use crate::config::WriteRoute;
 use antidote::{Mutex, MutexGuard};
@@ -27,7 +27,7 @@ const READ_WEIGHT: f64 = 0.5;
 
 /// What shards did in some interval.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     pub time: ShardTime,
     /// Whether write-back does not keep up.
     pub is_behind: bool,
@@ -128,7 +128,7 @@ impl RouteMix {
 
 /// One store's routing policy and the traffic that it is based on.
 #[derive(Debug, Default)]
-pub struct Routing(Mutex<State>);
+pub(crate) struct Routing(Mutex<State>);
 
 impl Routing {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -136,14 +136,14 @@ impl Routing {
     }
 
     /// Returns the number under which a shard reports.
-    pub fn join(&self) -> usize {
+    pub(crate) fn join(&self) -> usize {
         let mut state = self.state();
         state.shards.push(Traffic::default());
         state.shards.len() - 1
     }
 
     /// Adds what a shard has done since its last report, and returns the plan to follow.
-    pub fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
+    pub(crate) fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
         let prescribed = Plan::prescribed(setting);
         let mut state = self.state();
         state.shards[shard].add(traffic);
@@ -163,12 +163,12 @@ impl Routing {
     }
 
     /// The measured cost of a request in bytes, if the drive has been saturated.
-    pub fn request_cost(&self) -> Option<usize> {
+    pub(crate) fn request_cost(&self) -> Option<usize> {
         self.state().policy.request_cost()
     }
 
     /// The route that most of the latest appends took, or `None` before the first.
-    pub fn route(&self) -> Option<WriteRoute> {
+    pub(crate) fn route(&self) -> Option<WriteRoute> {
         let state = self.state();
         match state.mix.with(&Traffic::of_drive(&state.shards)) {
             RouteMix { appended: 0, .. } => None,

@@ -5,15 +5,15 @@ use crate::config::WriteRoute;
 use std::collections::VecDeque;
 use strandline_disk::BLOCK;
 
-pub const KIB: usize = 1 << 10;
-pub const MIB: f64 = (1 << 20) as f64;
+pub(crate) const KIB: usize = 1 << 10;
+pub(crate) const MIB: f64 = (1 << 20) as f64;
 const BUFFER_BYTES: usize = 64 << 20;
 const FRAME_BYTES: usize = 128 * KIB;
 const READ_BYTES: usize = 128 * KIB;
 const TICK_NS: u64 = 100_000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Drive {
+pub(crate) struct Drive {
     /// Its limits per second.
     pub bytes: f64,
     pub requests: f64,
@@ -25,7 +25,7 @@ pub struct Drive {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
+pub(crate) struct Workload {
     /// The size of a log's write, and of its backlog when that is due.
     pub batch: usize,
     pub backlog: usize,
@@ -37,7 +37,7 @@ pub struct Workload {
 }
 
 #[derive(Debug)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub rate: f64,
     pub p99_ms: f64,
     pub direct_share: f64,
@@ -92,7 +92,7 @@ impl Device {
 }
 
 #[derive(Default)]
-pub struct Model {
+pub(crate) struct Model {
     pub plan: Plan,
     setting: WriteRoute,
     routing: Routing,
@@ -115,7 +115,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new(seed: u64, setting: WriteRoute) -> Model {
+    pub(crate) fn new(seed: u64, setting: WriteRoute) -> Model {
         let mut model = Model { random: seed, setting, ..Model::default() };
         model.routing.join();
         model.report();
@@ -128,7 +128,7 @@ impl Model {
     }
 
     /// Runs with random arrivals. The drive's speed varies by a twentieth from window to window.
-    pub fn run(&mut self, seconds: f64, usual: Drive, load: Workload) -> &mut Model {
+    pub(crate) fn run(&mut self, seconds: f64, usual: Drive, load: Workload) -> &mut Model {
         let mut drive = usual;
         let mut arrival_ns = self.now_ns;
         for _ in 0..(seconds * 1e9) as u64 / TICK_NS {
@@ -154,7 +154,7 @@ impl Model {
     }
 
     /// What happened since the last call.
-    pub fn outcome(&mut self) -> Outcome {
+    pub(crate) fn outcome(&mut self) -> Outcome {
         let mut latencies_ns = std::mem::take(&mut self.latencies_ns);
         let total = std::mem::take(&mut self.total);
         let elapsed_ns = self.now_ns - std::mem::replace(&mut self.since_ns, self.now_ns);
@@ -259,7 +259,7 @@ impl Model {
 }
 
 /// A write to an open, recycled file.
-pub fn candidate(bytes: usize) -> Candidate {
+pub(crate) fn candidate(bytes: usize) -> Candidate {
     Candidate {
         bytes,
         backlog: 0,

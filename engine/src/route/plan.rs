@@ -17,7 +17,7 @@ const HYSTERESIS_BYTES: usize = 64 << 10;
 /// Until a drive is measured, only write-back backlogs that are small for any drive are moved to the spill file.
 const UNMEASURED_SPILL_BELOW: usize = LATENCY_COST / 3;
 /// A direct write wastes about a block, so a smaller one saves nothing even if requests are free.
-pub const WRITE_ONCE_FROM: usize = BLOCK + BLOCK / 2;
+pub(crate) const WRITE_ONCE_FROM: usize = BLOCK + BLOCK / 2;
 /// The least limit on background writes. It doubles so often between a usage of the write-back buffer and a full one.
 const BACKGROUND_BYTES_MIN: usize = 128 << 10;
 const DOUBLINGS_MAX: f64 = 7.0;
@@ -31,7 +31,7 @@ const SLOW_COMMIT_NS: u64 = 1_000_000;
 
 /// What makes a direct write durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Flush {
+pub(crate) enum Flush {
     /// The write itself: the drive has no cache, or the write bypasses it.
     #[default]
     None,
@@ -45,14 +45,14 @@ pub enum Flush {
 
 impl Flush {
     /// The flush of a single write, on a drive whose quickest commit takes `commit_ns`.
-    pub fn own(commit_ns: u64) -> Flush {
+    pub(crate) fn own(commit_ns: u64) -> Flush {
         if commit_ns < SLOW_COMMIT_NS { Flush::Quick } else { Flush::Slow }
     }
 }
 
 /// A log's next write.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     pub bytes: usize,
     /// Journalled bytes that have to reach the segment first.
     pub backlog: usize,
@@ -68,7 +68,7 @@ pub struct Candidate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// A log with this much queued is written directly at any load.
     pub direct_from: usize,
     /// The share of the other bytes that may be *diverted*: written directly to save bandwidth.
@@ -104,7 +104,7 @@ impl Plan {
     }
 
     /// The plan that a setting prescribes.
-    pub fn prescribed(route: WriteRoute) -> Option<Plan> {
+    pub(crate) fn prescribed(route: WriteRoute) -> Option<Plan> {
         let journal = Plan { direct_from: usize::MAX, spill_below: 0, ..Plan::default() };
         match route {
             WriteRoute::Auto => None,
@@ -116,25 +116,25 @@ impl Plan {
 
     /// The plan for `step` in a cycle that covers every transition between two kinds of plan.
     #[cfg(feature = "simulation")]
-    pub fn in_turn(step: u64) -> Plan {
+    pub(crate) fn in_turn(step: u64) -> Plan {
         let once = Plan { divert_from: 0, flush_cost: 0, ..Plan::new(1.0, 0, Some(0)) };
         let spill = Plan { direct_from: usize::MAX, spill_below: SPILL_BELOW_BYTES, ..Plan::default() };
         let mixed = Plan { load: Load::Saturated, ..Plan::new(0.7, 0, Some(SPILL_BELOW_BYTES)) };
         [Plan::default(), once, spill, mixed, once, Plan::default(), mixed, spill, once, mixed][step as usize % 10]
     }
 
-    pub fn allows_direct(&self) -> bool {
+    pub(crate) fn allows_direct(&self) -> bool {
         self.direct_from != usize::MAX
     }
 
     /// Whether more than a probe is diverted.
-    pub fn saves_bandwidth(&self) -> bool {
+    pub(crate) fn saves_bandwidth(&self) -> bool {
         self.direct_share > 2.0 * PROBE_SHARE
     }
 
     /// The limit on background writes in flight, given the bytes that are journalled during one commit and how full
     /// the write-back buffer is. While appends are diverted, the buffer is left to absorb more.
-    pub fn background_bytes(&self, per_commit: usize, usage: f64) -> usize {
+    pub(crate) fn background_bytes(&self, per_commit: usize, usage: f64) -> usize {
         let from = if self.saves_bandwidth() { WIDEN_LATE_FROM } else { WIDEN_FROM };
         let doublings = DOUBLINGS_MAX * (usage.min(1.0) - from) / (1.0 - from);
         per_commit.max(BACKGROUND_BYTES_MIN) << doublings as u32
@@ -142,7 +142,7 @@ impl Plan {
 
     /// Whether a write of its own is faster than the journal, even with bandwidth to spare.
     #[inline]
-    pub fn prefers_direct(&self, write: Candidate) -> bool {
+    pub(crate) fn prefers_direct(&self, write: Candidate) -> bool {
         if write.flush == Flush::Shared && self.allows_direct() && write.bytes >= self.break_even(write) {
             return true;
         }
@@ -161,7 +161,7 @@ impl Plan {
 
     /// Whether a write is too small only because of its unwritten extents, while the journal cannot carry the load.
     #[inline]
-    pub fn must_grow(&self, write: Candidate) -> bool {
+    pub(crate) fn must_grow(&self, write: Candidate) -> bool {
         write.is_unwritten
             && self.saves_bandwidth()
             && write.bytes >= self.divert_from
@@ -170,7 +170,7 @@ impl Plan {
 
     /// The size from which a write of its own costs the drive less than writing the batches twice.
     #[inline]
-    pub fn break_even(&self, write: Candidate) -> usize {
+    pub(crate) fn break_even(&self, write: Candidate) -> usize {
         let mut cost = self.request_cost;
         if write.is_unwritten {
             // The file system records the conversion, and zeroes the rest of its block, which is half on average.

@@ -13,7 +13,7 @@ use super::{Load, Traffic};
 use strandline_disk::BLOCK;
 
 /// The period in which cgroups and cloud volumes hand out their budget.
-pub const WINDOW_NS: u64 = 100_000_000;
+pub(crate) const WINDOW_NS: u64 = 100_000_000;
 /// The largest step towards direct writes.
 const STEP_UP: f64 = 0.3;
 /// Above this share, the step back is small enough to keep the route through the pauses between bursts.

@@ -5,7 +5,7 @@ use super::need::{bytes_per_second, duration_ns};
 const WINDOW_NS: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
-pub struct Appends {
+pub(crate) struct Appends {
     window_start_ns: u64,
     window_bytes: u64,
     rate: u64,
@@ -19,7 +19,7 @@ pub struct Appends {
 
 impl Appends {
     /// Counts appended bytes, and returns when they may be written.
-    pub fn admit(&mut self, bytes: u64, limit: Option<u64>, now_ns: u64) -> u64 {
+    pub(crate) fn admit(&mut self, bytes: u64, limit: Option<u64>, now_ns: u64) -> u64 {
         self.window_bytes += bytes;
         let elapsed_ns = now_ns.saturating_sub(self.window_start_ns);
         if elapsed_ns >= WINDOW_NS {
@@ -42,11 +42,11 @@ impl Appends {
     }
 
     /// The recent append rate in bytes per second.
-    pub fn rate(&self, now_ns: u64) -> u64 {
+    pub(crate) fn rate(&self, now_ns: u64) -> u64 {
         if now_ns > self.window_start_ns + 10 * WINDOW_NS { 0 } else { self.rate }
     }
 
-    pub fn delayed_ns(&self) -> u64 {
+    pub(crate) fn delayed_ns(&self) -> u64 {
         self.delayed_ns
     }
 }

@@ -134,20 +134,20 @@ impl Backlog {
 
 /// The backlogs of a store.
 #[derive(Debug, Default)]
-pub struct Backlogs([Backlog; 4]);
+pub(crate) struct Backlogs([Backlog; 4]);
 
 impl Backlogs {
-    pub fn of(&mut self, work: Work) -> &mut Backlog {
+    pub(crate) fn of(&mut self, work: Work) -> &mut Backlog {
         &mut self.0[work as usize]
     }
 
-    pub fn note_appends(&mut self, bytes: u64) {
+    pub(crate) fn note_appends(&mut self, bytes: u64) {
         self.0.iter_mut().for_each(|backlog| backlog.note_appends(bytes));
     }
 
     /// The limit on appends in bytes per second, if there is one.
     #[must_use]
-    pub fn append_limit(&self, free_bytes: u64, append_rate: u64, now_ns: u64) -> Option<u64> {
+    pub(crate) fn append_limit(&self, free_bytes: u64, append_rate: u64, now_ns: u64) -> Option<u64> {
         let [expiry, removal, compaction, upload] = std::array::from_fn(|work| {
             let stuck_ns = if work == Work::Upload as usize { UPLOAD_STUCK_NS } else { STUCK_NS };
             if self.0[work].is_active_within(stuck_ns, now_ns) { self.0[work].lag } else { 0 }

@@ -64,7 +64,7 @@ struct Period {
 }
 
 #[derive(Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     budget_ns: u64,
     /// The mean latency in each recent window, of the appends that met no background work.
     quiet_means_ns: VecDeque<u64>,
@@ -85,7 +85,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub fn new(budget_ns: u64) -> Budget {
+    pub(crate) fn new(budget_ns: u64) -> Budget {
         Budget {
             budget_ns,
             quiet_means_ns: VecDeque::new(),
@@ -103,11 +103,11 @@ impl Budget {
     }
 
     /// How many pieces each class may have running on average, whether it needs them or not.
-    pub fn surplus(&self) -> f64 {
+    pub(crate) fn surplus(&self) -> f64 {
         self.surplus_limits[0].min(self.surplus_limits[1])
     }
 
-    pub fn usual_ns(&self) -> u64 {
+    pub(crate) fn usual_ns(&self) -> u64 {
         self.usual_ns
     }
 
@@ -140,35 +140,35 @@ impl Budget {
     }
 
     /// How long a piece should take. An append can meet several.
-    pub fn piece_ns(&self) -> u64 {
+    pub(crate) fn piece_ns(&self) -> u64 {
         (self.proportional_ns(TYPICAL_NS_MIN) * 3 / 4).max(self.usual_ns) + self.extra_ns() / 4
     }
 
     /// How long a piece may still delay appends after it has ended.
-    pub fn aftereffect_ns(&self) -> u64 {
+    pub(crate) fn aftereffect_ns(&self) -> u64 {
         (4 * self.usual_ns).clamp(2_000_000, 8_000_000)
     }
 
     /// The first time from `at_ns` on that is in no pause.
-    pub fn after_pause(&self, at_ns: u64) -> u64 {
+    pub(crate) fn after_pause(&self, at_ns: u64) -> u64 {
         // On a drive that has just become slower, the last piece could outlast a pause that suits the usual latency.
         let pause_ns = (3 * self.aftereffect_ns()).max((2 * self.recent_ns).min(PAUSE_NS_MAX));
         at_ns.max(at_ns - at_ns % PAUSE_INTERVAL_NS + pause_ns)
     }
 
     /// For how long each class has been the main cause of an exceeded budget.
-    pub fn exceeded_seconds(&self) -> [u64; CLASSES] {
+    pub(crate) fn exceeded_seconds(&self) -> [u64; CLASSES] {
         self.exceeded_seconds
     }
 
     /// The class that exceeded the budget in the last period.
-    pub fn exceeded_by(&self, now_ns: u64) -> Option<Class> {
+    pub(crate) fn exceeded_by(&self, now_ns: u64) -> Option<Class> {
         self.exceeded_by.filter(|_| now_ns < self.period.start_ns + 2 * PERIOD_NS)
     }
 
     /// A new job does not inherit the surplus that earlier work has earned, unless that work is still using it.
     /// Scrubbing does not count, since it runs for hours at a rate too low to show that the surplus is safe.
-    pub fn note_activity(&mut self, class: Class, now_ns: u64) {
+    pub(crate) fn note_activity(&mut self, class: Class, now_ns: u64) {
         let is_new = now_ns > self.active_ns[class as usize] + STALE_NS;
         let is_in_use = |other| other != Class::Scrub && now_ns <= self.active_ns[other as usize] + ACTIVE_NS;
         if is_new && !Class::ALL.into_iter().any(is_in_use) {
@@ -181,16 +181,16 @@ impl Budget {
         self.active_ns[class as usize] = now_ns;
     }
 
-    pub fn note_work(&mut self, class: Class, took_ns: u64) {
+    pub(crate) fn note_work(&mut self, class: Class, took_ns: u64) {
         self.window.work_ns[class as usize] += took_ns;
     }
 
     /// Records that a piece had to wait, and so could have used more surplus.
-    pub fn note_wait(&mut self) {
+    pub(crate) fn note_wait(&mut self) {
         self.window.has_waited = true;
     }
 
-    pub fn observe(&mut self, latency: Latency, now_ns: u64) -> Limits {
+    pub(crate) fn observe(&mut self, latency: Latency, now_ns: u64) -> Limits {
         let seen = &mut self.window.latency;
         *seen = Latency { disturbed: seen.disturbed + latency.disturbed, quiet: seen.quiet + latency.quiet };
         if now_ns >= self.window.start_ns + WINDOW_NS {

@@ -16,7 +16,7 @@ const DELAY_WINDOW_NS: u64 = 50_000_000;
 
 /// Rates are in bytes per second.
 #[derive(Debug, Default)]
-pub struct Lane {
+pub(crate) struct Lane {
     /// The rate that it gets even if that delays appends; `None` if it is not paced.
     pub rate_min: Option<u64>,
     rate_max: Option<u64>,
@@ -51,27 +51,27 @@ pub struct Lane {
 }
 
 impl Lane {
-    pub fn new(piece: RangeInclusive<u64>, rate_min: Option<u64>, rate_max: Option<u64>) -> Lane {
+    pub(crate) fn new(piece: RangeInclusive<u64>, rate_min: Option<u64>, rate_max: Option<u64>) -> Lane {
         Lane { rate_min, rate_max, piece_bytes: *piece.start(), piece_limits: piece.into_inner(), ..Lane::default() }
     }
 
-    pub fn with_soft_cap(self, has_soft_cap: bool) -> Lane {
+    pub(crate) fn with_soft_cap(self, has_soft_cap: bool) -> Lane {
         Lane { has_soft_cap, ..self }
     }
 
     /// Sets the need from the deficit, and from the rate at which new work is known to arrive.
-    pub fn set_demand(&mut self, deficit: u64, rate: u64) {
+    pub(crate) fn set_demand(&mut self, deficit: u64, rate: u64) {
         self.deficit = deficit;
         self.need.set_rate(self.guaranteed_rate().max(rate), SAVINGS_NS);
     }
 
-    pub fn guaranteed_rate(&self) -> u64 {
+    pub(crate) fn guaranteed_rate(&self) -> u64 {
         self.rate_min.unwrap_or(u64::MAX).saturating_add(self.deficit.saturating_mul(CATCH_UPS_PER_SECOND))
     }
 
     /// Work that is `owed_bytes` behind its need takes larger pieces, or it might never catch up with one piece at a
     /// time.
-    pub fn piece_bytes(&self, is_busy: bool, owed_bytes: u64) -> u64 {
+    pub(crate) fn piece_bytes(&self, is_busy: bool, owed_bytes: u64) -> u64 {
         let aligned = |bytes| bytes - bytes % PIECE_ALIGNMENT;
         let paced = aligned(self.piece_bytes.max(owed_bytes / 4));
         let usual = match self.rate_min {
@@ -118,7 +118,7 @@ impl Lane {
     }
 
     /// Returns when the cap lets this piece start, which may be in the past.
-    pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
+    pub(crate) fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
         let Some(rate) = self.cap() else { return now_ns };
         // A running job makes up for the time that it left to appends. An idle one saves nothing.
         let is_running = now_ns <= self.finished_ns + SAVINGS_NS;

@@ -34,32 +34,32 @@ impl Latencies {
 
     /// A snapshot of the counts.
     #[must_use]
-    pub fn seen(&self) -> Seen {
-        Seen(std::array::from_fn(|class| self.0[class].load(Ordering::Relaxed)))
+    pub fn seen(&self) -> CommitTimes {
+        CommitTimes(std::array::from_fn(|class| self.0[class].load(Ordering::Relaxed)))
     }
 }
 
 /// A histogram of commit latencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen([u64; CLASSES]);
+pub struct CommitTimes([u64; CLASSES]);
 
-impl Default for Seen {
-    fn default() -> Seen {
-        Seen([0; CLASSES])
+impl Default for CommitTimes {
+    fn default() -> CommitTimes {
+        CommitTimes([0; CLASSES])
     }
 }
 
-impl Seen {
+impl CommitTimes {
     /// The commits recorded since the snapshot `earlier`.
     #[must_use]
-    pub fn since(&self, earlier: &Seen) -> Seen {
-        Seen(std::array::from_fn(|class| self.0[class].saturating_sub(earlier.0[class])))
+    pub fn since(&self, earlier: &CommitTimes) -> CommitTimes {
+        CommitTimes(std::array::from_fn(|class| self.0[class].saturating_sub(earlier.0[class])))
     }
 
     /// The sum of both histograms.
     #[must_use]
-    pub fn and(&self, other: &Seen) -> Seen {
-        Seen(std::array::from_fn(|class| self.0[class] + other.0[class]))
+    pub fn and(&self, other: &CommitTimes) -> CommitTimes {
+        CommitTimes(std::array::from_fn(|class| self.0[class] + other.0[class]))
     }
 
     /// The number of commits.
@@ -125,7 +125,7 @@ mod tests {
         latencies.note(50_000_000);
         let p99 = latencies.seen().p99_ns();
         assert!((900_000..=900_000 * 9 / 8 + 1).contains(&p99), "{p99}");
-        assert_eq!(Seen::default().p99_ns(), 0);
+        assert_eq!(CommitTimes::default().p99_ns(), 0);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         assert!((100_000..=112_501).contains(&latencies.seen().percentile_ns(50)));
         latencies.note(900_000);
         assert!(latencies.seen().percentile_ns(50) >= 900_000);
-        assert_eq!(Seen::default().percentile_ns(50), 0);
+        assert_eq!(CommitTimes::default().percentile_ns(50), 0);
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
         (0..50).for_each(|_| latencies.note(3_000_000));
         let seen = latencies.seen();
         assert_eq!([50_000, 100_000, 1_000_000, 3_000_000].map(|ns| seen.over_per_mille(ns)), [1_000, 50, 50, 0]);
-        assert_eq!((Seen::default().over_per_mille(0), seen.over_per_mille(u64::MAX)), (0, 0));
+        assert_eq!((CommitTimes::default().over_per_mille(0), seen.over_per_mille(u64::MAX)), (0, 0));
     }
 
     #[test]

@@ -6,18 +6,18 @@
 //! commits, only the configured rate limits apply.
 
 mod appends;
-pub mod backlog;
+pub(crate) mod backlog;
 mod budget;
 mod checkpoints;
-pub mod gap;
+pub(crate) mod gap;
 mod lane;
-pub mod latencies;
-pub mod need;
-pub mod observer;
-pub mod sweeps;
+pub(crate) mod latencies;
+pub(crate) mod need;
+pub(crate) mod observer;
+pub(crate) mod sweeps;
 mod timeline;
 pub(crate) mod window;
-pub mod write_back;
+pub(crate) mod write_back;
 
 use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
 use antidote::{Mutex, MutexGuard};
@@ -48,7 +48,7 @@ const POLL_NS: u64 = 20_000_000;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 /// The rate in bytes per second that reads and uploads get even if their logs are not growing.
-pub const READ_RATE_MIN: u64 = 32 * MIB;
+pub(crate) const READ_RATE_MIN: u64 = 32 * MIB;
 /// A smaller read delays a commit no more than a piece would.
 pub(crate) const LARGE_READ_BYTES: usize = 128 << 10;
 /// A scan with reads of this size still raises the median latency of appends tenfold, unless it is paced.

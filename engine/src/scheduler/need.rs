@@ -1,15 +1,15 @@
 //! The rate that work needs to keep up, and when that makes its next piece due. No clock and no I/O.
 
 /// Consumers and uploads need this many times the rate of the appends that they follow.
-pub const CATCH_UP_FACTOR: u64 = 2;
+pub(crate) const CATCH_UP_FACTOR: u64 = 2;
 /// Older appends count for less and less in a log's rate.
 const RATE_MEMORY_NS: f64 = 2e9;
 
-pub fn duration_ns(bytes: u64, rate: u64) -> u64 {
+pub(crate) fn duration_ns(bytes: u64, rate: u64) -> u64 {
     (u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1))) as u64
 }
 
-pub fn bytes_per_second(bytes: u64, elapsed_ns: u64) -> u64 {
+pub(crate) fn bytes_per_second(bytes: u64, elapsed_ns: u64) -> u64 {
     duration_ns(bytes, elapsed_ns) // The same quotient.
 }
 
@@ -71,7 +71,7 @@ impl Need {
 
 /// The rate that finishes each piece of work within a fixed time of its arrival.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Deadline {
+pub(crate) struct Deadline {
     within_ns: Option<u64>,
     /// The current window, which is twice that long, and the bytes that arrived in it and in the one before.
     window: u64,
@@ -103,7 +103,7 @@ impl Deadline {
 
 /// A log's append rate, from irregular samples of its total.
 #[derive(Clone, Copy, Debug)]
-pub struct AppendRate {
+pub(crate) struct AppendRate {
     total: u64,
     sampled_ns: u64,
     recent_bytes: f64,
@@ -112,13 +112,13 @@ pub struct AppendRate {
 
 impl AppendRate {
     #[must_use]
-    pub fn new(total: u64, now_ns: u64) -> AppendRate {
+    pub(crate) fn new(total: u64, now_ns: u64) -> AppendRate {
         // Starts with some elapsed time, so that one early append does not look like a huge rate.
         AppendRate { total, sampled_ns: now_ns, recent_bytes: 0.0, recent_ns: RATE_MEMORY_NS / 64.0 }
     }
 
     /// Returns bytes per second.
-    pub fn sample(&mut self, total: u64, now_ns: u64) -> u64 {
+    pub(crate) fn sample(&mut self, total: u64, now_ns: u64) -> u64 {
         let elapsed_ns = now_ns.saturating_sub(self.sampled_ns) as f64;
         let kept = RATE_MEMORY_NS / (RATE_MEMORY_NS + elapsed_ns);
         // The mean of a long interval must not outweigh what follows it.

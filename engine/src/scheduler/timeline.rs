@@ -17,7 +17,7 @@ const RETRY_NS_MIN: u64 = 100_000;
 
 /// A piece that waits to start.
 #[derive(Clone, Copy, Debug)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     class: Class,
     bytes: u64,
     due_ns: u64,
@@ -34,13 +34,13 @@ pub struct Ticket {
 
 impl Ticket {
     /// When to call [`Timeline::may_start`].
-    pub fn wake_ns(&self) -> u64 {
+    pub(crate) fn wake_ns(&self) -> u64 {
         self.due_ns.min(self.slot_ns)
     }
 }
 
 #[derive(Debug)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     pub budget: Budget,
     lanes: [Lane; CLASSES],
     quiet_at_ns: u64,
@@ -55,11 +55,11 @@ impl Default for Timeline {
 
 impl Timeline {
     /// `lanes` are in the order of [`Class`].
-    pub fn new(budget_ns: u64, lanes: [Lane; CLASSES]) -> Timeline {
+    pub(crate) fn new(budget_ns: u64, lanes: [Lane; CLASSES]) -> Timeline {
         Timeline { budget: Budget::new(budget_ns), lanes, quiet_at_ns: 0 }
     }
 
-    pub fn lane(&mut self, class: Class) -> &mut Lane {
+    pub(crate) fn lane(&mut self, class: Class) -> &mut Lane {
         &mut self.lanes[class as usize]
     }
 
@@ -69,7 +69,7 @@ impl Timeline {
     }
 
     /// Queues a piece. `own` is the need of its caller, which applies beside that of the class.
-    pub fn request(&mut self, class: Class, bytes: u64, own: &mut Need, now_ns: u64) -> Ticket {
+    pub(crate) fn request(&mut self, class: Class, bytes: u64, own: &mut Need, now_ns: u64) -> Ticket {
         self.budget.note_activity(class, now_ns);
         let due_ns = self.budget.after_pause(own.due_ns(now_ns).max(now_ns));
         let mut ticket = Ticket {
@@ -117,7 +117,7 @@ impl Timeline {
     }
 
     /// The time within which a piece can wait for a gap between commits without slowing its class. Empty if it cannot.
-    pub fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
+    pub(crate) fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
         let from_ns = ticket.wake_ns().max(now_ns);
         let rests_anyway = self.budget.surplus() < 1.0 || self.lanes[ticket.class as usize].is_near_cap(now_ns);
         let wait_ns = if rests_anyway && !ticket.is_queued { gap::CONGESTION_NS_MAX } else { 0 };
@@ -125,7 +125,7 @@ impl Timeline {
     }
 
     /// Whether the piece may start now. If not, the ticket says when to ask again.
-    pub fn may_start(&mut self, ticket: &mut Ticket, now_ns: u64) -> bool {
+    pub(crate) fn may_start(&mut self, ticket: &mut Ticket, now_ns: u64) -> bool {
         let (surplus, lane) = (self.budget.surplus(), &mut self.lanes[ticket.class as usize]);
         if now_ns >= ticket.due_ns {
             let can_wait = now_ns + 4 * lane.piece_ns < ticket.deadline_ns;
@@ -153,7 +153,7 @@ impl Timeline {
         false
     }
 
-    pub fn start(&mut self, class: Class, now_ns: u64) {
+    pub(crate) fn start(&mut self, class: Class, now_ns: u64) {
         let next_start_ns = now_ns + self.spacing_ns(self.lanes[class as usize].piece_ns) / 2;
         let lane = self.lane(class);
         lane.running += 1;
@@ -162,7 +162,7 @@ impl Timeline {
     }
 
     /// Records a piece that ran during `time`.
-    pub fn finish(&mut self, class: Class, bytes: u64, time: Range<u64>, is_paced: bool) {
+    pub(crate) fn finish(&mut self, class: Class, bytes: u64, time: Range<u64>, is_paced: bool) {
         let took_ns = time.end.saturating_sub(time.start);
         let spacing_ns = if is_paced { self.spacing_ns(took_ns) } else { 0 };
         let target_ns = self.budget.piece_ns();
@@ -181,14 +181,14 @@ impl Timeline {
     }
 
     /// Records I/O that bypassed the scheduler. More of it is probably in flight, and takes as long.
-    pub fn note_unpaced(&mut self, class: Class, time: Range<u64>) {
+    pub(crate) fn note_unpaced(&mut self, class: Class, time: Range<u64>) {
         let took_ns = time.end.saturating_sub(time.start);
         self.budget.note_work(class, took_ns);
         self.quiet_at_ns = self.quiet_at_ns.max(time.end + took_ns.min(SPACING_NS_MAX) + self.budget.aftereffect_ns());
     }
 
     /// Appends that arrive from then on feel no background work, until the next piece starts.
-    pub fn quiet_from_ns(&self) -> u64 {
+    pub(crate) fn quiet_from_ns(&self) -> u64 {
         if self.lanes.iter().any(|lane| lane.running > 0) { u64::MAX } else { self.quiet_at_ns }
     }
 }

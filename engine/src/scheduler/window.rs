@@ -10,7 +10,7 @@ const REQUEST_BYTES: usize = 32 << 10;
 /// Work that has piled up may keep this fraction (1/n) of itself in flight, whatever the limit.
 const BEHIND_FRACTION: usize = 8;
 
-pub struct WriteWindow {
+pub(crate) struct WriteWindow {
     limit: Cell<usize>,
     in_flight: Cell<usize>,
     waiting_bytes: Cell<usize>,
@@ -19,14 +19,14 @@ pub struct WriteWindow {
 }
 
 #[must_use]
-pub struct WritePermit {
+pub(crate) struct WritePermit {
     window: Rc<WriteWindow>,
     bytes: usize,
 }
 
 impl WriteWindow {
     /// A window without a limit.
-    pub fn new() -> Rc<WriteWindow> {
+    pub(crate) fn new() -> Rc<WriteWindow> {
         Rc::new(WriteWindow {
             limit: Cell::new(usize::MAX),
             in_flight: Cell::new(0),
@@ -35,19 +35,19 @@ impl WriteWindow {
         })
     }
 
-    pub fn set_limit(self: &Rc<Self>, bytes: usize) {
+    pub(crate) fn set_limit(self: &Rc<Self>, bytes: usize) {
         if self.limit.replace(bytes) < bytes {
             self.admit_waiters();
         }
     }
 
     /// The largest write for a job of this size.
-    pub fn piece_bytes(&self, job_bytes: usize) -> usize {
+    pub(crate) fn piece_bytes(&self, job_bytes: usize) -> usize {
         self.limit.get().max(job_bytes / BEHIND_FRACTION)
     }
 
     /// Waits until a write fits, or would be the only one.
-    pub async fn admit(self: &Rc<Self>, bytes: usize) -> WritePermit {
+    pub(crate) async fn admit(self: &Rc<Self>, bytes: usize) -> WritePermit {
         let bytes = bytes.max(REQUEST_BYTES);
         if self.fits(bytes) && self.waiters.borrow().is_empty() {
             return self.permit(bytes);

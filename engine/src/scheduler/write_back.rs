@@ -11,7 +11,7 @@ const PIECE_BYTES_MIN: i64 = 64 << 10;
 
 /// A token bucket, in bytes.
 #[derive(Default)]
-pub struct Pacer {
+pub(crate) struct Pacer {
     credit: Cell<i64>,
     /// Paced I/O gets one turn per commit, so a piece has to match what is journalled meanwhile.
     piece_bytes: Cell<i64>,
@@ -27,12 +27,12 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    pub fn set_piece_bytes(&self, bytes: usize) {
+    pub(crate) fn set_piece_bytes(&self, bytes: usize) {
         self.piece_bytes.set(bytes as i64);
     }
 
     /// Adds credit. Little of it is saved up, so that no burst follows.
-    pub fn grant(&self, bytes: i64) {
+    pub(crate) fn grant(&self, bytes: i64) {
         self.credit.set(self.credit.get().min(bytes.max(self.piece_bytes.get())) + bytes);
         if self.credit.get() > 0 {
             self.wake();
@@ -40,29 +40,29 @@ impl Pacer {
     }
 
     /// Pauses paced I/O for a commit, or resumes it. Returns whether any was resumed.
-    pub fn hold(&self, is_holding: bool) -> bool {
+    pub(crate) fn hold(&self, is_holding: bool) -> bool {
         self.is_holding.set(is_holding);
         !is_holding && self.held.borrow_mut().drain(..).map(Waker::wake).count() > 0
     }
 
-    pub fn has_spare_credit(&self) -> bool {
+    pub(crate) fn has_spare_credit(&self) -> bool {
         self.credit.get() > self.owed.get()
     }
 
-    pub fn is_owed(&self) -> bool {
+    pub(crate) fn is_owed(&self) -> bool {
         self.owed.get() > 0
     }
 
-    pub fn unsynced_jobs(&self) -> usize {
+    pub(crate) fn unsynced_jobs(&self) -> usize {
         self.unsynced_jobs.get()
     }
 
-    pub fn unsynced_bytes(&self) -> usize {
+    pub(crate) fn unsynced_bytes(&self) -> usize {
         self.unsynced_bytes.get()
     }
 
     /// Registers a job that writes `bytes`.
-    pub fn ticket(self: &Rc<Self>, bytes: usize) -> Rc<Ticket> {
+    pub(crate) fn ticket(self: &Rc<Self>, bytes: usize) -> Rc<Ticket> {
         let left = bytes as i64 + JOB_COST;
         self.owed.update(|owed| owed + left);
         Rc::new(Ticket {
@@ -79,7 +79,7 @@ impl Pacer {
 }
 
 /// One job's account with the pacer.
-pub struct Ticket {
+pub(crate) struct Ticket {
     pacer: Rc<Pacer>,
     /// 0 once the job is no longer paced.
     left: Cell<i64>,
@@ -89,7 +89,7 @@ pub struct Ticket {
 
 impl Ticket {
     /// Stops pacing the job.
-    pub fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         self.is_hurried.set(true);
         if let Some(waker) = self.on_hurry.take() {
             waker.wake();
@@ -100,12 +100,12 @@ impl Ticket {
         }
     }
 
-    pub fn is_hurried(&self) -> bool {
+    pub(crate) fn is_hurried(&self) -> bool {
         self.is_hurried.get()
     }
 
     /// Waits until [`Ticket::hurry`] is called.
-    pub async fn hurried(&self) {
+    pub(crate) async fn hurried(&self) {
         std::future::poll_fn(|context| {
             if self.is_hurried.get() {
                 return Poll::Ready(());
@@ -117,7 +117,7 @@ impl Ticket {
     }
 
     /// Waits for the end of the commit in flight, after which the disk is idle until its producers come back.
-    pub async fn after_commit(&self) {
+    pub(crate) async fn after_commit(&self) {
         std::future::poll_fn(|context| {
             if !self.pacer.is_holding.get() {
                 return Poll::Ready(());
@@ -129,7 +129,7 @@ impl Ticket {
     }
 
     /// Counts the job's `bytes` as unsynced while `sync` runs.
-    pub async fn unsynced<T>(&self, bytes: usize, sync: impl Future<Output = T>) -> T {
+    pub(crate) async fn unsynced<T>(&self, bytes: usize, sync: impl Future<Output = T>) -> T {
         let Pacer { unsynced_jobs, unsynced_bytes, .. } = &*self.pacer;
         unsynced_jobs.update(|jobs| jobs + 1);
         unsynced_bytes.update(|total| total + bytes);
@@ -140,7 +140,7 @@ impl Ticket {
     }
 
     /// Waits for credit, and returns how many of `wanted` bytes to write now.
-    pub async fn take(&self, wanted: usize) -> usize {
+    pub(crate) async fn take(&self, wanted: usize) -> usize {
         let Pacer { credit, owed, waiting, piece_bytes, .. } = &*self.pacer;
         std::future::poll_fn(|context| {
             if self.left.get() == 0 {

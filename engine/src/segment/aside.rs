@@ -5,7 +5,7 @@ use crate::layout::{self, plain};
 use strandline_disk::{Disk, DiskError, Errno, Name, files, transfer};
 
 /// Durably hard-links a segment's file into the `aside` directory, unless it is there already, and returns that path.
-pub async fn keep<D: Disk>(
+pub(crate) async fn keep<D: Disk>(
     disk: &D,
     segment: &SegmentId,
     generation: Generation,

@@ -36,7 +36,7 @@ const ARENA_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Consecutive bytes of a file.
 #[derive(Debug)]
-pub struct Extent {
+pub(crate) struct Extent {
     start: Position,
     bytes: ReadBytes,
     unread: Unread,
@@ -61,28 +61,28 @@ impl Extent {
         self.is_suspect.load(Ordering::Relaxed)
     }
 
-    pub fn start(&self) -> Position {
+    pub(crate) fn start(&self) -> Position {
         self.start
     }
 
-    pub fn end(&self) -> Position {
+    pub(crate) fn end(&self) -> Position {
         self.start.plus(self.bytes.len())
     }
 
     /// The part of `range` that it holds, from the start of `range`.
     #[inline]
-    pub fn slice(&self, range: Range<Position>) -> &[u8] {
+    pub(crate) fn slice(&self, range: Range<Position>) -> &[u8] {
         let to = (range.end.since(self.start) as usize).min(self.bytes.len());
         self.bytes.get(range.start.since(self.start) as usize..to).unwrap_or_default()
     }
 
     /// The blocks that the device could not read. They hold filler that fails verification.
-    pub fn unread(&self) -> &Unread {
+    pub(crate) fn unread(&self) -> &Unread {
         &self.unread
     }
 
     /// Makes the next reader go to the disk again, because something in it failed verification.
-    pub fn distrust(&self) {
+    pub(crate) fn distrust(&self) {
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 }
@@ -94,7 +94,7 @@ impl SharedBytes for Extent {
 }
 
 /// A file, and the number of times that its log has reassigned offsets.
-pub type FileKey = (Uid, u64);
+pub(crate) type FileKey = (Uid, u64);
 type Key = (FileKey, Position);
 
 struct Entry {
@@ -303,7 +303,7 @@ pub struct CachedFile {
 }
 
 /// One reader's bandwidth requirement, shared by all of its reads.
-pub type SharedNeed = Rc<Cell<Need>>;
+pub(crate) type SharedNeed = Rc<Cell<Need>>;
 
 impl CachedFile {
     fn pacing(&self) -> Pacing {

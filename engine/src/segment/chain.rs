@@ -24,7 +24,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    pub fn new(expected: &Expected) -> Chain {
+    pub(crate) fn new(expected: &Expected) -> Chain {
         Chain {
             limit: expected.end,
             // A segment that began after the truncation has nothing that was truncated.
@@ -39,23 +39,23 @@ impl Chain {
     }
 
     /// Whether it has reached the segment's known end.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.limit == Some(self.next)
     }
 
     /// A later offset up to which the segment is known to have been durable.
-    pub fn known_end(&self) -> Option<Offset> {
+    pub(crate) fn known_end(&self) -> Option<Offset> {
         self.limit.or(self.cut.map(|cut| cut.end)).filter(|end| *end > self.next)
     }
 
     /// Whether truncated batches may be left in the file. They are cleared before the new epoch's first write.
-    pub fn may_have_truncated(&self) -> bool {
+    pub(crate) fn may_have_truncated(&self) -> bool {
         self.limit.is_none() && self.cut.is_some_and(|cut| self.epoch < cut.epoch)
     }
 
     /// Whether a batch may come next or after a corrupt range.
     #[inline]
-    pub fn admits(&self, header: &BatchHeader) -> bool {
+    pub(crate) fn admits(&self, header: &BatchHeader) -> bool {
         header.first >= self.next
             && self.limit.is_none_or(|end| header.end <= end)
             && !self.cut.is_some_and(|cut| cut.drops(header.first, header.epoch))
@@ -64,7 +64,7 @@ impl Chain {
     }
 
     #[inline]
-    pub fn push(&mut self, position: Position, header: &BatchHeader) {
+    pub(crate) fn push(&mut self, position: Position, header: &BatchHeader) {
         (self.position, self.next) = (position.plus(header.total_length()), header.end);
         (self.store_incarnation, self.epoch) = (header.store_incarnation, header.epoch);
         self.durable_to = self.durable_to.max(header.durable_to);

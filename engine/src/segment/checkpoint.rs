@@ -29,7 +29,7 @@ pub struct Saved {
 
 /// Appends a record with about one entry per `interval` bytes. `end` is the segment's durable end; without it, the whole
 /// index is durable but may not cover the segment.
-pub fn encode(
+pub(crate) fn encode(
     bytes: &mut Vec<u8>,
     (uid, epoch): (Uid, Epoch),
     index: &SegmentIndex,
@@ -52,7 +52,7 @@ async fn directory<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
 }
 
 /// Overwrites one of a shard's two files with `records`. The file never shrinks, since freeing blocks stalls commits.
-pub async fn write<D: Disk>(
+pub(crate) async fn write<D: Disk>(
     disk: &D,
     scheduler: Option<&Arc<Scheduler>>,
     (shard, slot): (usize, bool),

@@ -16,7 +16,7 @@ const RECORDS_PER_CHECK: usize = 32;
 
 /// What a filter keeps of a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Filtered {
+pub(crate) enum Filtered {
     /// None of its records.
     Nothing,
     /// All of them, possibly with a new tombstone horizon.
@@ -40,7 +40,7 @@ impl Filtered {
 
 /// Filters a batch, a foreign one through `layout`. A batch that cannot be decoded is kept whole and hidden from the
 /// filter, since its records must not supersede readable ones.
-pub fn filter_batch(
+pub(crate) fn filter_batch(
     filter: &mut dyn CompactionFilter,
     batch: &BatchHeader,
     payload: &[u8],

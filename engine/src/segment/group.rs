@@ -4,7 +4,7 @@ use super::scrub::Target;
 use crate::id::{Epoch, Offset, SegmentId};
 
 /// The most segments in a group, so that the swap fits one manifest frame.
-pub const INPUTS_MAX: usize = 64;
+pub(crate) const INPUTS_MAX: usize = 64;
 
 /// The part of a log on which compaction bases its decisions. They stay valid while that part cannot be truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

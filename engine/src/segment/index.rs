@@ -6,14 +6,14 @@ use crate::format::segment::SegmentFooter;
 use strandline_disk::Position;
 
 /// The memory for the indexes of a shard's active segments. Its open sealed segments get twice that.
-pub const INDEX_BUDGET_BYTES: usize = 32 << 20;
+pub(crate) const INDEX_BUDGET_BYTES: usize = 32 << 20;
 /// The budget is divided as if there were at least this many logs.
-pub const SHARES_MIN: usize = 64;
-pub const ENTRIES_MIN: usize = 32;
+pub(crate) const SHARES_MIN: usize = 64;
+pub(crate) const ENTRIES_MIN: usize = 32;
 
 /// The entry limit for each index of a shard with this many logs.
 #[must_use]
-pub fn entries_max(logs: usize) -> usize {
+pub(crate) fn entries_max(logs: usize) -> usize {
     (INDEX_BUDGET_BYTES / INDEX_ENTRY_BYTES / logs.max(SHARES_MIN).next_power_of_two()).max(ENTRIES_MIN)
 }
 

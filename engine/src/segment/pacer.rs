@@ -7,13 +7,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 use strandline_disk::{Disk, transfer};
 
-pub trait Pace {
+pub(crate) trait Pace {
     /// Ends the last piece, and waits until one of `bytes` may start.
     fn next(&self, bytes: usize) -> LocalBoxFuture<'_, ()>;
 }
 
 /// A piece is a transfer and the computing that follows it. The last one ends when this is dropped.
-pub struct JobPacer<D: Disk, F> {
+pub(crate) struct JobPacer<D: Disk, F> {
     disk: D,
     scheduler: Arc<Scheduler>,
     class: Class,
@@ -22,7 +22,7 @@ pub struct JobPacer<D: Disk, F> {
 }
 
 impl<D: Disk, F> JobPacer<D, F> {
-    pub fn new(disk: D, scheduler: Arc<Scheduler>, class: Class, is_urgent: F) -> Self {
+    pub(crate) fn new(disk: D, scheduler: Arc<Scheduler>, class: Class, is_urgent: F) -> Self {
         JobPacer { disk, scheduler, class, is_urgent, permit: Cell::new(None) }
     }
 }

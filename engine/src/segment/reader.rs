@@ -36,7 +36,7 @@ impl SegmentError {
     }
 }
 
-pub struct SegmentReader<D> {
+pub(crate) struct SegmentReader<D> {
     pub stream: ByteStream<D>,
     uid: Uid,
     at: Position,
@@ -48,33 +48,33 @@ pub struct SegmentReader<D> {
 
 impl<D: Disk> SegmentReader<D> {
     /// `span` starts at a batch. Only batches of the file `uid` verify.
-    pub fn new(source: SegmentSource<D>, uid: Uid, span: Range<Position>) -> Self {
+    pub(crate) fn new(source: SegmentSource<D>, uid: Uid, span: Range<Position>) -> Self {
         let (stream, Range { start: at, end }) = (ByteStream::new(source, span.end), span);
         SegmentReader { stream, uid, at, end, searched: at, nonzero_end: Position(0) }
     }
 
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         self.at
     }
 
-    pub fn seek(&mut self, at: Position) {
+    pub(crate) fn seek(&mut self, at: Position) {
         (self.at, self.searched, self.nonzero_end) = (at, at, Position(0));
     }
 
     /// Moves past the batch at the cursor.
     #[inline]
-    pub fn skip(&mut self, header: &BatchHeader) {
+    pub(crate) fn skip(&mut self, header: &BatchHeader) {
         self.at = self.at.plus(header.total_length());
     }
 
     /// The end of the last non-zero byte that a search has seen.
-    pub fn nonzero_end(&self) -> Position {
+    pub(crate) fn nonzero_end(&self) -> Position {
         self.nonzero_end
     }
 
     /// Verifies the header at the cursor.
     #[inline]
-    pub async fn header(&mut self) -> Result<Result<BatchHeader, NotABatch>, DiskError> {
+    pub(crate) async fn header(&mut self) -> Result<Result<BatchHeader, NotABatch>, DiskError> {
         let (uid, at, range) = (self.uid, self.at, self.at..self.at.plus(HEADER_BYTES));
         let bytes = match self.stream.buffered(range.clone()) {
             bytes if bytes.len() == HEADER_BYTES => bytes,
@@ -84,7 +84,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// Verifies the payload of the batch at the cursor, without copying it.
-    pub async fn verify(&mut self, header: &BatchHeader) -> Result<Result<(), StopReason>, DiskError> {
+    pub(crate) async fn verify(&mut self, header: &BatchHeader) -> Result<Result<(), StopReason>, DiskError> {
         let (Range { mut start, end }, mut checksum) = (self.payload_span(header), Checksum::new());
         while start < end {
             let chunk = self.stream.chunk(start..end).await?;
@@ -99,7 +99,7 @@ impl<D: Disk> SegmentReader<D> {
 
     /// The batch at the cursor, with its payload unverified. `None` if the file ends within it.
     #[inline]
-    pub async fn unverified(&mut self, header: BatchHeader) -> Result<Option<StoredBatch>, DiskError> {
+    pub(crate) async fn unverified(&mut self, header: BatchHeader) -> Result<Option<StoredBatch>, DiskError> {
         let span = self.payload_span(&header);
         let shared = match self.stream.share_buffered(span.clone()) {
             None => self.stream.share(span).await?,
@@ -109,7 +109,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// The header of the next batch or durable marker, or `None` at the end.
-    pub async fn peek(&mut self) -> Result<Option<BatchHeader>, SegmentError> {
+    pub(crate) async fn peek(&mut self) -> Result<Option<BatchHeader>, SegmentError> {
         if self.at >= self.end {
             return Ok(None);
         }
@@ -117,7 +117,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// The next batch or durable marker with its verified payload, or `None` at the end.
-    pub async fn next(&mut self) -> Result<Option<(BatchHeader, &[u8])>, SegmentError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(BatchHeader, &[u8])>, SegmentError> {
         let Some(header) = self.peek().await? else { return Ok(None) };
         let (at, span) = (self.at, self.payload_span(&header));
         self.skip(&header);
@@ -128,7 +128,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// Moves to the next valid header before `limit`, looking through at most one extent.
-    pub async fn search_step(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
+    pub(crate) async fn search_step(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
         let at = self.at;
         self.stream.chunk(at..at.plus(1).min(limit)).await?;
         let chunk = self.stream.buffered(at..limit);
@@ -155,7 +155,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// Moves to the next valid header before `limit`.
-    pub async fn find_header(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
+    pub(crate) async fn find_header(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
         while self.at < limit {
             if let Some(header) = self.search_step(limit).await? {
                 return Ok(Some(header));
@@ -165,7 +165,7 @@ impl<D: Disk> SegmentReader<D> {
     }
 
     /// Moves to the next batch or durable marker before `limit` whose payload verifies too.
-    pub async fn find_batch(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
+    pub(crate) async fn find_batch(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
         while let Some(header) = self.find_header(limit).await? {
             self.nonzero_end = self.nonzero_end.max(self.payload_span(&header).end.min(self.stream.end()));
             if self.verify(&header).await?.is_ok() {

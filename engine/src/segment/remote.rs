@@ -20,14 +20,14 @@ use std::sync::Arc;
 use strandline_disk::{BLOCK, DiskError, Errno, OperationKind, Position};
 
 /// No chunk crosses a multiple of this, which divides the size of a part.
-pub const CHUNK_BYTES: usize = 2 << 20;
+pub(crate) const CHUNK_BYTES: usize = 2 << 20;
 const CHUNK_BYTES_MIN: usize = 32 << 10;
 const CACHE_BYTES: usize = 48 << 20;
 /// The read-ahead limit for all readers together.
-pub const AHEAD_BYTES: usize = 40 << 20;
+pub(crate) const AHEAD_BYTES: usize = 40 << 20;
 /// Fetches that run at once. Each holds two chunks, or those of one large batch. A small one counts half.
 const READERS_MAX: usize = 8;
-pub const MEMORY_BYTES_MAX: usize = CACHE_BYTES + READERS_MAX * 2 * CHUNK_BYTES;
+pub(crate) const MEMORY_BYTES_MAX: usize = CACHE_BYTES + READERS_MAX * 2 * CHUNK_BYTES;
 /// Small chunks reserve this much, which bounds the requests in flight.
 const RESERVED_BYTES_MIN: usize = 512 << 10;
 /// An evicted chunk's buffer serves the next download.

@@ -8,7 +8,7 @@ use strandline_disk::{Disk, File};
 
 /// Where a truncation at `offset` cuts: at the start of the batch that holds it, since batches are atomic. An offset
 /// gap is cut at `offset` itself if `splits_gaps`. The reader starts at or before that batch.
-pub async fn truncation_point<D: Disk>(
+pub(crate) async fn truncation_point<D: Disk>(
     mut reader: SegmentReader<D>,
     offset: Offset,
     splits_gaps: bool,
@@ -24,7 +24,7 @@ pub async fn truncation_point<D: Disk>(
 }
 
 /// Copies the batches that end at or before `end` into `to`, and seals it.
-pub async fn truncate<D: Disk>(
+pub(crate) async fn truncate<D: Disk>(
     mut reader: SegmentReader<D>,
     (to, header): (&File, &SegmentHeader),
     end: Offset,

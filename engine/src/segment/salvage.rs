@@ -17,7 +17,7 @@ use strandline_disk::{Disk, DiskError, Errno, Position};
 
 /// What is wrong with a segment.
 #[derive(Debug)]
-pub struct Diagnosis {
+pub(crate) struct Diagnosis {
     /// Including the header block.
     pub damage: Vec<Damage>,
     /// Why its index or footer is unusable, if it is.
@@ -27,7 +27,7 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    pub async fn of<D: Disk>(disk: &D, closed: &Closed) -> Result<Diagnosis, DiskError> {
+    pub(crate) async fn of<D: Disk>(disk: &D, closed: &Closed) -> Result<Diagnosis, DiskError> {
         let scan = async {
             let source = SegmentSource::open(disk, &closed.id, closed.generation).await?;
             let (header, index) = check_metadata(&source, closed).await?;
@@ -52,23 +52,23 @@ impl Diagnosis {
     }
 
     #[must_use]
-    pub fn is_intact(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         self.damage.is_empty() && self.index.is_none()
     }
 
     #[must_use]
-    pub fn has_file(&self) -> bool {
+    pub(crate) fn has_file(&self) -> bool {
         self.file.is_some()
     }
 
     #[must_use]
-    pub fn data_end(&self) -> Position {
+    pub(crate) fn data_end(&self) -> Position {
         self.data_end
     }
 
     /// Copies the valid batches at their offsets, and narrows each damage to the offsets that are lost. Fails if the
     /// bucket may have those but cannot be read.
-    pub async fn salvage<D: Disk>(
+    pub(crate) async fn salvage<D: Disk>(
         &mut self,
         disk: &D,
         closed: &Closed,
@@ -120,7 +120,7 @@ impl Predecessors {
 }
 
 /// The first of `predecessors` that holds an earlier generation of a segment.
-pub async fn find_predecessor<D: Disk>(
+pub(crate) async fn find_predecessor<D: Disk>(
     disk: &D,
     cache: &Arc<RemoteCache>,
     closed: &Closed,

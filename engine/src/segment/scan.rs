@@ -89,7 +89,7 @@ struct Rollback {
     valid: usize,
 }
 
-pub struct Scanner<D> {
+pub(crate) struct Scanner<D> {
     pub reader: SegmentReader<D>,
     expected: Expected,
     /// No batch ends after it.
@@ -111,7 +111,7 @@ pub struct Scanner<D> {
 
 impl<D: Disk> Scanner<D> {
     /// Starts at the last batch of `index`, or at the beginning if there is none or it does not verify.
-    pub fn new(source: SegmentSource<D>, expected: &Expected, index: SegmentIndex) -> Self {
+    pub(crate) fn new(source: SegmentSource<D>, expected: &Expected, index: SegmentIndex) -> Self {
         let (checkpoint, mut chain) = (index.last(), Chain::new(expected));
         if let Some(last) = checkpoint {
             (chain.position, chain.next) = (last.position, last.first_offset);
@@ -143,26 +143,26 @@ impl<D: Disk> Scanner<D> {
 
     /// Avoids reading far past the end of the data, if that is known.
     #[must_use]
-    pub fn ending_at(mut self, end: Option<Position>) -> Self {
+    pub(crate) fn ending_at(mut self, end: Option<Position>) -> Self {
         end.into_iter().for_each(|end| self.reader.stream.expect_end(end.plus(HEADER_BYTES)));
         self
     }
 
     /// Reads the header block, with the same request as the first batches if the scan starts there.
-    pub async fn first_block(&mut self) -> Result<Vec<u8>, DiskError> {
+    pub(crate) async fn first_block(&mut self) -> Result<Vec<u8>, DiskError> {
         let stream = &mut self.reader.stream;
         let mut own = ByteStream::new(stream.source().clone(), DATA_START);
         let stream = if self.checkpoint.is_some() { &mut own } else { stream };
         Ok(stream.slice(Position(0)..DATA_START).await?.to_vec())
     }
 
-    pub async fn run(mut self) -> Result<Scanned, DiskError> {
+    pub(crate) async fn run(mut self) -> Result<Scanned, DiskError> {
         while self.step().await? {}
         self.finish().await
     }
 
     /// Scans until it has read another extent. Returns whether more remains.
-    pub async fn step(&mut self) -> Result<bool, DiskError> {
+    pub(crate) async fn step(&mut self) -> Result<bool, DiskError> {
         let bytes_read = self.reader.stream.bytes_read();
         while self.reader.stream.bytes_read() == bytes_read {
             let limit = self
@@ -278,14 +278,14 @@ impl<D: Disk> Scanner<D> {
     }
 
     /// The valid batches and the damage so far, with everything after them as unreadable.
-    pub fn abort(mut self, error: &DiskError) -> (u64, Vec<Damage>) {
+    pub(crate) fn abort(mut self, error: &DiskError) -> (u64, Vec<Damage>) {
         let end = self.expected.end.unwrap_or(self.chain.next);
         self.note_damage(Position(self.expected.size), end, format!("it cannot be read: {error}"));
         (self.chain.batches, self.damage)
     }
 
     /// Call this after the last [`Scanner::step`]. Fails if an unreadable block may hide the true end.
-    pub async fn finish(mut self) -> Result<Scanned, DiskError> {
+    pub(crate) async fn finish(mut self) -> Result<Scanned, DiskError> {
         let mut torn = None;
         if let Some(Rollback { chain, last, damage, valid }) = self.unproven.pop_front() {
             self.chain = chain;

@@ -46,12 +46,12 @@ fn encode(index: &SegmentIndex, mut footer: SegmentFooter) -> (Vec<u8>, SegmentF
 
 /// Whether so little of a file follows its data that [`write_joined`] is cheaper.
 #[must_use]
-pub fn is_nearly_full(size: u64, data_end: Position) -> bool {
+pub(crate) fn is_nearly_full(size: u64, data_end: Position) -> bool {
     size.saturating_sub(data_end.0) <= JOINED_BYTES_MAX.min(size / 2)
 }
 
 /// Like [`write()`], with one plain write. It fills the gap before the footer, which recycling would have to do anyway.
-pub async fn write_joined<D: Disk>(
+pub(crate) async fn write_joined<D: Disk>(
     disk: &D,
     file: &File,
     size: u64,
@@ -65,7 +65,7 @@ pub async fn write_joined<D: Disk>(
 }
 
 /// Writes the index and the footer of a file of `size` bytes. Idempotent, and never touches the data.
-pub async fn write<D: Disk>(
+pub(crate) async fn write<D: Disk>(
     disk: &D,
     (file, size): (&File, u64),
     index: &SegmentIndex,
@@ -85,13 +85,13 @@ pub async fn write<D: Disk>(
 
 /// The smallest file for this data and an index of so many entries.
 #[must_use]
-pub fn fitting_size(data_end: Position, index_entries: usize) -> u64 {
+pub(crate) fn fitting_size(data_end: Position, index_entries: usize) -> u64 {
     data_end.block_ceiling(BLOCK).plus((index_entries * INDEX_ENTRY_BYTES).next_multiple_of(BLOCK) + BLOCK).0
 }
 
 /// The size to which a segment is worth shrinking: at most half of `size`.
 #[must_use]
-pub fn shrunk_size(size: u64, data_end: Position, index_entries: usize) -> Option<u64> {
+pub(crate) fn shrunk_size(size: u64, data_end: Position, index_entries: usize) -> Option<u64> {
     Some(fitting_size(data_end, index_entries)).filter(|needed| *needed <= size / 2)
 }
 

@@ -43,7 +43,7 @@ impl IoSize {
 }
 
 /// Moving forward is cheap. Moving back before the current extent reads again.
-pub struct ByteStream<D> {
+pub(crate) struct ByteStream<D> {
     source: SegmentSource<D>,
     size: IoSize,
     /// Nothing is read from here on.
@@ -62,7 +62,7 @@ pub struct ByteStream<D> {
 }
 
 impl<D: Disk> ByteStream<D> {
-    pub fn new(source: SegmentSource<D>, end: Position) -> Self {
+    pub(crate) fn new(source: SegmentSource<D>, end: Position) -> Self {
         let (current, queue, joined, unread) = Default::default();
         let (size, expected_end) = (IoSize::SCAN, end.min(Position(source.file.length())));
         ByteStream {
@@ -80,40 +80,40 @@ impl<D: Disk> ByteStream<D> {
         }
     }
 
-    pub fn source(&self) -> &SegmentSource<D> {
+    pub(crate) fn source(&self) -> &SegmentSource<D> {
         &self.source
     }
 
     /// The limit, or the end of the file once that was reached.
-    pub fn end(&self) -> Position {
+    pub(crate) fn end(&self) -> Position {
         self.end
     }
 
-    pub fn set_io_size(&mut self, size: IoSize) {
+    pub(crate) fn set_io_size(&mut self, size: IoSize) {
         self.size = size;
     }
 
-    pub fn expect_end(&mut self, at: Position) {
+    pub(crate) fn expect_end(&mut self, at: Position) {
         self.expected_end = at.min(self.end).min(Position(self.source.file.length()));
     }
 
-    pub fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.bytes_read
     }
 
     /// The error of the first unreadable block in `range`, among those read so far.
-    pub fn unread_in(&self, range: Range<Position>) -> Option<&DiskError> {
+    pub(crate) fn unread_in(&self, range: Range<Position>) -> Option<&DiskError> {
         self.unread.iter().find(|(at, _)| range.contains(at)).map(|(_, error)| error)
     }
 
     /// Drops everything that was read or requested.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.current = None;
         self.queue.clear();
     }
 
     /// Reads a range with one round of concurrent requests, and returns its extents. Errors surface when reached.
-    pub async fn preload(&mut self, range: Range<Position>) -> Vec<Arc<Extent>> {
+    pub(crate) async fn preload(&mut self, range: Range<Position>) -> Vec<Arc<Extent>> {
         let (mut at, to, mut spans, mut reads) = (range.start, range.end.min(self.end), Vec::new(), Vec::new());
         while at < to {
             let (end, read) = self.source.start_read(at..to, self.end);
@@ -129,7 +129,7 @@ impl<D: Disk> ByteStream<D> {
 
     /// The start of `range`, if the current extent has it.
     #[inline]
-    pub fn buffered(&self, range: Range<Position>) -> &[u8] {
+    pub(crate) fn buffered(&self, range: Range<Position>) -> &[u8] {
         match &self.current {
             Some(extent) if extent.start() <= range.start => extent.slice(range.start..range.end.min(self.end)),
             _ => &[],
@@ -137,7 +137,7 @@ impl<D: Disk> ByteStream<D> {
     }
 
     /// The start of `range`, as far as one extent holds it. Empty only at the end.
-    pub async fn chunk(&mut self, range: Range<Position>) -> Result<&[u8], DiskError> {
+    pub(crate) async fn chunk(&mut self, range: Range<Position>) -> Result<&[u8], DiskError> {
         if range.start < range.end.min(self.end) && self.buffered(range.clone()).is_empty() {
             self.load(range.clone()).await?;
         }
@@ -145,7 +145,7 @@ impl<D: Disk> ByteStream<D> {
     }
 
     /// All of `range`, or less at the end. Copies only if it spans extents.
-    pub async fn slice(&mut self, range: Range<Position>) -> Result<&[u8], DiskError> {
+    pub(crate) async fn slice(&mut self, range: Range<Position>) -> Result<&[u8], DiskError> {
         if self.chunk(range.clone()).await?.len() as u64 == range.end.since(range.start) {
             return Ok(self.buffered(range));
         }
@@ -162,14 +162,14 @@ impl<D: Disk> ByteStream<D> {
 
     /// `range` as part of shared memory, if the current extent has all of it.
     #[inline]
-    pub fn share_buffered(&self, range: Range<Position>) -> Option<(Arc<dyn SharedBytes>, Range<usize>)> {
+    pub(crate) fn share_buffered(&self, range: Range<Position>) -> Option<(Arc<dyn SharedBytes>, Range<usize>)> {
         let holds = |extent: &&Arc<Extent>| extent.start() <= range.start && range.end <= extent.end().min(self.end);
         let extent = self.current.as_ref().filter(holds)?;
         Some((extent.clone(), range.start.since(extent.start()) as usize..range.end.since(extent.start()) as usize))
     }
 
     /// `range` as part of shared memory. `None` if it passes the end.
-    pub async fn share(
+    pub(crate) async fn share(
         &mut self,
         range: Range<Position>,
     ) -> Result<Option<(Arc<dyn SharedBytes>, Range<usize>)>, DiskError> {

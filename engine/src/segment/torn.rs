@@ -13,7 +13,7 @@ use strandline_disk::{
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Makes the scanned batches durable, so that readers never see data that could vanish.
-pub async fn make_durable<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Result<(), DiskError> {
+pub(crate) async fn make_durable<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Result<(), DiskError> {
     if file.is_direct() || !found.damage.is_empty() {
         // What was scanned may be only in the drive's cache.
         return transfer::sync(disk, file).await;
@@ -24,7 +24,7 @@ pub async fn make_durable<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Re
 }
 
 /// [`save`], then [`clear`].
-pub async fn discard<D: Disk>(
+pub(crate) async fn discard<D: Disk>(
     disk: &D,
     segment: &PreparedFile,
     found: &Scanned,
@@ -39,7 +39,7 @@ pub async fn discard<D: Disk>(
 }
 
 /// Copies valid batches past the end to a file named after the store's incarnation `store_incarnation`, and returns that name.
-pub async fn save<D: Disk>(
+pub(crate) async fn save<D: Disk>(
     disk: &D,
     directory: &Directory,
     file: &File,
@@ -117,7 +117,7 @@ fn names<D: Disk>(disk: &D, directory: &Directory) -> Result<impl Iterator<Item 
 }
 
 /// Zeroes torn and truncated bytes. Durable before the next append, so that they never reappear after a new batch.
-pub async fn clear<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Result<(), DiskError> {
+pub(crate) async fn clear<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Result<(), DiskError> {
     let Some(to) = found.torn.as_ref().map(|torn| torn.end).max(found.truncated_to) else { return Ok(()) };
     let block = found.end.block_floor(BLOCK);
     // Read again: unlike the scan, this fails on an unreadable block instead of overwriting it with filler.

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, files, transfer};
 
 /// Nothing is durable before [`SegmentWriter::finish`].
-pub struct SegmentWriter<D: Disk> {
+pub(crate) struct SegmentWriter<D: Disk> {
     disk: D,
     file: File,
     uid: Uid,
@@ -36,7 +36,7 @@ pub struct SegmentWriter<D: Disk> {
 
 impl<D: Disk> SegmentWriter<D> {
     #[must_use]
-    pub fn new(disk: D, file: File, uid: Uid, base: Offset) -> SegmentWriter<D> {
+    pub(crate) fn new(disk: D, file: File, uid: Uid, base: Offset) -> SegmentWriter<D> {
         let (index, pending, writes, newest) = Default::default();
         let (written, size, end_offset) = (DATA_START, IoSize::FAST, base);
         SegmentWriter {
@@ -58,34 +58,34 @@ impl<D: Disk> SegmentWriter<D> {
     }
 
     /// Allocates the file in steps of `bytes`, of which the caller has made the first.
-    pub fn grow_in_steps(&mut self, bytes: usize) {
+    pub(crate) fn grow_in_steps(&mut self, bytes: usize) {
         self.allocated = Position(bytes as u64);
         self.growth_bytes = bytes;
     }
 
-    pub fn set_io_size(&mut self, size: IoSize) {
+    pub(crate) fn set_io_size(&mut self, size: IoSize) {
         self.size = size;
     }
 
     /// Where the next batch goes.
     #[must_use]
-    pub fn end(&self) -> Position {
+    pub(crate) fn end(&self) -> Position {
         self.written.plus(self.pending.len())
     }
 
     /// Whether a segment with this first store time (0 if empty) may follow. Times never go backwards within a file.
     #[must_use]
-    pub fn may_be_followed_by(&self, first_store_time_ms: u64) -> bool {
+    pub(crate) fn may_be_followed_by(&self, first_store_time_ms: u64) -> bool {
         first_store_time_ms == 0 || first_store_time_ms >= self.index.store_times_ms().1
     }
 
     /// Leaves a batch out. An offset gap will cover its offsets.
-    pub fn skip(&mut self, batch: &BatchHeader) {
+    pub(crate) fn skip(&mut self, batch: &BatchHeader) {
         self.newest = *batch;
     }
 
     /// Adds a batch. Errors are those of earlier writes.
-    pub async fn push(&mut self, batch: &BatchHeader, payload: &[u8]) -> Result<(), DiskError> {
+    pub(crate) async fn push(&mut self, batch: &BatchHeader, payload: &[u8]) -> Result<(), DiskError> {
         self.fill_gap(batch.first);
         self.index.note(self.end(), batch);
         (self.end_offset, self.newest) = (batch.end, *batch);
@@ -109,7 +109,7 @@ impl<D: Disk> SegmentWriter<D> {
 
     /// Ends the segment at `end`, seals it and syncs the file, but not its directory. Without `size` it is as small as
     /// possible. `header` makes the header block for a size.
-    pub async fn finish(
+    pub(crate) async fn finish(
         mut self,
         (end, sealed_at_ms): (Offset, u64),
         size: Option<u64>,

@@ -11,7 +11,7 @@ use crate::shard::protocol::LogNumber;
 use std::future::Future;
 use strandline_disk::{Disk, DiskError};
 
-pub struct Core<D> {
+pub(crate) struct Core<D> {
     pub logs: LogTable,
     pub failures: Failures,
     pub files: FileCache,
@@ -20,22 +20,22 @@ pub struct Core<D> {
 
 impl<D: Disk> Core<D> {
     /// Fails the affected logs if `outcome` is a failed flush. Call it before responding with that outcome.
-    pub fn fail_on_flush_error(&mut self, outcome: &impl FlushOutcome) {
+    pub(crate) fn fail_on_flush_error(&mut self, outcome: &impl FlushOutcome) {
         if let Some(source) = outcome.failed_flush() {
             self.flush_failed(source);
         }
     }
 
-    pub fn flush_failed(&mut self, source: &DiskError) {
+    pub(crate) fn flush_failed(&mut self, source: &DiskError) {
         self.failures.flush_failed(&self.cx, &mut self.logs, source);
     }
 
     /// Fails a log until the store is reopened.
-    pub fn fail_log(&mut self, number: LogNumber, source: &DiskError) {
+    pub(crate) fn fail_log(&mut self, number: LogNumber, source: &DiskError) {
         failures::fail_log(&self.cx, &mut self.logs, number, source, false);
     }
 
-    pub fn reject_queued(&mut self, number: LogNumber, error: &AppendError) {
+    pub(crate) fn reject_queued(&mut self, number: LogNumber, error: &AppendError) {
         if !self.logs[number].appends.queued().is_empty() {
             self.cx.queue.faults.note_append(&self.logs[number].shared, error);
         }
@@ -43,14 +43,14 @@ impl<D: Disk> Core<D> {
     }
 
     /// Keeps a log's background tasks from waiting for periodic checkpoints, because a caller waits for them.
-    pub fn hurry_background(&self, number: LogNumber) {
+    pub(crate) fn hurry_background(&self, number: LogNumber) {
         if self.logs[number].gate.has_background_tasks() {
             self.cx.checkpoint.hurry_for(number);
         }
     }
 
     /// Spawns a task that the log's operations wait for, and its appends do not.
-    pub fn spawn_background<T: 'static>(
+    pub(crate) fn spawn_background<T: 'static>(
         &mut self,
         number: LogNumber,
         mailbox: &Mailbox<T>,

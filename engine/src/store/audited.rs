@@ -86,14 +86,14 @@ pub struct Audited<T> {
 }
 
 /// An error that can be recorded in the audit log.
-pub trait Refusal: From<OperationError> + Display {
+pub trait AuditedRefusal: From<OperationError> + Display {
     /// The stable error code.
     fn code(&self) -> &str;
     /// Whether the action may have taken effect despite the error.
     fn is_unknown(&self) -> bool;
 }
 
-impl Refusal for OperationError {
+impl AuditedRefusal for OperationError {
     fn code(&self) -> &str {
         OperationError::code(self)
     }
@@ -106,7 +106,7 @@ impl Refusal for OperationError {
     }
 }
 
-impl Refusal for OrphanError {
+impl AuditedRefusal for OrphanError {
     fn code(&self) -> &str {
         OrphanError::code(self)
     }
@@ -116,7 +116,7 @@ impl Refusal for OrphanError {
     }
 }
 
-impl Refusal for SnapshotError {
+impl AuditedRefusal for SnapshotError {
     fn code(&self) -> &str {
         SnapshotError::code(self)
     }
@@ -157,7 +157,7 @@ impl Store {
     ///
     /// # Errors
     /// The error from `act`. If the store is overloaded or closed, fails without running `act`.
-    pub fn audited<T, E: Refusal>(
+    pub fn audited<T, E: AuditedRefusal>(
         &self,
         actor: &str,
         act: impl FnOnce() -> Result<T, E>,

@@ -170,7 +170,7 @@ fn share(process_limit: Option<u64>, drives: usize, wanted: Option<usize>, shard
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config};
+    use crate::Config;
 
     fn config(root: impl AsRef<Path>) -> Config {
         Config { shards: 1, segment_bytes: 16 << 20, ..Config::new(root.as_ref()) }

@@ -90,7 +90,7 @@ pub(super) fn within_memory(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config};
+    use crate::config::Config;
 
     fn checked(config: Config) -> CheckedConfig {
         config.check().expect("valid")

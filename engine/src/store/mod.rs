@@ -44,7 +44,7 @@ mod unstamped;
 mod wait;
 mod writes;
 
-pub use audited::{AuditEvent, Audited, Refusal as AuditedRefusal};
+pub use audited::{AuditEvent, Audited, AuditedRefusal};
 pub use budget::BudgetStatus;
 pub use compacting::Compacting;
 pub use driver::{ShardDriver, ShardStarter};

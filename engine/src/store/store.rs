@@ -17,7 +17,7 @@ use crate::pending::{Starter, block_on, spawn_when_possible, try_unblock, unbloc
 use crate::removal::space::pressure::Pressure;
 use crate::removal::workers::progress::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
-use crate::scheduler::latencies::Seen as CommitTimes;
+use crate::scheduler::latencies::CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
 use crate::shard::{CommonState, OpenReport, ReopenState};

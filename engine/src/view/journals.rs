@@ -16,7 +16,7 @@ const SEARCH_BYTES: u64 = 16 << 20;
 
 /// Where the journals have each segment's batches.
 #[derive(Debug, Default)]
-pub struct JournalIndex {
+pub(crate) struct JournalIndex {
     files: Vec<JournalFile>,
     targets: Rc<BTreeMap<Uid, Target>>,
     /// Each segment's journal entries, with the index in `files` and the position in that file.
@@ -26,7 +26,7 @@ pub struct JournalIndex {
 
 impl JournalIndex {
     /// Scans the journals, and adds any corruption to `damage`.
-    pub async fn build(
+    pub(crate) async fn build(
         disk: &ReadDisk,
         store: StoreId,
         targets: Rc<BTreeMap<Uid, Target>>,
@@ -52,7 +52,7 @@ impl JournalIndex {
     }
 
     /// A new index, if batches that have left a journal may be in a spill file instead of their segment.
-    pub async fn refresh(&self, disk: &ReadDisk, store: StoreId) -> Result<Option<JournalIndex>, DiskError> {
+    pub(crate) async fn refresh(&self, disk: &ReadDisk, store: StoreId) -> Result<Option<JournalIndex>, DiskError> {
         if file::list(disk).await?.iter().all(|(kind, _)| *kind != Kind::Rescue) {
             return Ok(None);
         }
@@ -108,12 +108,12 @@ impl JournalIndex {
     }
 
     /// How far a segment is known to have been durable.
-    pub fn durable_end(&self, uid: Uid) -> Option<Cut> {
+    pub(crate) fn durable_end(&self, uid: Uid) -> Option<Cut> {
         self.durable_ends.get(&uid).copied()
     }
 
     /// Reads a segment's journalled batches. Also returns false if some have left the journal since the scan.
-    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Vec<(Position, Vec<u8>)>, bool), DiskError> {
+    pub(crate) async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Vec<(Position, Vec<u8>)>, bool), DiskError> {
         let mut contents = Vec::new();
         let (mut patch, mut is_current) = (Patch::default(), true);
         for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use strandline_embed::Error;
 
 /// The name of the certificate authority's file, which no member can have.
-pub const AUTHORITY: &str = "ca";
+pub(crate) const AUTHORITY: &str = "ca";
 const ENDPOINT_BYTES_MAX: usize = 260;
 
 /// A member's name and where it listens, as `NAME=HOST:PORT`.

@@ -3,20 +3,20 @@
 use std::fmt::Display;
 use strandline_embed::{Error, ErrorKind};
 
-pub fn unavailable(cause: impl Display) -> Error {
+pub(crate) fn unavailable(cause: impl Display) -> Error {
     Error::new(ErrorKind::Unavailable, cause)
 }
 
-pub fn invalid(cause: impl Display) -> Error {
+pub(crate) fn invalid(cause: impl Display) -> Error {
     Error::new(ErrorKind::Invalid, cause)
 }
 
-pub fn not_found(message: String) -> Error {
+pub(crate) fn not_found(message: String) -> Error {
     Error::new(ErrorKind::NotFound, message)
 }
 
 /// An error of the files or sockets that a member needs. Unless the system has failed, a setting is wrong.
-pub fn of_setup(error: anyhow::Error) -> Error {
+pub(crate) fn of_setup(error: anyhow::Error) -> Error {
     let kind = match error.downcast_ref::<Error>() {
         Some(own) => own.kind(),
         None if error.is::<std::io::Error>() => ErrorKind::Other,
@@ -26,12 +26,12 @@ pub fn of_setup(error: anyhow::Error) -> Error {
 }
 
 /// A member of a later release may know it.
-pub fn unknown_request(cause: rmp_serde::decode::Error) -> Error {
+pub(crate) fn unknown_request(cause: rmp_serde::decode::Error) -> Error {
     unavailable(format!("it does not understand the request: {cause}"))
 }
 
 /// Whether every member would give this error, now and later.
-pub fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::Conflict
@@ -47,12 +47,12 @@ pub fn is_final(error: &Error) -> bool {
 
 /// Remembers whether any attempt of a request may have taken effect, which the last error has to say.
 #[derive(Default)]
-pub struct Attempts {
+pub(crate) struct Attempts {
     is_in_doubt: bool,
 }
 
 impl Attempts {
-    pub fn failed(&mut self, error: Error) -> Error {
+    pub(crate) fn failed(&mut self, error: Error) -> Error {
         self.is_in_doubt |= error.may_have_taken_effect();
         if self.is_in_doubt { error.in_doubt() } else { error }
     }

@@ -25,7 +25,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
-pub struct Server {
+pub(crate) struct Server {
     pub host: Arc<Host>,
     pub handler: Option<Handler>,
 }
@@ -59,7 +59,7 @@ fn wrong_certificate() -> Error {
 
 impl Server {
     /// Dropping the future closes all connections.
-    pub async fn run(self, listener: TcpListener) -> Infallible {
+    pub(crate) async fn run(self, listener: TcpListener) -> Infallible {
         let mut connections = JoinSet::new();
         loop {
             match listener.accept().await {

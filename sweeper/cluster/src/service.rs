@@ -41,9 +41,9 @@ impl Response {
 }
 
 /// Takes a whole request, and returns its response.
-pub type Handler = Arc<dyn Fn(Cluster, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Cluster, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync>;
 
-pub fn handler<S: Service>(service: S) -> Handler {
+pub(crate) fn handler<S: Service>(service: S) -> Handler {
     let service = Arc::new(service);
     Arc::new(move |cluster, frame| {
         let service = service.clone();

@@ -22,7 +22,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    pub fn load(&self) -> std::result::Result<Settings, OpsError> {
+    pub(crate) fn load(&self) -> std::result::Result<Settings, OpsError> {
         let named = std::env::var_os("STRANDLINE_CONFIG").filter(|path| self.reads_environment && !path.is_empty());
         let file = self.file.clone().or(named.map(PathBuf::from));
         let environment = std::env::vars_os().filter(|_| self.reads_environment);

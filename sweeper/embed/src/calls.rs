@@ -34,7 +34,7 @@ impl Drop for Registration<'_> {
 
 impl Calls {
     /// Runs `future`, or fails with [`Error::Closed`] if it is cancelled first.
-    pub async fn run<T: 'static>(&self, future: BoxFuture<'static, Result<T>>) -> Result<T> {
+    pub(crate) async fn run<T: 'static>(&self, future: BoxFuture<'static, Result<T>>) -> Result<T> {
         let call = Arc::new(Mutex::new(Call { future: Some(future), waker: Waker::noop().clone() }));
         let (registration, cancelled) = (Registration(self, self.next.fetch_add(1, Ordering::Relaxed)), call.clone());
         let cancel = move || {
@@ -55,7 +55,7 @@ impl Calls {
     }
 
     /// Drops the future of every running call.
-    pub fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         let running = std::mem::take(&mut *self.running.lock());
         running.into_values().for_each(|cancel| cancel());
     }

@@ -16,7 +16,7 @@ pub(crate) struct Read {
 impl Read {
     /// The offset from which its records were truncated, if they were.
     #[inline]
-    pub fn cut(self, log: &strandline::Log) -> Option<u64> {
+    pub(crate) fn cut(self, log: &strandline::Log) -> Option<u64> {
         log.lowest_cut_since(self.cuts).map(|cut| cut.0).filter(|cut| *cut < self.end)
     }
 }
@@ -30,7 +30,7 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// Notes that the reader has covered the offsets from `from` to the end of `read`.
-    pub fn set(&self, log: &strandline::Log, from: u64, read: Read) {
+    pub(crate) fn set(&self, log: &strandline::Log, from: u64, read: Read) {
         *self.last.lock() = read;
         self.all.note_read(log, from, read);
     }
@@ -77,7 +77,7 @@ struct Readers {
 pub(crate) struct Cursors(Arc<Mutex<Readers>>);
 
 impl Cursors {
-    pub fn add(&self) -> Cursor {
+    pub(crate) fn add(&self) -> Cursor {
         let cursor = Cursor { last: Arc::default(), all: self.clone() };
         let open = &mut self.0.lock().open;
         if open.len() == open.capacity() {
@@ -88,7 +88,7 @@ impl Cursors {
     }
 
     /// Notes a read from `from`.
-    pub fn note_read(&self, log: &strandline::Log, from: u64, read: Read) {
+    pub(crate) fn note_read(&self, log: &strandline::Log, from: u64, read: Read) {
         let progress = &mut self.0.lock().progress;
         progress.note_reread(log, from, read);
         // Its caller has not noticed the truncation, and goes on.
@@ -100,7 +100,7 @@ impl Cursors {
     }
 
     /// Moves an offset back to the truncation, if a reader may have reached it through records that are gone.
-    pub fn correct(&self, log: &strandline::Log, offset: u64) -> u64 {
+    pub(crate) fn correct(&self, log: &strandline::Log, offset: u64) -> u64 {
         if log.cuts() == 0 {
             return offset;
         }

@@ -18,19 +18,19 @@ pub(crate) struct Root {
 
 impl Root {
     /// Durably creates the directory and its parents, if they are missing.
-    pub fn create(path: PathBuf) -> Result<Root> {
+    pub(crate) fn create(path: PathBuf) -> Result<Root> {
         strandline_sweeper::node::create_directories(&path)?;
         let identity = path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
         Ok(Root { path, identity })
     }
 
     /// One of several drives, which may be unmounted or hung. Only its file lock guards it.
-    pub fn untouched(path: PathBuf) -> Root {
+    pub(crate) fn untouched(path: PathBuf) -> Root {
         Root { path, identity: None }
     }
 
     /// Fails if this process has claimed the directory already.
-    pub fn claim(self) -> Result<Claim> {
+    pub(crate) fn claim(self) -> Result<Claim> {
         match self.identity {
             Some(identity) if !CLAIMED.lock().insert(identity) => Err(Error::AlreadyOpen { path: self.path }),
             identity => Ok(Claim(identity)),

@@ -38,7 +38,7 @@ pub(crate) struct Cli {
 
 /// The options that every command takes.
 #[derive(Clone, Debug, Args)]
-pub struct Globals {
+pub(crate) struct Globals {
     /// Store directory.
     #[arg(long, short, global = true, env = "STRANDLINE_ROOT", value_name = "DIR")]
     pub root: Option<PathBuf>,
@@ -168,7 +168,7 @@ impl Globals {
     ///
     /// # Errors
     /// Neither `--root` nor `STRANDLINE_ROOT` is set.
-    pub fn root(&self) -> Result<&Path, OpsError> {
+    pub(crate) fn root(&self) -> Result<&Path, OpsError> {
         self.root.as_deref().ok_or_else(|| {
             OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT")
         })
@@ -178,7 +178,7 @@ impl Globals {
     ///
     /// # Errors
     /// See [`Settings::load`].
-    pub fn settings(&self) -> Result<Settings, OpsError> {
+    pub(crate) fn settings(&self) -> Result<Settings, OpsError> {
         let root = self.root.as_deref().unwrap_or(Path::new("."));
         Settings::load(root, self.config.as_deref(), std::env::vars_os())
     }

@@ -22,25 +22,25 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A client of the process that has a store open.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     root: File,
 }
 
 impl Client {
     /// Returns a client for the store at `root`, or `None` if no process listens on its admin socket.
     #[must_use]
-    pub fn find(root: &Path) -> Option<Client> {
+    pub(crate) fn find(root: &Path) -> Option<Client> {
         let root = File::open(root).ok()?;
         UnixStream::connect(socket_path(&root)).is_ok().then_some(Client { root })
     }
 
     /// Calls a route, given as `METHOD /path`.
-    pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
+    pub(crate) fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
         serde_json::from_str(&self.text(route, body)?).map_err(failed)
     }
 
     /// Like `call`, but returns the response body as text.
-    pub fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
+    pub(crate) fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let response =
             runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(route, body)).await });

@@ -27,7 +27,7 @@ pub(crate) fn per_segment<T>(result: Result<T, ViewError>) -> Result<Result<T, D
 ///
 /// # Errors
 /// The scan failed for a reason that is not specific to one segment.
-pub fn topics(view: &View, listing: &StoreListing) -> Result<wire::Topics, OpsError> {
+pub(crate) fn topics(view: &View, listing: &StoreListing) -> Result<wire::Topics, OpsError> {
     let mut topics: Vec<wire::Topic> = Vec::new();
     for log in listing.logs.iter().filter(|log| !is_unfinished(&listing.state.policies, &log.id.topic)) {
         let topic = show(&log.id.topic);

@@ -28,7 +28,7 @@ const FORMAT_FILE_NEW: &str = "strandline.format.new";
 
 /// The result of a restore.
 #[derive(Clone, Debug, Serialize)]
-pub struct Restored {
+pub(crate) struct Restored {
     /// The directory of the new store.
     pub root: PathBuf,
     /// Number of segments.
@@ -58,7 +58,7 @@ impl fmt::Display for Restored {
 ///
 /// # Errors
 /// `from` is not a complete snapshot, `to` is not empty, or I/O failed. A partial copy is not a valid store.
-pub fn restore(from: &Path, to: &Path) -> Result<Restored, OpsError> {
+pub(crate) fn restore(from: &Path, to: &Path) -> Result<Restored, OpsError> {
     restore_with(from, to, &sync)
 }
 

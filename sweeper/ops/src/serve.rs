@@ -19,7 +19,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Arguments of `serve`.
 #[derive(Clone, Debug, Args)]
-pub struct Serve {
+pub(crate) struct Serve {
     /// HTTP listen address. Traffic is unencrypted: use a TLS proxy for remote access.
     #[arg(long, env = "STRANDLINE_LISTEN", default_value = "127.0.0.1:9470", value_name = "ADDRESS")]
     pub listen: SocketAddr,
@@ -68,7 +68,7 @@ impl Serve {
     ///
     /// # Errors
     /// The configuration or token file is invalid, a listener cannot be bound, or the store fails to open or close.
-    pub fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
+    pub(crate) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         if let Some(name) = &self.new_token {
             return new_token(name, if self.reader { Role::Reader } else { Role::Administrator }, globals.json);
         }

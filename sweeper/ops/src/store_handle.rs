@@ -36,7 +36,7 @@ const STUCK: Duration = Duration::from_secs(1);
 
 /// A connection to a store.
 #[derive(Debug)]
-pub enum StoreHandle {
+pub(crate) enum StoreHandle {
     /// Another process has it open.
     Socket(Client),
     /// This process has opened it.
@@ -58,7 +58,7 @@ impl StoreHandle {
     ///
     /// # Errors
     /// There is no store, or another process has it open and has no admin socket.
-    pub fn open(globals: &Globals) -> Result<StoreHandle, OpsError> {
+    pub(crate) fn open(globals: &Globals) -> Result<StoreHandle, OpsError> {
         if let Some(client) = StoreHandle::find_server(globals)? {
             return Ok(StoreHandle::Socket(client));
         }
@@ -66,7 +66,7 @@ impl StoreHandle {
     }
 
     /// Like [`StoreHandle::open`], but migrates a stopped store of an older format.
-    pub fn open_for_writing(globals: &Globals) -> Result<StoreHandle, OpsError> {
+    pub(crate) fn open_for_writing(globals: &Globals) -> Result<StoreHandle, OpsError> {
         match StoreHandle::find_server(globals)? {
             Some(client) => Ok(StoreHandle::Socket(client)),
             None => StoreHandle::open_files(globals, Mode::Write),
@@ -74,7 +74,7 @@ impl StoreHandle {
     }
 
     /// Connects in the way that `request` needs. An edit that the store refuses does not migrate it.
-    pub fn open_for(globals: &Globals, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
+    pub(crate) fn open_for(globals: &Globals, request: &AdminRequest) -> Result<StoreHandle, OpsError> {
         match request.effect() {
             Effect::Reads => StoreHandle::open(globals),
             Effect::Edits => StoreHandle::open_for_edit(globals, request),
@@ -160,7 +160,7 @@ impl StoreHandle {
     ///
     /// # Errors
     /// The request was rejected or failed.
-    pub fn request<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, OpsError> {
+    pub(crate) fn request<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, OpsError> {
         let response = match self {
             StoreHandle::Local(service) => {
                 let is_snapshot =
@@ -184,7 +184,7 @@ impl StoreHandle {
     ///
     /// # Errors
     /// The store has closed, or its audit log cannot be written.
-    pub fn note_restored(&self, from: &Path) -> Result<(), OpsError> {
+    pub(crate) fn note_restored(&self, from: &Path) -> Result<(), OpsError> {
         let StoreHandle::Local(service) = self else { return Ok(()) };
         if let Err(error) = service.node().rewind_offsets() {
             eprintln!("warning: consumer offsets are not restored yet: {}", crate::text::escaped(&error.to_string()));
@@ -204,7 +204,7 @@ impl StoreHandle {
 
     /// If this process opened the store, waits for pending removals while they make progress. Any remaining files are
     /// removed after the next open.
-    pub fn wait_for_removal(&self) {
+    pub(crate) fn wait_for_removal(&self) {
         let StoreHandle::Local(service) = self else { return };
         service.node().all_drives().iter().for_each(|drive| StoreHandle::wait_for_removal_in(drive.store()));
     }
@@ -231,7 +231,7 @@ impl StoreHandle {
     ///
     /// # Errors
     /// It did not close cleanly.
-    pub fn close(self) -> Result<(), OpsError> {
+    pub(crate) fn close(self) -> Result<(), OpsError> {
         let StoreHandle::Local(service) = self else { return Ok(()) };
         let store = service.store.clone();
         drop(service);

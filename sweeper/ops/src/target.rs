@@ -89,7 +89,7 @@ impl DriveRoot {
         drives
     }
 
-    pub fn require(&self) -> Result<&Path, OpsError> {
+    pub(crate) fn require(&self) -> Result<&Path, OpsError> {
         match &self.state {
             State::Absent(error) => Err(error.clone()),
             State::Running | State::Stopped => Ok(&self.path),
@@ -103,7 +103,7 @@ pub(crate) fn present(drives: &[DriveRoot]) -> impl Iterator<Item = &Path> {
 }
 
 impl Target {
-    pub fn resolve(globals: &Globals) -> Result<Target, OpsError> {
+    pub(crate) fn resolve(globals: &Globals) -> Result<Target, OpsError> {
         if let Some(root) = &globals.root {
             if check_store(root).is_ok() {
                 if root.join(strandline::layout::RESTORING_FILE).exists() {
@@ -130,7 +130,7 @@ impl Target {
     }
 
     /// With `--all-drives`, one drive of a node's backup stands for that whole backup.
-    pub fn covering(globals: &Globals) -> Result<Target, OpsError> {
+    pub(crate) fn covering(globals: &Globals) -> Result<Target, OpsError> {
         let target = Target::resolve(globals)?;
         if globals.all_drives
             && let Some(whole) = target.whole_backup()
@@ -164,7 +164,7 @@ impl Target {
     }
 
     /// All drives of the node or backup.
-    pub fn drives(&self) -> Result<Vec<DriveRoot>, OpsError> {
+    pub(crate) fn drives(&self) -> Result<Vec<DriveRoot>, OpsError> {
         match self {
             Target::Drive { node, .. } | Target::Node(node) => Ok(node.drives.clone()),
             Target::NodeBackup(backup) => Ok(DriveRoot::parts(backup)),
@@ -174,14 +174,14 @@ impl Target {
     }
 
     /// The drive of a partition, if the node has a layout that lists it.
-    pub fn drive_of(&self, topic: &strandline::Topic, partition: u32) -> Option<&DriveRoot> {
+    pub(crate) fn drive_of(&self, topic: &strandline::Topic, partition: u32) -> Option<&DriveRoot> {
         let (Target::Drive { node, .. } | Target::Node(node)) = self else { return None };
         let path = *node.layout.as_ref()?.paths_of(topic).get(&partition)?;
         node.drives.iter().find(|drive| drive.path == path)
     }
 
     /// Fails for a node's backup, whose directory has no files of a store.
-    pub fn refuse_node_backup(&self, globals: &Globals) -> Result<(), OpsError> {
+    pub(crate) fn refuse_node_backup(&self, globals: &Globals) -> Result<(), OpsError> {
         let Target::NodeBackup(_) = self else { return Ok(()) };
         let message = format!(
             "{} is a backup of a node: pass one of its directories drive-N with --root",
@@ -192,7 +192,7 @@ impl Target {
 
     /// Points `--root` at a drive that serves requests about the whole node: one with a server if the node is running,
     /// and otherwise one that can be opened.
-    pub fn for_node(&self, globals: &Globals) -> Globals {
+    pub(crate) fn for_node(&self, globals: &Globals) -> Globals {
         let (named, node) = match self {
             Target::Drive { number, node, .. } => (Some(*number), node),
             Target::Node(node) => (None, node),

@@ -12,7 +12,7 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 1 << 20;
 const READ_RECORDS_MAX: usize = 10_000;
 
-pub struct Api;
+pub(crate) struct Api;
 
 impl Service for Api {
     type Request = Request;

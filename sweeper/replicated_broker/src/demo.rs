@@ -28,7 +28,7 @@ fn start(place: &Path, name: &str, members: &[String]) -> Result<Process> {
     Ok(Process(command.current_dir(place).stderr(Stdio::null()).spawn()?))
 }
 
-pub async fn run() -> Result<()> {
+pub(crate) async fn run() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let place = directory.path();
     generate_certificates(&place.join("tls"), &["a", "b", "c", "client"].map(str::to_owned))?;

@@ -5,7 +5,7 @@ use serde_bytes::ByteBuf;
 use strandline_cluster::{Limits, TopicSpec, WriteId};
 
 #[derive(Serialize, Deserialize)]
-pub enum Request {
+pub(crate) enum Request {
     CreateTopic(String, TopicSpec),
     SetLimits(String, Limits),
     DeleteTopic(String),

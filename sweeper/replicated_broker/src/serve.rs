@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The flags of `serve`.
 #[derive(clap::Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// The directory for its records and its Raft state. A member that was restored, even in part, joins as a new node.
     #[arg(long)]
     directory: PathBuf,
@@ -35,7 +35,7 @@ pub struct Options {
     tokens: Option<PathBuf>,
 }
 
-pub async fn run(name: &str, members: &[Address], tls: &Tls, options: Options) -> Result<()> {
+pub(crate) async fn run(name: &str, members: &[Address], tls: &Tls, options: Options) -> Result<()> {
     check_members(name, members)?;
     let mut store = Strandline::builder(options.directory.join("data")).admin_socket();
     if let Some(file) = &options.config {

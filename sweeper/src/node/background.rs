@@ -64,14 +64,14 @@ pub(super) struct Background {
 }
 
 impl Background {
-    pub fn spawn(worker: impl Worker) -> io::Result<Background> {
+    pub(crate) fn spawn(worker: impl Worker) -> io::Result<Background> {
         let background = Background::default();
         background.start(|| worker)?;
         Ok(background)
     }
 
     /// Starts the worker, unless it runs already or was stopped.
-    pub fn start<W: Worker>(&self, create: impl FnOnce() -> W) -> io::Result<()> {
+    pub(crate) fn start<W: Worker>(&self, create: impl FnOnce() -> W) -> io::Result<()> {
         let mut thread = lock(&self.thread);
         if thread.is_none() && !self.is_stopped() {
             let alarm = self.alarm.clone();
@@ -82,7 +82,7 @@ impl Background {
     }
 
     /// Makes a step begin after this call, without its pause.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         let mut flags = lock(&self.alarm.flags);
         flags.is_woken = true;
         if std::mem::take(&mut flags.is_waiting) {
@@ -91,12 +91,12 @@ impl Background {
         }
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         lock(&self.alarm.flags).is_stopped
     }
 
     /// Waits until the worker has finished, unless the worker itself calls this.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut slot = lock(&self.thread);
         let thread = slot.take();
         // A fork may have copied the flags while they were locked.

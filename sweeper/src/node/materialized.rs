@@ -34,11 +34,11 @@ pub(super) struct Materialized<R> {
 
 impl<R: Rows + Default + Send + 'static> Materialized<R> {
     /// Reads nothing yet.
-    pub fn new(log: Log) -> Arc<Materialized<R>> {
+    pub(crate) fn new(log: Log) -> Arc<Materialized<R>> {
         Arc::new(Materialized { log, view: Mutex::default(), step: Mutex::default() })
     }
 
-    pub async fn load(log: Log) -> error::Result<Arc<Materialized<R>>> {
+    pub(crate) async fn load(log: Log) -> error::Result<Arc<Materialized<R>>> {
         let table = Materialized::new(log);
         table.catch_up().await.map(|()| table)
     }
@@ -54,7 +54,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     /// Whether everything that is readable now was applied.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.has_reached(self.readable_end())
     }
 
@@ -67,7 +67,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     /// Applies everything that is durable now.
-    pub async fn catch_up(self: &Arc<Self>) -> error::Result<()> {
+    pub(crate) async fn catch_up(self: &Arc<Self>) -> error::Result<()> {
         if self.log.is_deleted() {
             return Err(ReadError::Deleted { log: self.log.id().clone() }.into());
         }
@@ -95,7 +95,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     /// Applies everything that was submitted so far. Blocks.
-    pub fn apply_submitted(self: &Arc<Self>) -> error::Result<()> {
+    pub(crate) fn apply_submitted(self: &Arc<Self>) -> error::Result<()> {
         strandline::pending::block_on(self.log.flush())?;
         strandline::pending::block_on(self.catch_up())
     }

@@ -29,7 +29,7 @@ pub(super) struct Member {
 
 impl Member {
     /// A group that joins a topic with these partitions.
-    pub fn joining<'a>(partitions: impl IntoIterator<Item = &'a Log>, is_declared: bool) -> Member {
+    pub(crate) fn joining<'a>(partitions: impl IntoIterator<Item = &'a Log>, is_declared: bool) -> Member {
         let mut starts = BTreeMap::new();
         for log in partitions {
             if !log.is_available() {
@@ -43,12 +43,12 @@ impl Member {
     }
 
     /// The first offset that a partition has kept for the group.
-    pub fn start(&self, partition: u32) -> Option<u64> {
+    pub(crate) fn start(&self, partition: u32) -> Option<u64> {
         Some(self.starts.as_ref()?.get(&partition).copied().unwrap_or(0))
     }
 
     /// The edit that stores it.
-    pub fn define(&self, topic: &Topic, group: &str) -> PolicyEdit {
+    pub(crate) fn define(&self, topic: &Topic, group: &str) -> PolicyEdit {
         let mut policy = marker_of(topic);
         put_text(&mut policy, "group", group);
         put_flag(&mut policy, "declared", self.is_declared);
@@ -74,7 +74,7 @@ pub(super) enum Roster {
 }
 
 impl Roster {
-    pub fn of(policies: &Policies, topic: &Topic) -> Roster {
+    pub(crate) fn of(policies: &Policies, topic: &Topic) -> Roster {
         match policies.definitions.get(roster_name(topic).as_str()) {
             None => Roster::Absent,
             Some(marker) if marker.host.contains_key("complete") => Roster::Complete,
@@ -82,7 +82,7 @@ impl Roster {
         }
     }
 
-    pub fn define(self, topic: &Topic) -> PolicyEdit {
+    pub(crate) fn define(self, topic: &Topic) -> PolicyEdit {
         let mut policy = marker_of(topic);
         put_flag(&mut policy, "complete", self == Roster::Complete);
         PolicyEdit::Defined { name: PolicyName::new(&roster_name(topic)).expect("a short name"), policy }

@@ -36,7 +36,7 @@ impl Problem {
 pub(super) struct Problems(pub Vec<Problem>);
 
 impl Problems {
-    pub fn add(&mut self, code: &'static str, messages: impl IntoIterator<Item = impl Into<String>>) {
+    pub(crate) fn add(&mut self, code: &'static str, messages: impl IntoIterator<Item = impl Into<String>>) {
         self.0.extend(messages.into_iter().map(|message| Problem { code, message: message.into() }));
     }
 }

@@ -10,7 +10,7 @@ const BATCH_BYTES: usize = 16 << 10;
 const ROW_OVERHEAD_BYTES: usize = 32;
 
 /// A key with its new value, or with `None` to delete it.
-pub type Row = (Vec<u8>, Option<Vec<u8>>);
+pub(crate) type Row = (Vec<u8>, Option<Vec<u8>>);
 
 pub(super) type RawRows = BTreeMap<Vec<u8>, Vec<u8>>;
 

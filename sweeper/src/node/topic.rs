@@ -92,7 +92,7 @@ pub(super) struct NewTopic<'a> {
 }
 
 impl NewTopic<'_> {
-    pub fn logs(&self) -> impl Iterator<Item = LogId> {
+    pub(crate) fn logs(&self) -> impl Iterator<Item = LogId> {
         (0..self.partitions)
             .filter_map(RangeNumber::new)
             .map(|partition| LogId { topic: self.topic.clone(), partition })

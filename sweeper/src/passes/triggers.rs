@@ -28,7 +28,7 @@ const POLICY_PAUSE_PER_LOG: Duration = Duration::from_micros(200);
 
 impl Triggers {
     /// `wakeup` must lead to a [`Triggers::poll`].
-    pub fn new(
+    pub(crate) fn new(
         store: &Store,
         wakeup: Arc<Wakeup>,
         retention: Worker<Sweep>,
@@ -53,7 +53,7 @@ impl Triggers {
     }
 
     /// Requests passes for what happened since the last poll. `nudge` starts one at once, and `hint` may delay it.
-    pub fn poll(&mut self, store: &Store) {
+    pub(crate) fn poll(&mut self, store: &Store) {
         let [has_sealed, needs_space, has_consumed, needs_compaction] =
             [Demand::Sealed, Demand::Space, Demand::Consumed, Demand::Compaction]
                 .map(|demand| self.demands[demand as usize].swap(false, Relaxed));

@@ -271,7 +271,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The seeds that the environment selects, or else the first `count`.
-pub fn seeds(count: u64) -> Range<u64> {
+pub(crate) fn seeds(count: u64) -> Range<u64> {
     match number("STRANDLINE_SEED") {
         Some(seed) => seed..seed + 1,
         None => {

@@ -13,17 +13,17 @@ use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::oracle::KeyedRecord;
 
 /// A record with a key. One without a value is a tombstone.
-pub type TestRecord = KeyedRecord<u8, u32>;
+pub(crate) type TestRecord = KeyedRecord<u8, u32>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct KeyedBatch {
+pub(crate) struct KeyedBatch {
     pub header: BatchHeader,
     pub records: Vec<TestRecord>,
     pub is_opaque: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct KeyedSegment {
+pub(crate) struct KeyedSegment {
     pub segment: Segment,
     pub batches: Vec<KeyedBatch>,
     pub is_damaged: bool,
@@ -31,7 +31,7 @@ pub struct KeyedSegment {
 
 /// The log, and the faults to inject during its compaction.
 #[derive(Debug, Default)]
-pub struct KeyedLog {
+pub(crate) struct KeyedLog {
     pub segments: Vec<KeyedSegment>,
     pub start: u64,
     /// Steps until the process crashes or is stopped, which has the same effect on the log.
@@ -47,19 +47,19 @@ pub struct KeyedLog {
 
 impl KeyedLog {
     /// All records, including those in corrupt segments.
-    pub fn records(&self) -> impl Iterator<Item = TestRecord> + '_ {
+    pub(crate) fn records(&self) -> impl Iterator<Item = TestRecord> + '_ {
         self.segments.iter().flat_map(|one| &one.batches).flat_map(|batch| batch.records.iter().copied())
     }
 
     /// Expires the oldest segment.
-    pub fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         if self.segments.len() > 1 {
             self.start = self.segments.remove(0).segment.end.0;
         }
     }
 
     /// Restores the corrupt segments from another copy, which also seals them.
-    pub fn restore(&mut self) {
+    pub(crate) fn restore(&mut self) {
         for one in self.segments.iter_mut().filter(|one| one.is_damaged) {
             (one.is_damaged, one.segment.state) = (false, State::Sealed);
         }
@@ -209,12 +209,12 @@ impl CleanerStorage for KeyedLog {
     }
 }
 
-pub fn bytes_of(batches: &[KeyedBatch]) -> u64 {
+pub(crate) fn bytes_of(batches: &[KeyedBatch]) -> u64 {
     batches.iter().map(|batch| 100 + 10 * batch.records.len() as u64).sum()
 }
 
 /// An empty active segment.
-pub fn active_segment(number: u32, base: u64, opened_at_ms: u64) -> KeyedSegment {
+pub(crate) fn active_segment(number: u32, base: u64, opened_at_ms: u64) -> KeyedSegment {
     let segment = Segment {
         seq: seq(number),
         state: State::Active,

@@ -6,7 +6,7 @@ use strandline_sweeper::decide::*;
 
 /// The actions of one pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub expire: Vec<Planned>,
     pub held: Vec<Held>,
     pub roll: Vec<(SegmentId, Roll)>,
@@ -18,7 +18,7 @@ pub struct Plan {
 }
 
 /// Plans the expiries and the rolls by age of `logs`, which must be distinct. Rolls do not count against the caps.
-pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
+pub(crate) fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
     let mut findings = Findings::default();
     let mut roll = Vec::new();
     let mut due = DueLogs::new(turn, 0);
@@ -48,14 +48,14 @@ pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
 
 /// A segment that exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expiry {
+pub(crate) struct Expiry {
     pub seq: Seq,
     pub byte_size: u64,
     pub reasons: Reasons,
 }
 
 /// The segments that exceed a limit, whether or not an older one blocks them.
-pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Expiry> {
+pub(crate) fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Expiry> {
     let Plan { expire, held, .. } = plan(&[kept(segments.to_vec(), *effective)], now, &NO_CAPS, Turn::default());
     let mut found = Vec::new();
     for Planned { segment, byte_size, reasons, .. } in expire {
@@ -67,6 +67,6 @@ pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Ex
     found
 }
 
-pub fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) -> Option<SegmentExplained> {
+pub(crate) fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) -> Option<SegmentExplained> {
     explain_log(log, now, schedule, None).segments.into_iter().find(|segment| segment.segment.seq == seq)
 }

@@ -9,14 +9,14 @@ use strandline_sweeper::decide::*;
 use strandline_testkit::Random;
 
 /// A segment with its true seal time, regardless of clock errors.
-pub struct WorldSegment {
+pub(crate) struct WorldSegment {
     pub segment: Segment,
     pub sealed_true_ms: u64,
     /// Whether the clock was right when it was sealed.
     pub is_stamp_right: bool,
 }
 
-pub struct WorldLog {
+pub(crate) struct WorldLog {
     pub id: LogId,
     pub segments: Vec<WorldSegment>,
     pub next: u32,
@@ -24,7 +24,7 @@ pub struct WorldLog {
 }
 
 /// The state of the model.
-pub struct World {
+pub(crate) struct World {
     pub random: Random,
     pub logs: Vec<WorldLog>,
     pub disk: BTreeMap<DirectoryName, Entry>,
@@ -46,7 +46,7 @@ const TOPICS: [&[u8]; 5] = [b"a", b"a-r0-s0", b"x-r1-s2", b"\xff/", b"g2gC"];
 const POLICIES: [&str; 3] = ["short", "long", "gone"];
 
 impl World {
-    pub fn new(seed: u64) -> World {
+    pub(crate) fn new(seed: u64) -> World {
         let at = ClockReading { wall_ms: NOW, boot_ms: 0 };
         World {
             random: Random::new(seed),
@@ -63,20 +63,20 @@ impl World {
         }
     }
 
-    pub fn reading(&self) -> ClockReading {
+    pub(crate) fn reading(&self) -> ClockReading {
         let wall_ms = self.true_ms.saturating_add_signed(self.wrong_ms);
         ClockReading { wall_ms, boot_ms: self.true_ms - self.booted_ms }
     }
 
     /// Every segment that truly exists.
-    pub fn live(&self) -> impl Iterator<Item = SegmentId> + '_ {
+    pub(crate) fn live(&self) -> impl Iterator<Item = SegmentId> + '_ {
         self.logs
             .iter()
             .flat_map(|log| log.segments.iter().map(|one| SegmentId { log: log.id.clone(), seq: one.segment.seq }))
     }
 
     /// The logs as a retention pass sees them.
-    pub fn kept(&self) -> Vec<KeptLog> {
+    pub(crate) fn kept(&self) -> Vec<KeptLog> {
         let kept = |log: &WorldLog| {
             let segments = log.segments.iter().map(|one| one.segment.clone()).collect();
             let effective = effective(log.policy, &self.policies, &self.global, self.backstop);
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Appends to a random log, creating the log or its active segment if necessary.
-    pub fn append(&mut self) {
+    pub(crate) fn append(&mut self) {
         let id = log_id(self.random.pick(&TOPICS), self.random.below_u64(2) as u32);
         let at = match self.logs.iter().position(|log| log.id == id) {
             Some(at) => at,
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Seals the active segment of log `which`, or of a random log.
-    pub fn seal(&mut self, which: Option<usize>) {
+    pub(crate) fn seal(&mut self, which: Option<usize>) {
         let Some(at) = which.or_else(|| self.some_log()) else { return };
         let (wall_ms, is_stamp_right) = (self.reading().wall_ms, self.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS);
         let unknown = self.random.one_in(20);
@@ -150,20 +150,20 @@ impl World {
     }
 
     /// Advances the true time by a random amount.
-    pub fn wait(&mut self) {
+    pub(crate) fn wait(&mut self) {
         let step = self.random.pick(&[60_000, 600_000, 3_600_000, 3_600_000, 40 * 3_600_000]);
         self.true_ms += self.random.below_u64(step) + 1;
     }
 
     /// Sets the wall clock's error to a random value, often 0.
-    pub fn jump(&mut self) {
+    pub(crate) fn jump(&mut self) {
         let minute = 60_000;
         self.wrong_ms =
             self.random.pick(&[0, 0, 0, 0, 4 * minute, -4 * minute, 90 * minute, -90 * minute, 5_000_000 * minute]);
     }
 
     /// Restarts the process, sometimes after downtime and a reboot.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let sure_ms = self.guard.sure_ms();
         if self.random.one_in(2) {
             self.wait();
@@ -174,12 +174,12 @@ impl World {
     }
 
     /// Confirms the current wall time, as an operator would.
-    pub fn confirm(&mut self) {
+    pub(crate) fn confirm(&mut self) {
         self.guard.confirm(self.reading());
         self.anchor_wrong_ms = self.wrong_ms;
     }
 
-    pub fn change_policy(&mut self) {
+    pub(crate) fn change_policy(&mut self) {
         let any_bound = |random: &mut Random| match random.below_u64(4) {
             0 => Bound::Inherit,
             1 => Bound::Off,
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// Simulates late repairs of many expired segments, which can leave enough orphans to trip the circuit breaker.
-    pub fn add_many_orphans(&mut self) {
+    pub(crate) fn add_many_orphans(&mut self) {
         let Some(at) = self.some_log() else { return };
         for _ in 0..self.random.below_u64(15) {
             let log = &mut self.logs[at];
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Creates an unlisted directory entry, as a late repair, a crash or an operator might.
-    pub fn add_stray(&mut self) {
+    pub(crate) fn add_stray(&mut self) {
         let Some(at) = self.some_log() else { return };
         let (log, next) = (self.logs[at].id.clone(), self.logs[at].next);
         let live: BTreeSet<u32> = self.logs[at].segments.iter().map(|one| one.segment.seq.get()).collect();

@@ -8,7 +8,7 @@ use strandline_testkit::Random;
 
 /// A rule that the node skips, as a negative control.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Fault {
+pub(crate) enum Fault {
     OpensOlderCopies,
     ForgetsDeletions,
     ForcesWithoutHold,
@@ -17,7 +17,7 @@ pub enum Fault {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Log {
+pub(crate) struct Log {
     pub incarnation: u64,
     pub records: u64,
     pub has_new_epoch: bool,
@@ -25,13 +25,13 @@ pub struct Log {
 
 /// A drive's directory. Its index is also its store ID.
 #[derive(Clone, Debug, Default)]
-pub struct Directory {
+pub(crate) struct Directory {
     /// This drive's copy of the drive layout.
     pub copy: Option<Layout>,
     pub logs: BTreeMap<LogId, Log>,
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub random: Random,
     pub fault: Option<Fault>,
     pub directories: Vec<Directory>,
@@ -47,7 +47,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(random: Random, fault: Option<Fault>, drives: usize) -> Node {
+    pub(crate) fn new(random: Random, fault: Option<Fault>, drives: usize) -> Node {
         let mut layout = Layout::default();
         let records = (0..drives).map(|store| DriveRecord { store: store as u128, ..DriveRecord::default() });
         layout.apply(&Change { term: 1, drives: records.collect(), ..Change::default() });
@@ -68,7 +68,7 @@ impl Node {
         directories.filter_map(|index| Some((index as u128, self.directories[index].copy.as_ref()?))).collect()
     }
 
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         let Some(latest) = layout::latest(&self.copies(self.mounted.iter().copied())) else { return };
         self.layout = latest.clone();
         self.is_running = true;
@@ -86,12 +86,12 @@ impl Node {
         self.online = drives.filter(|(number, index)| may_open(*number, *index)).collect();
     }
 
-    pub fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         self.is_running && self.is_confirmed && self.layout.is_majority(&Vec::from_iter(self.online.keys().copied()))
     }
 
     /// Commits a change, and returns whether it was acknowledged.
-    pub fn commit(&mut self, mut change: Change) -> bool {
+    pub(crate) fn commit(&mut self, mut change: Change) -> bool {
         if !self.is_running {
             return false;
         }
@@ -113,7 +113,7 @@ impl Node {
         self.is_running && self.layout.conclude(&change, &stored)
     }
 
-    pub fn change_members(&mut self, drive: usize, change: Change, joins_from: Option<usize>) -> bool {
+    pub(crate) fn change_members(&mut self, drive: usize, change: Change, joins_from: Option<usize>) -> bool {
         let [announcement, change] = self.layout.change_members(drive, change);
         if self.fault != Some(Fault::ChangesMembersAtOnce) && !self.commit(announcement) {
             return false;
@@ -122,11 +122,11 @@ impl Node {
         self.commit(change)
     }
 
-    pub fn force(&self, change: Change) -> Change {
+    pub(crate) fn force(&self, change: Change) -> Change {
         self.layout.force(change, self.is_confirmed || self.fault == Some(Fault::ForcesWithoutHold))
     }
 
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         self.open_drives();
         if !self.is_confirmed {
             let later = layout::latest(&self.copies(self.online.values().copied()));
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// The directory and the log that serve a partition.
-    pub fn served(&self, id: &LogId) -> Option<(usize, Log)> {
+    pub(crate) fn served(&self, id: &LogId) -> Option<(usize, Log)> {
         let number = self.layout.drive_of(id).filter(|_| self.is_running && !self.layout.is_pending(id))?;
         let index = *self.online.get(&number)?;
         let log = *self.directories[index].logs.get(id)?;

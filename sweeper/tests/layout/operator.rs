@@ -34,7 +34,7 @@ struct World {
     destroyed: BTreeSet<usize>,
 }
 
-pub fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
+pub(crate) fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
     let mut random = Random::new(seed);
     let drives = 1 + random.below(4);
     let mut world = World {

@@ -12,10 +12,10 @@ use strandline_sweeper::report::Report;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::worker::Every;
 
-pub const MINUTE: u64 = 60_000;
-pub const HOUR: u64 = 60 * MINUTE;
+pub(crate) const MINUTE: u64 = 60_000;
+pub(crate) const HOUR: u64 = 60 * MINUTE;
 
-pub fn config(root: &Path) -> Config {
+pub(crate) fn config(root: &Path) -> Config {
     let mut config = Config::new(root.join("store"));
     config.segment_bytes = 64 << 10;
     config.batch_bytes_max = 6 << 10;
@@ -24,16 +24,16 @@ pub fn config(root: &Path) -> Config {
     config
 }
 
-pub fn topic(name: &str) -> Topic {
+pub(crate) fn topic(name: &str) -> Topic {
     Topic::new(name).expect("a plain name")
 }
 
-pub fn log(store: &Store, name: &str) -> Log {
+pub(crate) fn log(store: &Store, name: &str) -> Log {
     store.log(&topic(name), RangeNumber::default()).expect("a log")
 }
 
 /// Appends until `sealed` segments are sealed.
-pub fn fill(store: &Store, name: &str, sealed: usize) {
+pub(crate) fn fill(store: &Store, name: &str, sealed: usize) {
     let log = log(store, name);
     loop {
         let segments = log.stats().wait().expect("statistics").segments;
@@ -47,20 +47,20 @@ pub fn fill(store: &Store, name: &str, sealed: usize) {
     }
 }
 
-pub fn info(store: &Store, name: &str) -> LogInfo {
+pub(crate) fn info(store: &Store, name: &str) -> LogInfo {
     log(store, name).stats().wait().expect("statistics")
 }
 
-pub fn segments(store: &Store, name: &str) -> usize {
+pub(crate) fn segments(store: &Store, name: &str) -> usize {
     info(store, name).segments.len()
 }
 
-pub fn log_id(name: &str) -> LogId {
+pub(crate) fn log_id(name: &str) -> LogId {
     LogId { topic: topic(name), partition: RangeNumber::default() }
 }
 
 /// Appends one record.
-pub fn append(store: &Store, name: &str) {
+pub(crate) fn append(store: &Store, name: &str) {
     let log = log(store, name);
     let mut batch = log.batch();
     batch.push(&Record { value: Some(b"one"), ..Record::default() }).expect("space");
@@ -68,41 +68,41 @@ pub fn append(store: &Store, name: &str) {
 }
 
 /// Advances both clocks by `ms`.
-pub fn later(from: ClockReading, ms: u64) -> ClockReading {
+pub(crate) fn later(from: ClockReading, ms: u64) -> ClockReading {
     ClockReading { wall_ms: from.wall_ms + ms, boot_ms: from.boot_ms + ms }
 }
 
 /// Runs a retention pass, which must not be skipped.
-pub fn pass(sweep: &mut Sweep, store: &Store, at: ClockReading) -> Report {
+pub(crate) fn pass(sweep: &mut Sweep, store: &Store, at: ClockReading) -> Report {
     sweep.pass_in_detail(store, at, &Limits::default()).expect("a pass")
 }
 
 /// Gives a topic a policy of its own.
-pub fn set_policy(store: &Store, name: &str, policy: Policy) {
+pub(crate) fn set_policy(store: &Store, name: &str, policy: Policy) {
     store.policies().define(name, &policy, "test").expect("defined");
     store.policies().bind(&topic(name), name, "test").expect("bound");
 }
 
 /// A schedule whose intervals are longer than any test.
-pub fn hourly(limits: Limits) -> Schedule {
+pub(crate) fn hourly(limits: Limits) -> Schedule {
     let interval = Duration::from_secs(3_600);
     let orphans = Every { interval, limits: OrphanLimits::default() };
     Schedule { retention: Every { interval, limits }, orphans, scrub: None, compaction: None }
 }
 
-pub fn sweep() -> Sweep {
+pub(crate) fn sweep() -> Sweep {
     Sweep::new(ClockGuard::open(clock::read(), None))
 }
 
 /// Binds a topic to the shared policy `small`, and sets that policy's size limit.
-pub fn keep_bytes(store: &Store, name: &str, bytes: u64) {
+pub(crate) fn keep_bytes(store: &Store, name: &str, bytes: u64) {
     let policy = Policy { max_bytes: Bound::Is(bytes), ..Policy::default() };
     store.policies().define("small", &policy, "test").expect("defined");
     store.policies().bind(&topic(name), "small", "test").expect("bound");
 }
 
 /// Polls until a condition holds.
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(30);
     while !condition() {
         assert!(Instant::now() < end, "timed out waiting for: {what}");
@@ -111,6 +111,6 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Waits until the retention worker has completed `passes` passes.
-pub fn wait_for_passes(sweeper: &Sweeper, passes: u64) {
+pub(crate) fn wait_for_passes(sweeper: &Sweeper, passes: u64) {
     until("the expected number of passes", || sweeper.retention().health().passes >= passes);
 }

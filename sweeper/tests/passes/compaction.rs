@@ -27,7 +27,7 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Appends one batch with a record for each key. It has a unique value if its flag is set, and is otherwise a
 /// tombstone.
-pub fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
+pub(crate) fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
     let log = log(store, name);
     let (mut batch, next) = (log.batch(), log.bounds().end.0);
     for (index, (key, has_value)) in keys.iter().enumerate() {
@@ -39,19 +39,19 @@ pub fn put(store: &Store, name: &str, keys: &[(u32, bool)]) {
 }
 
 /// Seals the active segment and waits for its footer.
-pub fn seal(store: &Store, name: &str) {
+pub(crate) fn seal(store: &Store, name: &str) {
     log(store, name).seal().wait().expect("sealed");
 }
 
 /// Writes `rounds` sealed segments, each with a new value for each of `keys` keys.
-pub fn rounds(store: &Store, name: &str, rounds: u32, keys: u32) {
+pub(crate) fn rounds(store: &Store, name: &str, rounds: u32, keys: u32) {
     for _ in 0..rounds {
         (0..keys).for_each(|key| put(store, name, &[(key, true)]));
         seal(store, name);
     }
 }
 
-pub fn rows(store: &Store, name: &str) -> Rows {
+pub(crate) fn rows(store: &Store, name: &str) -> Rows {
     let mut rows = Rows::new();
     log(store, name).table().catch_up(&mut rows).expect("a table");
     rows
@@ -75,7 +75,7 @@ fn records(store: &Store, name: &str, from: u64) -> usize {
 }
 
 /// Gives a topic this cleanup policy, under which any dirty data is compacted.
-pub fn compacted(store: &Store, name: &str, cleanup: Cleanup) {
+pub(crate) fn compacted(store: &Store, name: &str, cleanup: Cleanup) {
     let min_cleanable_dirty_ratio = Bound::Is(0);
     set_policy(store, name, Policy { cleanup: Some(cleanup), min_cleanable_dirty_ratio, ..Policy::default() });
 }
@@ -89,7 +89,7 @@ fn pass(sweep: &mut CompactSweep, store: &Store, at: ClockReading) -> CompactRep
 }
 
 /// The report's entry for this topic.
-pub fn of<'a>(report: &'a CompactReport, name: &str) -> &'a LogCompacted {
+pub(crate) fn of<'a>(report: &'a CompactReport, name: &str) -> &'a LogCompacted {
     report.logs.iter().find(|log| log.log == log_id(name)).unwrap_or_else(|| panic!("{name} is not in {report}"))
 }
 

@@ -15,16 +15,16 @@ use strandline_sweeper::decide::{Brake, ClockGuard, ClockReading, Mode, Reported
 use strandline_sweeper::orphans::{OrphanLimits, OrphanReport, OrphanSkip, OrphanSweep};
 use tempfile::TempDir;
 
-pub const DAY: u64 = 24 * 60 * MINUTE;
+pub(crate) const DAY: u64 = 24 * 60 * MINUTE;
 
-pub fn append(log: &Log, byte: u8) {
+pub(crate) fn append(log: &Log, byte: u8) {
     let mut batch = log.batch();
     batch.push(&Record { value: Some(&[byte; 1_000]), ..Record::default() }).expect("space");
     log.append(batch.build().expect("a batch")).expect("space").wait().expect("durable");
 }
 
 /// A store with one live segment, `kept-r0-s0`, and an orphan sweep.
-pub struct OrphanFixture {
+pub(crate) struct OrphanFixture {
     pub root: TempDir,
     pub store: Option<Store>,
     pub sweep: OrphanSweep,
@@ -34,11 +34,11 @@ pub struct OrphanFixture {
 }
 
 impl OrphanFixture {
-    pub fn new() -> OrphanFixture {
+    pub(crate) fn new() -> OrphanFixture {
         OrphanFixture::with(|_| {})
     }
 
-    pub fn with(set: impl FnOnce(&mut Config)) -> OrphanFixture {
+    pub(crate) fn with(set: impl FnOnce(&mut Config)) -> OrphanFixture {
         let root = tempfile::tempdir().expect("a directory");
         let mut config = config(root.path());
         set(&mut config);
@@ -50,11 +50,11 @@ impl OrphanFixture {
         OrphanFixture { root, store: Some(store), sweep, limits, later_ms: 20 * MINUTE }
     }
 
-    pub fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.store.as_ref().expect("it is open")
     }
 
-    pub fn path(&self, below: &str) -> PathBuf {
+    pub(crate) fn path(&self, below: &str) -> PathBuf {
         self.root.path().join("store").join(below)
     }
 
@@ -78,17 +78,17 @@ impl OrphanFixture {
         ClockReading { wall_ms: wall_ms + self.later_ms, boot_ms: boot_ms + self.later_ms }
     }
 
-    pub fn pass(&mut self) -> OrphanReport {
+    pub(crate) fn pass(&mut self) -> OrphanReport {
         self.try_pass().expect("a pass")
     }
 
-    pub fn try_pass(&mut self) -> Result<OrphanReport, OrphanSkip> {
+    pub(crate) fn try_pass(&mut self) -> Result<OrphanReport, OrphanSkip> {
         let (at, limits) = (self.reading(), self.limits);
         let store = self.store.as_ref().expect("it is open");
         self.sweep.pass(store, at, &limits)
     }
 
-    pub fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         drop(self.store.take());
         self.store = Some(Store::open(config(self.root.path())).expect("a store"));
         self.sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
@@ -100,21 +100,21 @@ impl OrphanFixture {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o755)).expect("changed");
     }
 
-    pub fn trash(&self) -> Vec<String> {
+    pub(crate) fn trash(&self) -> Vec<String> {
         let entries =
             fs::read_dir(self.path("trash")).expect("there").map(|entry| entry.expect("an entry").file_name());
         entries.map(|name| name.into_string().expect("text")).collect()
     }
 
     /// Asserts that the live log accepts an append and has lost nothing.
-    pub fn still_works(&self) {
+    pub(crate) fn still_works(&self) {
         append(&log(self.store(), "kept"), 2);
         let info = log(self.store(), "kept").stats().wait().expect("statistics");
         assert_eq!(info.bounds.start.0, 0, "nothing was deleted");
     }
 }
 
-pub fn wait_until(done: impl Fn() -> bool) {
+pub(crate) fn wait_until(done: impl Fn() -> bool) {
     for _ in 0..2_000 {
         if done() {
             return;
@@ -124,7 +124,7 @@ pub fn wait_until(done: impl Fn() -> bool) {
     panic!("timed out");
 }
 
-pub fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("made");
     for entry in fs::read_dir(from).expect("there") {
         let entry = entry.expect("an entry");
@@ -133,7 +133,7 @@ pub fn copy(from: &Path, to: &Path) {
 }
 
 /// The names of the directories that the pass quarantined.
-pub fn given_up(report: &OrphanReport) -> Vec<String> {
+pub(crate) fn given_up(report: &OrphanReport) -> Vec<String> {
     report.given_up.iter().map(|ready| ready.candidate.name.to_string()).collect()
 }
 

@@ -24,7 +24,7 @@ fn segment(name: &str, seq: u32) -> SegmentId {
 }
 
 /// Flips a bit of a segment's file.
-pub fn flip(root: &Path, name: &str, seq: u32, byte: impl FnOnce(u64) -> u64) {
+pub(crate) fn flip(root: &Path, name: &str, seq: u32, byte: impl FnOnce(u64) -> u64) {
     let path = root.join("store").join(format!("{name}-r0-s{seq}")).join("data.0");
     let file = fs::OpenOptions::new().read(true).write(true).open(&path).expect("the file");
     let at = byte(file.metadata().expect("its length").len());

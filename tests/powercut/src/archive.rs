@@ -44,7 +44,7 @@ impl History {
     }
 }
 
-pub struct Archive {
+pub(crate) struct Archive {
     pub bucket: SimBucket,
     history: Arc<Mutex<History>>,
     /// Locked while a file must not be evicted.
@@ -52,7 +52,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn new(job: &Job) -> io::Result<Archive> {
+    pub(crate) fn new(job: &Job) -> io::Result<Archive> {
         let bucket = SimBucket::new(job.shape.seed, Objects::new());
         let history = Arc::<Mutex<History>>::default();
         let recorder = history.clone();
@@ -65,7 +65,7 @@ impl Archive {
     }
 
     /// Runs a tiering pass, and returns whether it moved or deleted a segment.
-    pub fn pass(&self, store: &Store, local_max_bytes: Option<u64>) -> Fallible<bool> {
+    pub(crate) fn pass(&self, store: &Store, local_max_bytes: Option<u64>) -> Fallible<bool> {
         let mut defaults = store.policies().default_retention();
         defaults.tiering.local_max_bytes = local_max_bytes;
         store.policies().set_default_retention(defaults);
@@ -78,7 +78,7 @@ impl Archive {
     }
 
     /// Corrupts the file of an uploaded segment and repairs it. Returns whether the log had one.
-    pub fn corrupt_and_repair(&self, store: &Store, log: &Log) -> Fallible<bool> {
+    pub(crate) fn corrupt_and_repair(&self, store: &Store, log: &Log) -> Fallible<bool> {
         log.seal().wait()?;
         self.pass(store, None)?;
         let _no_eviction = lock(&self.sweep);
@@ -98,7 +98,7 @@ impl Archive {
         repair(store, &segment).map(|()| true)
     }
 
-    pub fn save(&self, job: &Job) -> io::Result<()> {
+    pub(crate) fn save(&self, job: &Job) -> io::Result<()> {
         let history = lock(&self.history);
         std::fs::write(job.result_path.with_file_name("bucket.data"), &history.data)?;
         save(&job.result_path.with_file_name("bucket"), &history.changes)
@@ -106,7 +106,7 @@ impl Archive {
 }
 
 /// The bucket as it was after `position` disk events.
-pub fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
+pub(crate) fn bucket_at(job: &Job, position: u64) -> io::Result<SimBucket> {
     let data = std::fs::read(job.result_path.with_file_name("bucket.data"))?;
     let changes: Vec<Change> = load(&job.result_path.with_file_name("bucket"))?;
     let mut latest = BTreeMap::new();
@@ -125,7 +125,7 @@ fn repair(store: &Store, segment: &SegmentId) -> Fallible<()> {
 }
 
 /// Finishes the repairs that a cut interrupted, and checks that a restore contains every segment marked as uploaded.
-pub fn check(job: &Job, store: &Store) -> Fallible<()> {
+pub(crate) fn check(job: &Job, store: &Store) -> Fallible<()> {
     let (_, state) = store.tiers().state().wait()?;
     let uploaded = Vec::from_iter(state.records().filter(|(segment, record)| {
         record.tier.location.is_uploaded() && state.logs[&segment.log].is_readable(record)

@@ -17,7 +17,7 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 const READ_BYTES: usize = 256 << 10;
 
 /// Runs the job's check. Violations are part of the result; an error means that the check could not run.
-pub fn check(job: &Job) -> Result<CheckResult, String> {
+pub(crate) fn check(job: &Job) -> Result<CheckResult, String> {
     let Task::Check { allowed_states, position, again } = &job.task else {
         return Err("this job is no check".to_owned());
     };
@@ -132,7 +132,7 @@ fn check_log(log: Option<&Log>, expected: &Expected, which: usize, checked: &mut
 
 /// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadFailure {
+pub(crate) enum ReadFailure {
     /// The store returned an error.
     #[error("reading at {0}: {1}")]
     Refused(Offset, ReadError),
@@ -143,7 +143,7 @@ pub enum ReadFailure {
 
 impl ReadFailure {
     /// The corresponding violation.
-    pub fn broken(&self) -> Broken {
+    pub(crate) fn broken(&self) -> Broken {
         let promise = match self {
             ReadFailure::Refused(..) => Promise::Readable,
             ReadFailure::Wrong(_) => Promise::Right,
@@ -153,19 +153,19 @@ impl ReadFailure {
 }
 
 /// The result of reading a whole log.
-pub struct Read {
+pub(crate) struct Read {
     pub found: LogContents,
     /// The record offsets, which have gaps in a compacted log.
     pub offsets: Vec<u64>,
 }
 
 /// Reads a whole log, and stops at the first failed read or wrong batch.
-pub fn read(log: &Log, which: usize) -> Result<LogContents, ReadFailure> {
+pub(crate) fn read(log: &Log, which: usize) -> Result<LogContents, ReadFailure> {
     read_all(log, which).map(|read| read.found)
 }
 
 /// Like [`read`], and also returns the record offsets.
-pub fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
+pub(crate) fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
     let (bounds, mut offsets) = (log.bounds(), Vec::new());
     let mut found = LogContents { start: bounds.start.0, end: bounds.end.0, batches: Vec::new() };
     let mut next = bounds.start;
@@ -193,7 +193,7 @@ pub fn read_all(log: &Log, which: usize) -> Result<Read, ReadFailure> {
 }
 
 /// Checks that verification finds no corruption in the log.
-pub fn verify(log: &Log) -> Result<(), String> {
+pub(crate) fn verify(log: &Log) -> Result<(), String> {
     let verified = log.verify(None).wait().map_err(|error| format!("verifying: {error}"))?;
     match verified.corruption.first() {
         Some(corruption) => Err(format!("verifying finds {corruption:?}")),
@@ -233,7 +233,7 @@ fn listed(store: &Store) -> Result<Listed, String> {
 
 /// Reports live segments without a directory, and directories that are neither segments nor known strays. The manifest
 /// is listed before and after the scan, so that concurrent changes are not reported.
-pub fn misplaced(store: &Store) -> Result<Vec<String>, String> {
+pub(crate) fn misplaced(store: &Store) -> Result<Vec<String>, String> {
     let before = listed(store)?;
     let entries = store.survey_root().map_err(|error| format!("what lies below the root: {error}"))?;
     let after = listed(store)?;

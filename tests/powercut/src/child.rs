@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use strandline_measure::Interrupt;
 use strandline_testkit::process::ChildGuard;
 
-pub enum Outcome<T> {
+pub(crate) enum Outcome<T> {
     /// The job saved its result.
     Finished(T),
     /// The job left no result. Holds its exit status and standard error.
@@ -18,7 +18,7 @@ pub enum Outcome<T> {
 }
 
 /// How to run a job's process.
-pub struct ChildSpec<'a> {
+pub(crate) struct ChildSpec<'a> {
     /// The arguments that precede `--job`.
     pub arguments: &'a [&'a str],
     /// The file in which the job saves its result.
@@ -47,11 +47,11 @@ impl Drop for ReleaseOnDrop<'_> {
 
 /// The file that captures a job's standard error.
 #[derive(Debug)]
-pub struct StderrFile(PathBuf);
+pub(crate) struct StderrFile(PathBuf);
 
 impl StderrFile {
     /// Describes a job's exit: `status`, followed by what it printed.
-    pub fn describe_exit(&self, status: impl std::fmt::Display) -> String {
+    pub(crate) fn describe_exit(&self, status: impl std::fmt::Display) -> String {
         let output = std::fs::read_to_string(&self.0).unwrap_or_default();
         format!("{status}: {}", output.trim())
     }
@@ -61,7 +61,7 @@ impl StderrFile {
 ///
 /// # Errors
 /// The files cannot be written, or this program's path is unknown.
-pub fn job_command(
+pub(crate) fn job_command(
     job: &impl Serialize,
     arguments: &[&str],
     directory: &Path,
@@ -77,7 +77,7 @@ pub fn job_command(
 }
 
 /// Runs a job and waits for its result. Fails if the job cannot be started or the run is interrupted.
-pub fn run<T: for<'a> Deserialize<'a>>(
+pub(crate) fn run<T: for<'a> Deserialize<'a>>(
     job: &impl Serialize,
     spec: &ChildSpec<'_>,
     interrupt: &Interrupt,

@@ -8,11 +8,11 @@ use std::path::Path;
 
 /// A handle for reading or setting the clock.
 #[derive(Debug)]
-pub struct Clock(File);
+pub(crate) struct Clock(File);
 
 /// A clock reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Time {
+pub(crate) struct Time {
     /// The number of recorded events.
     pub events: u64,
     /// The total size of the recorded writes.
@@ -21,18 +21,18 @@ pub struct Time {
 
 impl Clock {
     /// Creates a clock at zero.
-    pub fn create(path: &Path) -> io::Result<Clock> {
+    pub(crate) fn create(path: &Path) -> io::Result<Clock> {
         let clock = Clock(File::options().create(true).truncate(true).read(true).write(true).open(path)?);
         clock.set(Time::default())?;
         Ok(clock)
     }
 
     /// Opens a clock that another process created.
-    pub fn open(path: &Path) -> io::Result<Clock> {
+    pub(crate) fn open(path: &Path) -> io::Result<Clock> {
         File::open(path).map(Clock)
     }
 
-    pub fn set(&self, time: Time) -> io::Result<()> {
+    pub(crate) fn set(&self, time: Time) -> io::Result<()> {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&time.events.to_le_bytes());
         bytes[8..].copy_from_slice(&time.bytes.to_le_bytes());
@@ -40,7 +40,7 @@ impl Clock {
         Ok(())
     }
 
-    pub fn read(&self) -> io::Result<Time> {
+    pub(crate) fn read(&self) -> io::Result<Time> {
         let mut bytes = [0; 16];
         pread(&self.0, &mut bytes, 0)?;
         let number = |from: usize| bytes[from..from + 8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));

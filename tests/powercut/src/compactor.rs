@@ -10,7 +10,7 @@ use strandline_sweeper::decide::ClockGuard;
 use strandline_testkit::Random;
 
 /// Binds a table to a compaction policy; one table also gets `delete` cleanup. Deleting the topic drops the binding.
-pub fn enable_compaction(store: &Store, table: usize) -> Result<(), String> {
+pub(crate) fn enable_compaction(store: &Store, table: usize) -> Result<(), String> {
     let cleanup = if table == LOGS { Cleanup::Compact } else { Cleanup::CompactDelete };
     let policy = Policy {
         cleanup: Some(cleanup),
@@ -25,19 +25,19 @@ pub fn enable_compaction(store: &Store, table: usize) -> Result<(), String> {
 
 /// Runs compaction passes.
 #[derive(Debug)]
-pub struct Compactor {
+pub(crate) struct Compactor {
     sweep: CompactSweep,
     random: Random,
 }
 
 impl Compactor {
-    pub fn new(random: Random) -> Compactor {
+    pub(crate) fn new(random: Random) -> Compactor {
         Compactor { sweep: CompactSweep::new(ClockGuard::open(clock::read(), None)), random }
     }
 
     /// Runs one pass with a random key map size, and returns whether it rewrote a segment. No faults are injected, so a
     /// failure to compact is an error.
-    pub fn pass(&mut self, store: &Store) -> Result<bool, String> {
+    pub(crate) fn pass(&mut self, store: &Store) -> Result<bool, String> {
         let limits = CompactLimits { map_bytes: self.random.pick(&[64, 1 << 20]), ..CompactLimits::default() };
         let report = self.sweep.pass(store, clock::read(), &limits);
         let report = report.map_err(|skip| format!("a pass of compaction: {skip}"))?;

@@ -85,7 +85,7 @@ fn check_table(node: &Node, open: &Table) -> Fallible<()> {
 }
 
 /// The workload.
-pub struct Consumer {
+pub(crate) struct Consumer {
     node: Node,
     table: Table,
     serial: u64,
@@ -93,14 +93,14 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub fn new(store: &Arc<Store>) -> Fallible<Consumer> {
+    pub(crate) fn new(store: &Arc<Store>) -> Fallible<Consumer> {
         let node = Node::attach(store.clone(), None);
         node.recover();
         Ok(Consumer { table: node.table(&table(), ACTOR)?, node, serial: 0, lower_bounds: LowerBounds::default() })
     }
 
     /// `now` reads the disk's clock.
-    pub fn step(&mut self, random: &mut Random, now: impl Fn() -> Result<u64, String>) -> Fallible<()> {
+    pub(crate) fn step(&mut self, random: &mut Random, now: impl Fn() -> Result<u64, String>) -> Fallible<()> {
         let log = self.node.ensure_topic(&stream(), 2, &NewPolicy::Inherited, ACTOR)?.remove(0);
         self.serial += 1;
         match random.below(16) {
@@ -137,13 +137,13 @@ impl Consumer {
         check_table(&self.node, &self.table)
     }
 
-    pub fn save(self, job: &Job) -> std::io::Result<()> {
+    pub(crate) fn save(self, job: &Job) -> std::io::Result<()> {
         save(&job.result_path.with_file_name("commits"), &self.lower_bounds)
     }
 }
 
 /// Checks a store that was cut before event `position`, and again after appending new records.
-pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
+pub(crate) fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     let node = Node::attach(store.clone(), None);
     node.recover();
     let lower_bounds: LowerBounds = load(&job.result_path.with_file_name("commits"))?;
@@ -170,7 +170,7 @@ pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
 }
 
 /// Checks a store that was restored from the bucket. It may lack the latest commits.
-pub fn check_restored(store: &Arc<Store>) -> Fallible<()> {
+pub(crate) fn check_restored(store: &Arc<Store>) -> Fallible<()> {
     let node = Node::attach(store.clone(), None);
     node.recover();
     check_group(&node).map(drop).map_err(|error| format!("after a restore: {error}").into())

@@ -5,10 +5,10 @@ use strandline::{Batch, Log, Record, StoredBatch, Topic};
 use strandline_testkit::Random;
 
 /// The number of uncompacted logs in a workload.
-pub const LOGS: usize = 4;
+pub(crate) const LOGS: usize = 4;
 
 /// The number of logs, including the tables (compacted logs), which come last.
-pub const ALL: usize = LOGS + 2;
+pub(crate) const ALL: usize = LOGS + 2;
 
 /// The number of distinct keys in a table.
 const KEYS: u64 = 8;
@@ -17,24 +17,24 @@ const KEYS: u64 = 8;
 const VALUE_BYTES_MAX: u64 = 1_500;
 
 /// Adding this to a log index selects the same log with longer values, so that a few batches fill a segment.
-pub const LONG: usize = 100 * LOGS;
+pub(crate) const LONG: usize = 100 * LOGS;
 
 /// The first number of the batches that are appended after a recovery.
-pub const AFTER_RECOVERY: u64 = 1 << 40;
+pub(crate) const AFTER_RECOVERY: u64 = 1 << 40;
 
 /// The topic of a log.
-pub fn topic(log: usize) -> Topic {
+pub(crate) fn topic(log: usize) -> Topic {
     let name = ["barley", "millet", "oats", "rye", "sorghum", "spelt"][topic_index(log)];
     Topic::new(name).expect("short names are topics")
 }
 
 /// The topic that copies log 0.
-pub fn replica_topic() -> Topic {
+pub(crate) fn replica_topic() -> Topic {
     Topic::new("replica").expect("short names are topics")
 }
 
 /// Whether a log is a table.
-pub fn is_table(log: usize) -> bool {
+pub(crate) fn is_table(log: usize) -> bool {
     (LOGS..ALL).contains(&log)
 }
 
@@ -45,20 +45,20 @@ fn topic_index(log: usize) -> usize {
 
 /// A record of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyUpdate {
+pub(crate) struct KeyUpdate {
     pub key: u8,
     /// False for a tombstone.
     pub has_value: bool,
 }
 
 /// The key update in record `record` of a table's batch `number`.
-pub fn key_update(log: usize, number: u64, record: u64) -> KeyUpdate {
+pub(crate) fn key_update(log: usize, number: u64, record: u64) -> KeyUpdate {
     let mut random = Random::salted(number << 3 | record, log as u64 + 200);
     KeyUpdate { key: b'a' + random.below_u64(KEYS) as u8, has_value: !random.one_in(5) }
 }
 
 /// The number of records in batch `number`.
-pub fn records(log: usize, number: u64) -> u64 {
+pub(crate) fn records(log: usize, number: u64) -> u64 {
     1 + Random::salted(number, log as u64).below_u64(4)
 }
 
@@ -89,7 +89,7 @@ fn content(log: usize, number: u64, record: u64) -> (Option<[u8; 1]>, Option<Vec
 }
 
 /// Builds batch `number`.
-pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
+pub(crate) fn batch(to: &Log, log: usize, number: u64) -> Batch {
     let mut builder = to.batch();
     for record in 0..records(log, number) {
         let (key, value) = content(log, number, record);
@@ -104,7 +104,7 @@ pub fn batch(to: &Log, log: usize, number: u64) -> Batch {
 }
 
 /// Identifies a batch and checks its contents against its number. A table's batch may lack compacted records.
-pub fn recognize(log: usize, batch: &StoredBatch) -> Result<Held, String> {
+pub(crate) fn recognize(log: usize, batch: &StoredBatch) -> Result<Held, String> {
     let host = batch.host_bytes();
     let number = host[..8].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let held = Held { first: batch.first().0, end: batch.end().0, number };

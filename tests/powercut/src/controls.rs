@@ -16,14 +16,14 @@ use strandline_tests::tiers::promise::Promise;
 
 /// Options of `controls`.
 #[derive(Clone, Debug, Args)]
-pub struct ControlOptions {
+pub(crate) struct ControlOptions {
     /// Seed for each run.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 
 /// Runs this program's controls. Returns whether every defect caused an expected violation.
-pub fn run(options: &ControlOptions) -> Result<bool, RunError> {
+pub(crate) fn run(options: &ControlOptions) -> Result<bool, RunError> {
     let mut all = true;
     print!("{}", header("defect | tier | verdict | seconds | of"));
     for control in controls::table() {
@@ -80,7 +80,7 @@ fn run_control(arguments: &[String], control: &Control) -> Result<Result<String,
 }
 
 /// The violations that this defect is expected to cause. Fails if the table has no such control.
-pub fn expected_violations(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
+pub(crate) fn expected_violations(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
     let defect = sabotage.map(in_table);
     let is_row = |control: &Control| Some(&control.defect) == defect.as_ref() && control.tier() == Some(tier);
     let row = controls::table().into_iter().find(is_row).map(|control| control.noticed_as);
@@ -88,7 +88,7 @@ pub fn expected_violations(sabotage: Option<Defect>, tier: Tier) -> Result<&'sta
 }
 
 /// Succeeds if at least one of the violations found was expected.
-pub fn judge(expected_violations: &[&str], broken: &BTreeSet<Promise>) -> Result<(), String> {
+pub(crate) fn judge(expected_violations: &[&str], broken: &BTreeSet<Promise>) -> Result<(), String> {
     if broken.is_empty() {
         return Err("no violation was found, and one was expected".to_owned());
     }

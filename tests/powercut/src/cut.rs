@@ -8,7 +8,7 @@ use strandline_testkit::Random;
 
 /// An entry in a disk's trace.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A write was issued.
     Write { offset: u64, bytes: Arc<[u8]> },
     /// The write with this event index is about to complete.
@@ -20,7 +20,7 @@ pub enum Event {
 /// Which unflushed writes are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Keep every write issued before the cut.
     Prefix,
     /// Keep a random subset of the writes since the last flush.
@@ -33,11 +33,11 @@ pub enum Mode {
     Strict,
 }
 
-pub const MODES: [Mode; 5] = [Mode::Prefix, Mode::Subset, Mode::Torn, Mode::Drop, Mode::Strict];
+pub(crate) const MODES: [Mode; 5] = [Mode::Prefix, Mode::Subset, Mode::Torn, Mode::Drop, Mode::Strict];
 
 /// The disk after a power cut.
 #[derive(Clone, Debug)]
-pub struct CutResult {
+pub(crate) struct CutResult {
     pub image: Image,
     /// The number of writes that were lost entirely.
     pub dropped: u64,
@@ -46,7 +46,7 @@ pub struct CutResult {
 }
 
 /// Replays a trace forwards, so cuts must be requested in order.
-pub struct Cutter<'a> {
+pub(crate) struct Cutter<'a> {
     events: &'a [Event],
     strict: bool,
     at: usize,
@@ -57,12 +57,12 @@ pub struct Cutter<'a> {
 
 impl<'a> Cutter<'a> {
     /// Starts from `base`. Cuts in [`Mode::Strict`] need a separate cutter with `strict` set.
-    pub fn new(base: &Image, events: &'a [Event], strict: bool) -> Cutter<'a> {
+    pub(crate) fn new(base: &Image, events: &'a [Event], strict: bool) -> Cutter<'a> {
         Cutter { events, strict, at: 0, flushed: base.clone(), unflushed: Vec::new() }
     }
 
     /// The disk after a cut before the event `position`.
-    pub fn cut(&mut self, position: usize, mode: Mode, random: &mut Random) -> CutResult {
+    pub(crate) fn cut(&mut self, position: usize, mode: Mode, random: &mut Random) -> CutResult {
         assert!(position >= self.at, "cuts are asked for in their order");
         while self.at < position {
             self.step();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A disk in memory.
 #[derive(Debug)]
-pub struct Disk {
+pub(crate) struct Disk {
     image: Image,
     record: Option<Record>,
     pub fails_writes: bool,
@@ -24,7 +24,7 @@ struct Record {
 
 /// A finished trace.
 #[derive(Debug)]
-pub struct Recorded {
+pub(crate) struct Recorded {
     /// The disk's contents when recording began.
     pub base: Image,
     pub events: Vec<Event>,
@@ -32,32 +32,32 @@ pub struct Recorded {
 
 impl Disk {
     /// Creates a disk that is not recording yet.
-    pub fn new(image: Image) -> Disk {
+    pub(crate) fn new(image: Image) -> Disk {
         Disk { image, record: None, fails_writes: false }
     }
 
     /// The number of recorded events.
-    pub fn position(&self) -> usize {
+    pub(crate) fn position(&self) -> usize {
         self.record.as_ref().map_or(0, |record| record.events.len())
     }
 
     /// The current contents.
-    pub fn image(&self) -> &Image {
+    pub(crate) fn image(&self) -> &Image {
         &self.image
     }
 
     /// Starts recording, and publishes the trace's length through `clock`. Earlier writes count as flushed.
-    pub fn begin(&mut self, clock: Clock) {
+    pub(crate) fn begin(&mut self, clock: Clock) {
         self.record = Some(Record { base: self.image.clone(), events: Vec::new(), bytes: 0, clock });
     }
 
     /// Stops recording and returns the trace.
-    pub fn end(&mut self) -> Option<Recorded> {
+    pub(crate) fn end(&mut self) -> Option<Recorded> {
         self.record.take().map(|record| Recorded { base: record.base, events: record.events })
     }
 
     /// Returns the number of bytes written, and the event index to pass to [`Disk::done`].
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<(usize, Option<usize>)> {
+    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<(usize, Option<usize>)> {
         if self.fails_writes {
             return Err(rustix::io::Errno::IO.into());
         }
@@ -68,12 +68,12 @@ impl Disk {
     }
 
     /// Records that a write is about to complete.
-    pub fn done(&mut self, number: usize) -> io::Result<()> {
+    pub(crate) fn done(&mut self, number: usize) -> io::Result<()> {
         self.note(|| Event::Done(number))
     }
 
     /// Records a flush.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.note(|| Event::Flush)
     }
 

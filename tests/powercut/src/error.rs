@@ -3,7 +3,7 @@
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub(crate) enum RunError {
     /// A program is not installed, or cannot be run.
     #[error("{program}: {source}: install it, and run this as root")]
     Program { program: &'static str, source: io::Error },
@@ -31,6 +31,6 @@ pub enum RunError {
 }
 
 /// Returns a `map_err` adapter that names the failed operation.
-pub fn system(doing: &'static str) -> impl FnOnce(io::Error) -> RunError {
+pub(crate) fn system(doing: &'static str) -> impl FnOnce(io::Error) -> RunError {
     move |source| RunError::System { doing, source }
 }

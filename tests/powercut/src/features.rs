@@ -8,7 +8,7 @@ use strandline::encryption::MasterKey;
 use strandline_testkit::Random;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Feature {
+pub(crate) enum Feature {
     /// Encryption with a master key.
     Key,
     Bucket,
@@ -27,12 +27,12 @@ pub enum Feature {
 
 impl Shape {
     /// Every fourth seed has all features. A run with an injected defect has none, so that nothing hides it.
-    pub fn has(&self, feature: Feature) -> bool {
+    pub(crate) fn has(&self, feature: Feature) -> bool {
         self.mixes_features && (self.seed.is_multiple_of(4) || Random::salted(self.seed, 20 + feature as u64).one_in(2))
     }
 
     /// Adds the options for this seed's features, except the bucket.
-    pub fn with_features(&self, mut options: Config, is_recovery: bool) -> Config {
+    pub(crate) fn with_features(&self, mut options: Config, is_recovery: bool) -> Config {
         let has_changed = is_recovery && self.has(Feature::ChangedSettings);
         if has_changed {
             options = options.configure(|config| config.shards = 3 - config.shards);

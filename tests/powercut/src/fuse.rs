@@ -11,21 +11,21 @@ use tempfile::TempDir;
 const THREADS: usize = 8;
 
 /// Creates a temporary directory, in memory if possible.
-pub fn temp_dir() -> io::Result<TempDir> {
+pub(crate) fn temp_dir() -> io::Result<TempDir> {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }
 }
 
 /// A FUSE mount, unmounted on drop. All its users must have closed their files by then.
 #[derive(Debug)]
-pub struct Fuse {
+pub(crate) struct Fuse {
     point: PathBuf,
     session: Option<BackgroundSession>,
 }
 
 impl Fuse {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
-    pub fn start(served: impl Filesystem, point: &Path) -> io::Result<Fuse> {
+    pub(crate) fn start(served: impl Filesystem, point: &Path) -> io::Result<Fuse> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("strandline-powercut".to_owned())];
         config.n_threads = Some(THREADS);
@@ -39,7 +39,7 @@ impl Fuse {
     }
 
     /// The mount point.
-    pub fn point(&self) -> &Path {
+    pub(crate) fn point(&self) -> &Path {
         &self.point
     }
 }

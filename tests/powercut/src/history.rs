@@ -6,7 +6,7 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// One request to a log. The steps of a log are in submission order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Step {
+pub(crate) struct Step {
     pub log: usize,
     /// The disk's event count before the request was submitted.
     pub begun: u64,
@@ -16,7 +16,7 @@ pub struct Step {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub(crate) enum Request {
     /// Creates an empty log that starts at `start`.
     Create {
         start: u64,
@@ -36,7 +36,7 @@ pub enum Request {
 
 /// The position and identity of a batch that a log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub(crate) struct Held {
     /// Its first offset.
     pub first: u64,
     /// One past its last offset.
@@ -47,7 +47,7 @@ pub struct Held {
 
 /// The observed contents of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogContents {
+pub(crate) struct LogContents {
     pub start: u64,
     pub end: u64,
     pub batches: Vec<Held>,
@@ -55,7 +55,7 @@ pub struct LogContents {
 
 /// One allowed state of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogState {
+pub(crate) enum LogState {
     Absent,
     Present {
         /// The lowest and highest allowed start offset.
@@ -68,7 +68,7 @@ pub enum LogState {
 }
 
 /// The allowed states of a log after a cut before event `position`.
-pub fn allowed_states(steps: &[Step], log: usize, position: u64) -> Vec<LogState> {
+pub(crate) fn allowed_states(steps: &[Step], log: usize, position: u64) -> Vec<LogState> {
     let mut allowed_states = vec![LogState::Absent];
     for step in steps.iter().filter(|step| step.log == log && step.begun < position) {
         let acknowledged = step.responded.is_some_and(|responded| responded <= position);
@@ -126,7 +126,7 @@ fn trim(state: &mut LogState, to: u64, acknowledged: bool) {
 
 impl LogState {
     /// Checks that `found` matches this state.
-    pub fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
+    pub(crate) fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
         match (self, found) {
             (LogState::Absent, None) => Ok(()),
             (LogState::Absent, Some(found)) => wrong(format!("it is there, {}..{}", found.start, found.end)),
@@ -137,18 +137,18 @@ impl LogState {
 }
 
 /// A violation in which acknowledged or previously read data is missing.
-pub fn lost(seen: String) -> Result<(), Broken> {
+pub(crate) fn lost(seen: String) -> Result<(), Broken> {
     Err(Broken::new(Promise::Kept, seen))
 }
 
 /// A violation in which unexpected data is present.
-pub fn wrong(seen: String) -> Result<(), Broken> {
+pub(crate) fn wrong(seen: String) -> Result<(), Broken> {
     Err(Broken::new(Promise::Right, seen))
 }
 
 impl LogContents {
     /// Checks that the start offset is within `start` and that the end offset is at least `min_end`.
-    pub fn reaches(&self, start: (u64, u64), min_end: u64) -> Result<(), Broken> {
+    pub(crate) fn reaches(&self, start: (u64, u64), min_end: u64) -> Result<(), Broken> {
         self.check_start(start.0..=start.1)?;
         if self.end < min_end {
             return lost(format!("it ends at {}: what was acknowledged up to {min_end} is lost", self.end));
@@ -160,7 +160,7 @@ impl LogContents {
     ///
     /// # Errors
     /// Trimmed records have reappeared, or too many were trimmed.
-    pub fn check_start(&self, allowed: RangeInclusive<u64>) -> Result<(), Broken> {
+    pub(crate) fn check_start(&self, allowed: RangeInclusive<u64>) -> Result<(), Broken> {
         if allowed.contains(&self.start) {
             return Ok(());
         }
@@ -172,7 +172,7 @@ impl LogContents {
     ///
     /// # Errors
     /// It is not where the last batch ends.
-    pub fn check_end(&self) -> Result<(), Broken> {
+    pub(crate) fn check_end(&self) -> Result<(), Broken> {
         match self.batches.last().map_or(self.start, |held| held.end) {
             end if end == self.end => Ok(()),
             end => wrong(format!("its batches end at {end}, and it says {}", self.end)),
@@ -196,7 +196,12 @@ fn allows(start: (u64, u64), batches: &[Held], min_end: u64, found: &LogContents
 /// Checks a log after a second power cut, which interrupted a recovery that read up to `end` and appended a batch
 /// there. The records that it read must survive, and so must the batch if it was acknowledged. Removes that batch,
 /// whose number is at least `numbers_from`, from `found`.
-pub fn after_recovery(found: &mut LogContents, end: u64, was: (bool, bool), numbers_from: u64) -> Result<(), Broken> {
+pub(crate) fn after_recovery(
+    found: &mut LogContents,
+    end: u64,
+    was: (bool, bool),
+    numbers_from: u64,
+) -> Result<(), Broken> {
     let (was_read, was_appended) = was;
     let last = found.batches.pop_if(|held| held.number >= numbers_from);
     if let Some(held) = last {

@@ -16,7 +16,7 @@ use std::process::Command;
 
 /// Options of `hostile`.
 #[derive(Clone, Debug, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// The command and its arguments, after `--`.
     #[arg(required = true, last = true)]
     command: Vec<OsString>,
@@ -38,7 +38,7 @@ fn fault(order: &str) -> Option<Option<Fault>> {
 }
 
 /// Runs the command and returns whether it succeeded.
-pub fn run(options: &Options) -> Result<bool, RunError> {
+pub(crate) fn run(options: &Options) -> Result<bool, RunError> {
     let temp_dir = fuse::temp_dir().map_err(system("a directory for the run"))?;
     let (root, orders) = (temp_dir.path().join("disk"), temp_dir.path().join("orders"));
     std::fs::create_dir(&root).map_err(system("a directory to serve"))?;

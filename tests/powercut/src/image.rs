@@ -6,7 +6,7 @@ use std::sync::Arc;
 const PAGE: usize = 4096;
 
 /// The unit of atomic writes, in bytes.
-pub const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 
 /// Pages are shared in groups, so that cloning a large image is cheap.
 const GROUP_PAGES: usize = 256;
@@ -16,25 +16,25 @@ type Group = Vec<Option<Arc<Page>>>;
 
 /// Unwritten pages read as zeros and take no memory. A clone allocates only the pages that change.
 #[derive(Clone, Debug)]
-pub struct Image {
+pub(crate) struct Image {
     groups: Vec<Arc<Group>>,
     pages: usize,
 }
 
 impl Image {
     /// Creates an empty image, with its size rounded down to whole pages.
-    pub fn new(bytes: u64) -> Image {
+    pub(crate) fn new(bytes: u64) -> Image {
         let (pages, empty) = ((bytes / PAGE as u64) as usize, Arc::new(vec![None; GROUP_PAGES]));
         Image { groups: vec![empty; pages.div_ceil(GROUP_PAGES)], pages }
     }
 
     /// Its size in bytes.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         (self.pages * PAGE) as u64
     }
 
     /// Returns fewer than `length` bytes at the end of the disk.
-    pub fn read(&self, offset: u64, length: usize) -> Vec<u8> {
+    pub(crate) fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = self.len().min(offset.saturating_add(length as u64));
         let mut bytes = Vec::with_capacity(length);
         let mut at = offset;
@@ -48,7 +48,7 @@ impl Image {
     }
 
     /// Returns the number of bytes written, which excludes any past the end of the disk.
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> usize {
+    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> usize {
         let end = self.len().min(offset.saturating_add(bytes.len() as u64));
         let mut at = offset;
         while at < end {
@@ -64,7 +64,7 @@ impl Image {
     }
 
     /// The written pages, with their offsets.
-    pub fn pages(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (u64, &[u8])> {
         (0..self.pages).filter_map(|number| Some(((number * PAGE) as u64, &self.page(number)?[..])))
     }
 

@@ -10,7 +10,7 @@ use strandline_tests::tiers::promise::Broken;
 
 /// A job, passed to the child in a file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Job<T = Task> {
+pub(crate) struct Job<T = Task> {
     /// The store's directory.
     pub root: PathBuf,
     /// The disk's clock file.
@@ -23,7 +23,7 @@ pub struct Job<T = Task> {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Task {
+pub(crate) enum Task {
     /// Runs a workload until it reaches either limit.
     Work {
         /// Bytes written to the disk.
@@ -43,7 +43,7 @@ pub enum Task {
 
 /// A second cut.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SecondCut {
+pub(crate) struct SecondCut {
     /// The cut precedes this event in the earlier check's trace.
     pub position: u64,
     /// The earlier check's progress on each log.
@@ -52,7 +52,7 @@ pub struct SecondCut {
 
 /// A check's progress on one log. Times are event counts of the check's own disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct CheckProgress {
+pub(crate) struct CheckProgress {
     pub log: usize,
     /// The end offset after recovery.
     pub end: u64,
@@ -64,7 +64,7 @@ pub struct CheckProgress {
 
 /// The result of a workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WorkResult {
+pub(crate) struct WorkResult {
     /// Every request that it made.
     pub steps: Vec<Step>,
     /// When operations other than appends ran.
@@ -81,7 +81,7 @@ pub struct WorkResult {
 
 /// The result of a check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct CheckResult {
+pub(crate) struct CheckResult {
     pub violations: Vec<Broken>,
     /// Whether the kernel refused to mount the disk.
     pub refused: bool,
@@ -94,16 +94,16 @@ pub struct CheckResult {
 }
 
 /// Saves a value as JSON for another process.
-pub fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
+pub(crate) fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     std::fs::write(path, serde_json::to_vec(value)?)
 }
 
 /// Loads a value that [`save`] wrote.
-pub fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> io::Result<T> {
+pub(crate) fn load<T: for<'a> Deserialize<'a>>(path: &Path) -> io::Result<T> {
     Ok(serde_json::from_slice(&std::fs::read(path)?)?)
 }
 
 /// Formats violations, one per line.
-pub fn format_violations(violations: &[Broken]) -> String {
+pub(crate) fn format_violations(violations: &[Broken]) -> String {
     violations.iter().map(Broken::to_string).collect::<Vec<_>>().join("\n  ")
 }

@@ -12,7 +12,7 @@ use strandline_testkit::mounted::e2fsck;
 /// A kind of file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum FileSystem {
+pub(crate) enum FileSystem {
     /// ext4 with default options.
     Ext4,
     /// ext4 without a journal, repaired by e2fsck after each cut.
@@ -27,7 +27,7 @@ pub enum FileSystem {
 
 impl FileSystem {
     /// The disk size in bytes: roughly the smallest that mkfs accepts and the workload fits.
-    pub fn disk_bytes(self) -> u64 {
+    pub(crate) fn disk_bytes(self) -> u64 {
         match self {
             FileSystem::Ext4 | FileSystem::Ext4NoJournal => 32 << 20,
             FileSystem::Xfs | FileSystem::XfsNoReflink => 320 << 20,
@@ -36,7 +36,7 @@ impl FileSystem {
     }
 
     /// Its name on the command line and in reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "ext4",
             FileSystem::Ext4NoJournal => "ext4-no-journal",
@@ -70,7 +70,7 @@ impl FileSystem {
 
 /// A loop device that was attached here.
 #[derive(Debug)]
-pub struct Device {
+pub(crate) struct Device {
     name: String,
     file: String,
     /// Set once the device detaches itself on unmount. A second detach could hit another process's device.
@@ -79,7 +79,7 @@ pub struct Device {
 
 impl Device {
     /// Attaches a free loop device to `file`, with direct I/O.
-    pub fn attach(file: &Path) -> Result<Device, RunError> {
+    pub(crate) fn attach(file: &Path) -> Result<Device, RunError> {
         let file = file.to_string_lossy().into_owned();
         let name = run("losetup", &["--find", "--show", "--direct-io=on", &file])?;
         let device = Device { name: name.trim().to_owned(), file, autoclears: false };
@@ -92,14 +92,14 @@ impl Device {
     }
 
     /// Creates a file system on the device.
-    pub fn format(&self, kind: FileSystem) -> Result<(), RunError> {
+    pub(crate) fn format(&self, kind: FileSystem) -> Result<(), RunError> {
         let (program, arguments) = kind.mkfs();
         let arguments: Vec<&str> = arguments.iter().copied().chain([self.name.as_str()]).collect();
         run(program, &arguments).map(drop)
     }
 
     /// Mounts the device at `point`. A failure after a power cut is a violation by the file system itself.
-    pub fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, RunError> {
+    pub(crate) fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, RunError> {
         if kind == FileSystem::Ext4NoJournal {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
             kind = FileSystem::Ext4;
@@ -140,7 +140,7 @@ impl Drop for Device {
 
 /// A mounted file system.
 #[derive(Debug)]
-pub struct Mounted {
+pub(crate) struct Mounted {
     point: PathBuf,
     /// Dropped after the unmount.
     device: Device,
@@ -165,7 +165,7 @@ impl Drop for Mounted {
 }
 
 /// Runs a program and returns its standard output.
-pub fn run(program: &'static str, arguments: &[&str]) -> Result<String, RunError> {
+pub(crate) fn run(program: &'static str, arguments: &[&str]) -> Result<String, RunError> {
     let output =
         Command::new(program).args(arguments).output().map_err(|source| RunError::Program { program, source })?;
     if output.status.success() {

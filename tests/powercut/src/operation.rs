@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// An operation other than an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Operation {
+pub(crate) enum Operation {
     /// A log rolls to a new segment.
     Roll,
     /// A segment is sealed on request.
@@ -30,7 +30,7 @@ pub enum Operation {
     Repair,
 }
 
-pub const OPERATIONS: [Operation; 11] = [
+pub(crate) const OPERATIONS: [Operation; 11] = [
     Operation::Roll,
     Operation::Seal,
     Operation::Trim,
@@ -46,7 +46,7 @@ pub const OPERATIONS: [Operation; 11] = [
 
 /// The interval in which an operation ran, in disk events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
+pub(crate) struct Span {
     pub operation: Operation,
     /// The event count before the request. For a background operation, at the last poll before it was seen.
     pub begun: u64,
@@ -56,12 +56,12 @@ pub struct Span {
 
 impl Span {
     /// Whether a cut before event `position` falls strictly within the interval.
-    pub fn is_cut_at(&self, position: u64) -> bool {
+    pub(crate) fn is_cut_at(&self, position: u64) -> bool {
         self.begun < position && position < self.responded
     }
 
     /// Whether any cut can fall within the interval.
-    pub fn can_be_cut(&self) -> bool {
+    pub(crate) fn can_be_cut(&self) -> bool {
         self.begun + 1 < self.responded
     }
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// Simulate power cuts under a store on a real file system and verify recovery. Needs root, /dev/fuse and loop devices.
 #[derive(Clone, Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
-pub struct Options {
+pub(crate) struct Options {
     /// A test to run instead of power cuts.
     #[command(subcommand)]
     pub other: Option<TestCommand>,
@@ -61,7 +61,7 @@ pub struct Options {
 
 /// Subcommands.
 #[derive(Clone, Debug, Subcommand)]
-pub enum TestCommand {
+pub(crate) enum TestCommand {
     /// Inject file system errors under a store, one case at a time, and verify its data. Needs root and /dev/fuse.
     Faults(crate::faults::Options),
     /// Fail each drive of a broker under live clients, and cut the power of all. Needs root, /dev/fuse and loop devices.

@@ -13,11 +13,11 @@ use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
 
 /// The tier's name in the `--record` file.
-pub const TIER: &str = "t3";
+pub(crate) const TIER: &str = "t3";
 
 /// Totals over a set of cuts.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Cuts that were checked.
     pub cuts: u64,
     /// Writes that were lost entirely.
@@ -35,7 +35,7 @@ pub struct Counts {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub file_system: FileSystem,
     /// The first seed.
     pub seed: u64,
@@ -69,7 +69,7 @@ pub struct Report {
 
 /// The coverage of one operation.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Exercised {
+pub(crate) struct Exercised {
     /// How often it ran.
     pub done: u64,
     /// How many cuts interrupted it.
@@ -84,7 +84,7 @@ fn ci_cuts(file_system: FileSystem) -> u64 {
     }
 }
 
-pub fn mode_name(mode: Mode) -> &'static str {
+pub(crate) fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Prefix => "prefix",
         Mode::Subset => "subset",
@@ -95,7 +95,7 @@ pub fn mode_name(mode: Mode) -> &'static str {
 }
 
 impl Counts {
-    pub fn add(&mut self, other: Counts) {
+    pub(crate) fn add(&mut self, other: Counts) {
         self.cuts += other.cuts;
         self.dropped += other.dropped;
         self.torn += other.torn;
@@ -107,7 +107,7 @@ impl Counts {
 }
 
 impl Report {
-    pub fn new(file_system: FileSystem, seed: u64, sabotage: Option<Defect>) -> Report {
+    pub(crate) fn new(file_system: FileSystem, seed: u64, sabotage: Option<Defect>) -> Report {
         let Host { kernel, commit, .. } = Host::probe(file_system.name());
         Report {
             file_system,
@@ -130,7 +130,7 @@ impl Report {
     }
 
     /// The run's entry for the `--record` file.
-    pub fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> Run {
         let host = Host {
             kernel: self.kernel.clone(),
             file_system: self.file_system.name().to_owned(),
@@ -146,7 +146,7 @@ impl Report {
     }
 
     /// Succeeds if there was no violation and the run had enough coverage.
-    pub fn verdict(&self, drops: bool) -> Result<(), String> {
+    pub(crate) fn verdict(&self, drops: bool) -> Result<(), String> {
         if !self.violations.is_empty() {
             return Err(format!("{} cuts broke a promise", self.violations.len()));
         }
@@ -161,7 +161,7 @@ impl Report {
     }
 
     /// Whether the run is large enough that it must interrupt every operation, but has missed one.
-    pub fn lacks_coverage(&self) -> bool {
+    pub(crate) fn lacks_coverage(&self) -> bool {
         self.total.cuts >= ci_cuts(self.file_system) && self.missed().next().is_some()
     }
 
@@ -171,7 +171,7 @@ impl Report {
     }
 
     /// Counts the operations that a cut at `position` interrupts.
-    pub fn count_interrupted(&mut self, spans: &[Span], position: u64) {
+    pub(crate) fn count_interrupted(&mut self, spans: &[Span], position: u64) {
         let interrupted: BTreeSet<Operation> =
             spans.iter().filter(|span| span.is_cut_at(position)).map(|span| span.operation).collect();
         for operation in interrupted {
@@ -180,7 +180,7 @@ impl Report {
     }
 
     /// Adds the result of one cut.
-    pub fn add(&mut self, io: Io, sync: Sync, mode: Mode, counts: Counts) {
+    pub(crate) fn add(&mut self, io: Io, sync: Sync, mode: Mode, counts: Counts) {
         self.total.add(counts);
         self.by_mode.entry((io, sync, mode_name(mode))).or_default().add(counts);
     }

@@ -31,7 +31,7 @@ const WORKLOAD_MS_MAX: u64 = 10_000;
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
-pub struct Run<'a> {
+pub(crate) struct Run<'a> {
     options: &'a Options,
     interrupt: Interrupt,
     report: Report,
@@ -68,7 +68,7 @@ const EXTENSION_MAX: u64 = 8;
 
 impl<'a> Run<'a> {
     /// Serves disks from an in-memory temporary directory. Fails without FUSE or permission to mount.
-    pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, RunError> {
+    pub(crate) fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, RunError> {
         let temp_dir = fuse::temp_dir().map_err(system("a temporary directory"))?;
         for name in ["disks", "mounted"] {
             std::fs::create_dir(temp_dir.path().join(name)).map_err(system("a directory to mount at"))?;
@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the requested cuts. Violations are part of the report, not errors.
-    pub fn run(mut self) -> Result<Report, RunError> {
+    pub(crate) fn run(mut self) -> Result<Report, RunError> {
         let since = Instant::now();
         let until = self.options.seconds.map(|seconds| since + Duration::from_secs(seconds));
         let cuts_max = |report: &Report| match report.lacks_coverage() && report.violations.is_empty() {

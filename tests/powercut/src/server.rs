@@ -23,7 +23,7 @@ const WRITE_MAX: u32 = 1 << 20;
 const DELAY_US_MAX: u64 = 400;
 
 /// A disk, shared between the server and the test.
-pub type SharedDisk = Arc<Mutex<Disk>>;
+pub(crate) type SharedDisk = Arc<Mutex<Disk>>;
 
 /// The served disks, by inode number.
 #[derive(Debug, Default)]
@@ -36,27 +36,27 @@ struct DiskRegistry {
 
 /// The directory of disks. Dropping it unmounts it, so its loop devices must be detached first.
 #[derive(Debug)]
-pub struct DiskServer {
+pub(crate) struct DiskServer {
     registry: Arc<DiskRegistry>,
     next: u64,
     fuse: Fuse,
 }
 
 /// Locks `mutex` and ignores poisoning, since the guarded values are plain data.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DiskServer {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
-    pub fn start(point: &Path) -> io::Result<DiskServer> {
+    pub(crate) fn start(point: &Path) -> io::Result<DiskServer> {
         let registry = Arc::new(DiskRegistry::default());
         let fuse = Fuse::start(DiskFs(registry.clone()), point)?;
         Ok(DiskServer { registry, next: 2, fuse })
     }
 
     /// Starts serving a disk. Returns its number, its path and a handle.
-    pub fn start_serving(&mut self, disk: Disk) -> (u64, PathBuf, SharedDisk) {
+    pub(crate) fn start_serving(&mut self, disk: Disk) -> (u64, PathBuf, SharedDisk) {
         let (number, disk) = (self.next, Arc::new(Mutex::new(disk)));
         self.next += 1;
         lock(&self.registry.disks).insert(number, disk.clone());
@@ -64,12 +64,12 @@ impl DiskServer {
     }
 
     /// Stops serving a disk.
-    pub fn stop_serving(&self, number: u64) {
+    pub(crate) fn stop_serving(&self, number: u64) {
         lock(&self.registry.disks).remove(&number);
     }
 
     /// Briefly delays one in `times` write replies, so that flushes can overtake them. 0 disables delays.
-    pub fn delay_one_in(&self, times: u64) {
+    pub(crate) fn delay_one_in(&self, times: u64) {
         self.registry.delayed_one_in.store(times, Ordering::Relaxed);
     }
 }

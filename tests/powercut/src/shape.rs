@@ -12,7 +12,7 @@ use strandline_testkit::Random;
 /// I/O mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum Io {
+pub(crate) enum Io {
     /// Bypass the page cache.
     Direct,
     /// Use the page cache.
@@ -22,7 +22,7 @@ pub enum Io {
 /// How appends are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum Sync {
+pub(crate) enum Sync {
     /// Through the journal, unless the store bypasses it.
     #[value(alias = "barrier")]
     Auto,
@@ -36,7 +36,7 @@ pub enum Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
-pub enum Defect {
+pub(crate) enum Defect {
     /// Do not flush commits.
     SkipFlush,
     /// Do not sync a directory after adding a segment file.
@@ -65,7 +65,7 @@ pub enum Defect {
 
 impl Defect {
     /// The engine's equivalent.
-    pub fn engine(self) -> Sabotage {
+    pub(crate) fn engine(self) -> Sabotage {
         match self {
             Defect::SkipFlush => Sabotage::SkipFlush,
             Defect::SkipDirectorySync => Sabotage::SkipDirectorySync,
@@ -83,14 +83,14 @@ impl Defect {
     }
 
     /// Whether it takes effect when a store is opened after a crash.
-    pub fn affects_recovery(self) -> bool {
+    pub(crate) fn affects_recovery(self) -> bool {
         matches!(self, Defect::KeepDeadTail | Defect::ReplayIgnoresTruncation)
     }
 }
 
 /// The parameters from which a store's configuration is derived.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// Direct or buffered.
     pub io: Io,
     /// How appends become durable.
@@ -104,11 +104,11 @@ pub struct Shape {
 }
 
 /// Application-defined policy fields, used to fill the manifest.
-pub const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+pub(crate) const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 impl Shape {
     /// Adds the defect to `config`, and a journal so small that it wraps many times.
-    pub fn options(&self, config: Config) -> Config {
+    pub(crate) fn options(&self, config: Config) -> Config {
         let mut random = Random::salted(self.seed, 12);
         // The frames of the smallest journal hold at most 8 KiB, so larger batches bypass it.
         config
@@ -120,7 +120,7 @@ impl Shape {
     }
 
     /// The configuration of a store at `root`.
-    pub fn config(&self, root: &Path) -> Config {
+    pub(crate) fn config(&self, root: &Path) -> Config {
         let mut random = Random::salted(self.seed, 11);
         Config {
             // Small segments roll and are recycled often; the larger ones outgrow their first allocation.

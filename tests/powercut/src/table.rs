@@ -7,7 +7,7 @@ use strandline_tests::tiers::promise::Broken;
 
 /// Checks a compacted log against an allowed state: batches keep their offsets and order, each key has its last value,
 /// and no deleted key has reappeared. `left` holds the sorted offsets of the records that were read.
-pub fn allows(state: &LogState, which: usize, found: Option<&LogContents>, left: &[u64]) -> Result<(), Broken> {
+pub(crate) fn allows(state: &LogState, which: usize, found: Option<&LogContents>, left: &[u64]) -> Result<(), Broken> {
     let (LogState::Present { start, batches, min_end }, Some(found)) = (state, found) else {
         return state.allows(found);
     };

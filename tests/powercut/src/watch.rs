@@ -14,7 +14,7 @@ use strandline::layout::{JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
 type Counted = [(Operation, u64); 4];
 
 #[derive(Debug)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// One copy of the manifest, and where its two regions start.
     manifest: File,
     starts: [u64; 2],
@@ -30,7 +30,7 @@ pub struct Watch {
 
 impl Watch {
     /// Watches the store that was just opened at `root`.
-    pub fn new(root: &Path) -> std::io::Result<Watch> {
+    pub(crate) fn new(root: &Path) -> std::io::Result<Watch> {
         let none = || std::io::Error::from(std::io::ErrorKind::NotFound);
         let copy = std::fs::read_dir(root.join(MANIFEST_DIRECTORY))?.next().ok_or_else(none)??;
         let manifest = File::open(copy.path())?;
@@ -59,12 +59,12 @@ impl Watch {
         self.starts.into_iter().filter_map(header).map(|header| header.sequence).max().unwrap_or(0)
     }
 
-    pub fn has_journal(&self) -> bool {
+    pub(crate) fn has_journal(&self) -> bool {
         !self.journals.is_empty()
     }
 
     /// How often the journals have wrapped.
-    pub fn laps(&self) -> u64 {
+    pub(crate) fn laps(&self) -> u64 {
         self.journals.iter().filter_map(|(_, header)| header.tail.checked_div(header.capacity)).sum()
     }
 
@@ -80,7 +80,7 @@ impl Watch {
     }
 
     /// Polls once. `before` and `after` are the disk's event counts before and after `counters` was read.
-    pub fn poll(&mut self, before: u64, counters: &Counters, after: u64) {
+    pub(crate) fn poll(&mut self, before: u64, counters: &Counters, after: u64) {
         let snapshots = self.region_sequence().saturating_sub(self.first_sequence);
         let now = [
             (Operation::Roll, counters.rolls),
@@ -97,7 +97,7 @@ impl Watch {
     }
 
     /// Returns how often each operation was seen, and when.
-    pub fn end(self) -> (Counted, Vec<Span>) {
+    pub(crate) fn end(self) -> (Counted, Vec<Span>) {
         (self.last, self.spans)
     }
 }

@@ -65,7 +65,7 @@ struct Workload {
 }
 
 /// Runs the job's workload. No faults are injected, so any error from the store fails the job.
-pub fn work(job: &Job) -> Result<WorkResult, String> {
+pub(crate) fn work(job: &Job) -> Result<WorkResult, String> {
     let Task::Work { bytes_max, time_ms } = job.task else { return Err("this job is no workload".to_owned()) };
     let until = Instant::now() + Duration::from_millis(time_ms);
     let clock = Clock::open(&job.clock).map_err(context("the clock"))?;
@@ -213,7 +213,7 @@ fn into_sole_owner(mut shared: Arc<Workload>) -> Result<Workload, String> {
 }
 
 /// Opens the store of a workload or a check.
-pub fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
+pub(crate) fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
     let mut config = job.shape.config(&job.root);
     if job.shape.seed.is_multiple_of(2) {
         // This also delays write-back by age, so that more is only in the journal.

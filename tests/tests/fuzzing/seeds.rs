@@ -15,7 +15,7 @@ use strandline_disk::Position;
 use strandline_tests::fuzzing::journal::HEADER_FIELD_BYTES;
 
 const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
-pub const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+pub(crate) const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
 /// Writes the seeds. Other files in the corpus are kept.
 #[test]

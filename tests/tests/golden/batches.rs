@@ -29,7 +29,7 @@ struct Read {
     records: Result<Vec<Owned>, DecodeError>,
 }
 
-pub fn all() -> Vec<Golden> {
+pub(crate) fn all() -> Vec<Golden> {
     let mark = BatchHeader { records: 0, end: Offset(1_000_000), ..context() };
     vec![
         native("batch-none", Codec::None),

@@ -9,10 +9,10 @@ use strandline::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use strandline::id::{Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, StoreId, Topic, Uid};
 use strandline_disk::Position;
 
-pub const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
-pub const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+pub(crate) const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
+pub(crate) const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-pub fn all() -> Vec<Golden> {
+pub(crate) fn all() -> Vec<Golden> {
     let format = StoreFormat { store: STORE, release: "strandline 0.1.0".to_owned() };
     let region = RegionHeader { store: STORE, sequence: 42, region_bytes: 8 << 20 };
     vec![
@@ -33,11 +33,11 @@ pub fn all() -> Vec<Golden> {
 }
 
 /// A segment of a topic that has only an encoded name.
-pub fn segment() -> SegmentId {
+pub(crate) fn segment() -> SegmentId {
     SegmentId { log: log(), seq: Seq::new(0x0a0b_0c0d).expect("within the limit") }
 }
 
-pub fn log() -> LogId {
+pub(crate) fn log() -> LogId {
     let partition = RangeNumber::new(3).expect("within the limit");
     LogId { topic: Topic::new("orders/\u{e9}").expect("within the limits"), partition }
 }

@@ -19,8 +19,7 @@ fn archive(is_encrypted: bool) -> PathBuf {
 
 fn options(dir: &Path, name: &str, is_encrypted: bool) -> Config {
     let bucket = Remote::new(format!("file://{}", dir.join("bucket").display())).connect().expect("a bucket");
-    let options =
-        Config { reserve_bytes: 0, ..small(&dir.join(name)) }.journal_bytes(1 << 20).remote(bucket);
+    let options = Config { reserve_bytes: 0, ..small(&dir.join(name)) }.journal_bytes(1 << 20).remote(bucket);
     if is_encrypted { options.encryption(Arc::new(MasterKey::new([3; 32]))) } else { options }
 }
 

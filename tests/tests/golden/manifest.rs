@@ -12,7 +12,7 @@ use strandline_disk::Position;
 const PLACE: FramePlace = FramePlace { store: STORE, sequence: 42, position: Position(4096 + 264) };
 const NUMBER: u64 = 9;
 
-pub fn all() -> Vec<Golden> {
+pub(crate) fn all() -> Vec<Golden> {
     let segment = segment();
     let released = |reason| Edit::Released {
         segment: segment.clone(),

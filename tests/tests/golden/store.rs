@@ -29,7 +29,7 @@ fn append_events(log: &Log, numbers: std::ops::Range<u64>) {
     }
 }
 
-pub fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
+pub(crate) fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
     let run = Command::new("tar").args(arguments).arg(archive).arg("-C").arg(directory).arg(".").status();
     assert!(run.expect("tar is there").success(), "tar {arguments:?}");
 }

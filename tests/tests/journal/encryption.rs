@@ -23,7 +23,7 @@ impl KeyProvider for Masters {
     }
 }
 
-pub fn with_masters(masters: &'static [u8]) -> Config {
+pub(crate) fn with_masters(masters: &'static [u8]) -> Config {
     large_journal(config()).encryption(Arc::new(Masters(masters)))
 }
 

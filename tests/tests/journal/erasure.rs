@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use std::time::Duration;
-use strandline::{Offset, Config, Record};
+use strandline::{Config, Offset, Record};
 use strandline_disk::sim::{FaultEffect, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 

@@ -6,10 +6,10 @@ use strandline_disk::sim::{FaultEffect, Times};
 use strandline_disk::{Errno, OperationKind};
 
 /// Faults for a small write-back, which without a write cache is a single durable write.
-pub const WRITE_BACK_FAULTS: [FaultEffect; 3] =
+pub(crate) const WRITE_BACK_FAULTS: [FaultEffect; 3] =
     [FaultEffect::Errno(Errno::IO), FaultEffect::FailedSyncDropsDirty, FaultEffect::FailedSyncDropsDevice];
 /// Faults for a larger write-back, which is plain writes and a sync.
-pub const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
+pub(crate) const SEGMENT_FAULTS: [(OperationKind, FaultEffect); 4] = [
     (OperationKind::Write, FaultEffect::Errno(Errno::IO)),
     (OperationKind::Sync, FaultEffect::Errno(Errno::NOSPC)),
     (OperationKind::Sync, FaultEffect::FailedSyncDropsDirty),

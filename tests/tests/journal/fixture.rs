@@ -14,15 +14,15 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Model, Step};
 
 /// The path prefix of journal files, each of which is a ring buffer.
-pub const RING: &str = "journal/ring.";
+pub(crate) const RING: &str = "journal/ring.";
 /// A rescue file keeps the batches whose write-back failed. Spill files share this prefix.
-pub const RESCUE: &str = "journal/rescue.";
+pub(crate) const RESCUE: &str = "journal/rescue.";
 /// The first segment of log 0.
-pub const SEGMENT: &str = "t0-r0-s0/data.0";
+pub(crate) const SEGMENT: &str = "t0-r0-s0/data.0";
 /// A record of this size does not fit a frame of a [`small_journal`], so it is written directly.
-pub const BYPASS_BYTES: usize = 10_000;
+pub(crate) const BYPASS_BYTES: usize = 10_000;
 
-pub fn config() -> Config {
+pub(crate) fn config() -> Config {
     let idle_mark_after = Duration::from_millis(100);
     Config {
         segment_bytes: 256 << 10,
@@ -34,16 +34,16 @@ pub fn config() -> Config {
 }
 
 /// A journal and a write-back buffer so large that lack of space forces no write-back.
-pub fn large_journal(config: Config) -> Config {
+pub(crate) fn large_journal(config: Config) -> Config {
     config.journal_bytes(1 << 20).write_back_bytes(4 << 20)
 }
 
 /// A journal that holds only a dozen small commits.
-pub fn small_journal(config: Config) -> Config {
+pub(crate) fn small_journal(config: Config) -> Config {
     large_journal(config).journal_bytes(64 << 10)
 }
 
-pub fn world() -> SimWorld {
+pub(crate) fn world() -> SimWorld {
     let world = SimWorld::new(1);
     world.set_pool_bytes(config().arena_bytes);
     world
@@ -51,12 +51,12 @@ pub fn world() -> SimWorld {
 
 /// What was sent to a log. Each batch has one record, whose timestamp is unique in the store.
 #[derive(Clone, Default)]
-pub struct History {
+pub(crate) struct History {
     pub sent: Vec<i64>,
     pub acknowledged: usize,
 }
 
-pub struct Sim {
+pub(crate) struct Sim {
     pub machine: Machine,
     pub world: SimWorld,
     pub logs: Vec<Log>,
@@ -67,18 +67,18 @@ pub struct Sim {
 }
 
 impl Sim {
-    pub fn new(options: Config, logs: usize) -> Sim {
+    pub(crate) fn new(options: Config, logs: usize) -> Sim {
         Sim::open(world(), options, vec![History::default(); logs])
     }
 
     /// A store on a drive without a volatile write cache, where commits need not wait for a slow flush.
-    pub fn write_through(options: Config, logs: usize) -> Sim {
+    pub(crate) fn write_through(options: Config, logs: usize) -> Sim {
         let world = world();
         world.report_write_through();
         Sim::open(world, options, vec![History::default(); logs])
     }
 
-    pub fn open(world: SimWorld, options: Config, histories: Vec<History>) -> Sim {
+    pub(crate) fn open(world: SimWorld, options: Config, histories: Vec<History>) -> Sim {
         let mut machine = Machine::on(world.clone(), options.check().expect("valid options"), Model::default());
         machine.journal = (0, machine.config.write_back_bytes());
         assert!(machine.start(None).expect("the store opens"));
@@ -99,12 +99,12 @@ impl Sim {
         self.wait(Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue).simulated_with_key())
     }
 
-    pub fn options(&self) -> Config {
+    pub(crate) fn options(&self) -> Config {
         self.machine.config.clone().into()
     }
 
     /// A copy of the disk after a kill, without injected faults.
-    pub fn killed(&self) -> SimWorld {
+    pub(crate) fn killed(&self) -> SimWorld {
         let world = self.world.snapshot();
         world.clear_faults();
         world.kill();
@@ -113,13 +113,13 @@ impl Sim {
     }
 
     /// The same after a power failure that loses everything unsynced.
-    pub fn power_cut(&self) -> SimWorld {
+    pub(crate) fn power_cut(&self) -> SimWorld {
         let world = self.world.crash_image(1, Loss::DropAll);
         world.clear_faults();
         world
     }
 
-    pub fn reopen(&self, world: SimWorld) -> Sim {
+    pub(crate) fn reopen(&self, world: SimWorld) -> Sim {
         Sim::open(world, self.options(), self.histories.clone())
     }
 
@@ -128,12 +128,12 @@ impl Sim {
         drop(transfer::begin(transfer::sleep(&self.machine.running().disks[shard], Duration::from_micros(50))));
     }
 
-    pub fn turn_shard(&mut self, shard: usize) {
+    pub(crate) fn turn_shard(&mut self, shard: usize) {
         self.limit_sleep(shard);
         self.machine.running().turn_shard(shard).expect("a turn");
     }
 
-    pub fn turn(&mut self) {
+    pub(crate) fn turn(&mut self) {
         let progress = |world: &SimWorld| (world.operations(), world.changes());
         if self.crash_points.is_none() {
             (0..self.machine.config.shards).for_each(|shard| self.limit_sleep(shard));
@@ -150,7 +150,7 @@ impl Sim {
     }
 
     #[track_caller]
-    pub fn until(&mut self, what: &str, mut is_done: impl FnMut(&mut Sim) -> bool) {
+    pub(crate) fn until(&mut self, what: &str, mut is_done: impl FnMut(&mut Sim) -> bool) {
         for _ in 0..20_000 {
             if is_done(self) {
                 return;
@@ -161,7 +161,7 @@ impl Sim {
     }
 
     #[track_caller]
-    pub fn wait<F: Future>(&mut self, future: F) -> F::Output {
+    pub(crate) fn wait<F: Future>(&mut self, future: F) -> F::Output {
         let (mut future, mut output) = (std::pin::pin!(future), None);
         self.until("the store responds", |_| {
             output = poll(&mut future);
@@ -171,17 +171,17 @@ impl Sim {
     }
 
     /// Advances the clock and runs the background work that is then due.
-    pub fn advance_secs(&mut self, seconds: u64) {
+    pub(crate) fn advance_secs(&mut self, seconds: u64) {
         self.world.let_pass(seconds * 1000);
         (0..150).for_each(|_| self.turn());
     }
 
     /// The timestamp of the next batch.
-    pub fn next_serial(&self) -> i64 {
+    pub(crate) fn next_serial(&self) -> i64 {
         self.serial + 1
     }
 
-    pub fn batch(&mut self, log: usize, bytes: usize) -> Batch {
+    pub(crate) fn batch(&mut self, log: usize, bytes: usize) -> Batch {
         self.serial += 1;
         self.histories[log].sent.push(self.serial);
         let (mut batch, value) = (self.logs[log].batch(), vec![self.serial as u8 | 1; bytes]);
@@ -191,13 +191,13 @@ impl Sim {
         batch.build().expect("a batch")
     }
 
-    pub fn send(&mut self, log: usize, bytes: usize) -> (usize, Appending) {
+    pub(crate) fn send(&mut self, log: usize, bytes: usize) -> (usize, Appending) {
         let batch = self.batch(log, bytes);
         (log, self.logs[log].append(batch).expect("admitted"))
     }
 
     #[track_caller]
-    pub fn finish(&mut self, (log, append): (usize, Appending)) -> Result<(), AppendError> {
+    pub(crate) fn finish(&mut self, (log, append): (usize, Appending)) -> Result<(), AppendError> {
         let (result, history) = (self.wait(append), &mut self.histories[log]);
         match &result {
             Ok(receipt) => history.acknowledged = receipt.end.0 as usize,
@@ -208,14 +208,14 @@ impl Sim {
     }
 
     #[track_caller]
-    pub fn append(&mut self, log: usize, bytes: usize) -> Result<(), AppendError> {
+    pub(crate) fn append(&mut self, log: usize, bytes: usize) -> Result<(), AppendError> {
         let append = self.send(log, bytes);
         self.finish(append)
     }
 
     /// Makes `count` commits, each with a small batch for every one of `logs`.
     #[track_caller]
-    pub fn commit(&mut self, logs: &[usize], count: usize) {
+    pub(crate) fn commit(&mut self, logs: &[usize], count: usize) {
         for _ in 0..count {
             for append in logs.iter().map(|log| self.send(*log, 900)).collect::<Vec<_>>() {
                 self.finish(append).expect("an append");
@@ -224,43 +224,43 @@ impl Sim {
     }
 
     /// Appends to `log` until every frame now in the journal is overwritten.
-    pub fn wrap_journal(&mut self, log: usize) {
+    pub(crate) fn wrap_journal(&mut self, log: usize) {
         let JournalHeader { tail, capacity, .. } = header(&self.world);
         self.commit(&[log], 4 * capacity as usize / BLOCK);
         assert!(header(&self.world).tail >= tail + 2 * capacity, "the journal is not being reused");
     }
 
     /// Verifies a log, which writes it back first.
-    pub fn write_back(&mut self, log: usize) {
+    pub(crate) fn write_back(&mut self, log: usize) {
         let verified = self.wait(self.logs[log].verify(None)).expect("verified");
         assert!(verified.corruption.is_empty(), "{verified:?}");
     }
 
-    pub fn truncate(&mut self, log: usize, end: usize) {
+    pub(crate) fn truncate(&mut self, log: usize, end: usize) {
         self.wait(self.logs[log].truncate_to(Offset(end as u64))).expect("a truncation");
         self.histories[log].sent.truncate(end);
         self.histories[log].acknowledged = end;
     }
 
-    pub fn delete(&mut self, log: usize) {
+    pub(crate) fn delete(&mut self, log: usize) {
         let (reply, deleted) = strandline::pending::pair();
         assert!(self.machine.running().try_submit(log, Operation::Delete { reply }));
         self.wait(deleted).expect("a deletion");
         self.histories[log] = History::default();
     }
 
-    pub fn create(&mut self) {
+    pub(crate) fn create(&mut self) {
         let log = self.open_log(self.logs.len());
         self.logs.push(log);
         self.histories.push(History::default());
     }
 
-    pub fn recreate(&mut self, log: usize) {
+    pub(crate) fn recreate(&mut self, log: usize) {
         self.logs[log] = self.open_log(log);
     }
 
     /// Reads to the end of a log, `bytes` at a time.
-    pub fn read(&mut self, log: usize, mut next: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
+    pub(crate) fn read(&mut self, log: usize, mut next: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
         let mut batches = Vec::new();
         while next < self.logs[log].latest() {
             let read = self.wait(self.logs[log].read(next, bytes))?;
@@ -272,7 +272,7 @@ impl Sim {
     }
 
     /// Checks that a log is a prefix of what was sent, with everything that was acknowledged.
-    pub fn check_log(&mut self, log: usize) -> Result<(), String> {
+    pub(crate) fn check_log(&mut self, log: usize) -> Result<(), String> {
         let found = serials(&self.read(log, Offset(0), 64 << 10).map_err(|error| error.to_string())?);
         let History { sent, acknowledged } = &self.histories[log];
         if found.len() < *acknowledged || !sent.starts_with(&found) {
@@ -282,20 +282,20 @@ impl Sim {
     }
 
     /// Checks all logs, and that the open reported no damage.
-    pub fn check(&mut self) -> Result<(), String> {
+    pub(crate) fn check(&mut self) -> Result<(), String> {
         (0..self.logs.len()).try_for_each(|log| self.check_log(log))?;
         Some(self.damage()).filter(|damage| !damage.is_empty()).map_or(Ok(()), Err)
     }
 
     #[track_caller]
-    pub fn assert_durable(&mut self) {
+    pub(crate) fn assert_durable(&mut self) {
         self.check().expect("while running");
         self.reopen(self.killed()).check().expect("after a kill");
         self.reopen(self.power_cut()).check().expect("after a power failure");
     }
 
     /// Checks a kill and two power failures at each collected crash point.
-    pub fn check_crash_points(&self) -> Result<(), String> {
+    pub(crate) fn check_crash_points(&self) -> Result<(), String> {
         let crash_points = self
             .crash_points
             .as_ref()
@@ -310,12 +310,12 @@ impl Sim {
         Ok(())
     }
 
-    pub fn damage(&mut self) -> String {
+    pub(crate) fn damage(&mut self) -> String {
         self.machine.running().report.damaged.join("\n")
     }
 }
 
-pub fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+pub(crate) fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     match std::pin::Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
         Poll::Pending => None,
@@ -323,7 +323,7 @@ pub fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
 }
 
 /// Copies of `world` after a kill (`None`) and after power failures.
-pub fn crashes(world: &SimWorld, seed: u64) -> [(Option<Loss>, SimWorld); 3] {
+pub(crate) fn crashes(world: &SimWorld, seed: u64) -> [(Option<Loss>, SimWorld); 3] {
     [None, Some(Loss::DropAll), Some(Loss::Random)].map(|loss| {
         let image = world.snapshot();
         image.clear_faults();
@@ -334,42 +334,42 @@ pub fn crashes(world: &SimWorld, seed: u64) -> [(Option<Loss>, SimWorld); 3] {
 }
 
 /// The timestamps of the records, which serve as their serial numbers.
-pub fn serials(batches: &[StoredBatch]) -> Vec<i64> {
+pub(crate) fn serials(batches: &[StoredBatch]) -> Vec<i64> {
     let records = batches.iter().flat_map(StoredBatch::records);
     records.map(|record| record.expect("a record").timestamp_ms.expect("a timestamp")).collect()
 }
 
-pub fn inject(world: &SimWorld, kind: OperationKind, path: &str, what: FaultEffect, times: Times) {
+pub(crate) fn inject(world: &SimWorld, kind: OperationKind, path: &str, what: FaultEffect, times: Times) {
     world.inject(Fault { when: FaultTrigger::KindOnPath(kind, path.into()), what, times });
 }
 
 /// The number of trace lines that contain all of `parts`.
-pub fn traced(world: &SimWorld, parts: &[&str]) -> usize {
+pub(crate) fn traced(world: &SimWorld, parts: &[&str]) -> usize {
     world.trace().iter().filter(|line| parts.iter().all(|part| line.contains(part))).count()
 }
 
-pub fn paths(world: &SimWorld, prefix: &str) -> Vec<String> {
+pub(crate) fn paths(world: &SimWorld, prefix: &str) -> Vec<String> {
     world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(prefix)).collect()
 }
 
 /// Removes the files whose paths start with `prefix`.
-pub fn without(world: SimWorld, prefix: &str) -> SimWorld {
+pub(crate) fn without(world: SimWorld, prefix: &str) -> SimWorld {
     paths(&world, prefix).iter().for_each(|path| world.remove_file(path));
     world
 }
 
 /// The path of the only journal file.
-pub fn ring(world: &SimWorld) -> String {
+pub(crate) fn ring(world: &SimWorld) -> String {
     let [path] = <[String; 1]>::try_from(paths(world, RING)).expect("one ring");
     path
 }
 
-pub fn header(world: &SimWorld) -> JournalHeader {
+pub(crate) fn header(world: &SimWorld) -> JournalHeader {
     JournalHeader::decode(&world.read_file(&ring(world)).expect("a ring")).expect("a valid header")
 }
 
 /// The position and entries of each frame that replay would read.
-pub fn frames(world: &SimWorld) -> Vec<(u64, Vec<Entry>)> {
+pub(crate) fn frames(world: &SimWorld) -> Vec<(u64, Vec<Entry>)> {
     let mut frames = Vec::new();
     for bytes in paths(world, "journal/r").iter().filter_map(|path| world.read_file(path)) {
         let header = JournalHeader::decode(&bytes).expect("a valid header");
@@ -382,18 +382,18 @@ pub fn frames(world: &SimWorld) -> Vec<(u64, Vec<Entry>)> {
     frames
 }
 
-pub fn uid(world: &SimWorld, path: &str) -> Uid {
+pub(crate) fn uid(world: &SimWorld, path: &str) -> Uid {
     SegmentHeader::decode(&world.read_file(path).expect("a segment")[..BLOCK]).expect("a valid header").uid
 }
 
 /// The end offset of each entry that has batches of this file.
-pub fn journalled(world: &SimWorld, uid: Uid) -> Vec<u64> {
+pub(crate) fn journalled(world: &SimWorld, uid: Uid) -> Vec<u64> {
     let entries = frames(world).into_iter().flat_map(|(_, entries)| entries);
     entries.filter(|entry| entry.uid == uid && entry.length > 0).map(|entry| entry.end.0).collect()
 }
 
 /// The number of records that a log's segment files hold.
-pub fn in_segments(world: &SimWorld, log: usize) -> usize {
+pub(crate) fn in_segments(world: &SimWorld, log: usize) -> usize {
     let batches = paths(world, &format!("t{log}-r0-")).into_iter().filter_map(|path| {
         let bytes = world.read_file(&path)?;
         Some(walk(&bytes, SegmentHeader::decode(bytes.get(..BLOCK)?).ok()?.uid))

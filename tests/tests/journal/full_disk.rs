@@ -7,7 +7,7 @@ use strandline_disk::{Errno, OperationKind};
 
 /// A store whose log 0 has three durable batches, then a torn one, then a whole one that was never acknowledged.
 fn with_a_torn_tail() -> (Sim, SimWorld) {
-    let mut sim = Sim::new(strandline::Config { sync: strandline::config::SyncMode::Dsync, ..config() }.into(), 1);
+    let mut sim = Sim::new(strandline::Config { sync: strandline::config::SyncMode::Dsync, ..config() }, 1);
     sim.commit(&[0], 3);
     sim.advance_secs(0);
     let histories = sim.histories.clone();

@@ -5,7 +5,7 @@ use strandline::config::DESCRIPTORS_MIN;
 use strandline::{Config, Offset, Time};
 use strandline_tests::harness::snapshot::restored;
 
-pub fn check_reads_and_lookups(sim: &mut Sim, log: usize) {
+pub(crate) fn check_reads_and_lookups(sim: &mut Sim, log: usize) {
     let (sent, batches) = (sim.histories[log].sent.clone(), sim.read(log, Offset(0), 1).expect("a read"));
     for (offset, batch) in batches.iter().enumerate() {
         for bytes in [1, 2_500, 9_000, 64 << 10] {

@@ -64,7 +64,7 @@ fn records(sim: &mut Sim, past_durable: bool) -> BTreeMap<u64, i64> {
 }
 
 /// Seals the log and asks to compact each segment. The store has to refuse those above the high watermark.
-pub fn compact(sim: &mut Sim) {
+pub(crate) fn compact(sim: &mut Sim) {
     sim.wait(log(sim).seal()).expect("sealed");
     let info = sim.wait(log(sim).stats()).expect("stats");
     for segment in info.segments {

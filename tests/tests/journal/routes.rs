@@ -254,8 +254,7 @@ fn the_status_counts_what_a_prescribed_route_writes() {
     for (route, expected) in [(WriteRoute::Journal, 2.0..2.4), (WriteRoute::Direct, 1.0..1.4)] {
         let root = temp_dir();
         let config = Config { segment_bytes: 4 << 20, idle_mark_after: Duration::from_secs(60), ..small(root.path()) };
-        let store =
-            Store::open(config.journal_bytes(256 << 10).write_route(route)).expect("a store");
+        let store = Store::open(config.journal_bytes(256 << 10).write_route(route)).expect("a store");
         assert_eq!(store.write_status().route, route);
         let logs = ["a", "b"].map(|topic| log_of(&store, topic));
         for number in 0..100 {

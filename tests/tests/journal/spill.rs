@@ -276,8 +276,8 @@ fn a_view_shows_spilled_records() {
 #[test]
 fn a_view_follows_records_that_were_spilled_after_it_read_the_journal() {
     let root = temp_dir();
-    let store = Store::open(small_journal(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1)))
-        .expect("a store");
+    let store =
+        Store::open(small_journal(small(root.path())).write_back_bytes(64 << 10).spill_from(Some(1))).expect("a store");
     let (logs, view) = (["t0", "t1"].map(|name| log_of(&store, name)), View::open(root.path()).expect("a store"));
     let append_all = |count| (0..count).for_each(|_| logs.iter().for_each(|log| _ = append(log, b"record")));
     append_all(2);

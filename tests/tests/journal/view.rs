@@ -11,14 +11,14 @@ use strandline_tests::harness::files::export_to;
 use strandline_tests::real::{append, log_of, small, temp_dir};
 use tempfile::TempDir;
 
-pub fn export(world: &SimWorld) -> TempDir {
+pub(crate) fn export(world: &SimWorld) -> TempDir {
     let root = temp_dir();
     export_to(world, root.path());
     root
 }
 
 /// The batches of each log of an undamaged store.
-pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
+pub(crate) fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
     let view = View::open(root).expect("a store");
     let overview = view.read().expect("a manifest");
     assert_eq!(overview.damage, [""; 0]);

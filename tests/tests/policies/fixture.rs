@@ -22,7 +22,7 @@ use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimDisk, SimWorld, 
 use strandline_disk::{BLOCK, Disk, Errno};
 use strandline_tests::harness::machine;
 
-pub struct PolicyFixture {
+pub(crate) struct PolicyFixture {
     pub world: SimWorld,
     pub config: CheckedConfig,
     pub shard: Shard<SimDisk>,
@@ -30,37 +30,37 @@ pub struct PolicyFixture {
     published: PublishedPolicies,
 }
 
-pub fn small() -> Config {
+pub(crate) fn small() -> Config {
     Config { audit_bytes: 64 << 10, ..machine::small() }
 }
 
-pub fn topic(name: &str) -> Topic {
+pub(crate) fn topic(name: &str) -> Topic {
     Topic::new(name).expect("short")
 }
 
 /// Fields that set only the maximum age.
-pub fn age(ms: u64) -> Fields {
+pub(crate) fn age(ms: u64) -> Fields {
     Fields::new().with("retention.max_age_ms", FieldValue::Number(ms))
 }
 
-pub fn define(name: &str, fields: Fields) -> PolicyChange {
+pub(crate) fn define(name: &str, fields: Fields) -> PolicyChange {
     PolicyChange::Define { name: name.to_owned(), fields }
 }
 
-pub fn bind(of: &str, name: &str) -> PolicyChange {
+pub(crate) fn bind(of: &str, name: &str) -> PolicyChange {
     PolicyChange::Bind { topic: topic(of), name: name.to_owned() }
 }
 
-pub fn unbind(of: &str) -> PolicyChange {
+pub(crate) fn unbind(of: &str) -> PolicyChange {
     PolicyChange::Unbind { topic: topic(of) }
 }
 
-pub fn delete(name: &str, forced: bool) -> PolicyChange {
+pub(crate) fn delete(name: &str, forced: bool) -> PolicyChange {
     PolicyChange::Delete { name: name.to_owned(), forced }
 }
 
 /// Replaces the manifest with one from a release without policies.
-pub fn make_old(world: &SimWorld) {
+pub(crate) fn make_old(world: &SimWorld) {
     let state = State::default();
     let block = world.read_file("strandline.id").expect("an identity");
     let store = StoreIdentity::decode(&block).expect("an identity").store;
@@ -77,19 +77,19 @@ pub fn make_old(world: &SimWorld) {
 }
 
 impl PolicyFixture {
-    pub fn new(seed: u64) -> PolicyFixture {
+    pub(crate) fn new(seed: u64) -> PolicyFixture {
         PolicyFixture::open(SimWorld::new(seed), small()).expect("an open store")
     }
 
-    pub fn sabotaged(seed: u64, sabotage: Option<Sabotage>) -> PolicyFixture {
+    pub(crate) fn sabotaged(seed: u64, sabotage: Option<Sabotage>) -> PolicyFixture {
         PolicyFixture::open(SimWorld::new(seed), Config { sabotage, ..small() }).expect("an open store")
     }
 
-    pub fn open(world: SimWorld, config: Config) -> Result<PolicyFixture, OpenError> {
+    pub(crate) fn open(world: SimWorld, config: Config) -> Result<PolicyFixture, OpenError> {
         PolicyFixture::on(world, config.check().expect("a configuration"))
     }
 
-    pub fn on(world: SimWorld, config: CheckedConfig) -> Result<PolicyFixture, OpenError> {
+    pub(crate) fn on(world: SimWorld, config: CheckedConfig) -> Result<PolicyFixture, OpenError> {
         world.set_pool_bytes(config.arena_bytes);
         world.land_strays();
         let disk = world.open();
@@ -100,7 +100,7 @@ impl PolicyFixture {
     }
 
     /// Stops the shard, applies `crash` to the disk, and reopens the store.
-    pub fn reopen_after(self, crash: impl FnOnce(&SimWorld)) -> PolicyFixture {
+    pub(crate) fn reopen_after(self, crash: impl FnOnce(&SimWorld)) -> PolicyFixture {
         let PolicyFixture { world, config, shard, .. } = self;
         drop(shard);
         world.clear_faults();
@@ -109,37 +109,37 @@ impl PolicyFixture {
     }
 
     /// What readers see.
-    pub fn read(&self) -> Arc<Policies> {
+    pub(crate) fn read(&self) -> Arc<Policies> {
         self.published.read()
     }
 
     /// Submits a change without waiting for it.
-    pub fn begin(&self, change: PolicyChange) -> Pending<PolicyResponse> {
+    pub(crate) fn begin(&self, change: PolicyChange) -> Pending<PolicyResponse> {
         let (reply, pending) = pair();
         let admitted = self.queue.admit(Class::Control).expect("capacity");
         self.queue.push(Command::Policy(PolicyRequest { change, actor: "tester".to_owned(), reply, admitted }));
         pending
     }
 
-    pub fn apply(&mut self, change: PolicyChange) -> PolicyResponse {
+    pub(crate) fn apply(&mut self, change: PolicyChange) -> PolicyResponse {
         let pending = self.begin(change);
         self.turn_until(pending)
     }
 
     /// Applies a change that must succeed and be audited.
-    pub fn apply_ok(&mut self, change: PolicyChange) {
+    pub(crate) fn apply_ok(&mut self, change: PolicyChange) {
         let changed = self.apply(change.clone()).unwrap_or_else(|error| panic!("{change:?}: {error}"));
         assert_eq!(changed.unaudited, None, "{change:?}");
     }
 
-    pub fn refused(&mut self, change: PolicyChange) -> PolicyError {
+    pub(crate) fn refused(&mut self, change: PolicyChange) -> PolicyError {
         let before = self.read();
         let error = self.apply(change.clone()).expect_err("a refusal");
         assert_eq!(self.read(), before, "{change:?} was refused and changed something");
         error
     }
 
-    pub fn turn_until<T>(&mut self, mut pending: Pending<T>) -> T {
+    pub(crate) fn turn_until<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..100_000 {
             if let Some(reply) = pending.try_take() {
                 return reply;
@@ -149,7 +149,7 @@ impl PolicyFixture {
         panic!("100,000 turns brought no response")
     }
 
-    pub fn fail(&self, when: FaultTrigger, errno: Errno, times: Times) {
+    pub(crate) fn fail(&self, when: FaultTrigger, errno: Errno, times: Times) {
         self.world.inject(Fault { when, what: FaultEffect::Errno(errno), times });
     }
 
@@ -160,7 +160,7 @@ impl PolicyFixture {
     }
 
     /// Creates or opens a partition.
-    pub fn log(&mut self, name: &str, partition: u32) -> Option<LogNumber> {
+    pub(crate) fn log(&mut self, name: &str, partition: u32) -> Option<LogNumber> {
         let log = LogId { topic: topic(name), partition: RangeNumber::new(partition).expect("small") };
         let opened = self.command(|reply, queue| {
             let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("capacity"));
@@ -169,20 +169,20 @@ impl PolicyFixture {
         opened.ok().map(|opened| opened.number)
     }
 
-    pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendResponse> {
+    pub(crate) fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendResponse> {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1_000 });
         builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits");
         self.queue.append(log, builder.build().expect("a record"), level, AppendPosition::Next).expect("capacity")
     }
 
-    pub fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
+    pub(crate) fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
         self.command(|reply, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
             Command::UntilDurable { log, receipt, now: true, reply, admitted }
         })
     }
 
-    pub fn delete_log(&mut self, log: LogNumber) -> Result<(), OperationError> {
+    pub(crate) fn delete_log(&mut self, log: LogNumber) -> Result<(), OperationError> {
         self.command(|reply, queue| {
             let admitted = queue.admit(Class::Control).expect("capacity");
             Command::Operation { log, operation: Operation::Delete { reply }, admitted }
@@ -190,7 +190,7 @@ impl PolicyFixture {
     }
 
     /// The event, outcome and code of each audit line, in sequence order.
-    pub fn audit_lines(&self) -> Vec<(String, String, Option<String>)> {
+    pub(crate) fn audit_lines(&self) -> Vec<(String, String, Option<String>)> {
         let mut lines = BTreeMap::new();
         for number in 0..4 {
             let content = self.world.read_file(&format!("audit/{number}.jsonl")).unwrap_or_default();

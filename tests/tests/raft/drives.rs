@@ -14,8 +14,7 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
     let [first, second, third, away] = ["a", "b", "c", "away"].map(|name| host.path().join(name));
     let open = || {
         let config = Config { segment_bytes: 2 << 20, manifest_bytes: 1 << 20, shards: 1, ..Config::new(&first) };
-        Node::open_drives(config.journal_bytes(1 << 20), &[second.clone(), third.clone()])
-            .expect("opened")
+        Node::open_drives(config.journal_bytes(1 << 20), &[second.clone(), third.clone()]).expect("opened")
     };
     let node = open();
     let mut group = groups(node.store()).await.group(0);
@@ -41,7 +40,7 @@ async fn a_raft_log_is_not_created_again_while_its_drive_is_away() {
 async fn raft_waits_while_its_store_is_reopened() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config { segment_bytes: 2 << 20, ..Config::new(dir.path()) };
-    let node = Node::open(config.into()).and_then(Node::with_maintenance).expect("opened");
+    let node = Node::open(config).and_then(Node::with_maintenance).expect("opened");
     let mut group = groups(node.store()).await.group(0);
     for round in 0..3 {
         group.save_committed(Some(id(round))).await.expect("accepted");

@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 use strandline::{Config, LogOptions, RangeNumber, Store, Topic};
 use strandline_openraft::{Group, Groups};
 
-pub fn open(root: &Path) -> Store {
+pub(crate) fn open(root: &Path) -> Store {
     Store::open(Config { segment_bytes: 2 << 20, ..Config::new(root) }).expect("a store")
 }
 
-pub async fn groups(store: &Store) -> Groups<Types> {
+pub(crate) async fn groups(store: &Store) -> Groups<Types> {
     let topic = Topic::new("raft").expect("a valid name");
     Groups::open(store, &topic, LogOptions::default()).await.expect("groups")
 }
 
-pub fn id(index: u64) -> LogId<u64> {
+pub(crate) fn id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-pub fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item = Entry<Types>> {
+pub(crate) fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item = Entry<Types>> {
     let entry = move |index| Entry { log_id: id(index), payload: EntryPayload::Normal(format!("{group}: {index}")) };
     indexes.map(entry)
 }
 
 /// A group's entries, vote and last purged index.
-pub async fn read_state(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
+pub(crate) async fn read_state(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
     let entries = group.try_get_log_entries(..).await.expect("entries");
     let vote = group.read_vote().await.expect("a vote");
     let purged = group.get_log_state().await.expect("a state").last_purged_log_id;
@@ -35,7 +35,7 @@ pub async fn read_state(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u6
 }
 
 #[tokio::test(flavor = "multi_thread")]
-pub async fn idle_groups_neither_block_trimming_nor_lose_state() {
+pub(crate) async fn idle_groups_neither_block_trimming_nor_lose_state() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = dir.path().join("store");
     let store = open(&root);

@@ -214,7 +214,7 @@ fn opening_groups_does_not_block_the_thread_that_drives_the_shard() {
             finish.send(store.policies().stored().bindings.len()).expect("sent");
         })
     });
-    let config = Config::new(directory.path().join("store")).into();
+    let config = Config::new(directory.path().join("store"));
     let store = Arc::new(Store::open_driven(config, |shard| assign.send(shard).expect("sent")).expect("opens"));
     give.give(Ok(store.clone()));
     let bindings = finished.recv_timeout(TIMEOUT);
@@ -233,9 +233,7 @@ async fn a_raft_log_is_not_tiered_by_default_and_refuses_to_open_after_a_restore
         let [archive, old, new] = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
         let bucket =
             strandline_remote::Remote::new(format!("file://{}", archive.path().display())).connect().expect("a bucket");
-        let options = |root: &TempDir| {
-            Config::new(root.path()).journal_bytes(4 << 20).remote(bucket.clone())
-        };
+        let options = |root: &TempDir| Config::new(root.path()).journal_bytes(4 << 20).remote(bucket.clone());
         let store = Store::open(options(&old)).expect("a store");
         if let Some(policy) = policy {
             store.policies().define("own", &policy, "test").expect("a policy");

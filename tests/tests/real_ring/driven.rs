@@ -22,7 +22,7 @@ fn polled_shards_serve_other_threads_and_end_with_the_store() {
     let config = Config { shards: 2, ..small(&dir.path().join("store")) };
     std::thread::scope(|scope| {
         let store =
-            Store::open_driven(config.clone().into(), |shard| _ = scope.spawn(|| shard.start().map(poll_until_closed)))
+            Store::open_driven(config.clone(), |shard| _ = scope.spawn(|| shard.start().map(poll_until_closed)))
                 .expect("opens");
         let logs = store.create_topic(&topic("t"), 2).expect("created");
         assert_ne!(store.shard_of(logs[0].id()), store.shard_of(logs[1].id()));
@@ -49,8 +49,7 @@ fn a_request_from_another_thread_makes_an_idle_shard_readable() {
     // No timer may end the wait.
     (config.segment_max_age, config.idle_clean_after) = (None, Duration::from_secs(3600));
     std::thread::scope(|scope| {
-        let store =
-            Store::open_driven(config.into(), |shard| _ = scope.spawn(|| shard.start().map(drive))).expect("opens");
+        let store = Store::open_driven(config, |shard| _ = scope.spawn(|| shard.start().map(drive))).expect("opens");
         for name in ["a", "b", "c"] {
             std::thread::sleep(Duration::from_millis(200));
             log_of(&store, name);
@@ -91,7 +90,7 @@ fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
             log.append(one(&log, b"local")).expect("admitted").await.expect("durable");
         })
     });
-    let store = Store::open_driven(config.clone().into(), |shard| assign.send(shard).expect("sent")).expect("opens");
+    let store = Store::open_driven(config.clone(), |shard| assign.send(shard).expect("sent")).expect("opens");
     let log = log_of(&store, "t");
     give.give(Ok(log.clone()));
     assert_eq!((thread.join().expect("no panic"), store.counters().shards_gone), (Some(()), 1));
@@ -103,7 +102,7 @@ fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
 #[test]
 fn a_shard_that_is_never_started_fails_the_open() {
     let dir = temp_dir();
-    assert!(matches!(Store::open_driven(small(&dir.path().join("store")).into(), drop), Err(OpenError::ShardGone(_))));
+    assert!(matches!(Store::open_driven(small(&dir.path().join("store")), drop), Err(OpenError::ShardGone(_))));
 }
 
 #[test]
@@ -116,7 +115,7 @@ fn a_store_dropped_on_its_driving_thread_closes() {
         drop(driver.block_on(given));
         driver.run();
     });
-    let store = Store::open_driven(config.clone().into(), |shard| assign.send(shard).expect("sent")).expect("opens");
+    let store = Store::open_driven(config.clone(), |shard| assign.send(shard).expect("sent")).expect("opens");
     append(&log_of(&store, "t"), b"kept");
     give.give(Ok(store));
     thread.join().expect("no panic");

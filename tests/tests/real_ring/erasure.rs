@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
-use strandline::{Config, Store};
+use strandline::Store;
 use strandline_tests::real::{append, eventually, log_of, open, small, temp_dir, topic, values};
 
 const SECRET: &str = "card 4111-1111-1111-1111 ";

@@ -11,7 +11,7 @@ use strandline_tests::real::{append, bytes_of, log_of, open, small, temp_dir, va
 const BLOCK: usize = 4096;
 
 /// The directories of all segments, in the order of their numbers.
-pub fn segments(root: &Path) -> Vec<PathBuf> {
+pub(crate) fn segments(root: &Path) -> Vec<PathBuf> {
     let names = std::fs::read_dir(root).expect("listed").map(|entry| entry.expect("an entry").file_name());
     let mut found: Vec<_> =
         names.filter_map(|name| Some((layout::candidate_ids(name.to_str()?).pop()?, name))).collect();
@@ -20,7 +20,7 @@ pub fn segments(root: &Path) -> Vec<PathBuf> {
 }
 
 /// The header and the bytes of a segment's data file.
-pub fn load(segment: &Path) -> (SegmentHeader, Vec<u8>) {
+pub(crate) fn load(segment: &Path) -> (SegmentHeader, Vec<u8>) {
     let bytes = std::fs::read(segment.join("data.0")).expect("a data file");
     (SegmentHeader::decode(&bytes).expect("a header block"), bytes)
 }

@@ -8,10 +8,9 @@ use tempfile::TempDir;
 /// A store with a tail cache, and a log with `records` records.
 fn with_tail(records: u64) -> (TempDir, Store, Log) {
     let dir = temp_dir();
-    let store = strandline::Store::open(
-        Config { tail_cache_bytes: 4 << 20, ..small(dir.path()) }.journal_bytes(4 << 20),
-    )
-    .expect("a store");
+    let store =
+        strandline::Store::open(Config { tail_cache_bytes: 4 << 20, ..small(dir.path()) }.journal_bytes(4 << 20))
+            .expect("a store");
     let log = log_of(&store, "followed");
     for number in 0..records {
         append(&log, &bytes_of(number, 300));

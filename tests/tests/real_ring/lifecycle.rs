@@ -16,7 +16,7 @@ use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, sma
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `what` on another thread, and panics on timeout.
-pub fn with_timeout<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) fn with_timeout<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = mpsc::channel();
     let thread = std::thread::spawn(move || sender.send(what()).is_ok());
     match receiver.recv_timeout(TIMEOUT) {
@@ -27,7 +27,7 @@ pub fn with_timeout<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static
 }
 
 /// Polls a condition, and returns false on timeout.
-pub fn within(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
+pub(crate) fn within(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
         if condition() {
@@ -39,18 +39,18 @@ pub fn within(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
 }
 
 /// Counts the entries of `root` whose names begin with `start`.
-pub fn directories(root: &Path, start: &str) -> usize {
+pub(crate) fn directories(root: &Path, start: &str) -> usize {
     let entries = std::fs::read_dir(root).expect("listed");
     entries.filter(|entry| entry.as_ref().expect("an entry").file_name().to_string_lossy().starts_with(start)).count()
 }
 
 /// Appends one record and returns any error.
-pub fn attempt(log: &Log, value: &[u8]) -> Result<(), AppendError> {
+pub(crate) fn attempt(log: &Log, value: &[u8]) -> Result<(), AppendError> {
     log.append(one(log, value)).expect("queued").wait().map(drop)
 }
 
 /// Returns the store's root in the child. The parent reruns `test` in an unprivileged child on `image`.
-pub fn unprivileged_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<PathBuf> {
+pub(crate) fn unprivileged_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> Option<PathBuf> {
     if let Some(root) = root_of_child() {
         return Some(root);
     }
@@ -67,7 +67,7 @@ pub fn unprivileged_on(test: &str, image: impl FnOnce() -> Option<Mounted>) -> O
 }
 
 /// Runs the lifecycle and returns the capability report. The configuration must have small segments.
-pub fn run_lifecycle(config: Config) -> Capabilities {
+pub(crate) fn run_lifecycle(config: Config) -> Capabilities {
     with_timeout(move || lifecycle(&config))
 }
 

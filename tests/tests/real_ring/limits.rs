@@ -94,8 +94,7 @@ fn a_size_limit_lowered_under_an_open_segment_fails_appends_until_it_is_raised()
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(true);
     with_timeout(move || {
-        let store = strandline::Store::open(small(&root).journal_bytes(4 << 20))
-            .expect("a store");
+        let store = strandline::Store::open(small(&root).journal_bytes(4 << 20)).expect("a store");
         let (log, other) = (log_of(&store, "log"), log_of(&store, "other"));
         append(&other, b"v");
         let mut kept: Vec<Vec<u8>> = (0..8).map(|number| bytes_of(number, 10_000)).collect();

@@ -98,7 +98,7 @@ fn reopening_creates_no_store_and_closing_ends_the_waits() {
 fn a_node_replaces_a_dead_shard() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config { sabotage: Some(Sabotage::PanicOnRead), tail_cache_bytes: 0, ..config(dir.path()) };
-    let node = Node::open(config.into()).and_then(Node::with_maintenance).expect("opened");
+    let node = Node::open(config).and_then(Node::with_maintenance).expect("opened");
     let log = node.store().log(&topic("a"), RangeNumber::default()).expect("a log");
     for round in 0..2 {
         assert_eq!(append(&log).ok(), Some(round));

@@ -95,7 +95,7 @@ fn an_open_at_the_limit_on_threads_fails_and_changes_nothing() {
     append(&log_of(&Store::open(small(&root)).expect("opened"), "t"), b"v");
     allow_threads(false);
     assert!(Store::open(small(&root)).is_err() && Strandline::builder(&root).open().is_err());
-    assert!(block_on(Store::open_async(small(&root).into())).is_err());
+    assert!(block_on(Store::open_async(small(&root))).is_err());
     assert!(block_on(Strandline::builder(&root).open_async()).is_err());
     allow_threads(true);
     assert_eq!(log_of(&Store::open(small(&root)).expect("opened"), "t").latest().0, 1);

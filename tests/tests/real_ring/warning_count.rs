@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Starts counting warnings that contain `words`.
-pub fn count(words: &'static str) {
+pub(crate) fn count(words: &'static str) {
     tracing::subscriber::set_global_default(Counting(words)).expect("the only one");
 }
 
 /// The number of matching warnings so far.
-pub fn counted() -> usize {
+pub(crate) fn counted() -> usize {
     WARNINGS.load(Ordering::Relaxed)
 }
 

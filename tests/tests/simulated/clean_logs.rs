@@ -173,7 +173,7 @@ fn corruption_in_a_clean_log_fences_it_on_reopen_and_nothing_is_overwritten() {
         assert!(messages.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {messages:?}");
         assert!(machine.world.read_file(&segment.path) == before, "a damaged file is kept as it is");
         machine.world.kill();
-        edit(&machine.world, &machine.config, None, |_| vec![vec![fenced]]).expect("the edit is valid");
+        edit(&machine.world, &machine.config, None, |_| vec![vec![*fenced]]).expect("the edit is valid");
         let state = inspect(&machine.world, &machine.config);
         assert_eq!(state.state().logs[&segment.id.log].clean, None);
     }

@@ -13,17 +13,17 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};
 
 /// One log on a simulated machine, used through the public API.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub machine: Machine,
     pub log: Log,
 }
 
 impl Fixture {
-    pub fn new(config: Config) -> Fixture {
+    pub(crate) fn new(config: Config) -> Fixture {
         Fixture::start(Machine::new(1, config))
     }
 
-    pub fn start(mut machine: Machine) -> Fixture {
+    pub(crate) fn start(mut machine: Machine) -> Fixture {
         assert!(machine.start(None).expect("an open"));
         machine.run(&[Step::OpenLog(0), Step::Respond]).expect("a log");
         let (opened, queue) = (machine.running().opened[&0].1.clone(), machine.running().queues[0].clone());
@@ -31,7 +31,7 @@ impl Fixture {
         Fixture { machine, log }
     }
 
-    pub fn wait<F: Future>(&mut self, future: F) -> F::Output {
+    pub(crate) fn wait<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         for _ in 0..20_000 {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -43,7 +43,7 @@ impl Fixture {
     }
 
     /// Appends one batch with a record per timestamp, which is also its key.
-    pub fn append(&mut self, timestamps: &[i64]) -> Result<strandline::Receipt, strandline::AppendError> {
+    pub(crate) fn append(&mut self, timestamps: &[i64]) -> Result<strandline::Receipt, strandline::AppendError> {
         let mut batch = self.log.batch();
         for time in timestamps {
             let key = time.to_be_bytes();
@@ -53,14 +53,14 @@ impl Fixture {
         self.wait(self.log.append(batch.build().expect("a batch")).expect("admitted"))
     }
 
-    pub fn fill(&mut self, timestamps: std::ops::Range<i64>) {
+    pub(crate) fn fill(&mut self, timestamps: std::ops::Range<i64>) {
         for time in timestamps {
             self.append(&[time]).expect("an append");
         }
     }
 
     /// The offsets of all records, read one batch at a time.
-    pub fn offsets(&mut self) -> Vec<u64> {
+    pub(crate) fn offsets(&mut self) -> Vec<u64> {
         let (mut next, mut offsets) = (self.log.earliest(), Vec::new());
         while next < self.log.latest() {
             let read = self.wait(self.log.read(next, 1)).expect("a read");
@@ -72,7 +72,7 @@ impl Fixture {
     }
 
     /// Injects a fault into operations on the first segment.
-    pub fn inject(&mut self, kind: OperationKind, what: FaultEffect, times: Times) {
+    pub(crate) fn inject(&mut self, kind: OperationKind, what: FaultEffect, times: Times) {
         self.machine.world.inject(Fault { when: FaultTrigger::KindOnPath(kind, "t0-r0-s0/".into()), what, times });
     }
 }

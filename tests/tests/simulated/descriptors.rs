@@ -37,7 +37,7 @@ const fn read(log: usize) -> Step {
 }
 
 /// A store with this many logs, each with a batch.
-pub fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
+pub(crate) fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machine> {
     let mut machine = Machine::new(seed, config);
     machine.open()?;
     for log in 0..logs {
@@ -49,7 +49,7 @@ pub fn store_with_logs(seed: u64, config: Config, logs: usize) -> Checked<Machin
 }
 
 /// How many descriptors the first shard holds.
-pub fn open_descriptors(machine: &mut Machine) -> usize {
+pub(crate) fn open_descriptors(machine: &mut Machine) -> usize {
     machine.running().disks[0].handles().open()
 }
 

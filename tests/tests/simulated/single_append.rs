@@ -7,7 +7,7 @@ use strandline_tests::harness::Machine;
 use strandline_tests::harness::machine::batch_of;
 
 /// Submits a durable append of one record.
-pub fn submit_append(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendResponse> {
+pub(crate) fn submit_append(machine: &mut Machine, log: usize, serial: u64, bytes: usize) -> Pending<AppendResponse> {
     let model = machine.model.clone();
     let batch = batch_of(serial, 1, bytes);
     assert!(machine.running().append((log, serial), batch, Level::Durable, &model), "the queue is full");
@@ -15,7 +15,7 @@ pub fn submit_append(machine: &mut Machine, log: usize, serial: u64, bytes: usiz
 }
 
 /// Turns the machine until the append completes.
-pub fn await_append(machine: &mut Machine, mut pending: Pending<AppendResponse>) -> AppendResponse {
+pub(crate) fn await_append(machine: &mut Machine, mut pending: Pending<AppendResponse>) -> AppendResponse {
     for _ in 0..100_000 {
         if let Some(reply) = pending.try_take() {
             return reply;

@@ -16,12 +16,12 @@ pub(super) struct Expiry {
 
 impl Expiry {
     /// Notes that a group was last used `ago` before `now`.
-    pub fn note_use(&mut self, group: &str, now: Instant, ago: Duration) {
+    pub(crate) fn note_use(&mut self, group: &str, now: Instant, ago: Duration) {
         self.deadlines.insert(group.to_owned(), now + OFFSETS_RETENTION.saturating_sub(ago));
     }
 
     /// Given `all` groups that have offsets, returns those whose retention has run out, and marks them as expiring.
-    pub fn take_due(&mut self, all: &[String], now: Instant, is_used: impl Fn(&String) -> bool) -> Vec<String> {
+    pub(crate) fn take_due(&mut self, all: &[String], now: Instant, is_used: impl Fn(&String) -> bool) -> Vec<String> {
         let deadline = |group| self.deadlines.get(group).copied().filter(|_| !is_used(group));
         self.deadlines =
             all.iter().map(|group| (group.clone(), deadline(group).unwrap_or(now + OFFSETS_RETENTION))).collect();

@@ -43,12 +43,12 @@ impl Saved {
         Ok(groups.into_iter().filter_map(|(name, parts)| Some((name, decode(&joined(&parts)?)?))).collect())
     }
 
-    pub fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
     }
 
     /// Durably replaces groups with what [`encode`] returned, or deletes them. Blocks.
-    pub fn save(&mut self, node: &Node, groups: &[(String, Option<Vec<u8>>)]) -> Result<(), NodeError> {
+    pub(crate) fn save(&mut self, node: &Node, groups: &[(String, Option<Vec<u8>>)]) -> Result<(), NodeError> {
         let mut rows = Vec::new();
         for (name, state) in groups {
             let mut parts = state.iter().flat_map(|state| split(state));

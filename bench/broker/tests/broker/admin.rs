@@ -27,7 +27,7 @@ const TOPIC: i8 = 2;
 /// The value, source and synonyms of each topic config.
 type Settings = BTreeMap<String, (String, i8, Vec<String>)>;
 
-pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
+pub(crate) fn describe_request(topic: &str) -> DescribeConfigsRequest {
     let resource = DescribeConfigsResource::default()
         .with_resource_type(TOPIC)
         .with_resource_name(text(topic))
@@ -35,7 +35,7 @@ pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
     DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true)
 }
 
-pub fn describe(client: &mut Client, topic: &str) -> Settings {
+pub(crate) fn describe(client: &mut Client, topic: &str) -> Settings {
     let response = client.request(4, &describe_request(topic)).expect("a response");
     let configs = response.results[0].configs.iter().map(|config| {
         let value = config.value.as_ref().expect("a value").to_string();
@@ -46,7 +46,7 @@ pub fn describe(client: &mut Client, topic: &str) -> Settings {
 }
 
 /// Changes one setting: 0 sets, 1 deletes, 2 appends, 3 subtracts.
-pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) -> IncrementalAlterConfigsRequest {
+pub(crate) fn change_request(topic: &str, operation: i8, setting: &str, value: &str) -> IncrementalAlterConfigsRequest {
     let config = incremental_alter_configs_request::AlterableConfig::default()
         .with_name(text(setting))
         .with_config_operation(operation)
@@ -59,13 +59,13 @@ pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) ->
 }
 
 /// Changes one config, and returns the error code and message.
-pub fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
+pub(crate) fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
     let response = client.request(1, &change_request(topic, operation, setting, value));
     let response = &response.expect("a response").responses[0];
     (response.error_code, response.error_message.as_ref().map(ToString::to_string).unwrap_or_default())
 }
 
-pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsRequest {
+pub(crate) fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsRequest {
     let config = |(setting, value): &(&str, &str)| {
         alter_configs_request::AlterableConfig::default().with_name(text(setting)).with_value(Some(text(value)))
     };
@@ -76,11 +76,11 @@ pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsReque
     AlterConfigsRequest::default().with_resources(vec![resource])
 }
 
-pub fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
+pub(crate) fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
     client.request(2, &alter_request(topic, configs)).expect("a response").responses[0].error_code
 }
 
-pub fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
+pub(crate) fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
     own::batch(0, [(Some(1), Some(key.as_bytes()), value, &[][..])])
 }
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use strandline_broker::net::tls;
 
 /// The paths of the PEM files.
-pub struct Certificate {
+pub(crate) struct Certificate {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
 /// Generates a certificate and its key in this directory.
-pub fn create(dir: &Path) -> Certificate {
+pub(crate) fn create(dir: &Path) -> Certificate {
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
     let generated = rcgen::generate_simple_self_signed(names).expect("a certificate");
     let files = Certificate { certificate: dir.join("certificate.pem"), key: dir.join("key.pem") };
@@ -28,17 +28,17 @@ pub fn create(dir: &Path) -> Certificate {
 }
 
 impl Certificate {
-    pub fn server(&self) -> Arc<ServerConfig> {
+    pub(crate) fn server(&self) -> Arc<ServerConfig> {
         tls::load(&self.certificate, &self.key).expect("a pair").0
     }
 
     /// Opens a TLS connection to a server that has this certificate.
-    pub fn connect(&self, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
+    pub(crate) fn connect(&self, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
         StreamOwned::new(self.session(), TcpStream::connect(address).expect("a connection"))
     }
 
     /// A client session that trusts it.
-    pub fn session(&self) -> ClientConnection {
+    pub(crate) fn session(&self) -> ClientConnection {
         let mut roots = RootCertStore::empty();
         let pem = std::fs::read(&self.certificate).expect("a file");
         roots.add(rustls::pki_types::CertificateDer::from_pem_slice(&pem).expect("a certificate")).expect("a root");

@@ -25,7 +25,7 @@ use strandline_broker::users::Users;
 use strandline_testkit::kafka::Client;
 
 /// A broker that runs until it is dropped.
-pub struct Running {
+pub(crate) struct Running {
     pub address: SocketAddr,
     pub store: Arc<Store>,
     stop: Option<tokio::sync::oneshot::Sender<()>>,
@@ -33,28 +33,28 @@ pub struct Running {
 }
 
 /// How long a client waits for a response before its test fails.
-pub const TIMEOUT: Duration = Duration::from_secs(45);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Longer than [`TIMEOUT`]. Use it for a timeout that must not be what ends a test's wait.
-pub const NEVER: Duration = Duration::from_secs(600);
+pub(crate) const NEVER: Duration = Duration::from_secs(600);
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// A store configuration with small segments.
-pub fn config(root: &Path) -> Config {
+pub(crate) fn config(root: &Path) -> Config {
     Config { segment_bytes: SEGMENT_BYTES, ..broker::configured(Config::new(root)) }
 }
 
-pub fn start(root: &Path) -> Running {
+pub(crate) fn start(root: &Path) -> Running {
     start_with(root, Limits::default())
 }
 
-pub fn start_with(root: &Path, limits: Limits) -> Running {
+pub(crate) fn start_with(root: &Path, limits: Limits) -> Running {
     start_secured(root, limits, None, None)
 }
 
 /// Starts a broker with optional TLS and users. `users` is the text of a users file.
-pub fn start_secured(
+pub(crate) fn start_secured(
     root: &Path,
     limits: Limits,
     users: Option<&str>,
@@ -63,7 +63,7 @@ pub fn start_secured(
     start_configured(config(root), limits, users, tls)
 }
 
-pub fn start_configured(
+pub(crate) fn start_configured(
     config: impl Into<strandline::Config>,
     limits: Limits,
     users: Option<&str>,
@@ -91,7 +91,7 @@ pub fn start_configured(
 }
 
 impl Running {
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let client = Client::connect(self.address).expect("a connection");
         client.stream.set_read_timeout(Some(TIMEOUT)).expect("set");
         client
@@ -106,20 +106,25 @@ impl Drop for Running {
     }
 }
 
-pub fn text(text: &str) -> StrBytes {
+pub(crate) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub fn name(name: &str) -> TopicName {
+pub(crate) fn name(name: &str) -> TopicName {
     text(name).into()
 }
 
 /// Creates a topic, and returns the error code.
-pub fn create<S: Read + Write>(client: &mut Client<S>, topic: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
+pub(crate) fn create<S: Read + Write>(
+    client: &mut Client<S>,
+    topic: &str,
+    partitions: i32,
+    configs: &[(&str, &str)],
+) -> i16 {
     client.request(5, &create_request(topic, partitions, configs)).expect("a response").topics[0].error_code
 }
 
-pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) -> CreateTopicsRequest {
+pub(crate) fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) -> CreateTopicsRequest {
     let config = |(name, value): &(&str, &str)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     };
@@ -132,7 +137,7 @@ pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) ->
 }
 
 /// The versions that the broker advertises for each API.
-pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
+pub(crate) fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
     let supported = client.request(3, &ApiVersionsRequest::default()).expect("a response").api_keys;
     move |key| {
         supported
@@ -143,19 +148,23 @@ pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> +
     }
 }
 
-pub fn produce_request(topic: &str, acks: i16, batch: Vec<u8>) -> ProduceRequest {
+pub(crate) fn produce_request(topic: &str, acks: i16, batch: Vec<u8>) -> ProduceRequest {
     let data = PartitionProduceData::default().with_records(Some(batch.into()));
     let topic = TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
     ProduceRequest::default().with_acks(acks).with_timeout_ms(5_000).with_topic_data(vec![topic])
 }
 
-pub fn produce<S: Read + Write>(client: &mut Client<S>, topic: &str, batch: Vec<u8>) -> PartitionProduceResponse {
+pub(crate) fn produce<S: Read + Write>(
+    client: &mut Client<S>,
+    topic: &str,
+    batch: Vec<u8>,
+) -> PartitionProduceResponse {
     let response = client.request(9, &produce_request(topic, -1, batch)).expect("a response");
     response.responses[0].partition_responses[0].clone()
 }
 
 /// A request for partition 0 from offset `from`.
-pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> FetchRequest {
+pub(crate) fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(from).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
     FetchRequest::default()
@@ -166,13 +175,13 @@ pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> Fe
         .with_topics(vec![topic])
 }
 
-pub fn fetch<S: Read + Write>(client: &mut Client<S>, topic: &str, from: i64) -> PartitionData {
+pub(crate) fn fetch<S: Read + Write>(client: &mut Client<S>, topic: &str, from: i64) -> PartitionData {
     let response = client.request(11, &fetch_request(topic, from, 0, 0)).expect("a response");
     response.responses[0].partitions[0].clone()
 }
 
 /// Sends a frame of 256 bytes too slowly. Returns whether the peer closed the connection before the end.
-pub fn is_cut_off_when_dripping(stream: &mut impl Write) -> bool {
+pub(crate) fn is_cut_off_when_dripping(stream: &mut impl Write) -> bool {
     stream.write_all(&[0, 0, 1, 0]).expect("sent");
     (0..250).any(|_| {
         std::thread::sleep(Duration::from_millis(100));

@@ -151,8 +151,7 @@ fn evicted_partitions_are_read_together_and_a_hung_bucket_does_not_block_local_o
     let bucket =
         strandline_remote::Remote::new(format!("file://{}", objects.path().display())).connect().expect("a bucket");
     let bucket = Arc::new(Gated { bucket, gate: Arc::default(), reads: 0.into() });
-    let broker =
-        start_configured(config(dir.path()).remote(bucket.clone()), Limits::default(), None, None);
+    let broker = start_configured(config(dir.path()).remote(bucket.clone()), Limits::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 41, &[("local.retention.bytes", "0")]);
     (0..41).for_each(|partition| produce_to(client, partition));

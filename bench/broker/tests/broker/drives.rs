@@ -15,7 +15,7 @@ use strandline_sweeper::node::{Node, Rolling};
 use strandline_testkit::kafka::Client;
 use strandline_testkit::process::ChildGuard;
 
-pub fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
+pub(crate) fn spawn(command: &mut Command) -> (ChildGuard, impl Iterator<Item = String> + use<>) {
     let mut process = ChildGuard::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null())).expect("started");
     let lines = BufReader::new(process.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     (process, lines)
@@ -87,7 +87,7 @@ fn append_and_read_epoch(dir: &Path, records: usize) -> (i32, i64) {
 fn every_loss_of_records_begins_a_leader_epoch() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name);
-    let open = || Node::open(crate::common::config(&path("b")).into()).expect("opened");
+    let open = || Node::open(crate::common::config(&path("b"))).expect("opened");
     assert_eq!(append_and_read_epoch(dir.path(), 2), (0, 2));
     assert!(Command::new("cp").arg("-a").args([path("a"), path("image")]).status().expect("cp is there").success());
     assert_eq!(append_and_read_epoch(dir.path(), 3), (0, 5));
@@ -106,10 +106,7 @@ fn every_loss_of_records_begins_a_leader_epoch() {
 #[test]
 fn a_replicated_log_takes_its_epochs_only_from_the_application() {
     let dir = tempfile::tempdir().expect("a directory");
-    let options = || {
-        crate::common::config(dir.path())
-            .default_retention(Rolling::Kafka.apply(Default::default()))
-    };
+    let options = || crate::common::config(dir.path()).default_retention(Rolling::Kafka.apply(Default::default()));
     let topic = strandline::Topic::new("t").expect("a name");
     let store = Store::open(options()).expect("a store");
     let logs = store.create_topic(&topic, 2).expect("created");
@@ -143,10 +140,7 @@ fn a_producer_may_skip_sequence_numbers_once_and_only_on_a_restored_drive() {
     assert!(Command::new("cp").arg("-a").args([path("a"), path("image")]).status().expect("cp is there").success());
     assert_eq!(send(&[(0, 1), (0, 3)]), [0, gap]);
     std::fs::rename(path("a"), path("lost")).and_then(|()| std::fs::rename(path("image"), path("a"))).expect("moved");
-    Node::open(crate::common::config(&path("b")).into())
-        .expect("opened")
-        .add_drive(&path("a"), "test")
-        .expect("accepted");
+    Node::open(crate::common::config(&path("b"))).expect("opened").add_drive(&path("a"), "test").expect("accepted");
     assert_eq!(send(&[(1, 2), (0, 2), (0, 4)]), [gap, 0, gap]);
     assert_eq!(send(&[(0, 4), (0, 3)]), [gap, 0]);
 }

@@ -227,7 +227,7 @@ fn healthy_partitions_keep_working_in_every_state_of_another_drive() {
     });
 }
 
-pub fn until(mut is_done: impl FnMut() -> bool) {
+pub(crate) fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < TIMEOUT, "timed out");

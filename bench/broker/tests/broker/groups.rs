@@ -24,19 +24,19 @@ use kafka_protocol::messages::{
 use strandline::{RangeNumber, Store, Topic};
 use strandline_testkit::kafka::Client;
 
-pub fn group(name: &str) -> GroupId {
+pub(crate) fn group(name: &str) -> GroupId {
     text(name).into()
 }
 
 /// A client that has sent FindCoordinator.
-pub fn coordinated(broker: &Running) -> Client {
+pub(crate) fn coordinated(broker: &Running) -> Client {
     let mut client = broker.client();
     let response = client.request(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
     assert_eq!((response.error_code, response.port), (0, i32::from(broker.address.port())));
     client
 }
 
-pub fn join_request(id: &str) -> JoinGroupRequest {
+pub(crate) fn join_request(id: &str) -> JoinGroupRequest {
     let protocol =
         JoinGroupRequestProtocol::default().with_name(text("range")).with_metadata(Bytes::from_static(b"topics"));
     JoinGroupRequest::default()
@@ -49,7 +49,7 @@ pub fn join_request(id: &str) -> JoinGroupRequest {
 }
 
 /// The leader assigns everything to itself.
-pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
+pub(crate) fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
     let part =
         SyncGroupRequestAssignment::default().with_member_id(text(id)).with_assignment(Bytes::from_static(b"all"));
     SyncGroupRequest::default()
@@ -62,7 +62,7 @@ pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
 }
 
 /// Joins as the only member. From version 4 on, that takes a second request with the assigned member ID.
-pub fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
+pub(crate) fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
     let first = client.request(version, &join_request("")).expect("a response");
     if version < 4 {
         return first;
@@ -71,7 +71,7 @@ pub fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
     client.request(version, &join_request(&first.member_id)).expect("a response")
 }
 
-pub fn commit_request((id, generation): (&str, i32), offset: i64) -> OffsetCommitRequest {
+pub(crate) fn commit_request((id, generation): (&str, i32), offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
         .with_committed_metadata(Some(text("a note")));
@@ -89,14 +89,14 @@ fn commit(client: &mut Client, version: i16, identity: (&str, i32), offset: i64)
 }
 
 /// An OffsetFetch for partition 0, in the format of versions 8 and later.
-pub fn fetch_request() -> OffsetFetchRequest {
+pub(crate) fn fetch_request() -> OffsetFetchRequest {
     let topic = OffsetFetchRequestTopics::default().with_name(name("t")).with_partition_indexes(vec![0]);
     let of = OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(Some(vec![topic]));
     OffsetFetchRequest::default().with_groups(vec![of])
 }
 
 /// An OffsetDelete for partition 0.
-pub fn delete_request() -> OffsetDeleteRequest {
+pub(crate) fn delete_request() -> OffsetDeleteRequest {
     let partition = OffsetDeleteRequestPartition::default();
     let topic = OffsetDeleteRequestTopic::default().with_name(name("t")).with_partitions(vec![partition]);
     OffsetDeleteRequest::default().with_group_id(group("g")).with_topics(vec![topic])

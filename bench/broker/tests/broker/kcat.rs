@@ -9,10 +9,10 @@ use strandline_broker::limits::Limits;
 use strandline_testkit::skipped;
 
 /// kcat detects the end of a partition by an empty fetch, which takes 500 ms by default.
-pub const SHORT_POLL: &str = "-Xfetch.wait.max.ms=20";
+pub(crate) const SHORT_POLL: &str = "-Xfetch.wait.max.ms=20";
 
 /// Runs kcat and returns its output. If kcat is not installed, reports the test as skipped and returns `None`.
-pub fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<String> {
+pub(crate) fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<String> {
     let mut command = Command::new("timeout");
     command.args(["60", "kcat", "-b", &address.to_string()]).args(arguments);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("timeout");

@@ -15,12 +15,12 @@ fn batch(bytes: usize) -> Vec<u8> {
 }
 
 /// Produces one record to topic `t`.
-pub fn produce_one(client: &mut Client, bytes: usize) {
+pub(crate) fn produce_one(client: &mut Client, bytes: usize) {
     assert_eq!(produce(client, "t", batch(bytes)).error_code, 0);
 }
 
 /// A broker with a topic `t` of 36 MB.
-pub fn broker() -> (tempfile::TempDir, Running) {
+pub(crate) fn broker() -> (tempfile::TempDir, Running) {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start_with(dir.path(), Limits::default());
     let client = &mut broker.client();
@@ -30,7 +30,7 @@ pub fn broker() -> (tempfile::TempDir, Running) {
 }
 
 /// Connects 5,000 clients, half of which send one request.
-pub fn idle_clients(broker: &Running) -> Vec<Client> {
+pub(crate) fn idle_clients(broker: &Running) -> Vec<Client> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).expect("up to what is allowed");
     assert!(most.is_none_or(|most| most > 11_000), "{most:?} files may be open: raise the hard limit (ulimit -Hn)");
@@ -45,7 +45,7 @@ pub fn idle_clients(broker: &Running) -> Vec<Client> {
 }
 
 /// Connects 300 clients that do not read, stop in mid-request or send garbage.
-pub fn misbehaving_clients(broker: &Running) -> Vec<Client> {
+pub(crate) fn misbehaving_clients(broker: &Running) -> Vec<Client> {
     let corpus = std::fs::read_dir("../../fuzz/corpus/request").expect("the corpus");
     let mut corpus: Vec<_> =
         corpus.map(|entry| std::fs::read(entry.expect("an entry").path()).expect("a frame")).collect();
@@ -82,7 +82,7 @@ pub fn misbehaving_clients(broker: &Running) -> Vec<Client> {
 }
 
 /// Creates 500 topics, writes to some and deletes them all.
-pub fn churn_topics(client: &mut Client, round: usize) {
+pub(crate) fn churn_topics(client: &mut Client, round: usize) {
     let topics = |from: usize| (from..from + 100).map(move |number| name(&format!("many-{round}-{number}")));
     for from in (0..500).step_by(100) {
         let wanted = topics(from)

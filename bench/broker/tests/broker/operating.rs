@@ -15,17 +15,17 @@ use strandline_ops::commands;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_testkit::kafka::Client;
 
-pub struct Process {
+pub(crate) struct Process {
     pub child: Child,
     pub addresses: Vec<String>,
 }
 
 impl Process {
-    pub fn start(dir: &Path, listen: &str) -> Process {
+    pub(crate) fn start(dir: &Path, listen: &str) -> Process {
         Process::start_with(dir, listen, "")
     }
 
-    pub fn start_with(dir: &Path, listen: &str, settings: &str) -> Process {
+    pub(crate) fn start_with(dir: &Path, listen: &str, settings: &str) -> Process {
         std::fs::write(dir.join("store.toml"), settings).expect("written");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
         command.env_clear().current_dir(dir).args(["--config", "store.toml", "--listen", listen]);
@@ -38,21 +38,21 @@ impl Process {
         Process { child, addresses }
     }
 
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.addresses[0].parse().expect("an address")).expect("connected")
     }
 
-    pub fn get(&self, path: &str) -> String {
+    pub(crate) fn get(&self, path: &str) -> String {
         self.request("GET", path)
     }
 
-    pub fn request(&self, method: &str, path: &str) -> String {
+    pub(crate) fn request(&self, method: &str, path: &str) -> String {
         let mut response = String::new();
         self.send(method, path).read_to_string(&mut response).expect("a response");
         response
     }
 
-    pub fn send(&self, method: &str, path: &str) -> std::net::TcpStream {
+    pub(crate) fn send(&self, method: &str, path: &str) -> std::net::TcpStream {
         let (address, token) = self.addresses[2].trim_start_matches("http://").split_once("/#token=").expect("a URL");
         let mut stream = std::net::TcpStream::connect(address).expect("connected");
         write!(stream, "{method} {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n").expect("sent");
@@ -68,7 +68,7 @@ impl Drop for Process {
 
 /// Polls until `is_done`. It times out before the sweeper's regular pass, so only an early pass can satisfy it.
 #[track_caller]
-pub fn until(mut is_done: impl FnMut() -> bool) {
+pub(crate) fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < Duration::from_secs(45), "timed out");
@@ -76,7 +76,7 @@ pub fn until(mut is_done: impl FnMut() -> bool) {
     }
 }
 
-pub fn a1_b1_a2_b_null() -> Vec<u8> {
+pub(crate) fn a1_b1_a2_b_null() -> Vec<u8> {
     let records = [(b"a", Some(&b"1"[..])), (b"b", Some(b"1")), (b"a", Some(b"2")), (b"b", None)];
     own::batch(0, records.into_iter().zip(0..).map(|((key, value), ms)| (Some(ms), Some(&key[..]), value, &[][..])))
 }
@@ -111,7 +111,7 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
 }
 
 /// Runs the CLI in this process, on the store of a running or stopped broker.
-pub fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
+pub(crate) fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
     let root = dir.join("strandline-data");
     let words = [&["strandline", "--root", root.to_str().expect("text")], words].concat();
     commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
@@ -119,7 +119,7 @@ pub fn cli(dir: &Path, words: &[&str]) -> Result<Exit, OpsError> {
 
 /// On a stopped store, [`cli`] reads variables such as `STRANDLINE_SKIP` as settings. If any is set, this runs the
 /// test in a process without them and returns true.
-pub fn ran_in_clean_environment(test: &str) -> bool {
+pub(crate) fn ran_in_clean_environment(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
         command.env_remove(name);

@@ -9,17 +9,17 @@ use strandline::{Config, RangeNumber, Topic};
 use strandline_testkit::kafka::Client;
 
 /// Obtains a new producer ID.
-pub fn producer(client: &mut Client) -> i64 {
+pub(crate) fn producer(client: &mut Client) -> i64 {
     let response = client.request(1, &InitProducerIdRequest::default().with_transactional_id(None));
     response.expect("a response").producer_id.0
 }
 
 /// An idempotent batch with one record.
-pub fn numbered(producer: i64, sequence: i32, value: &str) -> Vec<u8> {
+pub(crate) fn numbered(producer: i64, sequence: i32, value: &str) -> Vec<u8> {
     idempotent_batch(producer, 0, sequence, &[value])
 }
 
-pub fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, values: &[&str]) -> Vec<u8> {
+pub(crate) fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, values: &[&str]) -> Vec<u8> {
     let mut numbered = batch(values);
     numbered[43..51].copy_from_slice(&producer.to_be_bytes());
     numbered[51..53].copy_from_slice(&epoch.to_be_bytes());

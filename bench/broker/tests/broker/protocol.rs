@@ -20,7 +20,7 @@ use strandline_broker::limits::Limits;
 use strandline_kafka::{BatchHeader, HEADER_BYTES, codec, own};
 use strandline_testkit::kafka::Client;
 
-pub fn batch(values: &[&str]) -> Vec<u8> {
+pub(crate) fn batch(values: &[&str]) -> Vec<u8> {
     own::batch(
         0,
         values.iter().enumerate().map(|(at, value)| (Some(at as i64 * 10), None, Some(value.as_bytes()), &[][..])),

@@ -172,8 +172,7 @@ fn producer_state_is_rebuilt_when_its_key_is_lost() {
     let master = Arc::new(KeyFile::new(dir.path().join("key")));
     master.generate().expect("a key");
     let root = dir.path().join("store");
-    let start =
-        || start_configured(config(&root).encryption(master.clone()), Limits::default(), None, None);
+    let start = || start_configured(config(&root).encryption(master.clone()), Limits::default(), None, None);
     let keys = || {
         Vec::from_iter(root.join("strandline.keys").read_dir().expect("keys").map(|file| file.expect("a file").path()))
     };

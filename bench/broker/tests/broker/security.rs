@@ -214,8 +214,7 @@ fn after_handshake_version_0_the_token_has_no_kafka_header() {
 fn a_certificate_is_a_problem_from_two_weeks_before_it_expires() {
     let dir = tempfile::tempdir().expect("a directory");
     let files = certificate::create(dir.path());
-    let node =
-        strandline_sweeper::node::Node::open(crate::common::config(&dir.path().join("store")).into()).expect("opened");
+    let node = strandline_sweeper::node::Node::open(crate::common::config(&dir.path().join("store"))).expect("opened");
     for (days, expected) in
         [(15, None), (13, Some(("certificate_expiring", false))), (-1, Some(("certificate_expired", true)))]
     {

@@ -21,19 +21,19 @@ use strandline_measure::{Until, Window, mib, noise, workdir};
 use traffic::{BATCH_RECORDS, Load, Measured, RECORD_BYTES, Traffic, catch_up};
 use trials::Trials;
 
-pub const RAW: &str = "raw drive";
-pub const SINGLE: &str = "one at a time";
+pub(crate) const RAW: &str = "raw drive";
+pub(crate) const SINGLE: &str = "one at a time";
 const LOADS: [(&str, f64); 2] = [("30 % load", 0.3), ("70 % load", 0.7)];
-pub const SATURATED: &str = "saturated";
-pub const UNBATCHED: &str = "saturated, unbatched";
+pub(crate) const SATURATED: &str = "saturated";
+pub(crate) const UNBATCHED: &str = "saturated, unbatched";
 const DELETIONS: [(&str, Removal); 2] =
     [("beside deletion, governed", Removal::Governed), ("beside deletion, naive", Removal::Unpaced)];
 const CATCH_UP: &str = "beside catch-up consumers";
-pub const RESTART: &str = "restart after a kill";
-pub const TARGET: &str = "p99 target";
+pub(crate) const RESTART: &str = "restart after a kill";
+pub(crate) const TARGET: &str = "p99 target";
 
 /// In the order in which they are sent.
-pub const CASES: [&str; 11] = [
+pub(crate) const CASES: [&str; 11] = [
     RAW,
     SINGLE,
     LOADS[0].0,
@@ -63,7 +63,7 @@ struct Run<'a> {
     at_limit: Figures,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub(crate) fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut run = Run {
         context,
         drive_mib_per_second: 0.0,
@@ -86,7 +86,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     Ok(run.outcomes)
 }
 
-pub fn is_own(outcome: &Outcome) -> bool {
+pub(crate) fn is_own(outcome: &Outcome) -> bool {
     outcome.chart.scenario == Scenario::Quick.name()
 }
 
@@ -264,7 +264,7 @@ fn payload_mib(traffic: &Traffic<'_>) -> f64 {
 }
 
 /// Saturates the store, then waits to be killed.
-pub fn write(context: &Context<'_>) -> Result<()> {
+pub(crate) fn write(context: &Context<'_>) -> Result<()> {
     let traffic = Traffic::open(context, default_config(context))?;
     traffic.run(SATURATING, context.plan.time / 2)?;
     report(&Figures::from([(Metric::Payload, payload_mib(&traffic))]))

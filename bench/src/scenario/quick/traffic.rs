@@ -14,28 +14,28 @@ use std::time::{Duration, Instant};
 use strandline_measure::{Skew, Until, Window, mib, noise, poisson_arrivals};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
-pub const RECORD_BYTES: usize = 1 << 10;
-pub const BATCH_RECORDS: u32 = 16;
+pub(crate) const RECORD_BYTES: usize = 1 << 10;
+pub(crate) const BATCH_RECORDS: u32 = 16;
 const LOG_BYTES_MAX: u64 = 8 << 20;
 /// Limits each step of a smoke run, which has no space for retention to lag.
 const SMOKE_BYTES_MAX: u64 = 4 << 20;
 
 /// How appends are submitted.
 #[derive(Clone, Copy)]
-pub enum Load {
+pub(crate) enum Load {
     /// A fixed number of batches is in flight.
     Closed { batches: usize, batch_records: u32 },
     /// Batches arrive at random, with this mean of records per second.
     Open(f64),
 }
 
-pub struct Traffic<'a> {
+pub(crate) struct Traffic<'a> {
     context: &'a Context<'a>,
     sweeper: Sweeper,
     pub subject: Subject,
 }
 
-pub struct Measured {
+pub(crate) struct Measured {
     pub trial: Trial,
     pub figures: Figures,
     /// Those figures that show the use of resources.
@@ -45,12 +45,12 @@ pub struct Measured {
 
 impl Measured {
     /// The records per second that reached the consumers.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.figures[&Metric::RecordsPerSecond]
     }
 
     /// Judges a trial at `rate`.
-    pub fn point(&self, rate: f64, context: &Context<'_>) -> Point {
+    pub(crate) fn point(&self, rate: f64, context: &Context<'_>) -> Point {
         let mut point = Point::new(rate, &self.trial, context.plan.p99, context.plan.time);
         if self.trial.window.rejected > 0 {
             point.failure = Some(Failure::StoreBehind);
@@ -62,34 +62,34 @@ impl Measured {
 }
 
 impl<'a> Traffic<'a> {
-    pub fn open(context: &'a Context<'a>, config: Config) -> Result<Traffic<'a>> {
+    pub(crate) fn open(context: &'a Context<'a>, config: Config) -> Result<Traffic<'a>> {
         let subject = context.open_size_limited_with(config, LOG_BYTES_MAX)?;
         Ok(Traffic { context, sweeper: subject.sweeper(Schedule::default())?, subject })
     }
 
-    pub fn close(self) -> Result<()> {
+    pub(crate) fn close(self) -> Result<()> {
         drop(self.sweeper);
         self.subject.close()
     }
 
     /// The sum of the logs' end offsets.
-    pub fn appended(&self) -> u64 {
+    pub(crate) fn appended(&self) -> u64 {
         self.subject.logs().iter().map(|log| log.offsets().end).sum()
     }
 
     /// Whether the logs have reached their size limits, so that retention has work.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.appended() * RECORD_BYTES as u64 >= LOG_BYTES_MAX * self.subject.logs().len() as u64
     }
 
     /// Waits for the work that earlier loads have left.
-    pub fn settle(&self) -> Result<()> {
+    pub(crate) fn settle(&self) -> Result<()> {
         self.subject.wait_for_removal(self.context.interrupt)?;
         self.context.wait_for_quiet_disk()
     }
 
     /// Applies a load for `time`, with a consumer on each log.
-    pub fn run(&self, load: Load, time: Duration) -> Result<Measured> {
+    pub(crate) fn run(&self, load: Load, time: Duration) -> Result<Measured> {
         let usage_before = Usage::of(&self.subject);
         let mut window = Window::new();
         let (ended, deliveries) = with_consumers(self.subject.logs(), || {
@@ -115,7 +115,11 @@ impl<'a> Traffic<'a> {
     }
 
     /// Like [`Traffic::run`], beside `work`, which gets a flag that is set when the load has ended.
-    pub fn run_beside(&self, load: Load, work: impl FnOnce(&AtomicBool) -> Result<()> + Send) -> Result<Measured> {
+    pub(crate) fn run_beside(
+        &self,
+        load: Load,
+        work: impl FnOnce(&AtomicBool) -> Result<()> + Send,
+    ) -> Result<Measured> {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let worker = scope.spawn(|| work(&is_over));
@@ -159,7 +163,7 @@ impl<'a> Traffic<'a> {
 }
 
 /// Reads the logs from their starts, over and over, until `is_over` is set. Returns the bytes read.
-pub fn catch_up(subject: &Subject, is_over: &AtomicBool) -> Result<u64> {
+pub(crate) fn catch_up(subject: &Subject, is_over: &AtomicBool) -> Result<u64> {
     let logs = subject.logs();
     let mut positions = vec![0; logs.len()];
     let mut bytes = 0;

@@ -4,28 +4,28 @@ use crate::search::Point;
 
 /// The trials so far, in ascending order of rate.
 #[derive(Default)]
-pub struct Trials(Vec<Point>);
+pub(crate) struct Trials(Vec<Point>);
 
 impl Trials {
-    pub fn add(&mut self, point: Point) {
+    pub(crate) fn add(&mut self, point: Point) {
         self.0.insert(self.0.partition_point(|known| known.rate < point.rate), point);
     }
 
-    pub fn points(&self) -> &[Point] {
+    pub(crate) fn points(&self) -> &[Point] {
         &self.0
     }
 
     /// The highest rate that held the target, of those below the first failure.
-    pub fn holding_rate(&self) -> Option<f64> {
+    pub(crate) fn holding_rate(&self) -> Option<f64> {
         self.0.iter().take_while(|point| point.holds()).last().map(|point| point.rate)
     }
 
-    pub fn failing_rate(&self) -> Option<f64> {
+    pub(crate) fn failing_rate(&self) -> Option<f64> {
         self.0.iter().find(|point| !point.holds()).map(|point| point.rate)
     }
 
     /// Halves the range that is still open.
-    pub fn next_rate(&self, saturated: f64) -> f64 {
+    pub(crate) fn next_rate(&self, saturated: f64) -> f64 {
         self.holding_rate().unwrap_or(0.0).midpoint(self.failing_rate().unwrap_or(saturated))
     }
 }

@@ -53,7 +53,7 @@ fn a_signal_does_not_cut_a_wait_short() {
 mod interrupt {
     extern "C" fn nothing(_: libc::c_int) {}
 
-    pub fn ignore_by_handler() {
+    pub(crate) fn ignore_by_handler() {
         // SAFETY: the handler does nothing, and the rest of the action is zeroed, so SA_RESTART is off.
         unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
@@ -62,12 +62,12 @@ mod interrupt {
         }
     }
 
-    pub fn this_thread() -> libc::pthread_t {
+    pub(crate) fn this_thread() -> libc::pthread_t {
         // SAFETY: `pthread_self` has no preconditions.
         unsafe { libc::pthread_self() }
     }
 
-    pub fn send(thread: libc::pthread_t) {
+    pub(crate) fn send(thread: libc::pthread_t) {
         // SAFETY: the thread joins the sender before it ends, so it is alive.
         unsafe {
             libc::pthread_kill(thread, libc::SIGUSR1);

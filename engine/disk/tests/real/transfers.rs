@@ -9,7 +9,7 @@ use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, Operation, Pool, Position, transfer};
 use strandline_testkit::skipped;
 
-pub fn round_trip(disk: &RealDisk) {
+pub(crate) fn round_trip(disk: &RealDisk) {
     let file = create_file(disk, &disk.root(), "data.0").expect("a new file");
     assert_eq!(file.is_direct(), disk.capabilities().direct.effective);
     let written = filled(disk, 8 * BLOCK, 7);

@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A client of the cluster.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub(crate) struct Client {
     client: Http,
     /// The address of each node.
     pub nodes: BTreeMap<u64, BasicNode>,
@@ -26,7 +26,7 @@ pub struct Client {
 
 impl Client {
     /// A client of these nodes.
-    pub fn new(ports: impl IntoIterator<Item = (u64, u16)>) -> Client {
+    pub(crate) fn new(ports: impl IntoIterator<Item = (u64, u16)>) -> Client {
         let nodes = ports.into_iter().map(|(number, port)| (number, BasicNode::new(format!("127.0.0.1:{port}"))));
         Client { client: Http::default(), nodes: nodes.collect(), leader: 1 }
     }
@@ -35,7 +35,7 @@ impl Client {
     ///
     /// # Errors
     /// The node does not respond.
-    pub async fn call<A: DeserializeOwned>(
+    pub(crate) async fn call<A: DeserializeOwned>(
         &self,
         number: u64,
         route: &str,
@@ -49,17 +49,17 @@ impl Client {
     ///
     /// # Errors
     /// The node does not respond.
-    pub async fn lines(&self, number: u64) -> Result<Vec<String>, BoxError> {
+    pub(crate) async fn lines(&self, number: u64) -> Result<Vec<String>, BoxError> {
         self.call(number, "lines", &()).await
     }
 
     /// The last known leader.
-    pub fn leader(&self) -> u64 {
+    pub(crate) fn leader(&self) -> u64 {
         self.leader
     }
 
     /// Appends a line, retrying until it is acknowledged. A lost response can cause a duplicate.
-    pub async fn append(&mut self, line: &str) -> u64 {
+    pub(crate) async fn append(&mut self, line: &str) -> u64 {
         loop {
             let response = self.call::<Written>(self.leader, "append", &line).await;
             let hint = match response {

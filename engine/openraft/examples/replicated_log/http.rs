@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Clones share the connection pool.
 #[derive(Clone, Debug)]
-pub struct Http(Client<HttpConnector, Body>);
+pub(crate) struct Http(Client<HttpConnector, Body>);
 
 impl Default for Http {
     fn default() -> Http {
@@ -23,7 +23,7 @@ impl Default for Http {
 
 impl Http {
     /// Posts `body` and decodes the response.
-    pub async fn post<R: DeserializeOwned>(
+    pub(crate) async fn post<R: DeserializeOwned>(
         &self,
         url: String,
         body: &impl Serialize,

@@ -20,7 +20,7 @@ type StorageResult<T> = Result<T, StorageError<u64>>;
 
 /// What has been applied.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Applied {
+pub(crate) struct Applied {
     /// The lines.
     pub lines: Vec<String>,
     last: Option<LogId<u64>>,
@@ -29,7 +29,7 @@ pub struct Applied {
 
 /// The state machine. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub(crate) struct Machine {
     applied: Arc<Mutex<Applied>>,
     snapshots: Snapshots,
 }
@@ -43,7 +43,7 @@ impl Machine {
     ///
     /// # Errors
     /// The snapshot cannot be read.
-    pub fn open(directory: &Path) -> std::io::Result<Machine> {
+    pub(crate) fn open(directory: &Path) -> std::io::Result<Machine> {
         let snapshots = Snapshots::open(directory)?;
         let last = snapshots.last::<SnapshotMeta<u64, BasicNode>>()?;
         let applied = last.map(|(_, data)| serde_json::from_slice(&data)).transpose()?.unwrap_or_default();
@@ -51,7 +51,7 @@ impl Machine {
     }
 
     /// What has been applied so far.
-    pub fn applied(&self) -> MutexGuard<'_, Applied> {
+    pub(crate) fn applied(&self) -> MutexGuard<'_, Applied> {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

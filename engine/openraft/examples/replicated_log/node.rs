@@ -21,7 +21,7 @@ use strandline::{LogOptions, Store, Topic};
 use strandline_openraft::Groups;
 
 /// The response to an append: the new line count, or an error.
-pub type Written = Result<u64, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
+pub(crate) type Written = Result<u64, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
 
 #[derive(Clone)]
 struct Node {
@@ -34,10 +34,10 @@ struct Node {
 ///
 /// # Errors
 /// An error from the store, openraft or the operating system.
-pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+pub(crate) async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     std::fs::create_dir_all(directory)?;
     let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.join("store")) };
-    let store = Arc::new(Store::open_async(config.into()).await?);
+    let store = Arc::new(Store::open_async(config).await?);
     let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
     let machine = Machine::open(&directory.join("snapshots"))?;
     let config = Config {

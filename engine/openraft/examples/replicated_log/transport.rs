@@ -16,11 +16,11 @@ type Failed<E> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 /// Creates connections to peers.
 #[derive(Clone, Debug, Default)]
-pub struct Transport(Http);
+pub(crate) struct Transport(Http);
 
 /// The connection to one peer.
 #[derive(Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     client: Http,
     number: u64,
     address: String,

@@ -1,5 +1,5 @@
 //! The pool of spare files that new segments reuse.
 
-pub mod recycle;
-pub mod reuse;
-pub mod spares;
+pub(crate) mod recycle;
+pub(crate) mod reuse;
+pub(crate) mod spares;

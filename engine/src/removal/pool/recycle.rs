@@ -105,14 +105,14 @@ pub(crate) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, ui
 }
 
 /// Opens the pool directory.
-pub async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
+pub(crate) async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");
     transfer::open_directory(disk, &disk.root(), &name).await
 }
 
 /// The contents of the pool directory.
 #[derive(Debug, Default)]
-pub struct PoolContents {
+pub(crate) struct PoolContents {
     /// Spare files, and how long they have been in the pool.
     pub spares: Vec<(Spare, std::time::Duration)>,
     /// Spare files whose removal was interrupted.
@@ -122,7 +122,7 @@ pub struct PoolContents {
 }
 
 /// Lists the pool directory, creating it if it is missing. Unrecognized entries are reported and left in place.
-pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<PoolContents, DiskError> {
+pub(crate) async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<PoolContents, DiskError> {
     let name = Name::new(layout::SPARE_DIRECTORY).expect("a plain name");
     let pool = match transfer::open_directory(disk, &disk.root(), &name).await {
         Err(error) if error.is_absent() => {

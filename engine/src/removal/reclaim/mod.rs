@@ -1,6 +1,6 @@
 //! Identifies, quarantines and deletes released files.
 
-pub mod evidence;
-pub mod pending;
-pub mod release;
-pub mod trash;
+pub(crate) mod evidence;
+pub(crate) mod pending;
+pub(crate) mod release;
+pub(crate) mod trash;

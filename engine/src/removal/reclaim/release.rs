@@ -90,7 +90,7 @@ pub fn is_name_reused(state: &State, released: &ReleasedRecord) -> bool {
 
 /// The released files that may be removed now: their `hold_until_ms` has passed, and no segment uses them.
 #[must_use]
-pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
+pub(crate) fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     let listed = ListedFiles::of(state);
     let due = state.released.iter().filter(|(_, released)| released.hold_until_ms <= wall_ms);
     let due = due.filter(|(uid, _)| !listed.contains(uid));

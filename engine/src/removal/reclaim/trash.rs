@@ -25,12 +25,12 @@ const LARGE_BYTES: u64 = 1 << 20;
 /// Whether a record describes a quarantined orphan directory. The output of an abandoned rewrite is an orphan too, but
 /// it has no hold and stays where it was created.
 #[must_use]
-pub fn is_held(record: &ReleasedRecord) -> bool {
+pub(crate) fn is_held(record: &ReleasedRecord) -> bool {
     record.reason == ReleaseReason::Orphan && record.hold_until_ms > 0
 }
 
 /// Opens the trash directory, creating it if it is missing.
-pub async fn open<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
+pub(crate) async fn open<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     let name = Name::new(layout::TRASH_DIRECTORY).expect("a plain name");
     transfer::open_or_create_directory(disk, &disk.root(), &name).await
 }
@@ -46,7 +46,7 @@ pub enum Removed {
 
 /// What the trash held when the store was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrashContents {
+pub(crate) struct TrashContents {
     /// The quarantined directories.
     pub held: BTreeSet<Uid>,
     /// Released directories that are missing or have changed. The manifest may drop them.
@@ -58,7 +58,7 @@ pub struct TrashContents {
 }
 
 /// Lists the trash, and completes moves that a crash interrupted. With a `degraded` manifest, nothing is moved.
-pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<TrashContents, DiskError> {
+pub(crate) async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<TrashContents, DiskError> {
     let trash = open(disk).await?;
     // Make any rename that a crash interrupted durable, since the decisions below depend on where each directory is.
     sync_both(disk, &trash).await?;
@@ -138,7 +138,11 @@ async fn recheck<D: Disk>(
 ///
 /// # Errors
 /// Any I/O error; ENOTEMPTY or EEXIST if the target exists. The next open finds the directory in either location.
-pub async fn move_in<D: Disk>(disk: &D, trash: &Directory, (name, uid): (&Name, Uid)) -> Result<bool, DiskError> {
+pub(crate) async fn move_in<D: Disk>(
+    disk: &D,
+    trash: &Directory,
+    (name, uid): (&Name, Uid),
+) -> Result<bool, DiskError> {
     let target = layout::uid_directory_name(uid);
     let moved = match transfer::rename_to(disk, (&disk.root(), name), (trash, &target)).await {
         Ok(()) => true,
@@ -154,7 +158,7 @@ pub async fn move_in<D: Disk>(disk: &D, trash: &Directory, (name, uid): (&Name, 
 ///
 /// Returns each directory's new ctime in input order: 0 if its old ctime differed from the given one, and `None` if it
 /// is missing.
-pub async fn move_all_in<D: Disk, P>(
+pub(crate) async fn move_all_in<D: Disk, P>(
     disk: &D,
     directories: &[(Name, Uid, u64)],
     admit: &impl AsyncFn() -> P,
@@ -192,7 +196,7 @@ pub async fn move_all_in<D: Disk, P>(
 ///
 /// # Errors
 /// Any I/O error; ENOTEMPTY, EEXIST or ENOTDIR if its name is taken.
-pub async fn move_out<D: Disk>(disk: &D, uid: Uid, name: &Name) -> Result<bool, DiskError> {
+pub(crate) async fn move_out<D: Disk>(disk: &D, uid: Uid, name: &Name) -> Result<bool, DiskError> {
     let trash = open(disk).await?;
     match transfer::rename_to(disk, (&trash, &layout::uid_directory_name(uid)), (&disk.root(), name)).await {
         Ok(()) => {}
@@ -204,7 +208,7 @@ pub async fn move_out<D: Disk>(disk: &D, uid: Uid, name: &Name) -> Result<bool, 
 }
 
 /// Whether a directory is in the trash.
-pub async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
+pub(crate) async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
     match disk.stat(&open(disk).await?, &layout::uid_directory_name(uid)) {
         Ok(_) => Ok(true),
         Err(error) if error.is_absent() => Ok(false),

@@ -1,5 +1,5 @@
 //! Free space: watermarks, the current reading, and the emergency reserve.
 
-pub mod gauge;
-pub mod pressure;
+pub(crate) mod gauge;
+pub(crate) mod pressure;
 pub(crate) mod reserve;

@@ -104,7 +104,7 @@ impl Marks {
 
 /// The minimum removal rate in bytes per second, or `None` for unthrottled. `calm` is the configured minimum.
 #[must_use]
-pub fn rate_min(stage: Stage, calm: u64) -> Option<u64> {
+pub(crate) fn rate_min(stage: Stage, calm: u64) -> Option<u64> {
     match stage {
         Stage::Calm => Some(calm),
         Stage::Soft => Some(calm.saturating_mul(8).max(256 * MIB)),

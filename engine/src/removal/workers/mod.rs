@@ -1,14 +1,14 @@
 //! The tasks of the background thread, and the queues through which shards reach them.
 
-pub mod compactor;
+pub(crate) mod compactor;
 mod flush_gate;
-pub mod inbox;
-pub mod progress;
-pub mod recover_merges;
-pub mod remover;
-pub mod scrubber;
-pub mod services;
-pub mod settings;
-pub mod successor;
-pub mod upkeep;
-pub mod upload_reader;
+pub(crate) mod inbox;
+pub(crate) mod progress;
+pub(crate) mod recover_merges;
+pub(crate) mod remover;
+pub(crate) mod scrubber;
+pub(crate) mod services;
+pub(crate) mod settings;
+pub(crate) mod successor;
+pub(crate) mod upkeep;
+pub(crate) mod upload_reader;

@@ -55,12 +55,12 @@ struct Totals {
 }
 
 impl Progress {
-    pub fn new(scheduler: Arc<Scheduler>) -> Progress {
+    pub(crate) fn new(scheduler: Arc<Scheduler>) -> Progress {
         Progress { scheduler, totals: Mutex::default() }
     }
 
     /// Counts a file as pending until the result is dropped.
-    pub fn track(self: &Arc<Self>, bytes: u64, now_ns: u64) -> Tracked {
+    pub(crate) fn track(self: &Arc<Self>, bytes: u64, now_ns: u64) -> Tracked {
         self.scheduler.backlog(Work::Removal, |backlog| backlog.add(bytes, now_ns));
         self.scheduler.note_erasure(bytes, now_ns);
         let mut totals = self.totals();
@@ -72,24 +72,24 @@ impl Progress {
     }
 
     /// Counts what was returned to the file system.
-    pub fn note_freed(&self, files: u64, bytes: u64) {
+    pub(crate) fn note_freed(&self, files: u64, bytes: u64) {
         let removed = &mut self.totals().removed;
         removed.files += files;
         removed.bytes += bytes;
     }
 
-    pub fn removed(&self) -> Removed {
+    pub(crate) fn removed(&self) -> Removed {
         let (rate, held_back) = self.scheduler.removal_progress();
         let totals = self.totals();
         Removed { waiting: totals.queued.len() as u64, rate, held_back, ..totals.removed }
     }
 
-    pub fn pending_bytes(&self) -> u64 {
+    pub(crate) fn pending_bytes(&self) -> u64 {
         self.totals().pending_bytes
     }
 
     /// The boot time at which the oldest pending file was queued.
-    pub fn oldest_ns(&self) -> Option<u64> {
+    pub(crate) fn oldest_ns(&self) -> Option<u64> {
         let totals = self.totals();
         totals.queued.first().map(|(queued_ns, _)| *queued_ns).into_iter().chain(totals.abandoned_ns).min()
     }
@@ -109,7 +109,7 @@ pub(crate) struct Tracked {
 
 impl Tracked {
     /// Records that up to `bytes` of it were freed or recycled.
-    pub fn advance(&mut self, bytes: u64, now_ns: u64) {
+    pub(crate) fn advance(&mut self, bytes: u64, now_ns: u64) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         self.progress.totals().pending_bytes -= bytes;
@@ -120,14 +120,14 @@ impl Tracked {
     }
 
     /// Leaves its bytes pending until the store closes.
-    pub fn abandon(mut self) {
+    pub(crate) fn abandon(mut self) {
         self.leave_backlog();
         self.bytes = 0;
         self.progress.totals().abandoned_ns.get_or_insert(self.key.0);
     }
 
     /// Takes it out of the scheduler's backlog, so that no append waits for it.
-    pub fn fail(&mut self) {
+    pub(crate) fn fail(&mut self) {
         self.leave_backlog();
         let removed = &mut self.progress.totals().removed;
         removed.failures += 1;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Takes the outputs of unfinished rewrites out of `released`. Each is removed once the application has re-registered
 /// its possible inputs. If the application refuses, the file stays, and the next open tries again.
-pub fn recover_merges(
+pub(crate) fn recover_merges(
     host: &SharedHost,
     services: &Arc<StoreServices>,
     state: &State,

@@ -36,7 +36,7 @@ async fn with_files<D: Disk, T>(
     result
 }
 
-pub fn start<D: Disk>(
+pub(crate) fn start<D: Disk>(
     cx: &Context<D>,
     change: KeyChange,
     reply: Answer<OperationResult<u64>>,

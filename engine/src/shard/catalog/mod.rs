@@ -1,10 +1,10 @@
 //! Store-wide state: the manifest, policies, the audit log and quarantined orphans. Only the first shard has a catalog.
 
-pub mod keys;
+pub(crate) mod keys;
 mod orphans;
-pub mod policies;
+pub(crate) mod policies;
 mod quarantine;
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod stray;
 
 use crate::error::OperationError;
@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
-pub enum CatalogCompletion {
+pub(crate) enum CatalogCompletion {
     Committed(ManifestCommit),
     Saved(Option<Progress>, OperationResult<()>, Answer<OperationResult<()>>, Admitted),
     StrayDeleted(OperationResult<()>, Answer<OperationResult<()>>),
@@ -41,29 +41,29 @@ pub enum CatalogCompletion {
 }
 
 /// A store-wide value that survives restarts.
-pub enum Progress {
+pub(crate) enum Progress {
     /// The last trusted wall-clock time, in ms.
     Clock(u64),
     Scrub(ScrubCursor),
 }
 
-pub struct Catalog<D> {
+pub(crate) struct Catalog<D> {
     manifest: Manifest<D>,
     policy_queue: Rc<PolicyQueue>,
     mailbox: Mailbox<CatalogCompletion>,
 }
 
 impl<D: Disk> Catalog<D> {
-    pub fn new(manifest: Manifest<D>) -> Catalog<D> {
+    pub(crate) fn new(manifest: Manifest<D>) -> Catalog<D> {
         Catalog { manifest, policy_queue: Rc::default(), mailbox: Mailbox::default() }
     }
 
-    pub fn manifest(&self) -> &Manifest<D> {
+    pub(crate) fn manifest(&self) -> &Manifest<D> {
         &self.manifest
     }
 
     /// Starts committing the edits that all shards have submitted. Returns whether it did.
-    pub fn commit(&mut self, cx: &Context<D>) -> bool {
+    pub(crate) fn commit(&mut self, cx: &Context<D>) -> bool {
         self.manifest.may_stage() && self.start_commit(cx)
     }
 
@@ -76,7 +76,7 @@ impl<D: Disk> Catalog<D> {
     }
 
     /// Handles a command that concerns no single log.
-    pub fn handle(&mut self, cx: &Context<D>, command: Command) {
+    pub(crate) fn handle(&mut self, cx: &Context<D>, command: Command) {
         match command {
             Command::Checkpoint { reply, admitted } => {
                 let done = self.manifest.request_checkpoint();
@@ -143,11 +143,11 @@ impl<D: Disk> Catalog<D> {
         });
     }
 
-    pub fn completion(&self) -> Option<CatalogCompletion> {
+    pub(crate) fn completion(&self) -> Option<CatalogCompletion> {
         self.mailbox.take()
     }
 
-    pub fn complete(&mut self, core: &mut Core<D>, completion: CatalogCompletion) {
+    pub(crate) fn complete(&mut self, core: &mut Core<D>, completion: CatalogCompletion) {
         match completion {
             CatalogCompletion::Committed(commit) => {
                 self.manifest.settle(commit);

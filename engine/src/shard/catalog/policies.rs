@@ -24,7 +24,7 @@ use strandline_disk::{Disk, DiskError};
 const GROUP_MAX: usize = 128;
 
 /// Work that writes to the audit log.
-pub enum PolicyTask {
+pub(crate) enum PolicyTask {
     Change(PolicyRequest),
     Note(AuditRequest),
 }
@@ -52,7 +52,7 @@ impl PolicyTask {
 
 /// Serializes policy changes.
 #[derive(Default)]
-pub struct PolicyQueue {
+pub(crate) struct PolicyQueue {
     tasks: RefCell<VecDeque<PolicyTask>>,
     running: Cell<bool>,
     audit: RefCell<AuditLog>,

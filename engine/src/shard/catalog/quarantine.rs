@@ -39,14 +39,14 @@ const STEP_BYTES: u64 = 16 << 10;
 const DIRECTORY_BYTES: u64 = 128 << 10;
 
 /// A directory claimed for quarantine.
-pub struct Claimed {
+pub(crate) struct Claimed {
     pub name: Name,
     candidates: Vec<SegmentId>,
     _claim: Claim,
 }
 
 /// A claimed directory that has been inspected again.
-pub struct Inspected {
+pub(crate) struct Inspected {
     claimed: Claimed,
     contents: Contents,
     ctime_ms: u64,
@@ -55,7 +55,7 @@ pub struct Inspected {
 }
 
 /// A directory about to move to the trash.
-pub struct PendingMove {
+pub(crate) struct PendingMove {
     inspected: Inspected,
     outgoing: Outgoing,
     /// `None` if an earlier attempt recorded the release but failed to move the directory.
@@ -63,18 +63,18 @@ pub struct PendingMove {
 }
 
 /// One result per directory, in request order.
-pub type PerDirectory<T> = Vec<OrphanResponse<T>>;
+pub(crate) type PerDirectory<T> = Vec<OrphanResponse<T>>;
 
-pub type QuarantineResponse = Answer<OrphanResponse<PerDirectory<QuarantineOutcome>>>;
+pub(crate) type QuarantineResponse = Answer<OrphanResponse<PerDirectory<QuarantineOutcome>>>;
 
 impl Claimed {
-    pub fn into_name(self) -> String {
+    pub(crate) fn into_name(self) -> String {
         self.name.as_str().to_owned()
     }
 }
 
 /// Claims a directory unless a segment `occupies` it. A segment that is being created holds its own claim.
-pub fn claim_directory<D>(
+pub(crate) fn claim_directory<D>(
     cx: &Context<D>,
     name: &str,
     occupies: impl Fn(&SegmentId) -> bool,
@@ -183,7 +183,7 @@ fn reserve_move<D: Disk>(
 }
 
 /// Applies the outcomes of the moves.
-pub fn finish<D: Disk>(
+pub(crate) fn finish<D: Disk>(
     core: &mut Core<D>,
     directories: PerDirectory<Option<PendingMove>>,
     moved: PerDirectory<Option<u64>>,
@@ -250,7 +250,7 @@ async fn move_all<D: Disk>(
 }
 
 /// Released segments whose files are still in place. Orphans are excluded so that a failed move can be retried.
-pub fn awaiting_removal(state: &State) -> impl Iterator<Item = &SegmentId> {
+pub(crate) fn awaiting_removal(state: &State) -> impl Iterator<Item = &SegmentId> {
     state.released.values().filter(|released| !trash::is_held(released)).map(|released| &released.segment)
 }
 

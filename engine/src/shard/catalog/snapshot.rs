@@ -68,7 +68,7 @@ async fn unlink<D: Disk>(
 }
 
 /// The directory of a snapshot.
-pub async fn open_snapshot<D: Disk>(disk: &D, name: &Name) -> Result<Directory, DiskError> {
+pub(crate) async fn open_snapshot<D: Disk>(disk: &D, name: &Name) -> Result<Directory, DiskError> {
     let all = transfer::open_directory(disk, &disk.root(), &plain(layout::SNAPSHOTS_DIRECTORY)).await?;
     transfer::open_directory(disk, &all, name).await
 }

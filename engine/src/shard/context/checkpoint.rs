@@ -29,7 +29,7 @@ pub enum Turn {
 
 /// What waits for one checkpoint.
 #[derive(Default)]
-pub struct Members {
+pub(crate) struct Members {
     files: Vec<(File, Turn, Answer)>,
     /// By path, since many new segments share the store's root.
     directories: BTreeMap<Arc<str>, (Directory, Vec<Answer>)>,
@@ -53,7 +53,7 @@ struct State {
 }
 
 #[derive(Default)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     state: RefCell<State>,
     filesystem: FilesystemCommit,
 }
@@ -61,12 +61,12 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Syncs `file` in a checkpoint. As after [`transfer::sync`], the caller has to check for the failed flushes
     /// of other files.
-    pub async fn sync(&self, disk: &impl Disk, file: &File, turn: Turn) -> Result<(), DiskError> {
+    pub(crate) async fn sync(&self, disk: &impl Disk, file: &File, turn: Turn) -> Result<(), DiskError> {
         self.join(disk, |members, reply| members.files.push((file.clone(), turn, reply))).await
     }
 
     /// Syncs `directory` in the next full checkpoint.
-    pub async fn sync_directory(&self, disk: &impl Disk, directory: &Directory) -> Result<(), DiskError> {
+    pub(crate) async fn sync_directory(&self, disk: &impl Disk, directory: &Directory) -> Result<(), DiskError> {
         let add = |members: &mut Members, reply| {
             let entry = members.directories.entry(directory.path().clone());
             entry.or_insert_with(|| (directory.clone(), Vec::new())).1.push(reply);
@@ -82,24 +82,24 @@ impl Checkpoint {
     }
 
     /// Syncs the files that wait for [`Turn::Any`] as soon as possible. The others keep waiting.
-    pub fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         if let Some(members) = &mut self.state.borrow_mut().next {
             members.is_hurried = members.files.iter().any(|(_, turn, _)| *turn == Turn::Any);
         }
     }
 
     /// Starts full checkpoints at once until [`Checkpoint::relax`]. A task may not have joined one yet, or may need several.
-    pub fn hurry_for(&self, number: LogNumber) {
+    pub(crate) fn hurry_for(&self, number: LogNumber) {
         self.state.borrow_mut().awaited.insert(number);
     }
 
-    pub fn relax(&self, number: LogNumber) {
+    pub(crate) fn relax(&self, number: LogNumber) {
         self.state.borrow_mut().awaited.remove(&number);
     }
 
     /// When the next checkpoint starts. `schedule` returns that for a full one, given since when its members wait.
     #[inline]
-    pub fn due_ns(&self, schedule: impl FnOnce(u64) -> u64) -> u64 {
+    pub(crate) fn due_ns(&self, schedule: impl FnOnce(u64) -> u64) -> u64 {
         let state = self.state.borrow();
         match &state.next {
             Some(_) if state.is_running => u64::MAX,
@@ -110,7 +110,7 @@ impl Checkpoint {
     }
 
     /// Closes the checkpoint that is due. Writes that complete from now on wait for a later one.
-    pub fn begin(&self, now_ns: u64, schedule: impl FnOnce(u64) -> u64) -> Members {
+    pub(crate) fn begin(&self, now_ns: u64, schedule: impl FnOnce(u64) -> u64) -> Members {
         let mut state = self.state.borrow_mut();
         assert!(!state.is_running, "one checkpoint runs at a time");
         state.is_running = true;
@@ -126,7 +126,7 @@ impl Checkpoint {
 
     /// Runs a checkpoint from [`Checkpoint::begin`]. If the commit fails, each member gets the result of its
     /// own sync, and treats the failure as that of another file.
-    pub async fn run<D: Disk>(&self, disk: &D, scheduler: &Scheduler, members: Members) {
+    pub(crate) async fn run<D: Disk>(&self, disk: &D, scheduler: &Scheduler, members: Members) {
         let is_shared = members.files.len() + members.directories.len() > 1;
         let started_ns = disk.now().boot_ns;
         if members.is_full {

@@ -1,17 +1,17 @@
 //! What every component uses: the disk, configuration, manifest edits, time, timers and the task set.
 
 mod checkpoint;
-pub mod clock;
-pub mod common;
-pub mod descriptors;
-pub mod flushes;
+pub(crate) mod clock;
+pub(crate) mod common;
+pub(crate) mod descriptors;
+pub(crate) mod flushes;
 mod offload;
 pub(crate) mod read_limits;
-pub mod reopen_state;
+pub(crate) mod reopen_state;
 mod shared_flush;
-pub mod suspects;
-pub mod timers;
-pub mod woken;
+pub(crate) mod suspects;
+pub(crate) mod timers;
+pub(crate) mod woken;
 
 use crate::config::{CheckedConfig, SyncMode, sabotaged};
 use crate::error::OperationError;
@@ -27,7 +27,7 @@ use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
 use crate::semaphore::Permit;
 use crate::shard::protocol::{LogNumber, Queue};
-pub use checkpoint::Turn;
+pub(crate) use checkpoint::Turn;
 use common::CommonState;
 use descriptors::Descriptors;
 use futures_util::future::LocalBoxFuture;
@@ -187,7 +187,7 @@ impl<D: Disk> FlushWatch for Rc<Env<D>> {
 
 /// Where a component's finished task leaves its result. The event loop empties it before it polls the next task, so
 /// completions of all components are handled in one order.
-pub struct Mailbox<T>(Rc<Cell<Option<T>>>);
+pub(crate) struct Mailbox<T>(Rc<Cell<Option<T>>>);
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
@@ -196,7 +196,7 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    pub fn take(&self) -> Option<T> {
+    pub(crate) fn take(&self) -> Option<T> {
         self.0.take()
     }
 }
@@ -204,7 +204,7 @@ impl<T> Mailbox<T> {
 /// Yields the log whose background task it was, if any.
 type Task = Pin<Box<dyn Future<Output = Option<LogNumber>>>>;
 
-pub struct Context<D> {
+pub(crate) struct Context<D> {
     ledger: RefCell<Ledger>,
     tasks: FuturesUnordered<Task>,
     env: Rc<Env<D>>,
@@ -226,12 +226,12 @@ impl<D> std::ops::Deref for Context<D> {
 impl<D> Context<D> {
     /// Collects the results of appends. Callers see them after [`Context::publish`].
     #[inline]
-    pub fn ledger(&self) -> RefMut<'_, Ledger> {
+    pub(crate) fn ledger(&self) -> RefMut<'_, Ledger> {
         self.ledger.borrow_mut()
     }
 
     #[inline]
-    pub fn publish(&self) {
+    pub(crate) fn publish(&self) {
         let mut ledger = self.ledger();
         if ledger.has_unpublished() {
             self.queue.publish(&mut ledger);
@@ -247,32 +247,32 @@ impl<D> Drop for Context<D> {
 }
 
 impl<D: Disk> Context<D> {
-    pub fn new(env: Env<D>) -> Context<D> {
+    pub(crate) fn new(env: Env<D>) -> Context<D> {
         env.queue.keyring.get_or_init(|| env.common.services.keyring.clone());
         let (now, woken) = (env.disk.now(), Woken::new(true, env.disk.doorbell()));
         let (tasks, timers, waker) = (FuturesUnordered::new(), Timers::default(), Waker::from(woken.clone()));
         Context { ledger: RefCell::default(), tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }
     }
 
-    pub fn env(&self) -> Rc<Env<D>> {
+    pub(crate) fn env(&self) -> Rc<Env<D>> {
         self.env.clone()
     }
 
     /// The time at the start of this turn.
-    pub fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         self.now
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now = self.disk.now();
     }
 
-    pub fn elapsed_since(&self, boot_ns: u64) -> Duration {
+    pub(crate) fn elapsed_since(&self, boot_ns: u64) -> Duration {
         Duration::from_nanos(self.now.boot_ns.saturating_sub(boot_ns))
     }
 
     /// The time to record for a seal. If the clock is in doubt it errs late, so that nothing expires early.
-    pub fn seal_time_ms(&self) -> u64 {
+    pub(crate) fn seal_time_ms(&self) -> u64 {
         self.common.clock.latest_ms(self.now)
     }
 
@@ -286,13 +286,13 @@ impl<D: Disk> Context<D> {
     }
 
     #[inline]
-    pub fn checkpoint_due_ns(&self) -> u64 {
+    pub(crate) fn checkpoint_due_ns(&self) -> u64 {
         self.checkpoint.due_ns(|since_ns| self.full_checkpoint_ns(since_ns))
     }
 
     /// Starts the next checkpoint if it is due. Returns whether it did.
     #[inline]
-    pub fn start_checkpoint(&self) -> bool {
+    pub(crate) fn start_checkpoint(&self) -> bool {
         if self.checkpoint_due_ns() > self.now.boot_ns {
             return false;
         }
@@ -304,30 +304,30 @@ impl<D: Disk> Context<D> {
         true
     }
 
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.closing
     }
 
-    pub fn begin_closing(&mut self) {
+    pub(crate) fn begin_closing(&mut self) {
         self.closing = true;
     }
 
-    pub fn timers(&mut self) -> &mut Timers {
+    pub(crate) fn timers(&mut self) -> &mut Timers {
         &mut self.timers
     }
 
     /// Sets a timer unless it is already set.
-    pub fn set_timer(&mut self, log: LogNumber, timer: Timer, after: Duration) {
+    pub(crate) fn set_timer(&mut self, log: LogNumber, timer: Timer, after: Duration) {
         let after_ns = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
         self.timers.set(log, timer, self.now.boot_ns.saturating_add(after_ns));
     }
 
-    pub fn spawn<T: 'static>(&self, mailbox: &Mailbox<T>, task: impl Future<Output = T> + 'static) {
+    pub(crate) fn spawn<T: 'static>(&self, mailbox: &Mailbox<T>, task: impl Future<Output = T> + 'static) {
         self.spawn_for(None, mailbox, boxed(task));
     }
 
     /// As [`Context::spawn`]; [`Context::poll_tasks`] reports `log` when the task ends.
-    pub fn spawn_for<T: 'static>(
+    pub(crate) fn spawn_for<T: 'static>(
         &self,
         log: Option<LogNumber>,
         mailbox: &Mailbox<T>,
@@ -341,20 +341,20 @@ impl<D: Disk> Context<D> {
         self.woken.set();
     }
 
-    pub fn spawn_detached(&self, task: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn_detached(&self, task: impl Future<Output = ()> + 'static) {
         self.spawn(&Mailbox::default(), task);
     }
 
-    pub fn has_tasks(&self) -> bool {
+    pub(crate) fn has_tasks(&self) -> bool {
         !self.tasks.is_empty()
     }
 
-    pub fn woken(&self) -> &Woken {
+    pub(crate) fn woken(&self) -> &Woken {
         &self.woken
     }
 
     /// Polls woken tasks until one ends.
-    pub fn poll_tasks(&mut self) -> Poll<Option<LogNumber>> {
+    pub(crate) fn poll_tasks(&mut self) -> Poll<Option<LogNumber>> {
         match self.tasks.poll_next_unpin(&mut std::task::Context::from_waker(&self.waker)) {
             Poll::Ready(Some(log)) => Poll::Ready(log),
             _ => Poll::Pending,

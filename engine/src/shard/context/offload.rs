@@ -11,25 +11,25 @@ use strandline_disk::capabilities::Filesystem;
 const WRITES_PER_CONVERSION: u32 = 32;
 
 #[derive(Default)]
-pub struct WriteOffload {
+pub(crate) struct WriteOffload {
     writes_left: Cell<u32>,
 }
 
 impl WriteOffload {
     /// Notes a durable write to unwritten extents beside other writes.
-    pub fn note_conversion(&self, filesystem: &Filesystem) {
+    pub(crate) fn note_conversion(&self, filesystem: &Filesystem) {
         if filesystem.kind == "ext4" && !filesystem.is_ext4_without_journal() {
             self.writes_left.set(WRITES_PER_CONVERSION);
         }
     }
 
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.writes_left.get() > 0
     }
 
     /// Marks the buffer of the next write.
     #[inline]
-    pub fn apply(&self, buffer: &mut Buffer) {
+    pub(crate) fn apply(&self, buffer: &mut Buffer) {
         if let Some(left) = self.writes_left.get().checked_sub(1) {
             self.writes_left.set(left);
             buffer.offload();

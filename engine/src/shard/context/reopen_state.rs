@@ -11,7 +11,7 @@ use crate::scheduler::Scheduler;
 use std::sync::{Arc, OnceLock};
 
 #[derive(Clone, Debug, Default)]
-pub struct ReopenState {
+pub(crate) struct ReopenState {
     /// Once this is set, no other store is opened, and none is created.
     pub(crate) id: Arc<OnceLock<StoreId>>,
     pub(crate) clock: Arc<StoreClock>,
@@ -24,7 +24,7 @@ pub struct ReopenState {
 
 impl ReopenState {
     #[must_use]
-    pub fn new(config: &CheckedConfig) -> ReopenState {
+    pub(crate) fn new(config: &CheckedConfig) -> ReopenState {
         ReopenState { scheduler: Arc::new(Scheduler::new(config)), ..ReopenState::default() }
     }
 }

@@ -22,7 +22,7 @@ struct Outcome {
 }
 
 /// The writes that wait for the next flush.
-pub struct Round {
+pub(crate) struct Round {
     /// The file to sync.
     file: File,
     members: Vec<oneshot::Sender<Rc<Outcome>>>,
@@ -49,36 +49,36 @@ struct State {
 }
 
 #[derive(Default)]
-pub struct SharedFlush(RefCell<State>);
+pub(crate) struct SharedFlush(RefCell<State>);
 
 impl SharedFlush {
     /// Records the end of any commit, and the longest that one takes without a queue.
-    pub fn note_commit(&self, now_ns: u64, limit_ns: u64) {
+    pub(crate) fn note_commit(&self, now_ns: u64, limit_ns: u64) {
         let mut state = self.0.borrow_mut();
         state.commit_ended_ns = now_ns;
         state.wait_ns = limit_ns.min(WAIT_MAX_NS);
     }
 
     /// Whether another commit is likely to come soon.
-    pub fn expects_commit(&self, now_ns: u64) -> bool {
+    pub(crate) fn expects_commit(&self, now_ns: u64) -> bool {
         let state = self.0.borrow();
         state.started_writes > state.ended_writes || now_ns < state.commit_ended_ns + state.wait_ns
     }
 
     /// Whether writes are waiting for the next round.
-    pub fn has_members(&self) -> bool {
+    pub(crate) fn has_members(&self) -> bool {
         self.0.borrow().next.is_some()
     }
 
     /// Whether a frame that starts now is likely to have company in a round.
-    pub fn is_in_use(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_in_use(&self, now_ns: u64) -> bool {
         let state = self.0.borrow();
         let expects_direct = state.direct_ns.is_some_and(|at_ns| now_ns < at_ns + state.wait_ns);
         state.next.is_some() || state.started_writes > state.ended_writes || expects_direct
     }
 
     /// A durable write, of a commit or in the background.
-    pub async fn write<D: Disk>(
+    pub(crate) async fn write<D: Disk>(
         &self,
         disk: &D,
         file: &File,
@@ -112,7 +112,7 @@ impl SharedFlush {
 
     /// Makes the completed writes to `file` durable. As after [`transfer::sync`], the caller has to check for the failed
     /// flushes of other files.
-    pub async fn sync<D: Disk>(&self, disk: &D, file: &File, is_commit: bool) -> Result<(), DiskError> {
+    pub(crate) async fn sync<D: Disk>(&self, disk: &D, file: &File, is_commit: bool) -> Result<(), DiskError> {
         if let Ok(outcome) = self.join(file, is_commit, disk.now().boot_ns).await
             && (outcome.synced == file.number() || (outcome.result.is_ok() && file.is_covered_by_barriers()))
         {
@@ -139,7 +139,7 @@ impl SharedFlush {
 
     /// When the next round starts, unless a write completes first.
     #[inline]
-    pub fn due_ns(&self, is_committing: bool) -> u64 {
+    pub(crate) fn due_ns(&self, is_committing: bool) -> u64 {
         let state = self.0.borrow();
         let Some(round) = &state.next else { return u64::MAX };
         if state.is_flushing || state.unseen.strong_count() > 0 {
@@ -155,7 +155,7 @@ impl SharedFlush {
     }
 
     /// Closes the next round. Writes that complete from now on go to a later one.
-    pub fn take_round(&self) -> Option<Round> {
+    pub(crate) fn take_round(&self) -> Option<Round> {
         let mut state = self.0.borrow_mut();
         assert!(!state.is_flushing, "one round flushes at a time");
         state.is_flushing = state.next.is_some();
@@ -163,7 +163,7 @@ impl SharedFlush {
     }
 
     /// Flushes for a round from [`SharedFlush::take_round`].
-    pub async fn flush<D: Disk>(&self, disk: &D, round: Round) {
+    pub(crate) async fn flush<D: Disk>(&self, disk: &D, round: Round) {
         // The flush that the acknowledgements and the background steps of all members rely on.
         let result = transfer::barrier(disk, &round.file).await;
         let outcome = Rc::new(Outcome { synced: round.file.number(), result });

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const BACKGROUND_PER_TURN: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Timer {
+pub(crate) enum Timer {
     /// Write an idle log's durable marker.
     Mark,
     /// Flush after `flush_interval`.
@@ -41,7 +41,7 @@ impl Timer {
 type Deadlines = BTreeSet<(u64, Timer, LogNumber)>;
 
 #[derive(Debug, Default)]
-pub struct Timers {
+pub(crate) struct Timers {
     urgent: Deadlines,
     background: Deadlines,
     /// The background timers that have fired in this turn.
@@ -51,20 +51,20 @@ pub struct Timers {
 
 impl Timers {
     /// Sets a timer, unless it is already set.
-    pub fn set(&mut self, log: LogNumber, timer: Timer, due_ns: u64) {
+    pub(crate) fn set(&mut self, log: LogNumber, timer: Timer, due_ns: u64) {
         if let std::collections::btree_map::Entry::Vacant(vacant) = self.set.entry((log, timer)) {
             vacant.insert(due_ns);
             self.deadlines(timer).insert((due_ns, timer, log));
         }
     }
 
-    pub fn clear(&mut self, log: LogNumber, timer: Timer) {
+    pub(crate) fn clear(&mut self, log: LogNumber, timer: Timer) {
         if let Some(due_ns) = self.set.remove(&(log, timer)) {
             self.deadlines(timer).remove(&(due_ns, timer, log));
         }
     }
 
-    pub fn forget(&mut self, log: LogNumber) {
+    pub(crate) fn forget(&mut self, log: LogNumber) {
         for timer in [
             Timer::Mark,
             Timer::Flush,
@@ -85,17 +85,17 @@ impl Timers {
         if timer.is_urgent() { &mut self.urgent } else { &mut self.background }
     }
 
-    pub fn is_due_by(&self, log: LogNumber, timer: Timer, at_ns: u64) -> bool {
+    pub(crate) fn is_due_by(&self, log: LogNumber, timer: Timer, at_ns: u64) -> bool {
         self.set.get(&(log, timer)).is_some_and(|due_ns| *due_ns <= at_ns)
     }
 
-    pub fn begin_turn(&mut self) {
+    pub(crate) fn begin_turn(&mut self) {
         self.fired = 0;
     }
 
     /// Takes the next expired timer of this turn.
     #[inline]
-    pub fn pop(&mut self, now_ns: u64) -> Option<(Timer, LogNumber)> {
+    pub(crate) fn pop(&mut self, now_ns: u64) -> Option<(Timer, LogNumber)> {
         let background = self.background.first().filter(|_| self.fired < BACKGROUND_PER_TURN);
         let (_, timer, log) =
             *self.urgent.first().into_iter().chain(background).min().filter(|(due, ..)| *due <= now_ns)?;
@@ -105,7 +105,7 @@ impl Timers {
     }
 
     /// The next deadline, or `u64::MAX`.
-    pub fn next_ns(&self) -> u64 {
+    pub(crate) fn next_ns(&self) -> u64 {
         self.urgent.first().into_iter().chain(self.background.first()).min().map_or(u64::MAX, |(due, ..)| *due)
     }
 }

@@ -7,7 +7,7 @@ use std::task::Wake;
 use strandline_disk::Doorbell;
 
 #[derive(Debug)]
-pub struct Woken {
+pub(crate) struct Woken {
     woken: AtomicBool,
     doorbell: Doorbell,
     /// The thread that runs the tasks.
@@ -27,26 +27,26 @@ fn this_thread() -> usize {
 impl Woken {
     /// Pass `true` to force an initial poll.
     #[must_use]
-    pub fn new(woken: bool, doorbell: Doorbell) -> Arc<Woken> {
+    pub(crate) fn new(woken: bool, doorbell: Doorbell) -> Arc<Woken> {
         Arc::new(Woken { woken: AtomicBool::new(woken), doorbell, owner: this_thread() })
     }
 
     /// Reads and clears the flag.
     #[must_use]
-    pub fn take(&self) -> bool {
+    pub(crate) fn take(&self) -> bool {
         self.woken.swap(false, Ordering::Acquire)
     }
 
     #[must_use]
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.woken.load(Ordering::Acquire)
     }
 
-    pub fn set_away(is_away: bool) {
+    pub(crate) fn set_away(is_away: bool) {
         IS_AWAY.set(is_away);
     }
 
-    pub fn set(&self) {
+    pub(crate) fn set(&self) {
         self.woken.store(true, Ordering::Release);
     }
 }

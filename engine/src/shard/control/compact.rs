@@ -22,7 +22,7 @@ use strandline_disk::{Disk, transfer};
 /// How long the `ReleaseBeforeSwap` defect delays its edit, so that the files are gone by then.
 const SABOTAGE_DELAY_MS: usize = 500;
 
-pub struct Swap {
+pub(crate) struct Swap {
     old: Vec<Closed>,
     next: Closed,
     written: Written,
@@ -31,7 +31,7 @@ pub struct Swap {
 
 impl<D: Disk> Runner<'_, D> {
     /// Describes `seqs` if they are adjacent, sealed and unpinned, and `basis` still holds.
-    pub fn group(&mut self, seqs: &[Seq], basis: Basis) -> Option<Group> {
+    pub(crate) fn group(&mut self, seqs: &[Seq], basis: Basis) -> Option<Group> {
         let (failures, log) = (self.core.cx.common.failures.count(), self.log_mut());
         let inputs = log.segments.closed().range(log.segments.index_of(*seqs.first()?)?..);
         let (inputs, start) = (inputs.take(seqs.len()).collect::<Vec<_>>(), log.meta.start());
@@ -55,7 +55,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Replaces a group by the file written from it. Responds with `None`, and drops the file, if the group changed.
-    pub fn swap(&mut self, group: &Group, written: Written, reply: Reply<Option<Swapped>>) {
+    pub(crate) fn swap(&mut self, group: &Group, written: Written, reply: Reply<Option<Swapped>>) {
         let seqs: Vec<Seq> = group.inputs.iter().take(written.inputs).map(|input| input.segment.seq).collect();
         // A shrunk file counts as unchanged.
         let is_same = |(now, then): (&Target, &Target)| now.uid == then.uid && now.end == then.end;
@@ -94,7 +94,11 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    pub fn complete_swap(&mut self, Swap { old, next, written, reply }: Swap, result: Result<(), ManifestError>) {
+    pub(crate) fn complete_swap(
+        &mut self,
+        Swap { old, next, written, reply }: Swap,
+        result: Result<(), ManifestError>,
+    ) {
         if !matches!(result, Err(ManifestError::Full { .. })) {
             written.successor.keep(); // After any other error the edit may be durable; the next open decides.
         }
@@ -121,7 +125,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Puts a rewritten segment, which may have gaps, in place of the one with its number.
-    pub fn install(&mut self, next: Closed) {
+    pub(crate) fn install(&mut self, next: Closed) {
         self.invalidate_caches(Some(next.end));
         let log = self.log_mut();
         log.shared.replica.rewrites.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
@@ -134,7 +138,7 @@ impl<D: Disk> Runner<'_, D> {
 ///
 /// Example: a pass compacts up to 100 while the log is truncated to 50 and grows back to 120. Accepting 100 would let a
 /// new tombstone at 70 be removed before the value at 60.
-pub fn clamp_progress(log: &Log<Admitted>, cleaned: Cleaned) -> Cleaned {
+pub(crate) fn clamp_progress(log: &Log<Admitted>, cleaned: Cleaned) -> Cleaned {
     let is_done = |closed: &&Closed| matches!(state_of(log, closed), SegmentState::Sealed | SegmentState::Damaged);
     let sealed = log.segments.closed().iter().take_while(is_done).filter(|closed| closed.sealed);
     let sealed_end = sealed.last().map_or(log.meta.start(), |closed| closed.end);
@@ -167,12 +171,12 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
 
 /// The edit to commit with a log's first offset gap. Releases without gap support do not know it, so they refuse to
 /// open the store instead of reporting corruption.
-pub fn first_gap(log: &LogId, cleaned: Option<Cleaned>) -> Option<Edit> {
+pub(crate) fn first_gap(log: &LogId, cleaned: Option<Cleaned>) -> Option<Edit> {
     cleaned.is_none().then(|| Edit::Cleaned { log: log.clone(), cleaned: Cleaned::default() })
 }
 
 /// The edit that installs a new file. The old file's release must follow it.
-pub fn replaced(next: &Closed, footer: &SegmentFooter) -> Edit {
+pub(crate) fn replaced(next: &Closed, footer: &SegmentFooter) -> Edit {
     Edit::Replaced {
         segment: next.id.clone(),
         uid: next.uid,

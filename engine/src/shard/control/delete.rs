@@ -9,7 +9,7 @@ use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn trim(&mut self, requested: Offset, reply: Reply<Offset>) {
+    pub(crate) fn trim(&mut self, requested: Offset, reply: Reply<Offset>) {
         let log = self.log();
         let (start, end) = (log.meta.start(), log.appends.durable_end());
         if requested > end {
@@ -22,7 +22,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    pub fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, reply: Reply<Offset>) {
+    pub(crate) fn expire_records(&mut self, start: Offset, epoch: crate::id::Epoch, reply: Reply<Offset>) {
         let log = self.log();
         if epoch != log.meta.epoch() || log.may_follow(&self.core.cx.config) {
             return reply.give(Ok(log.meta.start()));
@@ -30,7 +30,7 @@ impl<D: Disk> Runner<'_, D> {
         self.trim(log.held_from().map_or(start, |held| held.min(start)), reply);
     }
 
-    pub fn shorten(&mut self, start: Offset, reply: Reply<Offset>) {
+    pub(crate) fn shorten(&mut self, start: Offset, reply: Reply<Offset>) {
         let log = self.log();
         if log.is_pinned_below(start) || start > log.appends.durable_end() {
             reply.give(Ok(log.meta.start()));
@@ -43,7 +43,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Trims the oldest segment away. Retention passes the end that it saw, since compaction may have merged it since.
-    pub fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, reply: Reply<()>) {
+    pub(crate) fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, reply: Reply<()>) {
         match self.check_deletion(seq, expected_end) {
             Ok(end) => {
                 let (trimmed, pending) = crate::pending::pair();
@@ -101,7 +101,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Releases the files of a log whose deletion is durable, and fails everything that waits on it.
-    pub fn apply_deletion(&mut self) {
+    pub(crate) fn apply_deletion(&mut self) {
         let (number, log) = (self.number, self.log_mut());
         let mut files: Vec<_> = log.segments.closed().iter().map(ReleasedFile::from).collect();
         files.extend(log.segments.active().map(ReleasedFile::from));

@@ -15,7 +15,7 @@ use strandline_disk::Disk;
 
 const BACKDATES_PER_COMMIT: usize = 64;
 
-pub enum Change {
+pub(crate) enum Change {
     Fence(Offset, Reply<Offset>),
     Unfence(Reply<()>),
     /// The fence between the truncation and the seal of `seal_at`.
@@ -30,7 +30,7 @@ pub enum Change {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn edit(&mut self, change: Change) {
+    pub(crate) fn edit(&mut self, change: Change) {
         let (log, meta) = (self.log().id.clone(), &self.log().meta);
         let durable = self.core.cx.edits.submit(match &change {
             Change::Fence(end, _) | Change::FenceAndSeal(Truncated { end, .. }, _) => {
@@ -64,7 +64,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    pub fn apply(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Fence(until, reply) => {
                 self.apply_fence(until);
@@ -121,7 +121,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    pub fn abort(&mut self, change: Change, error: OperationError) {
+    pub(crate) fn abort(&mut self, change: Change, error: OperationError) {
         self.core.fail_on_flush_error(&error);
         match change {
             Change::Fence(_, reply) => reply.give(Err(error)),
@@ -159,7 +159,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Gives each sealed segment the age of the leader's segment that holds its last record, if that is older.
-    pub fn backdate(&mut self, ages: &[SealAge], reply: Reply<bool>) {
+    pub(crate) fn backdate(&mut self, ages: &[SealAge], reply: Reply<bool>) {
         let now_ms = self.core.cx.seal_time_ms();
         let log = self.log();
         let mut times = Vec::new();
@@ -183,7 +183,7 @@ impl<D: Disk> Runner<'_, D> {
 
     /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest's value
     /// takes precedence.
-    pub fn restamp(&mut self, seq: Seq, reply: Reply<Restamped>) {
+    pub(crate) fn restamp(&mut self, seq: Seq, reply: Reply<Restamped>) {
         let (segment, sealed_at_ms) = match self.log().sealed_segment(seq) {
             Ok(closed) => (closed.id.clone(), closed.sealed_at_ms),
             Err(error) => return reply.give(Err(error)),

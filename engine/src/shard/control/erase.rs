@@ -21,7 +21,7 @@ use std::sync::Arc;
 use strandline_disk::Disk;
 
 /// A log, and the offset below which it is now erased.
-pub type Erased = (LogNumber, OperationResult<Offset>);
+pub(crate) type Erased = (LogNumber, OperationResult<Offset>);
 
 struct KeepAll;
 
@@ -34,7 +34,7 @@ impl CompactionFilter for KeepAll {
 }
 
 impl Control {
-    pub fn erase_trimmed<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
+    pub(crate) fn erase_trimmed<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
         let log = &core.logs[number];
         if log.segments.closed().front().is_some_and(|oldest| oldest.end <= log.meta.start()) && !core.cx.is_closing() {
             // A pin or an error has kept a whole segment.
@@ -56,15 +56,15 @@ impl Control {
     }
 
     /// Such a log keeps its number, since the rewrite sends operations without holding a handle.
-    pub fn is_erasing(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_erasing(&self, number: LogNumber) -> bool {
         self.erasing.contains(&number)
     }
 
-    pub fn erasure_completion(&self) -> Option<Erased> {
+    pub(crate) fn erasure_completion(&self) -> Option<Erased> {
         self.erased.take()
     }
 
-    pub fn complete_erasure<D: Disk>(&mut self, core: &mut Core<D>, (number, result): Erased) {
+    pub(crate) fn complete_erasure<D: Disk>(&mut self, core: &mut Core<D>, (number, result): Erased) {
         self.erasing.remove(&number);
         match result {
             _ if core.cx.is_closing() || core.logs[number].meta.is_deleted() => return,

@@ -14,7 +14,7 @@ use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
 
 /// Records where a segment's copy in the bucket will be.
-pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid, tier }: Uploaded) {
+pub(crate) fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid, tier }: Uploaded) {
     if let Ok(number) = core.logs.find(log)
         && let Some(closed) = core.logs[number].segments.get_mut(seq)
         && closed.uid == uid
@@ -26,7 +26,7 @@ pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid
 
 impl<D: Disk> Runner<'_, D> {
     /// Skips segments that have changed, are trimmed or are being shrunk.
-    pub fn evict(&mut self, mut segments: Vec<Uploaded>, reply: Reply<usize>) {
+    pub(crate) fn evict(&mut self, mut segments: Vec<Uploaded>, reply: Reply<usize>) {
         let (log, shrinking) = (self.log(), self.segments.shrinking(self.number));
         segments.retain(|Uploaded { seq, uid, .. }| {
             let is_same =
@@ -44,7 +44,7 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    pub fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, reply: Reply<usize>) {
+    pub(crate) fn complete_eviction(&mut self, result: OperationResult<Vec<Uploaded>>, reply: Reply<usize>) {
         self.core.fail_on_flush_error(&result);
         let (cache, mut files) = (self.core.cx.common.remote.clone(), Vec::new());
         for Uploaded { seq, tier, .. } in result.iter().flatten() {

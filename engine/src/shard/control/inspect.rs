@@ -18,7 +18,7 @@ use crate::shard::context::descriptors::Descriptors;
 use crate::shard::protocol::{Admitted, Corruption, LogInfo, OperationResult, SegmentInfo, SegmentState, Verified};
 use strandline_disk::{Disk, OpenFile};
 
-pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
+pub(crate) fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
     let idle_bytes =
         |seq| log.segments.idle().filter(|idle| idle.seq == seq).map(|idle| idle.end_position.since(DATA_START));
     let closed = log.segments.closed().iter().map(|closed| SegmentInfo {
@@ -64,13 +64,13 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
 }
 
 /// The size at which the newest segment rolls, or else that of the next one.
-pub fn segment_bytes(log: &Log<Admitted>, config: &CheckedConfig) -> u64 {
+pub(crate) fn segment_bytes(log: &Log<Admitted>, config: &CheckedConfig) -> u64 {
     let idle = log.segments.closed().iter().next_back().filter(|closed| !closed.sealed).map(|closed| closed.size);
     let current = log.segments.active().map(|active| active.size).or(idle);
     current.unwrap_or_else(|| log.next_segment_bytes(config))
 }
 
-pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
+pub(crate) fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
     match closed.sealed {
         true => SegmentState::Sealed,
         false if log.segments.is_idle(closed.id.seq) => SegmentState::Active,
@@ -80,7 +80,7 @@ pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
 }
 
 /// A segment's file. The scrubber asks again after reading it, in case it was removed or replaced.
-pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> OperationResult<Target> {
+pub(crate) fn scrub_target(log: &Log<Admitted>, seq: Seq) -> OperationResult<Target> {
     if log.meta.is_deleted() {
         return Err(OperationError::NoSuchLog { log: log.id.clone() });
     }

@@ -15,13 +15,13 @@ const STEP_SEGMENTS: usize = 2_048;
 const PAUSE_NS: u64 = 1_000_000;
 
 /// Lists those of `logs` that this shard has, at once.
-pub fn list_some<D>(core: &Core<D>, logs: &[LogId]) -> Vec<LogInfo> {
+pub(crate) fn list_some<D>(core: &Core<D>, logs: &[LogId]) -> Vec<LogInfo> {
     let found = logs.iter().filter_map(|id| core.logs.find(id).ok());
     found.map(|number| log_info(&core.logs[number], &core.cx.config)).collect()
 }
 
 /// The latest times of each segment of `logs`, as far as they are known.
-pub fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Latest)> {
+pub(crate) fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Latest)> {
     let mut all = Vec::new();
     for log in logs.iter().filter_map(|id| core.logs.find(id).ok()).map(|number| &core.logs[number]) {
         all.extend(log.segments.closed().iter().map(|closed| (closed.id.clone(), closed.latest)));
@@ -38,27 +38,27 @@ struct Request {
 }
 
 #[derive(Default)]
-pub struct Inventories {
+pub(crate) struct Inventories {
     requests: VecDeque<Request>,
     due_ns: u64,
 }
 
 impl Inventories {
-    pub fn start<D: Disk>(&mut self, core: &Core<D>, reply: Reply<Vec<LogInfo>>, admitted: Admitted) {
+    pub(crate) fn start<D: Disk>(&mut self, core: &Core<D>, reply: Reply<Vec<LogInfo>>, admitted: Admitted) {
         self.requests.push_back(Request { next: 0, listed: Vec::with_capacity(core.logs.len()), reply, admitted });
         self.step(core, true);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    pub fn deadline_ns(&self) -> u64 {
+    pub(crate) fn deadline_ns(&self) -> u64 {
         if self.is_empty() { u64::MAX } else { self.due_ns }
     }
 
     /// The best time for a step is right after a commit was submitted.
-    pub fn step<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, at_once: bool) {
+    pub(crate) fn step<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, at_once: bool) {
         let (now_ns, mut budget) = (cx.now().boot_ns, STEP_SEGMENTS);
         let Some(request) = self.requests.front_mut().filter(|_| at_once || self.due_ns <= now_ns) else { return };
         self.due_ns = if cx.common.services.scheduler.is_busy(now_ns) { now_ns + PAUSE_NS } else { now_ns };

@@ -5,12 +5,12 @@ mod compact;
 mod delete;
 mod edit;
 mod erase;
-pub mod evict;
-pub mod inspect;
-pub mod inventory;
+pub(crate) mod evict;
+pub(crate) mod inspect;
+pub(crate) mod inventory;
 mod quarantine;
 mod repair;
-pub mod replica;
+pub(crate) mod replica;
 mod runner;
 mod snapshot;
 mod truncate;
@@ -30,10 +30,10 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError};
 
-pub use runner::ControlCompletion;
+pub(crate) use runner::ControlCompletion;
 
 /// The components that operations work through.
-pub struct Parts<'a, D> {
+pub(crate) struct Parts<'a, D> {
     pub core: &'a mut Core<D>,
     pub segments: &'a mut Segments,
     pub writer: &'a mut Writer,
@@ -41,7 +41,7 @@ pub struct Parts<'a, D> {
 }
 
 #[derive(Default)]
-pub struct Control {
+pub(crate) struct Control {
     /// In the same order as the entries of each log's gate.
     waiting: HashMap<LogNumber, VecDeque<(Operation, Admitted)>>,
     /// Held by the one truncation that copies a sealed segment. Several could deadlock on the buffer pool.
@@ -53,7 +53,7 @@ pub struct Control {
 }
 
 impl Control {
-    pub fn enqueue<D: Disk>(
+    pub(crate) fn enqueue<D: Disk>(
         &mut self,
         Parts { core, segments, writer, .. }: Parts<'_, D>,
         number: LogNumber,
@@ -96,12 +96,12 @@ impl Control {
         self.waiting.get(&number)?.front().map(|(operation, _)| operation)
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Runs a log's operations that are due. Returns whether its appends may be staged.
-    pub fn run_due<D: Disk>(&mut self, mut parts: Parts<'_, D>, number: LogNumber) -> bool {
+    pub(crate) fn run_due<D: Disk>(&mut self, mut parts: Parts<'_, D>, number: LogNumber) -> bool {
         while !parts.core.logs[number].gate.is_exclusive() {
             let log = &mut parts.core.logs[number];
             if log.gate.has_waiting() && self.peek(number).is_some_and(|next| overtakes_appends(log, next)) {
@@ -122,7 +122,7 @@ impl Control {
     }
 
     /// Fails the operation for which an idle log could not be reopened, so that it does not retry forever.
-    pub fn reopen_failed(&mut self, logs: &mut LogTable, number: LogNumber, source: DiskError) {
+    pub(crate) fn reopen_failed(&mut self, logs: &mut LogTable, number: LogNumber, source: DiskError) {
         if self.peek(number).is_some_and(Operation::needs_active_segment)
             && let Some(operation) = self.dequeue(logs, number)
         {
@@ -130,11 +130,11 @@ impl Control {
         }
     }
 
-    pub fn completion(&self) -> Option<ControlCompletion> {
+    pub(crate) fn completion(&self) -> Option<ControlCompletion> {
         self.mailbox.take()
     }
 
-    pub fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
+    pub(crate) fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
         let number = completion.number;
         Runner::new(self, &mut parts, number).complete(completion);
         if parts.core.logs[number].meta.is_deleted() {

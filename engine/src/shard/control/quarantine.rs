@@ -17,7 +17,7 @@ use crate::shard::context::common::Claim;
 use crate::shard::protocol::{OperationResult, OrphanResponse, QuarantineOutcome};
 use strandline_disk::Disk;
 
-pub struct Quarantine {
+pub(crate) struct Quarantine {
     outgoing: Outgoing,
     end: Offset,
     claim: Claim,
@@ -25,7 +25,7 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    pub fn edits(&self, meta: &Meta) -> Vec<Edit> {
+    pub(crate) fn edits(&self, meta: &Meta) -> Vec<Edit> {
         let FileRelease { uid, record: ReleasedRecord { segment, generation, reason, hold_until_ms }, .. } =
             self.outgoing.release.clone();
         let trim =
@@ -33,13 +33,13 @@ impl Quarantine {
         vec![trim, Edit::Released { segment, uid, generation, reason, hold_until_ms }]
     }
 
-    pub fn refuse(self, error: OperationError) {
+    pub(crate) fn refuse(self, error: OperationError) {
         self.reply.give(Err(error.into()));
     }
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn quarantine(
+    pub(crate) fn quarantine(
         &mut self,
         seq: Seq,
         uid: Uid,
@@ -89,7 +89,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// The log forgets the segment before its directory moves, so that no read looks for it.
-    pub fn move_to_trash(&mut self, quarantine: Quarantine) {
+    pub(crate) fn move_to_trash(&mut self, quarantine: Quarantine) {
         let (env, uid) = (self.core.cx.env(), quarantine.outgoing.release.uid);
         self.log_mut().segments.remove([(quarantine.outgoing.release.record.segment.seq, uid)]);
         self.log_mut().trim(quarantine.end);
@@ -101,7 +101,7 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    pub fn complete_quarantine(
+    pub(crate) fn complete_quarantine(
         &mut self,
         Quarantine { outgoing, claim, reply, .. }: Quarantine,
         result: OperationResult<()>,

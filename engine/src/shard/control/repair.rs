@@ -34,7 +34,7 @@ struct Rebuilt {
     provenance: Option<Provenance>,
 }
 
-pub struct RepairDone {
+pub(crate) struct RepairDone {
     old: Closed,
     fenced: bool,
     result: OperationResult<Option<Rebuilt>>,
@@ -42,7 +42,7 @@ pub struct RepairDone {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, reply: Reply<Repaired>) {
+    pub(crate) fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, reply: Reply<Repaired>) {
         let (log, cx) = (self.log(), &self.core.cx);
         if log.segments.is_active(seq) || log.segments.is_idle(seq) {
             return reply.give(Err(OperationError::NotSealed { segment: log.segment_id(seq) }));
@@ -79,7 +79,7 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    pub fn complete_repair(&mut self, RepairDone { old, fenced, result, reply }: RepairDone) {
+    pub(crate) fn complete_repair(&mut self, RepairDone { old, fenced, result, reply }: RepairDone) {
         self.log_mut().gate.set_linking(false);
         if let Some(closed) = self.log_mut().segments.get_mut(old.id.seq) {
             closed.fenced |= fenced;

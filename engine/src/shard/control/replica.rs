@@ -16,11 +16,11 @@ use strandline_disk::Disk;
 const SAVE_INTERVAL_NS: u64 = 1_000_000_000;
 const WATERMARKS_PER_COMMIT: usize = 256;
 
-pub type ReplicaReply = Answer<Result<Offset, ReplicationError>>;
+pub(crate) type ReplicaReply = Answer<Result<Offset, ReplicationError>>;
 
 impl Control {
     /// Rejects an append of a stale epoch, and queues the start of a new epoch ahead of its append.
-    pub fn claim_epoch<D: Disk>(
+    pub(crate) fn claim_epoch<D: Disk>(
         &mut self,
         parts: Parts<'_, D>,
         number: LogNumber,
@@ -50,7 +50,7 @@ impl Control {
 
 impl<D: Disk> Runner<'_, D> {
     /// Earlier appends are durable by now and later ones wait, so an epoch never starts past the durable end.
-    pub fn change_replica(&mut self, change: ReplicaChange, reply: ReplicaReply) {
+    pub(crate) fn change_replica(&mut self, change: ReplicaChange, reply: ReplicaReply) {
         let (log, end, current) =
             (self.log().id.clone(), self.log().appends.staged_end(), self.log().shared.replica.epoch());
         let entry = match change {
@@ -78,7 +78,7 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
-    pub fn complete_replica(&mut self, result: OperationResult<Edit>, reply: ReplicaReply) {
+    pub(crate) fn complete_replica(&mut self, result: OperationResult<Edit>, reply: ReplicaReply) {
         let log = self.log_mut();
         match result {
             Ok(Edit::LeaderEpoch { epoch, start, .. }) => {
@@ -112,7 +112,7 @@ impl<D: Disk> Runner<'_, D> {
 
 /// Sets the timer for a high watermark that has risen. The first rise is saved at once: until then, a crash leaves a log
 /// that seems to have no acknowledged record.
-pub fn schedule_watermark<D: Disk>(Core { logs, cx, .. }: &mut Core<D>, number: LogNumber) {
+pub(crate) fn schedule_watermark<D: Disk>(Core { logs, cx, .. }: &mut Core<D>, number: LogNumber) {
     let log = &logs[number];
     let now_ns = cx.now().boot_ns;
     let is_first = log.meta.saved_watermark == Some(Offset(0)) && !log.gate.is_exclusive();
@@ -122,14 +122,14 @@ pub fn schedule_watermark<D: Disk>(Core { logs, cx, .. }: &mut Core<D>, number: 
     }
 }
 
-pub fn checkpoint_watermarks<D: Disk>(core: &mut Core<D>, slots: std::ops::Range<usize>) {
+pub(crate) fn checkpoint_watermarks<D: Disk>(core: &mut Core<D>, slots: std::ops::Range<usize>) {
     let numbers = slots.map(|slot| core.logs.number_in(slot));
     let replicated = numbers.filter(|number| core.logs[*number].shared.replica.high_watermark().is_some());
     save_watermarks(core, replicated.collect());
 }
 
 /// Saves those of the logs' high watermarks that have moved. Losing this only makes a log restart with a lower one.
-pub fn save_watermarks<D: Disk>(core: &mut Core<D>, numbers: Vec<LogNumber>) {
+pub(crate) fn save_watermarks<D: Disk>(core: &mut Core<D>, numbers: Vec<LogNumber>) {
     let mut entries = Vec::new();
     for number in numbers {
         let log = &mut core.logs[number];
@@ -153,7 +153,7 @@ pub fn save_watermarks<D: Disk>(core: &mut Core<D>, numbers: Vec<LogNumber>) {
 }
 
 /// Lowers epochs and high watermarks that lie past a log's recovered end, which only damage or repair can cause.
-pub fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Edit> {
+pub(crate) fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Edit> {
     let mut entries = Vec::new();
     for number in logs.numbers() {
         let log = &mut logs[number];

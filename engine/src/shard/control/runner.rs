@@ -21,18 +21,18 @@ use crate::shard::segments::Segments;
 use std::future::Future;
 use strandline_disk::Disk;
 
-pub type Reply<T> = Answer<OperationResult<T>>;
+pub(crate) type Reply<T> = Answer<OperationResult<T>>;
 
 /// What an operation's task holds up.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Blocks {
+pub(crate) enum Blocks {
     AppendsAndOperations,
     Operations,
     Nothing,
 }
 
 #[expect(clippy::large_enum_variant, reason = "always boxed")]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Edited(Change, OperationResult<()>),
     Truncated(TruncationDone),
     Replica(OperationResult<Edit>, super::replica::ReplicaReply),
@@ -45,14 +45,14 @@ pub enum Outcome {
     Evicted(OperationResult<Vec<Uploaded>>, Reply<usize>),
 }
 
-pub struct ControlCompletion {
+pub(crate) struct ControlCompletion {
     pub(super) number: LogNumber,
     blocked: Blocks,
     outcome: Box<Outcome>,
 }
 
 /// An operation's access to its log and to the other components.
-pub struct Runner<'a, D> {
+pub(crate) struct Runner<'a, D> {
     pub control: &'a mut Control,
     pub core: &'a mut Core<D>,
     pub segments: &'a mut Segments,
@@ -61,7 +61,7 @@ pub struct Runner<'a, D> {
 }
 
 impl<'a, D: Disk> Runner<'a, D> {
-    pub fn new(
+    pub(crate) fn new(
         control: &'a mut Control,
         Parts { core, segments, reader, .. }: &'a mut Parts<'_, D>,
         number: LogNumber,
@@ -69,19 +69,19 @@ impl<'a, D: Disk> Runner<'a, D> {
         Runner { control, core, segments, reader, number }
     }
 
-    pub fn log(&self) -> &Log<Admitted> {
+    pub(crate) fn log(&self) -> &Log<Admitted> {
         &self.core.logs[self.number]
     }
 
-    pub fn log_mut(&mut self) -> &mut Log<Admitted> {
+    pub(crate) fn log_mut(&mut self) -> &mut Log<Admitted> {
         &mut self.core.logs[self.number]
     }
 
-    pub fn invalidate_caches(&mut self, end: Option<Offset>) {
+    pub(crate) fn invalidate_caches(&mut self, end: Option<Offset>) {
         self.log().shared.tail.invalidate(end);
     }
 
-    pub fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {
+    pub(crate) fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {
         let number = self.number;
         let task = futures_util::FutureExt::map(boxed(task), move |outcome| ControlCompletion {
             number,
@@ -99,7 +99,7 @@ impl<'a, D: Disk> Runner<'a, D> {
         self.core.cx.spawn(&self.control.mailbox, task);
     }
 
-    pub fn start(&mut self, operation: Operation) {
+    pub(crate) fn start(&mut self, operation: Operation) {
         let log = self.log();
         if log.meta.is_deleted() {
             return match operation {
@@ -163,7 +163,7 @@ impl<'a, D: Disk> Runner<'a, D> {
         }
     }
 
-    pub fn complete(&mut self, ControlCompletion { blocked, outcome, .. }: ControlCompletion) {
+    pub(crate) fn complete(&mut self, ControlCompletion { blocked, outcome, .. }: ControlCompletion) {
         match blocked {
             Blocks::AppendsAndOperations => self.log_mut().gate.set_exclusive(false),
             Blocks::Operations => self.log_mut().gate.set_background_operation(false),

@@ -18,7 +18,7 @@ use std::ops::Range;
 use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn link(&mut self, snapshot: Name, earlier: SegmentMap, reply: Reply<Linked>) {
+    pub(crate) fn link(&mut self, snapshot: Name, earlier: SegmentMap, reply: Reply<Linked>) {
         self.segments.cancel_shrinks(self.number, |_| true);
         let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
         let Log { meta, shared, appends, next, gate, .. } = self.log_mut();

@@ -31,7 +31,7 @@ use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, files, transfer};
 
-pub enum AfterTruncation {
+pub(crate) enum AfterTruncation {
     Respond(Reply<Truncated>),
     /// Fence the log and seal what is left.
     Seal(Reply<Sealed>),
@@ -53,7 +53,7 @@ enum Remainder {
     Rewritten(Closed),
 }
 
-pub struct TruncationDone {
+pub(crate) struct TruncationDone {
     result: OperationResult<(Cut, Remainder)>,
     released: Vec<ReleasedFile>,
     submitted: bool,
@@ -61,7 +61,7 @@ pub struct TruncationDone {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn truncate(&mut self, requested: Offset, then: AfterTruncation) {
+    pub(crate) fn truncate(&mut self, requested: Offset, then: AfterTruncation) {
         let log = self.log();
         let (id, start, end, epoch) = (log.id.clone(), log.meta.start(), log.appends.end(), log.meta.epoch());
         if requested < start {
@@ -92,7 +92,7 @@ impl<D: Disk> Runner<'_, D> {
 
     /// Drops all records and leader epochs, and moves the log to `start`, in one commit. It keeps `epoch` as
     /// that of the record before `start`.
-    pub fn reset(&mut self, start: Offset, epoch: u64, reply: Reply<Truncated>) {
+    pub(crate) fn reset(&mut self, start: Offset, epoch: u64, reply: Reply<Truncated>) {
         let (log, id) = (self.log(), || self.log().id.clone());
         if start > OFFSET_MAX {
             return reply.give(Err(OperationError::OutOfRange {
@@ -129,7 +129,7 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
-    pub fn complete_truncation(&mut self, TruncationDone { result, released, submitted, then }: TruncationDone) {
+    pub(crate) fn complete_truncation(&mut self, TruncationDone { result, released, submitted, then }: TruncationDone) {
         self.log_mut().gate.set_truncating(false);
         self.core.fail_on_flush_error(&result);
         if let (Err(error), true) = (&result, submitted) {
@@ -181,7 +181,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     /// Fails the log if an edit may be durable despite `error`. Only the next open can tell.
-    pub fn fail_if_uncertain(&mut self, error: &OperationError) {
+    pub(crate) fn fail_if_uncertain(&mut self, error: &OperationError) {
         if let OperationError::Manifest(error @ (ManifestError::Disk(_) | ManifestError::Gone)) = error {
             let source = as_disk_error(error);
             tracing::error!(log = %self.log().id, %source, "outcome of a manifest change is unknown until the store is reopened");

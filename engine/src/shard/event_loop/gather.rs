@@ -18,7 +18,7 @@ const TAKE_INTERVAL_NS: u64 = 3_000;
 const COPY_BOUND_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Default)]
-pub struct Gathering {
+pub(crate) struct Gathering {
     pause_ns: u64,
     /// How long a lone appender (one whose append is alone in its commit) may poll for its acknowledgement.
     lone_poll: Duration,
@@ -31,7 +31,7 @@ pub struct Gathering {
 }
 
 impl Gathering {
-    pub fn note_commands(&mut self, now_ns: u64) {
+    pub(crate) fn note_commands(&mut self, now_ns: u64) {
         if let Some(since_ns) = self.lone_since_ns.take() {
             self.lone_returns = now_ns <= since_ns + FIRST_CALLER_PAUSES * self.pause_ns;
         }

@@ -14,7 +14,7 @@ use strandline_disk::{Disk, DiskError, Wait};
 const BUSY_SLEEP_NS: u64 = 5_000_000;
 
 #[derive(Default)]
-pub struct IdlePolicy {
+pub(crate) struct IdlePolicy {
     /// Callers do not wake the shard until no commit is in flight.
     doorbell_muted: bool,
     /// A recent append needed a prompt turn, and the next probably will too.

@@ -3,7 +3,7 @@
 mod dispatch;
 mod gather;
 mod idle;
-pub mod open;
+pub(crate) mod open;
 mod reservations;
 
 use super::control::inventory::Inventories;

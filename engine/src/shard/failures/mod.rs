@@ -11,7 +11,7 @@ use crate::shard::protocol::LogNumber;
 use strandline_disk::{DiskError, Errno, OperationKind, Position};
 
 /// An error or result that may stand for a failed flush.
-pub trait FlushOutcome {
+pub(crate) trait FlushOutcome {
     fn failed_flush(&self) -> Option<&DiskError>;
 }
 
@@ -58,13 +58,13 @@ impl<T, E: FlushOutcome> FlushOutcome for Result<T, E> {
 
 /// How many of the store's failed flushes this shard has acted on.
 #[derive(Default)]
-pub struct Failures {
+pub(crate) struct Failures {
     seen: u64,
 }
 
 impl Failures {
     /// Acts on a failed flush of this shard, and reports it to the other shards.
-    pub fn flush_failed<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
+    pub(crate) fn flush_failed<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
         if !source.is_without_room() {
             self.seen = cx.common.failures.note(source, self.seen);
             fail_logs_with_direct_writes(cx, logs, source);
@@ -72,7 +72,7 @@ impl Failures {
     }
 
     /// Acts on flushes that failed on other threads.
-    pub fn catch_up<D>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
+    pub(crate) fn catch_up<D>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
         if let Some((seen, source)) = cx.common.failures.since(self.seen) {
             self.seen = seen;
             fail_logs_with_direct_writes(cx, logs, &source);
@@ -89,7 +89,7 @@ fn fail_logs_with_direct_writes<D>(cx: &Context<D>, logs: &mut LogTable, source:
 }
 
 /// Fails a log whose writes a failed flush may have dropped.
-pub fn fail_unflushed<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, source: &DiskError) {
+pub(crate) fn fail_unflushed<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, source: &DiskError) {
     let log = &mut logs[number];
     if !source.is_without_room() {
         log.health.make_permanent();
@@ -101,7 +101,13 @@ pub fn fail_unflushed<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber
 }
 
 /// Fails a log whose files may no longer match its state in memory.
-pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, source: &DiskError, transient: bool) {
+pub(crate) fn fail_log<D>(
+    cx: &Context<D>,
+    logs: &mut LogTable,
+    number: LogNumber,
+    source: &DiskError,
+    transient: bool,
+) {
     let log = &mut logs[number];
     let (seq, position) = match log.segments.active() {
         Some(active) => (active.id.seq, active.durable_end()),
@@ -113,7 +119,7 @@ pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, sour
 }
 
 /// Responds to all appends of a failed log, except those whose write is still in flight.
-pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
+pub(crate) fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
     let log = &mut logs[number];
     let Some(failure) = log.health.failure().cloned().map(Box::new) else { return };
     cx.queue.faults.set_failure(&log.shared, Some(&failure.source));
@@ -124,7 +130,7 @@ pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) 
 }
 
 /// Reports a manifest error where only a disk error fits. A full manifest becomes ENOSPC.
-pub fn as_disk_error(error: &ManifestError) -> DiskError {
+pub(crate) fn as_disk_error(error: &ManifestError) -> DiskError {
     match error {
         ManifestError::Disk(source) | ManifestError::ReadOnly(source) => source.clone(),
         ManifestError::Full { .. } => {

@@ -39,7 +39,7 @@ const SEARCH_PAUSE_NS: u64 = 1_000;
 type Candidates = VecDeque<(u64, LogNumber)>;
 
 /// Asks for durable markers on the first `count` of `logs` that can take one.
-pub struct MarkPlan {
+pub(crate) struct MarkPlan {
     pub logs: Vec<LogNumber>,
     pub count: usize,
 }
@@ -51,7 +51,7 @@ struct Stall {
 }
 
 #[derive(Default)]
-pub struct FileCache {
+pub(crate) struct FileCache {
     /// Rolled segments whose files may be open for reads.
     loaded: BTreeSet<(LogNumber, Seq)>,
     /// Logs that may have an active or next segment open.
@@ -71,14 +71,14 @@ pub struct FileCache {
 
 impl FileCache {
     /// Notes that a log may have opened its active or next segment.
-    pub fn note_open(&mut self, logs: &LogTable, number: LogNumber) {
+    pub(crate) fn note_open(&mut self, logs: &LogTable, number: LogNumber) {
         if logs[number].has_open_files() {
             self.open_logs.insert(number);
         }
     }
 
     /// Notes that a rolled segment's file was opened for reads.
-    pub fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
+    pub(crate) fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
         let most = (2 * logs.len().next_power_of_two().max(SHARES_MIN / 2)).min(LOADED_MAX);
         if self.loaded.insert((number, seq)) && self.loaded.len() > most {
             self.prune_loaded(logs);
@@ -86,12 +86,12 @@ impl FileCache {
         }
     }
 
-    pub fn forget(&mut self, number: LogNumber) {
+    pub(crate) fn forget(&mut self, number: LogNumber) {
         self.open_logs.remove(&number);
     }
 
     /// Evicts files for tasks that wait for descriptors. Returns whether a task was woken.
-    pub fn serve_waiters<D: Disk>(&mut self, cx: &Context<D>, logs: &mut LogTable) -> bool {
+    pub(crate) fn serve_waiters<D: Disk>(&mut self, cx: &Context<D>, logs: &mut LogTable) -> bool {
         self.handle_shortages(cx, logs);
         let (descriptors, now_ns) = (&cx.descriptors, cx.now().boot_ns);
         let mut granted = descriptors.grant();
@@ -124,7 +124,7 @@ impl FileCache {
 
     /// Whether [`FileCache::serve_waiters`] has anything to do.
     #[inline]
-    pub fn has_work<D>(&self, cx: &Context<D>) -> bool {
+    pub(crate) fn has_work<D>(&self, cx: &Context<D>) -> bool {
         cx.descriptors.has_waiters()
             || cx.descriptors.is_limited()
             || cx.descriptors.shortages() != self.seen_shortages
@@ -132,7 +132,7 @@ impl FileCache {
     }
 
     /// When [`FileCache::serve_waiters`] must run again, in ns since boot.
-    pub fn deadline_ns(&self, descriptors: &Descriptors) -> u64 {
+    pub(crate) fn deadline_ns(&self, descriptors: &Descriptors) -> u64 {
         let Some(stall) = &self.stall else { return u64::MAX };
         let mut deadline_ns = stall.checked_at_ns.saturating_add(CHECK_NS);
         if descriptors.is_limited() {
@@ -236,7 +236,7 @@ impl FileCache {
     /// The logs that should get a durable marker now, so that the next eviction need not wait. There is one plan at a
     /// time.
     #[inline]
-    pub fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
+    pub(crate) fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
         let count = Some(std::mem::take(&mut self.marks_wanted)).filter(|count| *count > 0)?;
         self.marked.retain(|number| !logs[*number].is_settled());
         let candidates = self.marked.is_empty().then(|| {
@@ -245,20 +245,20 @@ impl FileCache {
         Some(MarkPlan { logs: candidates.into_iter().map(|(_, number)| number).collect(), count })
     }
 
-    pub fn note_marked(&mut self, logs: Vec<LogNumber>) {
+    pub(crate) fn note_marked(&mut self, logs: Vec<LogNumber>) {
         self.marked = logs;
     }
 }
 
 /// Starts the timer for [`close_unused`].
-pub fn schedule_close<D: Disk>(cx: &mut Context<D>, number: LogNumber) {
+pub(crate) fn schedule_close<D: Disk>(cx: &mut Context<D>, number: LogNumber) {
     if let Some(after) = cx.config.idle_close_after {
         cx.set_timer(number, Timer::Close, after);
     }
 }
 
 /// Closes a log's files that were not used for `idle_close_after`. Returns whether it had no appends for that long.
-pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, number: LogNumber) -> bool {
+pub(crate) fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, number: LogNumber) -> bool {
     let Some(after) = cx.config.idle_close_after else { return false };
     let is_stale = cx.elapsed_since(log.appends.last_commit_ns()) >= after;
     let is_unused = is_stale && !log.appends.has_queued();
@@ -284,7 +284,7 @@ pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, numbe
 }
 
 /// Opens a rolled segment's file and loads its index, within the descriptor budget.
-pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, DiskError> {
+pub(crate) async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, DiskError> {
     if let Some(loaded) = &closed.loaded {
         return Ok(loaded.clone());
     }
@@ -296,7 +296,7 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
 }
 
 /// The active segment's file, which is opened if necessary.
-pub fn open_active<D: Disk>(
+pub(crate) fn open_active<D: Disk>(
     env: &Rc<Env<D>>,
     active: &Active,
 ) -> impl Future<Output = Result<File, DiskError>> + use<D> {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 impl LogTable {
     /// Leaves the logs with the queue, or closes them if no shard will follow.
-    pub fn hand_over(&self, queue: &Queue) {
+    pub(crate) fn hand_over(&self, queue: &Queue) {
         if !queue.outlives_shard() {
             return self.iter().for_each(|log| log.shared.close());
         }
@@ -24,7 +24,11 @@ impl LogTable {
     }
 
     /// Adds the recovered logs, and returns their numbers. Logs that callers have handles to keep their old numbers.
-    pub fn take_over(&mut self, queue: &Queue, logs: impl Iterator<Item = Box<Log<Admitted>>>) -> Vec<LogNumber> {
+    pub(crate) fn take_over(
+        &mut self,
+        queue: &Queue,
+        logs: impl Iterator<Item = Box<Log<Admitted>>>,
+    ) -> Vec<LogNumber> {
         // A copy, since this shard may yet fail to start.
         let mut survivors: BTreeMap<_, _> = queue.handover().logs.clone();
         for _ in 0..queue.handover().numbers {

@@ -27,7 +27,7 @@ const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 
 /// The outcome of recording a new log in the manifest, with its incarnation.
-pub type Created = (LogId, Result<NonZeroU64, ManifestError>);
+pub(crate) type Created = (LogId, Result<NonZeroU64, ManifestError>);
 
 struct Slot {
     /// That of its present or last log.
@@ -37,7 +37,7 @@ struct Slot {
 }
 
 /// Slots are reused, but numbers are not: a late request for a freed log finds a deleted placeholder.
-pub struct LogTable {
+pub(crate) struct LogTable {
     slots: Vec<Slot>,
     /// The next number of each free slot.
     free: Vec<LogNumber>,
@@ -78,7 +78,7 @@ impl std::ops::IndexMut<LogNumber> for LogTable {
 }
 
 impl LogTable {
-    pub fn new() -> LogTable {
+    pub(crate) fn new() -> LogTable {
         let id = LogId { topic: Topic::new("deleted").expect("a valid name"), partition: RangeNumber::default() };
         let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
         placeholder.delete();
@@ -87,15 +87,15 @@ impl LogTable {
     }
 
     /// The number of each slot. This visits them all.
-    pub fn numbers(&self) -> std::vec::IntoIter<LogNumber> {
+    pub(crate) fn numbers(&self) -> std::vec::IntoIter<LogNumber> {
         Vec::from_iter(self.slots.iter().map(|slot| slot.number)).into_iter()
     }
 
-    pub fn slots(&self) -> usize {
+    pub(crate) fn slots(&self) -> usize {
         self.slots.len()
     }
 
-    pub fn number_in(&self, slot: usize) -> LogNumber {
+    pub(crate) fn number_in(&self, slot: usize) -> LogNumber {
         self.slots[slot].number
     }
 
@@ -113,26 +113,26 @@ impl LogTable {
     }
 
     /// The number of live logs.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.numbers.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Log<Admitted>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Log<Admitted>> {
         self.slots.iter().filter_map(|slot| slot.log.as_deref())
     }
 
     /// The logs of one topic, or all.
-    pub fn ids(&self, topic: Option<Topic>) -> Vec<LogId> {
+    pub(crate) fn ids(&self, topic: Option<Topic>) -> Vec<LogId> {
         let Some(topic) = topic else { return self.numbers.keys().cloned().collect() };
         let from = self.numbers.range(LogId { topic: topic.clone(), partition: RangeNumber::default() }..);
         from.map(|(id, _)| id).take_while(|id| id.topic == topic).cloned().collect()
     }
 
-    pub fn find(&self, id: &LogId) -> Result<LogNumber, OperationError> {
+    pub(crate) fn find(&self, id: &LogId) -> Result<LogNumber, OperationError> {
         self.numbers.get(id).copied().ok_or_else(|| OperationError::NoSuchLog { log: id.clone() })
     }
 
-    pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
+    pub(crate) fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
         log.shared.set_end_known(log.health.unreadable().is_none());
         let number = self.free.pop().unwrap_or_else(|| self.add_slot());
         self.place(number, log);
@@ -141,41 +141,41 @@ impl LogTable {
 
     /// Queues a log for the event loop to run its operations and stage its appends.
     #[inline]
-    pub fn schedule(&mut self, number: LogNumber) {
+    pub(crate) fn schedule(&mut self, number: LogNumber) {
         if !std::mem::replace(&mut self.slots[number.slot()].scheduled, true) {
             self.ready.push_back(number.slot());
         }
     }
 
     /// Schedules a log if an operation is waiting on it.
-    pub fn wake_operations(&mut self, number: LogNumber) {
+    pub(crate) fn wake_operations(&mut self, number: LogNumber) {
         if self[number].gate.has_waiting() {
             self.schedule(number);
         }
     }
 
-    pub fn scheduled(&self) -> usize {
+    pub(crate) fn scheduled(&self) -> usize {
         self.ready.len()
     }
 
-    pub fn all_scheduled(&self) -> Vec<LogNumber> {
+    pub(crate) fn all_scheduled(&self) -> Vec<LogNumber> {
         self.ready.iter().map(|slot| self.number_in(*slot)).collect()
     }
 
-    pub fn pop_scheduled(&mut self) -> Option<LogNumber> {
+    pub(crate) fn pop_scheduled(&mut self) -> Option<LogNumber> {
         let slot = &mut self.slots[self.ready.pop_front()?];
         slot.scheduled = false;
         Some(slot.number)
     }
 
     /// Rejects a log's queued appends after the first `kept`.
-    pub fn reject_queued<D>(&mut self, cx: &Context<D>, number: LogNumber, kept: usize, error: &AppendError) {
+    pub(crate) fn reject_queued<D>(&mut self, cx: &Context<D>, number: LogNumber, kept: usize, error: &AppendError) {
         self[number].reject_queued(kept, error, &cx.queue.counters.lost, &mut cx.ledger());
         self.wake_operations(number);
     }
 
     /// Opens a log, or starts creating it. Returns its number if it exists.
-    pub fn open<D: Disk>(
+    pub(crate) fn open<D: Disk>(
         &mut self,
         cx: &Context<D>,
         id: LogId,
@@ -209,12 +209,12 @@ impl LogTable {
         None
     }
 
-    pub fn completion(&self) -> Option<Created> {
+    pub(crate) fn completion(&self) -> Option<Created> {
         self.mailbox.take()
     }
 
     /// Adds a log that the manifest has recorded. Its callers wait on until [`LogTable::finish_creation`].
-    pub fn complete<D>(&mut self, cx: &Context<D>, (id, result): Created) -> Option<LogNumber> {
+    pub(crate) fn complete<D>(&mut self, cx: &Context<D>, (id, result): Created) -> Option<LogNumber> {
         let error = match result {
             Ok(incarnation) => {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
@@ -242,7 +242,7 @@ impl LogTable {
     }
 
     /// Counts a creation, and returns whether it is one of many that a caller makes.
-    pub fn extends_burst(&mut self, number: LogNumber, now_ns: u64) -> bool {
+    pub(crate) fn extends_burst(&mut self, number: LogNumber, now_ns: u64) -> bool {
         let topic = &self[number].id.topic;
         if (BURST_LOGS as usize..=BULK_LOGS).contains(&self.creating.len())
             && self.creating.keys().any(|id| id.topic != *topic)
@@ -258,7 +258,7 @@ impl LogTable {
     }
 
     /// Hands a new log to its callers, normally once its first segment is prepared, so that their first append is fast.
-    pub fn finish_creation(&mut self, number: LogNumber) {
+    pub(crate) fn finish_creation(&mut self, number: LogNumber) {
         let shared = self[number].shared.clone();
         self.respond(&shared.id.clone(), &Ok(OpenedLog { number, shared }));
     }
@@ -270,7 +270,7 @@ impl LogTable {
     }
 
     /// Frees the name of a deleted log. Its memory is freed by [`LogTable::reap`].
-    pub fn remove(&mut self, number: LogNumber) {
+    pub(crate) fn remove(&mut self, number: LogNumber) {
         let log = &mut self[number];
         // From here on only callers' handles hold the old shared state.
         let shared = std::mem::replace(&mut log.shared, Arc::new(SharedLog::new(log.id.clone())));
@@ -281,7 +281,7 @@ impl LogTable {
 
     /// Frees a few deleted logs that have no handles and no work left, and returns their numbers.
     #[inline]
-    pub fn reap(&mut self, is_in_use: impl Fn(LogNumber) -> bool) -> Vec<LogNumber> {
+    pub(crate) fn reap(&mut self, is_in_use: impl Fn(LogNumber) -> bool) -> Vec<LogNumber> {
         let mut freed = Vec::new();
         for _ in 0..self.deleted.len().min(REAPED_PER_TURN) {
             let Some((number, handles)) = self.deleted.pop_front() else { break };
@@ -300,7 +300,7 @@ impl LogTable {
     }
 
     #[cfg(feature = "simulation")]
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         for (number, Slot { log, scheduled, .. }) in self.numbers().zip(&self.slots) {
             let queued = self.ready.iter().filter(|ready| **ready == number.slot()).count();
             assert_eq!(queued, usize::from(*scheduled), "log {} is not queued as marked", number.slot());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The state of a log that recovery cannot rebuild.
 #[derive(Clone)]
-pub struct Survivor {
+pub(crate) struct Survivor {
     pub number: LogNumber,
     pub shared: Arc<SharedLog>,
     pub options: LogOptions,
@@ -18,7 +18,7 @@ pub struct Survivor {
 }
 
 #[derive(Default)]
-pub struct Handover {
+pub(crate) struct Handover {
     /// The count of slots in the table of logs.
     pub numbers: usize,
     pub logs: BTreeMap<LogId, Survivor>,
@@ -28,7 +28,7 @@ pub struct Handover {
 
 impl Handover {
     /// Registers a log before the store's first open.
-    pub fn expect(&mut self, id: &LogId) -> &Survivor {
+    pub(crate) fn expect(&mut self, id: &LogId) -> &Survivor {
         self.logs.entry(id.clone()).or_insert_with(|| {
             self.numbers += 1;
             Survivor {

@@ -22,8 +22,6 @@ pub use queue::*;
 pub use read::*;
 pub use room::Room;
 
-pub use operation::ReplicaChange;
-
 /// The shard that runs a log. Nothing on disk depends on this mapping.
 pub(crate) fn shard_of(log: &crate::id::LogId, shards: usize) -> usize {
     let topic = crate::format::checksum::crc32c(log.topic.as_bytes());

@@ -61,7 +61,7 @@ pub struct Unverified {
     keys: Option<Box<(Decryptor, Arc<SharedLog>)>>,
 }
 
-pub type RawResponse = Result<Unverified, ReadError>;
+pub(crate) type RawResponse = Result<Unverified, ReadError>;
 
 impl Unverified {
     #[must_use]
@@ -171,7 +171,7 @@ fn first_corrupt(batches: &[StoredBatch]) -> Option<usize> {
 ///
 /// # Errors
 /// As [`verified`], or the first batch's key is missing.
-pub fn decrypted(reply: RawResponse) -> ReadResponse {
+pub(crate) fn decrypted(reply: RawResponse) -> ReadResponse {
     let mut unverified = reply?;
     if !unverified.batches().iter().any(|batch| batch.header().is_encrypted()) {
         return verified(Ok(unverified));
@@ -218,13 +218,13 @@ pub enum SeekMatch {
     },
 }
 
-pub type SeekResponse = Result<SeekMatch, ReadError>;
+pub(crate) type SeekResponse = Result<SeekMatch, ReadError>;
 
 /// Resolves a lookup to an offset, verifying and decoding the batch if needed.
 ///
 /// # Errors
 /// The lookup's error.
-pub fn offset_of(reply: SeekResponse) -> Result<Offset, ReadError> {
+pub(crate) fn offset_of(reply: SeekResponse) -> Result<Offset, ReadError> {
     let (read, time_ms, from) = match reply? {
         SeekMatch::At(offset) => return Ok(offset),
         SeekMatch::Within { read, time_ms, from } => (decrypted(Ok(read))?, time_ms, from),

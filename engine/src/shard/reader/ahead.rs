@@ -44,7 +44,7 @@ struct Followed {
 }
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     cursors: BTreeMap<(LogNumber, Offset), Cursor>,
     /// Oldest first, with each cursor's `total`.
     order: VecDeque<((LogNumber, Offset), u64)>,
@@ -54,7 +54,7 @@ pub struct History {
 
 impl History {
     /// The bandwidth need of the reader at `offset`, in a log to which `appended` bytes have been appended.
-    pub fn need(&mut self, log: LogNumber, offset: Offset, appended: u64, now_ns: u64) -> SharedNeed {
+    pub(crate) fn need(&mut self, log: LogNumber, offset: Offset, appended: u64, now_ns: u64) -> SharedNeed {
         let followed = self.logs.entry(log).or_insert_with(|| Followed {
             rate: AppendRate::new(appended, now_ns),
             need: Rc::new(Need::starting_at(now_ns).into()),
@@ -66,17 +66,17 @@ impl History {
         shared.clone()
     }
 
-    pub fn forget(&mut self, log: LogNumber) {
+    pub(crate) fn forget(&mut self, log: LogNumber) {
         self.logs.remove(&log);
     }
 
     /// The position of `offset` in a file, if a read ended there. It saves the search from an index entry.
-    pub fn position(&self, log: LogNumber, offset: Offset, file: FileKey) -> Option<Position> {
+    pub(crate) fn position(&self, log: LogNumber, offset: Offset, file: FileKey) -> Option<Position> {
         self.cursors.get(&(log, offset)).filter(|cursor| cursor.file == file).map(|cursor| cursor.position)
     }
 
     /// Records a read, and returns how many bytes to read ahead of it. Concurrent readers share `budget`.
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         log: LogNumber,
         (offsets, is_log_start): (Range<Offset>, bool),
@@ -118,7 +118,7 @@ impl History {
 }
 
 /// How far all readers together, and one of them, may read ahead of `offset`.
-pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64) {
+pub(crate) fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64) {
     let log = &core.logs[number];
     match locate(log, offset, false) {
         Ok(ReadStart::Closed(index)) if log.segments.closed()[index].evicted.is_some() => {
@@ -132,7 +132,7 @@ pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64
 }
 
 /// A segment that was opened to read `bytes` ahead from `offset`.
-pub struct Opened {
+pub(crate) struct Opened {
     number: LogNumber,
     version: SegmentVersion,
     loaded: Option<Rc<Loaded>>,

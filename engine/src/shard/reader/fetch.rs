@@ -27,30 +27,30 @@ use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 #[derive(Clone, Copy, Debug)]
-pub struct ReadRange {
+pub(crate) struct ReadRange {
     pub offset: Offset,
     pub bytes: usize,
     pub past_durable: bool,
 }
 
 impl ReadRange {
-    pub fn durable(offset: Offset, bytes: usize) -> ReadRange {
+    pub(crate) fn durable(offset: Offset, bytes: usize) -> ReadRange {
         ReadRange { offset, bytes, past_durable: false }
     }
 }
 
 const FINISHED_AGE_NS: u64 = 5_000_000_000;
 
-pub type Caller = (Answer<RawResponse>, Admitted);
+pub(crate) type Caller = (Answer<RawResponse>, Admitted);
 
 /// A file's name in the block cache. It changes whenever the log reassigns offsets, and with them positions.
-pub fn file_key(log: &Log<Admitted>, uid: Uid) -> FileKey {
+pub(crate) fn file_key(log: &Log<Admitted>, uid: Uid) -> FileKey {
     (uid, log.shared.cuts())
 }
 
 /// Identifies a closed segment's contents, which may be rewritten, extended or truncated while a task reads it.
 #[derive(Clone, Copy)]
-pub struct SegmentVersion {
+pub(crate) struct SegmentVersion {
     seq: Seq,
     uid: Uid,
     end: Offset,
@@ -59,7 +59,7 @@ pub struct SegmentVersion {
 }
 
 impl SegmentVersion {
-    pub fn of(log: &Log<Admitted>, closed: &Closed) -> SegmentVersion {
+    pub(crate) fn of(log: &Log<Admitted>, closed: &Closed) -> SegmentVersion {
         SegmentVersion {
             seq: closed.id.seq,
             uid: closed.uid,
@@ -70,7 +70,7 @@ impl SegmentVersion {
     }
 
     /// The segment, if it has not changed.
-    pub fn resolve(self, log: &mut Log<Admitted>) -> Option<&mut Closed> {
+    pub(crate) fn resolve(self, log: &mut Log<Admitted>) -> Option<&mut Closed> {
         log.segments.get_mut(self.seq).filter(|closed| {
             (closed.uid, closed.end, log.meta.epoch(), closed.evicted.is_some())
                 == (self.uid, self.end, self.epoch, self.is_evicted)
@@ -78,7 +78,7 @@ impl SegmentVersion {
     }
 
     /// Keeps the file that a task opened for later reads, if the segment has not changed.
-    pub fn keep_open<D: Disk>(self, core: &mut Core<D>, number: LogNumber, loaded: Option<Rc<Loaded>>) {
+    pub(crate) fn keep_open<D: Disk>(self, core: &mut Core<D>, number: LogNumber, loaded: Option<Rc<Loaded>>) {
         let (Some(closed), Some(loaded)) = (self.resolve(&mut core.logs[number]), loaded) else { return };
         if closed.loaded.is_none() || loaded.is_scanned {
             loaded.used_ns.set(core.cx.now().boot_ns);
@@ -89,7 +89,7 @@ impl SegmentVersion {
     }
 }
 
-pub struct ReadDone {
+pub(crate) struct ReadDone {
     number: LogNumber,
     range: ReadRange,
     caller: Caller,
@@ -105,7 +105,7 @@ pub struct ReadDone {
 }
 
 impl ShardReader {
-    pub fn read<D: Disk>(
+    pub(crate) fn read<D: Disk>(
         &mut self,
         core: &Core<D>,
         number: LogNumber,
@@ -243,12 +243,12 @@ impl ShardReader {
 }
 
 /// Whether `offset` was in a backlog with this start, which has been written back since.
-pub fn was_written_back(log: &Log<Admitted>, start: Option<(Position, Offset)>, offset: Offset) -> bool {
+pub(crate) fn was_written_back(log: &Log<Admitted>, start: Option<(Position, Offset)>, offset: Offset) -> bool {
     start.is_some_and(|(_, first)| first <= offset) && log.backlog.start() != start
 }
 
 /// Plans a read of what the active segment's file holds, which ends where the backlog starts.
-pub fn plan_active<D: Disk>(
+pub(crate) fn plan_active<D: Disk>(
     env: &Rc<Env<D>>,
     log: &Log<Admitted>,
     active: &Active,
@@ -331,7 +331,7 @@ async fn read_copy<D: Disk>(
     }
 }
 
-pub fn cannot_open(closed: &Closed, source: DiskError) -> ReadError {
+pub(crate) fn cannot_open(closed: &Closed, source: DiskError) -> ReadError {
     ReadError::Disk { segment: closed.id.clone(), position: Position(0), source }
 }
 

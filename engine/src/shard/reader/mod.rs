@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use strandline_disk::Disk;
 
-pub enum ReaderCompletion {
+pub(crate) enum ReaderCompletion {
     Read(Box<ReadDone>),
     Seek(Box<SeekDone>),
     Opened(Box<Opened>),
@@ -33,7 +33,7 @@ enum Retry {
 }
 
 #[derive(Default)]
-pub struct ShardReader {
+pub(crate) struct ShardReader {
     /// Retries that wait for a truncation to end.
     deferred: Vec<(LogNumber, Retry)>,
     history: History,
@@ -45,20 +45,20 @@ pub struct ShardReader {
 }
 
 impl ShardReader {
-    pub fn is_reading(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_reading(&self, number: LogNumber) -> bool {
         self.in_flight.contains_key(&number)
     }
 
     /// Drops what is known of a log that was deleted.
-    pub fn forget(&mut self, number: LogNumber) {
+    pub(crate) fn forget(&mut self, number: LogNumber) {
         self.history.forget(number);
     }
 
-    pub fn completion(&self) -> Option<ReaderCompletion> {
+    pub(crate) fn completion(&self) -> Option<ReaderCompletion> {
         self.mailbox.take()
     }
 
-    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: ReaderCompletion) {
+    pub(crate) fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: ReaderCompletion) {
         match completion {
             ReaderCompletion::Read(done) => self.complete_read(core, *done),
             ReaderCompletion::Seek(done) => self.complete_seek(core, *done),
@@ -77,7 +77,7 @@ impl ShardReader {
     }
 
     /// Repeats the requests whose truncation has ended.
-    pub fn retry_deferred<D: Disk>(&mut self, core: &Core<D>) {
+    pub(crate) fn retry_deferred<D: Disk>(&mut self, core: &Core<D>) {
         std::mem::take(&mut self.deferred).into_iter().for_each(|(number, retry)| self.retry(core, number, retry));
     }
 

@@ -17,7 +17,7 @@ type Caller<T> = (Answer<Result<T, ReadError>>, Admitted);
 
 /// Moves a read of an evicted segment to a capacity of its own, so that a slow bucket cannot starve local reads.
 /// Responds and returns `None` if that is used up.
-pub fn admit<T>(
+pub(crate) fn admit<T>(
     log: &Log<Admitted>,
     start: &Result<ReadStart<'_>, ReadError>,
     (reply, mut admitted): Caller<T>,
@@ -35,14 +35,14 @@ pub fn admit<T>(
 }
 
 /// Waits until so many bytes of the segment may be read.
-pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<FetchPermit<'_>>, ReadError> {
+pub(crate) async fn turn(closed: &Closed, bytes: usize) -> Result<Option<FetchPermit<'_>>, ReadError> {
     let Some(evicted) = &closed.evicted else { return Ok(None) };
     evicted.cache.turn(bytes).await.map(Some).map_err(|source| cannot_open(closed, source))
 }
 
 /// Whether a read failed because the file or object that it used is missing or corrupt. A later batch that is corrupt
 /// only shortens the response.
-pub fn is_damaged(read: &RawResponse) -> bool {
+pub(crate) fn is_damaged(read: &RawResponse) -> bool {
     match read {
         Ok(read) => read.batches().first().is_some_and(|first| !first.verifies()),
         Err(ReadError::Disk { source, .. }) => source.is_absent() || source.errno == Errno::IO || is_missing(source),
@@ -51,7 +51,7 @@ pub fn is_damaged(read: &RawResponse) -> bool {
 }
 
 /// Ends a read at an index entry if it can. With many readers, part of a batch would have to be downloaded again.
-pub fn end_at_batch(plan: &mut Plan, index: &Index) {
+pub(crate) fn end_at_batch(plan: &mut Plan, index: &Index) {
     let limit = plan.from.plus(plan.bytes);
     let within = index.entries().partition_point(|entry| entry.position <= limit);
     let last = index.entries()[..within].last().filter(|last| last.first_offset > plan.offset && limit < plan.to);
@@ -62,7 +62,12 @@ pub fn end_at_batch(plan: &mut Plan, index: &Index) {
 }
 
 /// Starts downloading `bytes` from a position in the first of `segments`, with the indexes that will be needed.
-pub fn read_ahead<'a>(segments: impl Iterator<Item = &'a Closed>, mut from: Position, mut bytes: u64, now_ns: u64) {
+pub(crate) fn read_ahead<'a>(
+    segments: impl Iterator<Item = &'a Closed>,
+    mut from: Position,
+    mut bytes: u64,
+    now_ns: u64,
+) {
     let chunk_bytes = (bytes as usize / 2).next_power_of_two();
     for (closed, file) in segments.map_while(|closed| Some((closed, closed.remote_file()?))) {
         let (index_at, to) = (file.objects.index_at(), from.plus(bytes as usize).min(file.objects.data_end()));

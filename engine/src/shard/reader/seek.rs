@@ -41,7 +41,7 @@ struct Seek {
     admitted: Admitted,
 }
 
-pub struct SeekDone {
+pub(crate) struct SeekDone {
     seek: Seek,
     discovered: Option<(SegmentVersion, Discovered)>,
     /// Where the backlog began, if its part in the spill file was searched.
@@ -74,7 +74,7 @@ struct Target {
 }
 
 impl ShardReader {
-    pub fn seek<D: Disk>(
+    pub(crate) fn seek<D: Disk>(
         &mut self,
         core: &Core<D>,
         number: LogNumber,

@@ -15,7 +15,7 @@ use crate::shard::protocol::{Admitted, RawResponse, Unverified};
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-pub struct SpilledRead {
+pub(crate) struct SpilledRead {
     segment: SegmentId,
     uid: Uid,
     spilled: Spilled,
@@ -25,13 +25,13 @@ pub struct SpilledRead {
 
 impl SpilledRead {
     /// `None` unless `offset` is in the spill file.
-    pub fn plan(log: &Log<Admitted>, offset: Offset, bytes: usize) -> Option<SpilledRead> {
+    pub(crate) fn plan(log: &Log<Admitted>, offset: Offset, bytes: usize) -> Option<SpilledRead> {
         let (spilled, active) = (log.backlog.spilled()?.select(offset, bytes)?, log.segments.active()?);
         Some(SpilledRead { segment: active.id.clone(), uid: active.uid, spilled, offset, bytes })
     }
 
     /// Returns the verified batches before the first damage.
-    pub async fn run<D: Disk>(self, disk: &D) -> RawResponse {
+    pub(crate) async fn run<D: Disk>(self, disk: &D) -> RawResponse {
         let SpilledRead { segment, uid, spilled: Spilled { file, extents }, offset, bytes } = self;
         let parts =
             extents::read_all(&SegmentSource::new(disk, &file), &Vec::from_iter(extents.iter().map(Extent::range)))

@@ -12,7 +12,7 @@ use crate::shard::protocol::{RawResponse, Unverified};
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 #[derive(Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub segment: SegmentId,
     pub uid: Uid,
     pub file: Backing,
@@ -40,7 +40,7 @@ impl From<DiskError> for Failure {
 
 impl Plan {
     /// The result depends only on the segment's contents, not on `from` or on what is cached.
-    pub async fn run<D: Disk>(self, disk: &D) -> RawResponse {
+    pub(crate) async fn run<D: Disk>(self, disk: &D) -> RawResponse {
         let source = SegmentSource::new(disk, &self.file).cached(self.cache.clone());
         let mut reader = SegmentReader::new(source, self.uid, self.from..self.to);
         let extents = reader.stream.preload(self.from..self.from.plus(self.bytes + 2 * BLOCK)).await;

@@ -29,7 +29,7 @@ enum PreparedScan {
 
 impl<D: Disk> Recovery<'_, D> {
     /// Adopts a prepared segment that has a valid batch. An empty one is kept if it is the last and large enough.
-    pub async fn recover_prepared(
+    pub(crate) async fn recover_prepared(
         &self,
         recovered: &mut Recovered,
         seq: Seq,
@@ -68,7 +68,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Whether the file allows the commits of the current configuration.
-    pub fn suits(&self, record: &SegmentRecord) -> bool {
+    pub(crate) fn suits(&self, record: &SegmentRecord) -> bool {
         record.look_ahead >= self.config.look_ahead()
     }
 

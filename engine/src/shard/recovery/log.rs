@@ -30,7 +30,7 @@ use std::rc::Rc;
 use strandline_disk::{Disk, DiskError, Position};
 
 /// A recovered log, and the edits to commit before it is used.
-pub struct Recovered {
+pub(crate) struct Recovered {
     pub log: Box<Log<Admitted>>,
     pub edits: Vec<Edit>,
     /// The files that `edits` release.
@@ -40,7 +40,7 @@ pub struct Recovered {
     pub report: OpenReport,
 }
 
-pub struct Recovery<'a, D> {
+pub(crate) struct Recovery<'a, D> {
     pub disk: &'a D,
     pub config: &'a CheckedConfig,
     pub store_incarnation: StoreIncarnation,
@@ -55,7 +55,7 @@ impl<D: Disk> Recovery<'_, D> {
     ///
     /// # Errors
     /// File descriptors ran out.
-    pub async fn recover(&self, id: &LogId, record: &LogRecord) -> Result<Recovered, DiskError> {
+    pub(crate) async fn recover(&self, id: &LogId, record: &LogRecord) -> Result<Recovered, DiskError> {
         // Counts deleted segments too: no number is used twice.
         let next_seq = record.last_seq.map_or(Seq::new(0), Seq::next);
         let mut log = Box::new(Log::new(
@@ -353,7 +353,7 @@ fn closed(id: &SegmentId, record: &SegmentRecord, opening: Opening) -> Closed {
 }
 
 /// Reports a damaged segment and returns the edit that closes it to appends. Its intact batches stay readable.
-pub fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) -> Edit {
+pub(crate) fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) -> Edit {
     for damage in closed.loaded.iter().flat_map(|loaded| &loaded.damage) {
         report.damaged.push(format!(
             "segment {} is damaged at {}: offsets {} to {} cannot be read ({})",
@@ -364,7 +364,7 @@ pub fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) 
 }
 
 /// Releases an empty file. It is removed once the edit is durable.
-pub fn release(recovered: &mut Recovered, id: &SegmentId, record: &SegmentRecord) {
+pub(crate) fn release(recovered: &mut Recovered, id: &SegmentId, record: &SegmentRecord) {
     let reason = crate::format::manifest::ReleaseReason::Orphan;
     recovered.edits.push(Edit::released(id, record.uid, record.generation, reason));
     let released = ReleasedRecord { segment: id.clone(), generation: record.generation, reason, hold_until_ms: 0 };
@@ -372,7 +372,7 @@ pub fn release(recovered: &mut Recovered, id: &SegmentId, record: &SegmentRecord
 }
 
 /// A segment's file, not opened yet.
-pub fn unopened(id: &SegmentId, record: &SegmentRecord) -> Unopened {
+pub(crate) fn unopened(id: &SegmentId, record: &SegmentRecord) -> Unopened {
     Unopened {
         id: id.clone(),
         uid: record.uid,

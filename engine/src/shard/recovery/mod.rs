@@ -2,8 +2,8 @@
 
 mod adopt;
 mod keys;
-pub mod log;
-pub mod reopen;
-pub mod report;
-pub mod store;
+pub(crate) mod log;
+pub(crate) mod reopen;
+pub(crate) mod report;
+pub(crate) mod store;
 mod unapplied;

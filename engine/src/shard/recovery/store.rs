@@ -73,7 +73,7 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
 ///
 /// # Errors
 /// [`OpenError`].
-pub async fn reopen_manifest<D: Disk>(
+pub(crate) async fn reopen_manifest<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     reopen_state: &ReopenState,
@@ -206,12 +206,12 @@ fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, common: &Common
     }
 }
 
-pub fn elapsed<D: Disk>(disk: &D, started_ns: u64) -> Duration {
+pub(crate) fn elapsed<D: Disk>(disk: &D, started_ns: u64) -> Duration {
     Duration::from_nanos(disk.now().boot_ns.saturating_sub(started_ns))
 }
 
 /// Recovers logs concurrently. Returns them in input order once their edits are durable.
-pub async fn recover_all<D: Disk>(
+pub(crate) async fn recover_all<D: Disk>(
     recovery: &Recovery<'_, D>,
     edits: &Edits,
     logs: Vec<(LogId, Arc<LogRecord>)>,
@@ -244,7 +244,10 @@ pub async fn recover_all<D: Disk>(
 }
 
 /// Runs `work` while committing manifest edits, if this shard owns the manifest.
-pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut Manifest<D>>, work: F) -> F::Output {
+pub(crate) async fn with_manifest_commits<D: Disk, F: Future>(
+    mut manifest: Option<&mut Manifest<D>>,
+    work: F,
+) -> F::Output {
     let (mut work, mut output, mut commit) = (boxed(work), None, None);
     std::future::poll_fn(|context| {
         loop {

@@ -20,7 +20,7 @@ const INTERVAL_BYTES: u64 = 256 << 10;
 const LOGS_PER_TURN: usize = 16;
 
 #[derive(Default)]
-pub struct Checkpoints {
+pub(crate) struct Checkpoints {
     /// The writer's byte count at the start of the last checkpoint.
     appended: u64,
     /// What a restart would have to scan beyond the appends since then.
@@ -43,12 +43,12 @@ enum State {
 }
 
 impl Segments {
-    pub fn note_scanned(&mut self, bytes: u64) {
+    pub(crate) fn note_scanned(&mut self, bytes: u64) {
         self.checkpoints.scanned += bytes;
     }
 
     /// Takes a step towards the next checkpoint, given the bytes appended so far.
-    pub fn checkpoint<D: Disk>(&mut self, core: &Core<D>, appended: u64) {
+    pub(crate) fn checkpoint<D: Disk>(&mut self, core: &Core<D>, appended: u64) {
         let this = &mut self.checkpoints;
         let apart = || (BUFFERS_APART * core.cx.config.write_back_bytes() as u64).max(SIZES_APART * this.size);
         if matches!(this.state, State::Idle)
@@ -71,7 +71,7 @@ impl Segments {
     }
 
     /// Saves the complete indexes, if anything has changed.
-    pub fn checkpoint_for_close<D: Disk>(&mut self, core: &Core<D>, appended: u64) {
+    pub(crate) fn checkpoint_for_close<D: Disk>(&mut self, core: &Core<D>, appended: u64) {
         let this = &mut self.checkpoints;
         if appended > this.appended || this.scanned > 0 || this.was_sparse {
             (this.appended, this.scanned, this.was_sparse) = (appended, 0, false);
@@ -81,7 +81,7 @@ impl Segments {
         }
     }
 
-    pub fn checkpoint_completion(&mut self) -> Option<Result<(), DiskError>> {
+    pub(crate) fn checkpoint_completion(&mut self) -> Option<Result<(), DiskError>> {
         let result = self.checkpoints.mailbox.take()?;
         self.checkpoints.state = State::Idle;
         Some(result.inspect_err(|error| tracing::warn!(%error, "cannot save indexes; the next open will scan more")))
@@ -119,7 +119,7 @@ fn encode(records: &mut Vec<u8>, log: &Log<Admitted>, interval: u64) {
 }
 
 /// Lowers the limit of all indexes if the number of logs calls for it.
-pub fn limit_indexes<D>(Core { cx, logs, .. }: &mut Core<D>) {
+pub(crate) fn limit_indexes<D>(Core { cx, logs, .. }: &mut Core<D>) {
     let entries_max = index::entries_max(logs.len());
     if entries_max >= cx.index_entries_max.replace(entries_max) {
         return;

@@ -35,7 +35,7 @@ use strandline_disk::{
 const SMALL_SPARE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PrepareError {
+pub(crate) enum PrepareError {
     Disk(DiskError),
     Manifest(ManifestError),
     Host(Refusal),
@@ -53,7 +53,7 @@ fn no_space(segment: &SegmentId) -> PrepareError {
     DiskError::new(OperationKind::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into()
 }
 
-pub struct Creator<D> {
+pub(crate) struct Creator<D> {
     pub env: Rc<Env<D>>,
     pub number: LogNumber,
     pub epoch: Epoch,
@@ -70,7 +70,7 @@ pub struct Creator<D> {
 impl<D: Disk> Creator<D> {
     /// Reopens the preallocated (prepared) file, or creates `next`. A prepared file that fails to open is released
     /// together with its replacement's edit, because recovery could not tell that it is empty.
-    pub async fn open_or_create(
+    pub(crate) async fn open_or_create(
         &self,
         ahead: Option<Unopened>,
         next: Option<SegmentId>,

@@ -104,7 +104,7 @@ impl Segments {
     }
 
     /// Frees what logs have allocated far ahead of their data, if the disk is short of space.
-    pub fn release_unused<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn release_unused<D: Disk>(&mut self, core: &mut Core<D>) {
         let now_ns = core.cx.now().boot_ns;
         if core.cx.common.services.gauge.stage() == Stage::Calm
             || now_ns < self.release_after_ns
@@ -119,7 +119,7 @@ impl Segments {
     }
 
     /// Continues [`Segments::release_unused`] with some logs.
-    pub fn continue_release<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn continue_release<D: Disk>(&mut self, core: &mut Core<D>) {
         if self.to_release.len() > RELEASED_PER_TURN {
             core.cx.woken().set();
         }

@@ -28,14 +28,14 @@ const MARK_RETRY_NS: u64 = 1_000_000;
 /// The delay before a postponed reopen for a durable marker is tried again.
 const MARK_DEFERRAL: Duration = Duration::from_millis(10);
 
-pub enum ReopenError {
+pub(crate) enum ReopenError {
     Manifest(ManifestError),
     Disk(DiskError),
 }
 
 /// Sets the timer for the log's durable marker. It is set once per idle period, not per commit, since each timer ends a
 /// sleep.
-pub fn schedule_mark<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+pub(crate) fn schedule_mark<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     core.files.note_open(&core.logs, number);
     let (cx, log) = (&mut core.cx, &core.logs[number]);
     // While it has a backlog, the journal records its durable end.
@@ -48,13 +48,13 @@ pub fn schedule_mark<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     }
 }
 
-pub fn schedule_clean<D: Disk>(cx: &mut Context<D>, number: LogNumber) {
+pub(crate) fn schedule_clean<D: Disk>(cx: &mut Context<D>, number: LogNumber) {
     cx.set_timer(number, Timer::Clean, cx.config.idle_clean_after);
 }
 
 impl Segments {
     /// Records a log as clean if it has been idle for long enough.
-    pub fn check_clean<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn check_clean<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let Log { appends, segments, .. } = &core.logs[number];
         if core.cx.elapsed_since(appends.last_commit_ns()) >= core.cx.config.idle_clean_after {
             self.record_clean(core, number);
@@ -64,7 +64,7 @@ impl Segments {
     }
 
     /// Records an idle log as clean, so that the next open does not scan it.
-    pub fn record_clean<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn record_clean<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let log = &mut core.logs[number];
         let skip = log.segments.is_clean() || log.segments.is_reopening() || log.gate.is_exclusive();
         if !skip
@@ -77,7 +77,7 @@ impl Segments {
     }
 
     /// Reopens a log for its durable marker: a few at a time, and never ahead of tasks that wait for descriptors.
-    pub fn reopen_for_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn reopen_for_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         if !self.upkeep.admit(core, number, Timer::Mark) {
             return;
         }
@@ -88,7 +88,7 @@ impl Segments {
     }
 
     /// Makes an idle log writable, unless that is under way.
-    pub fn reopen<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn reopen<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let (log, env) = (&mut core.logs[number], core.cx.env());
         // Opening the file reads its allocation, which must not be changing.
         if log.segments.is_reopening() || matches!(log.segments.growth(), crate::log::Growth::Running) {

@@ -1,12 +1,12 @@
 //! The life cycle of segments: prepare, grow, roll, idle and reopen, seal, shrink, release.
 
-pub mod checkpoint;
+pub(crate) mod checkpoint;
 mod create;
 mod grow;
-pub mod idle;
+pub(crate) mod idle;
 mod prepare;
-pub mod release;
-pub mod roll;
+pub(crate) mod release;
+pub(crate) mod roll;
 mod seal;
 mod shrink;
 mod size_limit;
@@ -39,11 +39,11 @@ use std::time::Duration;
 use strandline_disk::{Disk, DiskError, File};
 
 /// How long appends are rejected after a failure to prepare or resume, before the next attempt, in ns.
-pub const RETRY_NS: u64 = 100_000_000;
+pub(crate) const RETRY_NS: u64 = 100_000_000;
 /// The delay before a failed seal or shrink is retried.
 const BACKGROUND_RETRY: Duration = Duration::from_secs(10);
 
-pub enum SegmentCompletion {
+pub(crate) enum SegmentCompletion {
     Prepared(Result<PreparedFile, PrepareError>),
     /// A manifest edit that no caller waits for.
     Recorded(Result<(), ManifestError>),
@@ -63,7 +63,7 @@ pub enum SegmentCompletion {
 type SealWaiter = (u64, Answer<OperationResult<Sealed>>);
 
 #[derive(Default)]
-pub struct Segments {
+pub(crate) struct Segments {
     seal_waiters: HashMap<(LogNumber, Seq), Vec<SealWaiter>>,
     failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
     shrink_queue: VecDeque<Shrink>,
@@ -83,7 +83,7 @@ pub struct Segments {
 
 impl Segments {
     /// Starts the timers and background work of a recovered log.
-    pub fn adopt<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn adopt<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         core.logs[number].appends.touch(core.cx.now().boot_ns);
         schedule_mark(core, number);
         schedule_age_check(core, number);
@@ -96,7 +96,7 @@ impl Segments {
     }
 
     /// Drops what is left of a freed log.
-    pub fn forget<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn forget<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         self.prune_failed_seals(&core.logs, number);
         self.shrink_next(core); // The queue may have been waiting for this log's retry timer.
     }
@@ -112,12 +112,12 @@ impl Segments {
         kept
     }
 
-    pub fn completion(&self) -> Option<(LogNumber, SegmentCompletion)> {
+    pub(crate) fn completion(&self) -> Option<(LogNumber, SegmentCompletion)> {
         self.mailbox.take()
     }
 
     /// Returns the error if an idle log could not be reopened, for the operation that may be waiting on it.
-    pub fn complete<D: Disk>(
+    pub(crate) fn complete<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         number: LogNumber,
@@ -147,13 +147,13 @@ impl Segments {
     }
 
     /// Retries a log's failed background work.
-    pub fn retry<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn retry<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         self.shrink_next(core);
         self.retry_seals(core, number, false);
     }
 
     /// Catches up on what an exclusive operation held back.
-    pub fn after_exclusive<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn after_exclusive<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         if core.logs[number].gate.take_deferred_release() && !core.logs[number].meta.is_deleted() {
             self.release_trimmed(core, number);
         }
@@ -164,7 +164,7 @@ impl Segments {
     }
 
     /// The background failures that make a close unclean.
-    pub fn errors(&self, logs: &LogTable) -> impl Iterator<Item = DiskError> {
+    pub(crate) fn errors(&self, logs: &LogTable) -> impl Iterator<Item = DiskError> {
         let seals = self
             .failed_seals
             .iter()

@@ -15,13 +15,13 @@ use crate::shard::protocol::LogNumber;
 use strandline_disk::Disk;
 
 /// From this fill level of the active segment, per mille, the next one is needed soon.
-pub const NEEDED_SOON_PER_MILLE: u64 = 500;
+pub(crate) const NEEDED_SOON_PER_MILLE: u64 = 500;
 /// From this level on, it is not left to the periodic checkpoint.
 const URGENT_PER_MILLE: u64 = 875;
 
 impl Segments {
     /// Grows the active segment's allocation, and prepares the next segment, before appends need them.
-    pub fn prepare_ahead<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn prepare_ahead<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         self.grow_ahead(core, number);
         let log = &core.logs[number];
         // The manifest must record this segment as live before it records the next as prepared.
@@ -41,7 +41,7 @@ impl Segments {
     }
 
     /// Starts creating the next segment, or reopens it if it exists and its file was closed (parked).
-    pub fn prepare<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn prepare<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let (logs, size) = (core.logs.len(), size_limit::next_segment_bytes(&core.cx, &core.logs[number]));
         let log = &mut core.logs[number];
         if log.next.is_exhausted() {

@@ -29,7 +29,7 @@ const READER_POLL: Duration = Duration::from_millis(1);
 const RELEASED_AT_ONCE: usize = 1_024;
 
 #[derive(Clone, Debug)]
-pub struct ReleasedFile {
+pub(crate) struct ReleasedFile {
     pub seq: Seq,
     pub uid: Uid,
     pub generation: Generation,
@@ -113,17 +113,17 @@ fn whole(prewritten: bool, size: u64) -> Option<Blocks> {
 
 impl ReleasedFile {
     /// A file that is never recycled.
-    pub fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
+    pub(crate) fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
         ReleasedFile { seq, uid, generation, blocks: None, bytes: None, file: None, is_evicted: false }
     }
 
     /// Like `unrecyclable`, for a rolled segment, which may be evicted.
-    pub fn truncated(closed: &Closed) -> ReleasedFile {
+    pub(crate) fn truncated(closed: &Closed) -> ReleasedFile {
         let file = ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation);
         ReleasedFile { is_evicted: closed.evicted.is_some(), ..file }
     }
 
-    pub fn expired_edit(&self, log: &LogId) -> Edit {
+    pub(crate) fn expired_edit(&self, log: &LogId) -> Edit {
         Edit::released(
             &SegmentId { log: log.clone(), seq: self.seq },
             self.uid,
@@ -134,13 +134,13 @@ impl ReleasedFile {
 }
 
 /// The edit that releases a prepared file, which holds no records.
-pub fn release_unused(file: &Unopened) -> Edit {
+pub(crate) fn release_unused(file: &Unopened) -> Edit {
     Edit::released(&file.id, file.uid, file.generation, ReleaseReason::Orphan)
 }
 
 impl Segments {
     /// Releases the sealed segments below a log's start, oldest first, up to one that is pinned or being shrunk.
-    pub fn release_trimmed<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn release_trimmed<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let log = &core.logs[number];
         let trimmed = log.segments.closed().iter().take_while(|closed| closed.sealed && closed.end <= log.meta.start());
         let mut kept_bytes: u64 = trimmed.clone().map(|closed| closed.logical_bytes).sum();
@@ -171,7 +171,7 @@ impl Segments {
     }
 
     /// Releases an idle log's preallocated next segment, if that is not open and the active one is mostly empty.
-    pub fn release_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn release_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let Log { segments, next, gate, .. } = &mut core.logs[number];
         let usage = segments.active().map(|active| (active.staged_end(), active.size));
         let usage =
@@ -234,14 +234,14 @@ impl Segments {
 }
 
 /// With `erase_within`, schedules erasing the trimmed part of a log's oldest segment. Trims until then share a rewrite.
-pub fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+pub(crate) fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     if let Some(step) = core.cx.config.erase_step() {
         core.cx.set_timer(number, Timer::Erase, step);
     }
 }
 
 /// Passes files that the manifest has released to the removal thread.
-pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
+pub(crate) fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
     let (log, env) = (&core.logs[number], core.cx.env());
     let outgoing = files.into_iter().filter(|file| !file.is_evicted).map(
         |ReleasedFile { seq, uid, generation, blocks, bytes, file, .. }| {

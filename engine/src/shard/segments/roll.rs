@@ -24,11 +24,11 @@ use std::time::Duration;
 use strandline_disk::{Disk, DiskError};
 
 /// The longest time between age checks, since the wall clock may jump.
-pub const AGE_CHECK_MAX: Duration = Duration::from_secs(60);
+pub(crate) const AGE_CHECK_MAX: Duration = Duration::from_secs(60);
 const AGE_CHECK_MIN: Duration = Duration::from_millis(1);
 
 /// Why the next batch cannot be written yet.
-pub enum NoSpace {
+pub(crate) enum NoSpace {
     /// Earlier writes must become durable first.
     NeedsFlush,
     /// The segment is full, and cannot take its backlog along.
@@ -41,7 +41,7 @@ pub enum NoSpace {
 impl Segments {
     /// Makes the active segment fit the first queued batch, rolling if necessary. The old segment's backlog then
     /// becomes that of a [`Rolled`] segment, if it `may_keep_backlog`.
-    pub fn reserve<D: Disk>(
+    pub(crate) fn reserve<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         number: LogNumber,
@@ -146,7 +146,7 @@ impl Segments {
     }
 
     /// Records the active segment as live once its first commit is durable.
-    pub fn announce<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn announce<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let log = &mut core.logs[number];
         if let Some(active) =
             log.segments.active_mut().filter(|active| !active.announced && active.base < log.appends.durable_end())
@@ -174,7 +174,7 @@ impl Segments {
 
     /// Rolls an old or oversized segment of a log without appends; the next append starts a new one. Returns whether the log must
     /// be flushed and written back first.
-    pub fn check_age<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
+    pub(crate) fn check_age<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         let (cx, log) = (&core.cx, &core.logs[number]);
         let (may_write, is_idle) = (!log.health.is_failed() && !cx.is_closing(), log.segments.idle().is_some());
         let is_over =
@@ -206,7 +206,7 @@ pub(super) fn rejection<D>(cx: &Context<D>, log: LogId, source: DiskError) -> No
 }
 
 /// Overrides a log's roll age until the store is closed. `None` turns age rolls off.
-pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duration>) -> OperationResult<()> {
+pub(crate) fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duration>) -> OperationResult<()> {
     let number = core.logs.find(log)?;
     if let Some(age) = age.filter(|age| age.as_millis() < SEGMENT_MAX_AGE_MS_MIN.into()) {
         let (log, age_ms, floor_ms) = (log.clone(), age.as_millis() as u64, SEGMENT_MAX_AGE_MS_MIN);
@@ -218,7 +218,7 @@ pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duratio
 }
 
 /// Applies a log's changed options to its active segment.
-pub fn apply_options<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+pub(crate) fn apply_options<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     if let Some(active) = core.logs[number].segments.active_mut() {
         active.next_size_check.0 = 0;
     }
@@ -230,7 +230,7 @@ fn reschedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     schedule_age_check(core, number);
 }
 
-pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+pub(crate) fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let (cx, log) = (&mut core.cx, &core.logs[number]);
     if !log.health.is_failed() && size_limit::exceeds_segment_size(cx, log) {
         return cx.set_timer(number, Timer::Age, AGE_CHECK_MIN);

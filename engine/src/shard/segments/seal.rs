@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError, Errno, File, OpenFile, OperationKind, Position};
 
-pub enum SealError {
+pub(crate) enum SealError {
     Read(DiskError),
     Corrupt(Position),
     Write(DiskError),
@@ -63,7 +63,7 @@ impl SealError {
     }
 }
 
-pub struct SealedAs {
+pub(crate) struct SealedAs {
     at_ms: u64,
     logical_bytes: u64,
     shrink_to: Option<u64>,
@@ -73,7 +73,7 @@ pub struct SealedAs {
 
 impl Segments {
     /// Seals a log's newest segment for a caller, or reports how it was sealed.
-    pub fn seal_newest<D: Disk>(
+    pub(crate) fn seal_newest<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         number: LogNumber,
@@ -106,7 +106,7 @@ impl Segments {
         core.hurry_background(number);
     }
 
-    pub fn seal<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, seq: Seq) {
+    pub(crate) fn seal<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, seq: Seq) {
         self.start_seal(core, number, seq, false);
     }
 
@@ -170,22 +170,22 @@ impl Segments {
     }
 
     /// Why a segment's last seal failed.
-    pub fn seal_error(&self, number: LogNumber, segment: &SegmentId) -> Option<OperationError> {
+    pub(crate) fn seal_error(&self, number: LogNumber, segment: &SegmentId) -> Option<OperationError> {
         self.failed_seals.get(&(number, segment.seq)).map(|error| error.to_response(segment))
     }
 
-    pub fn clear_seal_error(&mut self, number: LogNumber, seq: Seq) {
+    pub(crate) fn clear_seal_error(&mut self, number: LogNumber, seq: Seq) {
         self.failed_seals.remove(&(number, seq));
     }
 
     /// Retries all failed seals, since retention expires only sealed segments.
-    pub fn unblock_retention<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn unblock_retention<D: Disk>(&mut self, core: &mut Core<D>) {
         let logs: BTreeSet<LogNumber> = outlined::collect(self.failed_seals.keys().map(|(number, _)| *number));
         logs.into_iter().for_each(|number| self.retry_seals(core, number, true));
     }
 
     /// With `for_retention`, the log's oldest segment is sealed without a footer if the disk is still full.
-    pub fn retry_seals<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, for_retention: bool) {
+    pub(crate) fn retry_seals<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, for_retention: bool) {
         let log = &core.logs[number];
         let mut due = self.prune_failed_seals(&core.logs, number);
         due.retain(|seq| self.failed_seals[&(number, *seq)].is_retryable());

@@ -14,7 +14,7 @@ use crate::shard::protocol::{LogNumber, OperationResult};
 use strandline_disk::{Disk, File, files};
 
 #[derive(Clone, Copy)]
-pub struct Shrink {
+pub(crate) struct Shrink {
     pub number: LogNumber,
     pub seq: Seq,
     pub size: u64,
@@ -22,16 +22,16 @@ pub struct Shrink {
 
 impl Segments {
     /// The segment of this log that is being shrunk. Its file must not be released, replaced or linked meanwhile.
-    pub fn shrinking(&self, number: LogNumber) -> Option<Seq> {
+    pub(crate) fn shrinking(&self, number: LogNumber) -> Option<Seq> {
         self.shrinking.iter().find(|shrink| shrink.number == number).map(|shrink| shrink.seq)
     }
 
-    pub fn cancel_shrinks(&mut self, number: LogNumber, is_cancelled: impl Fn(Seq) -> bool) {
+    pub(crate) fn cancel_shrinks(&mut self, number: LogNumber, is_cancelled: impl Fn(Seq) -> bool) {
         self.shrink_queue.retain(|shrink| shrink.number != number || !is_cancelled(shrink.seq));
     }
 
     /// Starts a log's next shrink beside those of other logs, with which it shares flushes. Returns whether one runs.
-    pub fn drain_shrinks<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
+    pub(crate) fn drain_shrinks<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         while self.shrinking(number).is_none() {
             if !self.start_shrink(core, |_, shrink| shrink.number == number) {
                 return false;

@@ -69,7 +69,7 @@ fn size_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
 }
 
 /// The log's segment size, or twice that if only encryption keeps its next batch from fitting.
-pub fn largest_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
+pub(crate) fn largest_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     let size = log.next_segment_bytes(&cx.config);
     let fits = |payload_bytes| DATA_START.plus(total_length(payload_bytes)) <= batch_limit(size);
     match log.appends.queued().front() {
@@ -86,7 +86,7 @@ pub fn largest_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
 
 /// The file size of a log's next segment. It matches the roll size, so that the file fills up and can be recycled, but
 /// fits the batch that waits for it.
-pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
+pub(crate) fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     let most = largest_segment_bytes(cx, log);
     let waiting = log.appends.queued().front().map_or(0, |first| total_length(first.batch.payload().len()));
     // A batch that exceeded the roll size by itself is likely to be followed by another.
@@ -104,7 +104,7 @@ pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
 /// Whether the active segment of one of a shard's `logs` must roll before it takes `length` more bytes. Updates its
 /// roll size.
 #[inline]
-pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize, logs: usize) -> bool {
+pub(crate) fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize, logs: usize) -> bool {
     let changes = cx.common.policies.as_ref().map_or(0, |policies| policies.changes());
     let Some(active) = log.segments.active() else { return false };
     let end = active.staged_end().plus(length);
@@ -132,14 +132,14 @@ pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize, lo
 }
 
 /// Whether the log's own segment size was lowered below what the active or idle segment holds.
-pub fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+pub(crate) fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
     let active = log.segments.active().map(|active| active.staged_end());
     let end = active.or(log.segments.idle().map(|idle| idle.end_position));
     log.options.segment_bytes.is_some() && end.is_some_and(|end| end.0 > size_bytes(cx, log))
 }
 
 /// Reports the background work that a sealed segment causes to the sweeper and the scheduler.
-pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64, file_bytes: u64) {
+pub(crate) fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64, file_bytes: u64) {
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));
     let is_over_limit = max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most);

@@ -16,7 +16,7 @@ const RETRY_NS: u64 = 20_000_000;
 type Job = (LogNumber, Timer);
 
 #[derive(Default)]
-pub struct Upkeep {
+pub(crate) struct Upkeep {
     /// With the time at which each one's turn ends.
     running: Vec<(Job, u64)>,
     queue: VecDeque<Job>,
@@ -25,7 +25,7 @@ pub struct Upkeep {
 
 impl Upkeep {
     /// Whether the work of this timer may start. If not, the timer fires again when it may.
-    pub fn admit<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, timer: Timer) -> bool {
+    pub(crate) fn admit<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, timer: Timer) -> bool {
         let job = (number, timer);
         if self.running.iter().any(|(other, _)| *other == job) {
             return true;
@@ -41,7 +41,7 @@ impl Upkeep {
     }
 
     /// Gives the turns that have ended to the logs that have waited longest.
-    pub fn advance<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn advance<D: Disk>(&mut self, core: &mut Core<D>) {
         let now_ns = core.cx.now().boot_ns;
         self.running.retain(|&((number, timer), until_ns)| {
             let log = &core.logs[number];

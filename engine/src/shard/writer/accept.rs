@@ -22,7 +22,7 @@ struct Deferred {
 }
 
 #[derive(Default)]
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     /// How many unwritten bytes the shard may have when it acknowledges an append, while the drive is congested.
     limit: Option<usize>,
     /// Since when it has had more than that.
@@ -33,7 +33,7 @@ pub struct Acceptor {
 impl Acceptor {
     /// Follows the drive's rate. One without a queue could take more than it gets, and so sets no limit,
     /// unless it fails to clear a burst. That also covers a stall, in which no commit ends to show the queue.
-    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, is_congested: bool) {
+    pub(crate) fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, is_congested: bool) {
         let ahead_ns = (AHEAD_SHARE * cx.config.flush_interval.as_nanos() as f64) as u64;
         let bytes = written.bytes_in(ahead_ns, cx.now().boot_ns).max(UNWRITTEN_BYTES_MIN / cx.config.shards);
         let mut is_lagging = false;
@@ -48,7 +48,7 @@ impl Acceptor {
 
     /// Acknowledges an append, or returns its ticket if that has to wait.
     #[inline]
-    pub fn accept<D>(
+    pub(crate) fn accept<D>(
         &mut self,
         cx: &Context<D>,
         (number, first): (LogNumber, Offset),
@@ -65,7 +65,7 @@ impl Acceptor {
 
     /// Acknowledges the deferred appends if the queue is short enough. The others get that with their write.
     #[inline]
-    pub fn resume<D>(&mut self, Core { cx, logs, .. }: &mut Core<D>) {
+    pub(crate) fn resume<D>(&mut self, Core { cx, logs, .. }: &mut Core<D>) {
         while let Some(&Deferred { number, first }) = self.deferred.front() {
             let appends = &mut logs[number].appends;
             if (appends.staged_end()..appends.end()).contains(&first) && !self.has_space(cx) {
@@ -79,7 +79,7 @@ impl Acceptor {
     }
 
     /// Forgets a deleted log.
-    pub fn forget(&mut self, number: LogNumber) {
+    pub(crate) fn forget(&mut self, number: LogNumber) {
         self.deferred.retain(|deferred| deferred.number != number);
     }
 

@@ -29,14 +29,14 @@ fn count(counter: &AtomicU64, more: u64) {
 
 /// Appends that were acknowledged, and their payload bytes.
 #[derive(Default)]
-pub struct Acknowledged {
+pub(crate) struct Acknowledged {
     pub appends: usize,
     pub bytes: usize,
 }
 
 impl Acknowledged {
     /// Whether they would fill more than one write.
-    pub fn is_bulk(&self) -> bool {
+    pub(crate) fn is_bulk(&self) -> bool {
         self.bytes >= PIPELINE_BYTES
     }
 

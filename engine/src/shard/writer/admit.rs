@@ -20,7 +20,7 @@ use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch_bytes;
 
 impl Writer {
-    pub fn append<D: Disk>(
+    pub(crate) fn append<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         number: LogNumber,
@@ -88,7 +88,7 @@ impl Writer {
     }
 
     /// Responds when an earlier append is durable. With `flush_now` that does not wait for the flush interval.
-    pub fn wait_until_durable(
+    pub(crate) fn wait_until_durable(
         &mut self,
         logs: &mut LogTable,
         number: LogNumber,
@@ -147,7 +147,7 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
 }
 
 /// What the log can take with `free` bytes on its disk, unless it would reject an append for another reason.
-pub fn room<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, free: u64) -> Result<Room, AppendError> {
+pub(crate) fn room<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, free: u64) -> Result<Room, AppendError> {
     if let Some(error) = rejection(log, AppendPosition::Next, 1) {
         return Err(error);
     }

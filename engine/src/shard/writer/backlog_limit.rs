@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 #[inline]
-pub fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
+pub(crate) fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
     let changes = cx.common.policies.as_ref()?.changes();
     let (seen, until_bytes) = log.next_limit_check.get();
     if seen == changes && log.appends.accepted_bytes() < until_bytes {
@@ -23,7 +23,7 @@ pub fn check<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<AppendError> {
 
 /// The log's backlog and its limit, if it has one.
 #[inline(never)]
-pub fn measure<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<(u64, u64)> {
+pub(crate) fn measure<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<(u64, u64)> {
     let changes = cx.common.policies.as_ref()?.changes();
     if log.next_limit_check.get() == (changes, u64::MAX) {
         return None;

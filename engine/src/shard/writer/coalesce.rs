@@ -29,12 +29,12 @@ const ACCEPTED_RATE_FACTOR: usize = 3;
 const QUEUE_FACTOR_MAX: usize = 4;
 
 /// Whether the shard lets batches wait. The file of a log with queued batches cannot be evicted.
-pub fn may_wait<D: Disk>(cx: &Context<D>) -> bool {
+pub(crate) fn may_wait<D: Disk>(cx: &Context<D>) -> bool {
     !cx.is_closing() && !cx.descriptors.has_waiters()
 }
 
 /// Whether an operation or an immediate flush waits for the log's queued batches.
-pub fn is_needed_now(log: &Log<Admitted>) -> bool {
+pub(crate) fn is_needed_now(log: &Log<Admitted>) -> bool {
     log.gate.has_waiting() || log.appends.is_flush_urgent()
 }
 
@@ -53,7 +53,7 @@ struct Load {
 
 /// What a log waits for.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Wait {
+pub(crate) enum Wait {
     Slot,
     /// The batches that arrive within a few commits.
     Batches,
@@ -72,7 +72,7 @@ struct Turn {
 }
 
 #[derive(Default)]
-pub struct Coalescer {
+pub(crate) struct Coalescer {
     by_due: BTreeSet<(u64, LogNumber)>,
     turns: Vec<Option<Turn>>,
     waiting_appends: usize,
@@ -95,36 +95,36 @@ fn accepted_wait_max_ns(config: &CheckedConfig) -> u64 {
 }
 
 impl Coalescer {
-    pub fn new(config: &CheckedConfig) -> Coalescer {
+    pub(crate) fn new(config: &CheckedConfig) -> Coalescer {
         Coalescer { accepted_wait_ns: accepted_wait_max_ns(config), reach_ns: u64::MAX, ..Coalescer::default() }
     }
 
-    pub fn note_outstanding(&mut self, bytes: usize) {
+    pub(crate) fn note_outstanding(&mut self, bytes: usize) {
         self.load.peak_bytes = self.load.peak_bytes.max(bytes);
     }
 
     #[inline]
-    pub fn note_accepted(&mut self) {
+    pub(crate) fn note_accepted(&mut self) {
         self.load.accepted += 1;
     }
 
     #[inline]
-    pub fn note_written(&mut self, bytes: usize) {
+    pub(crate) fn note_written(&mut self, bytes: usize) {
         self.load.written_bytes += bytes;
     }
 
     #[inline]
-    pub fn note_activity(&mut self, now_ns: u64) {
+    pub(crate) fn note_activity(&mut self, now_ns: u64) {
         self.active_ns = now_ns;
     }
 
-    pub fn note_commit(&mut self, ns: u64) {
+    pub(crate) fn note_commit(&mut self, ns: u64) {
         self.load.commits += 1;
         self.load.commit_ns += ns;
     }
 
     /// Adapts the limits to the load, every other window.
-    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, is_coalescing: bool) {
+    pub(crate) fn adapt<D: Disk>(&mut self, cx: &Context<D>, is_coalescing: bool) {
         let config = &cx.config;
         let now_ns = cx.now().boot_ns;
         let elapsed_ns = now_ns.saturating_sub(self.load_since_ns) as f64;
@@ -158,16 +158,16 @@ impl Coalescer {
     }
 
     /// How many `Accepted` appends may wait without taking a slot of the queue.
-    pub fn extra_slots(&self) -> usize {
+    pub(crate) fn extra_slots(&self) -> usize {
         self.extra_slots
     }
 
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
 
     #[inline]
-    pub fn contains(&self, number: LogNumber) -> bool {
+    pub(crate) fn contains(&self, number: LogNumber) -> bool {
         self.turn(number).is_some()
     }
 
@@ -178,7 +178,7 @@ impl Coalescer {
 
     /// Whether waiting is likely to take a write of `bytes` past `break_even`, or to save a whole write.
     #[inline]
-    pub fn gains(
+    pub(crate) fn gains(
         &self,
         log: &Log<Admitted>,
         number: LogNumber,
@@ -205,12 +205,12 @@ impl Coalescer {
         if wait == Wait::BreakEven { WAIT_MAX_NS.min(self.accepted_wait_ns) } else { self.wait_ns }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_due.is_empty()
     }
 
     /// Makes a log with queued batches wait for its turn.
-    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, wait: Wait) {
+    pub(crate) fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, wait: Wait) {
         let gains = wait != Wait::Slot;
         let appends = &log.appends;
         let wait_ns = if !gains || is_needed_now(log) {
@@ -242,7 +242,7 @@ impl Coalescer {
         }
     }
 
-    pub fn remove(&mut self, number: LogNumber) {
+    pub(crate) fn remove(&mut self, number: LogNumber) {
         if let Some(turn) = self.turns.get_mut(number.slot()).and_then(Option::take) {
             self.by_due.remove(&(turn.due_ns, number));
             self.waiting_appends -= turn.appends;
@@ -252,7 +252,7 @@ impl Coalescer {
 
     /// Takes the next log if its wait ends by `now_ns`, or if enough is waiting behind it, in bytes or in the `slots`
     /// that the queue has now. Returns it with the planned end of its wait.
-    pub fn pop(&mut self, now_ns: u64, may_wait: bool, slots: usize) -> Option<(LogNumber, u64)> {
+    pub(crate) fn pop(&mut self, now_ns: u64, may_wait: bool, slots: usize) -> Option<(LogNumber, u64)> {
         let &(due_ns, number) = self.by_due.first()?;
         let peak_bytes = self.load.peak_bytes.max(self.last_load.peak_bytes);
         let is_enough = self.waiting_bytes as f64 >= WAITING_SHARE * peak_bytes as f64
@@ -266,17 +266,17 @@ impl Coalescer {
     }
 
     /// When an idle drive takes the next log early. A caller that awaits its appends in order sends no more until then.
-    pub fn stalled_at_ns(&self) -> u64 {
+    pub(crate) fn stalled_at_ns(&self) -> u64 {
         let next = self.by_due.first().and_then(|(_, number)| self.turn(*number));
         if next.is_some_and(|turn| turn.has_caller) { self.active_ns + self.wait_ns } else { u64::MAX }
     }
 
-    pub fn next_due_ns(&self) -> u64 {
+    pub(crate) fn next_due_ns(&self) -> u64 {
         self.by_due.first().map_or(u64::MAX, |(due_ns, _)| *due_ns)
     }
 
     #[cfg(feature = "simulation")]
-    pub fn check_invariants(&self, logs: &crate::shard::log_table::LogTable) {
+    pub(crate) fn check_invariants(&self, logs: &crate::shard::log_table::LogTable) {
         let turns = self.turns.iter().enumerate().filter_map(|(slot, turn)| Some((logs.number_in(slot), (*turn)?)));
         assert_eq!(self.by_due, turns.clone().map(|(number, turn)| (turn.due_ns, number)).collect());
         assert_eq!(self.waiting_appends, turns.clone().map(|(_, turn)| turn.appends).sum::<usize>());

@@ -22,7 +22,7 @@ const IN_FLIGHT_NS: u64 = 10_000_000;
 const BYTES_MIN: usize = 2 << 20;
 const ARENA_FRACTION: usize = 4;
 
-pub struct Write {
+pub(crate) struct Write {
     pub file: File,
     pub buffer: Buffer,
     pub at: Position,
@@ -31,7 +31,7 @@ pub struct Write {
     pub payload: Option<Arc<PageBytes>>,
 }
 
-pub struct WriteDone {
+pub(crate) struct WriteDone {
     pub number: LogNumber,
     pub at: Position,
     /// Identifies the write.
@@ -40,7 +40,7 @@ pub struct WriteDone {
     pub started_ns: u64,
 }
 
-pub struct FlushDone {
+pub(crate) struct FlushDone {
     pub number: LogNumber,
     /// The log's written end when the flush started.
     pub covered: (Offset, Position),
@@ -49,7 +49,7 @@ pub struct FlushDone {
 }
 
 #[derive(Default)]
-pub struct DirectPath {
+pub(crate) struct DirectPath {
     writes_in_flight: usize,
     bytes_in_flight: usize,
     bytes_max: usize,
@@ -58,25 +58,25 @@ pub struct DirectPath {
 }
 
 impl DirectPath {
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.writes_in_flight > 0
     }
 
     /// Follows the rate at which payload is `written`, and the longest that a commit takes without a queue.
-    pub fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, commit_ns: u64) {
+    pub(crate) fn adapt<D: Disk>(&mut self, cx: &Context<D>, written: Rate, commit_ns: u64) {
         let bytes = written.bytes_in(IN_FLIGHT_NS.max(commit_ns), cx.now().boot_ns);
         self.bytes_max = bytes.max(BYTES_MIN / cx.config.shards).min(cx.disk.pool().largest() / ARENA_FRACTION);
     }
 
-    pub fn has_free_slot(&self) -> bool {
+    pub(crate) fn has_free_slot(&self) -> bool {
         self.writes_in_flight < WRITES_MAX && self.bytes_in_flight < self.bytes_max
     }
 
-    pub fn has_flush_requests(&self) -> bool {
+    pub(crate) fn has_flush_requests(&self) -> bool {
         !self.flush_requests.is_empty()
     }
 
-    pub fn write<D: Disk>(
+    pub(crate) fn write<D: Disk>(
         &mut self,
         (cx, mailbox): (&Context<D>, &Mailbox<WriterCompletion>),
         (log, number): (&mut Log<Admitted>, LogNumber),
@@ -123,19 +123,19 @@ impl DirectPath {
         });
     }
 
-    pub fn note_written(&mut self, bytes: usize) {
+    pub(crate) fn note_written(&mut self, bytes: usize) {
         self.writes_in_flight -= 1;
         self.bytes_in_flight -= bytes;
     }
 
-    pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
+    pub(crate) fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
         let log = &mut logs[number];
         if !log.health.is_failed() && log.segments.active().is_some() && log.appends.request_flush() {
             self.flush_requests.push(number);
         }
     }
 
-    pub fn start_flushes<D: Disk>(&mut self, core: &mut Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
+    pub(crate) fn start_flushes<D: Disk>(&mut self, core: &mut Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
         let mut started = false;
         self.flush_requests.retain(|&number| {
             // A flush in flight may have started before the last write completed.

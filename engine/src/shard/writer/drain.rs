@@ -20,7 +20,7 @@ pub(super) struct Drain {
 
 impl Writer {
     /// Advances the shutdown. Returns whether nothing is left to write.
-    pub fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
+    pub(crate) fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         if self.write_back.is_busy() {
             return false;
         }

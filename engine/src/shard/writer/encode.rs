@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use strandline_disk::{BLOCK, Buffer, Disk, Position};
 
 /// A frame or a direct write starts beside those in flight once it has this many bytes. Fewer would only split the next one.
-pub const PIPELINE_BYTES: usize = 128 << 10;
+pub(crate) const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// While bandwidth is short, any write is padded if that wastes at most this fraction (1/n). The next one then rewrites

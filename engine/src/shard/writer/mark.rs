@@ -17,7 +17,7 @@ const DELAY_WHILE_COALESCING: u32 = 20;
 
 impl Writer {
     /// Stages a durable marker if the log has been idle for long enough.
-    pub fn check_mark<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
+    pub(crate) fn check_mark<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         let log = &core.logs[number];
         if log.needs_reopen_for_mark() && log.is_quiet() {
             return segments.reopen_for_mark(core, number);
@@ -54,7 +54,7 @@ impl Writer {
     }
 
     /// Writes durable markers so that the file cache can close these logs' files. Returns the logs that got one.
-    pub fn mark_for_eviction<D: Disk>(
+    pub(crate) fn mark_for_eviction<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         MarkPlan { logs, count }: MarkPlan,

@@ -9,7 +9,7 @@ use strandline_disk::Disk;
 const REPORT_INTERVAL_NS: u64 = 5_000_000;
 
 #[derive(Default)]
-pub struct Meter {
+pub(crate) struct Meter {
     /// Since the last report.
     pub traffic: Traffic,
     shard: Option<usize>,
@@ -31,36 +31,36 @@ struct Totals {
 }
 
 impl Meter {
-    pub fn note_commit(&mut self, started_ns: u64, now_ns: u64, is_whole: bool) {
+    pub(crate) fn note_commit(&mut self, started_ns: u64, now_ns: u64, is_whole: bool) {
         self.timer.note(&mut self.traffic.time, started_ns, now_ns, is_whole);
     }
 
     /// The longest that a commit takes without counting as queued.
-    pub fn commit_limit_ns(&self) -> u64 {
+    pub(crate) fn commit_limit_ns(&self) -> u64 {
         self.timer.limit_ns()
     }
 
-    pub fn quickest_commit_ns(&self) -> u64 {
+    pub(crate) fn quickest_commit_ns(&self) -> u64 {
         self.timer.quickest_ns()
     }
 
     /// Records at the start of a turn that the thread is awake.
     #[inline]
-    pub fn note_awake(&mut self, now_ns: u64) {
+    pub(crate) fn note_awake(&mut self, now_ns: u64) {
         self.awake_since_ns.get_or_insert(now_ns);
     }
 
-    pub fn note_sleep(&mut self, now_ns: u64) {
+    pub(crate) fn note_sleep(&mut self, now_ns: u64) {
         self.traffic.time.awake_ns += self.awake_since_ns.take().map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
     }
 
     #[inline]
-    pub fn is_due(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
         now_ns >= self.report_ns
     }
 
     /// Reports the traffic, given the state of write-back. Returns the plan to follow.
-    pub fn report<D: Disk>(&mut self, cx: &Context<D>, write_back: &WriteBack) -> Plan {
+    pub(crate) fn report<D: Disk>(&mut self, cx: &Context<D>, write_back: &WriteBack) -> Plan {
         let now_ns = cx.now().boot_ns;
         self.note_sleep(now_ns);
         self.note_awake(now_ns);

@@ -19,9 +19,9 @@ mod tailing_readers;
 mod throttle;
 mod write_back;
 
-pub use acknowledge::Acknowledged;
-pub use admit::room;
-pub use throttle::{almost_full, lacks_space};
+pub(crate) use acknowledge::Acknowledged;
+pub(crate) use admit::room;
+pub(crate) use throttle::{almost_full, lacks_space};
 
 use crate::config::CheckedConfig;
 use crate::log::Log;
@@ -44,7 +44,7 @@ use write_back::{JobDone, Pages, SpillDone, WriteBack};
 /// Appends that are spread over this many logs go to the journal, however many more arrive.
 const SHARED_FRAME_LOGS: usize = 16;
 
-pub enum WriterCompletion {
+pub(crate) enum WriterCompletion {
     Written(WriteDone),
     Flushed(FlushDone),
     Journal(JournalCompletion),
@@ -55,7 +55,7 @@ pub enum WriterCompletion {
 
 /// What recent appends say about the next ones, for the event loop's idle policy.
 #[derive(Default)]
-pub struct Demand {
+pub(crate) struct Demand {
     /// A batch was large enough that a few more make a commit of their own.
     pub pipelining: bool,
     /// An append was acknowledged on acceptance.
@@ -63,7 +63,7 @@ pub struct Demand {
 }
 
 #[derive(Default)]
-pub struct Writer {
+pub(crate) struct Writer {
     pub tailing_readers: tailing_readers::TailingReaders,
     throttle: throttle::Throttle,
     acceptor: accept::Acceptor,
@@ -103,7 +103,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(config: &CheckedConfig, block_bytes: usize) -> Writer {
+    pub(crate) fn new(config: &CheckedConfig, block_bytes: usize) -> Writer {
         let mut writer = Writer { coalescer: coalesce::Coalescer::new(config), ..Writer::default() };
         writer.router.block_bytes = block_bytes;
         writer.write_back.pages = Pages::new(config);
@@ -111,7 +111,7 @@ impl Writer {
     }
 
     /// Sets up the journal of a shard that is opening.
-    pub async fn start_journal<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) async fn start_journal<D: Disk>(&mut self, core: &mut Core<D>) {
         if let Some(start) = self.journal.start(&core.cx, false) {
             let started = start.await;
             self.journal.complete(core, started);
@@ -119,7 +119,7 @@ impl Writer {
     }
 
     /// Submits the open journal frame if it is due. Returns whether it did.
-    pub fn submit<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
+    pub(crate) fn submit<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         let submitted = self.journal.submit_if_due(core, &self.mailbox);
         if submitted {
             self.write_back.hold(true);
@@ -129,7 +129,7 @@ impl Writer {
 
     /// Whether a frame's worth of appends can be submitted now. Those of only a few logs may bypass the journal
     /// instead, and the more of them there are the better.
-    pub fn has_full_frame<D>(&self, Core { logs, cx, .. }: &Core<D>) -> bool {
+    pub(crate) fn has_full_frame<D>(&self, Core { logs, cx, .. }: &Core<D>) -> bool {
         self.admitted_bytes + self.journal.open_bytes() >= self.journal.full_bytes()
             && logs.scheduled() + self.journal.open_entries() >= SHARED_FRAME_LOGS
             && !self.is_backed_up
@@ -138,20 +138,20 @@ impl Writer {
     }
 
     /// Records the payload bytes that callers have in flight.
-    pub fn note_outstanding(&mut self, bytes: usize) {
+    pub(crate) fn note_outstanding(&mut self, bytes: usize) {
         self.router.note_outstanding(bytes);
         self.coalescer.note_outstanding(bytes);
         self.journal.note_outstanding(bytes);
     }
 
     /// Records how long the commands that were just taken have waited in the queue.
-    pub fn note_arrival<D: Disk>(&mut self, cx: &Context<D>, waited_ns: u64) {
+    pub(crate) fn note_arrival<D: Disk>(&mut self, cx: &Context<D>, waited_ns: u64) {
         self.arrival = cx.common.services.scheduler.arrival(cx.now().boot_ns.saturating_sub(waited_ns));
     }
 
     /// Precedes the appends of each turn.
     #[inline]
-    pub fn begin_turn<D: Disk>(&mut self, cx: &Context<D>) {
+    pub(crate) fn begin_turn<D: Disk>(&mut self, cx: &Context<D>) {
         self.meter.note_awake(cx.now().boot_ns);
         if self.meter.is_due(cx.now().boot_ns) {
             let plan = self.meter.report(cx, &self.write_back);
@@ -178,20 +178,20 @@ impl Writer {
     }
 
     /// Forgets a deleted log.
-    pub fn forget(&mut self, number: LogNumber) {
+    pub(crate) fn forget(&mut self, number: LogNumber) {
         self.coalescer.remove(number);
         self.acceptor.forget(number);
         self.throttle.space_queue.leave(number);
     }
 
     /// Lets a log check whether back-pressure still delays it.
-    pub fn retry_throttled(&mut self, logs: &mut LogTable, number: LogNumber) {
+    pub(crate) fn retry_throttled(&mut self, logs: &mut LogTable, number: LogNumber) {
         self.throttle.space_queue.leave(number);
         logs.schedule(number);
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
-    pub fn end_round<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn end_round<D: Disk>(&mut self, core: &mut Core<D>) {
         self.acceptor.resume(core);
         let Core { logs, cx, .. } = core;
         if self.admitted_bytes > 0 {
@@ -210,17 +210,17 @@ impl Writer {
     }
 
     /// Whether the end of a commit has unblocked write-back or a read since the last call.
-    pub fn take_io_unblocked(&mut self) -> bool {
+    pub(crate) fn take_io_unblocked(&mut self) -> bool {
         std::mem::take(&mut self.io_unblocked)
     }
 
     /// See [`Observer::take_acks_were_prompt`].
-    pub fn take_acks_were_prompt(&mut self) -> bool {
+    pub(crate) fn take_acks_were_prompt(&mut self) -> bool {
         self.observer.take_acks_were_prompt()
     }
 
     /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
-    pub fn run_background<D: Disk>(&mut self, core: &mut Core<D>) {
+    pub(crate) fn run_background<D: Disk>(&mut self, core: &mut Core<D>) {
         self.journal.renew_ends(core);
         let write_back_ns = self.write_back.run(core, &self.mailbox, &self.journal, self.last_commit_ns);
         let last_commit_ns = if self.direct.is_busy() { core.cx.now().boot_ns } else { self.last_commit_ns };
@@ -229,27 +229,27 @@ impl Writer {
     }
 
     /// Precedes a wait that may block.
-    pub fn note_sleep<D: Disk>(&mut self, cx: &Context<D>) {
+    pub(crate) fn note_sleep<D: Disk>(&mut self, cx: &Context<D>) {
         self.meter.note_sleep(cx.disk.now().boot_ns);
     }
 
     #[cfg(feature = "simulation")]
-    pub fn check_invariants(&self, logs: &LogTable) {
+    pub(crate) fn check_invariants(&self, logs: &LogTable) {
         self.journal.check_invariants();
         self.coalescer.check_invariants(logs);
         self.write_back.check_invariants(logs, self.journal.tail());
     }
 
-    pub fn has_background_work(&self) -> bool {
+    pub(crate) fn has_background_work(&self) -> bool {
         self.write_back.has_work()
     }
 
     /// Whether appends can be staged as they arrive without splitting their commit.
-    pub fn stages_early(&self) -> bool {
+    pub(crate) fn stages_early(&self) -> bool {
         self.entry_bytes_max() > 0 && !self.router.has_sole_log()
     }
 
-    pub fn appended_bytes(&self) -> u64 {
+    pub(crate) fn appended_bytes(&self) -> u64 {
         self.appended_bytes
     }
 
@@ -258,11 +258,11 @@ impl Writer {
     }
 
     /// Whether logs wait for their turn.
-    pub fn is_coalescing(&self) -> bool {
+    pub(crate) fn is_coalescing(&self) -> bool {
         self.router.plan.saves_bandwidth()
     }
 
-    pub fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
+    pub(crate) fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
         // Without a free slot, the next completion gives the turn.
         let has_turn = !self.coalescer.is_empty() && self.direct.has_free_slot();
         let turn_ns =
@@ -274,35 +274,35 @@ impl Writer {
 
     /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
     /// scheduled afterwards.
-    pub fn request_write_back(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
+    pub(crate) fn request_write_back(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
         self.journal.hurry();
         self.write_back.request(log, number)
     }
 
     /// Whether a log's backlog is being written, or something waits for that.
-    pub fn is_writing_back(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_writing_back(&self, number: LogNumber) -> bool {
         self.write_back.is_writing(number) || self.write_back.is_awaited(number)
     }
 
     /// Drops the backlog of a deleted log.
-    pub fn discard_backlog(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+    pub(crate) fn discard_backlog(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         self.write_back.discard_deleted(log, number);
     }
 
     /// Flushes what a log has written.
-    pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
+    pub(crate) fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
         self.journal.hurry();
         self.direct.request_flush(logs, number);
     }
 
     /// Starts the requested flushes. Returns whether any started.
-    pub fn start_flushes<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
+    pub(crate) fn start_flushes<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         self.direct.has_flush_requests() && self.direct.start_flushes(core, &self.mailbox)
     }
 
     /// Starts the flush that several writes share, if it is due. Returns whether it did.
     #[inline]
-    pub fn start_shared_flush<D: Disk>(&self, cx: &Context<D>) -> bool {
+    pub(crate) fn start_shared_flush<D: Disk>(&self, cx: &Context<D>) -> bool {
         if cx.shared_flush.due_ns(self.will_flush()) > cx.now().boot_ns {
             return false;
         }
@@ -317,22 +317,22 @@ impl Writer {
         self.direct.is_busy() || (self.journal.is_committing() && !self.journal.uses_fua())
     }
 
-    pub fn is_writing_frame(&self) -> bool {
+    pub(crate) fn is_writing_frame(&self) -> bool {
         self.journal.is_writing()
     }
 
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         self.direct.is_busy() || self.journal.is_committing()
     }
 
-    pub fn take_demand(&mut self) -> Demand {
+    pub(crate) fn take_demand(&mut self) -> Demand {
         // No completion will wake the shard for the next append.
         self.demand.pipelining |= self.journal.held_until_ns().is_some();
         std::mem::take(&mut self.demand)
     }
 
     /// What was acknowledged since the last call.
-    pub fn take_acknowledged(&mut self, now_ns: u64) -> Acknowledged {
+    pub(crate) fn take_acknowledged(&mut self, now_ns: u64) -> Acknowledged {
         if self.acknowledged.appends == 0 {
             return Acknowledged::default();
         }
@@ -344,11 +344,16 @@ impl Writer {
         std::mem::take(&mut self.acknowledged)
     }
 
-    pub fn completion(&self) -> Option<WriterCompletion> {
+    pub(crate) fn completion(&self) -> Option<WriterCompletion> {
         self.mailbox.take()
     }
 
-    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, completion: WriterCompletion) {
+    pub(crate) fn complete<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        segments: &mut Segments,
+        completion: WriterCompletion,
+    ) {
         match completion {
             WriterCompletion::Written(done) => self.complete_write(core, segments, done),
             WriterCompletion::Flushed(done) => self.complete_flush(core, segments, done),

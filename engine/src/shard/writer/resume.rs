@@ -18,7 +18,7 @@ use crate::shard::segments::roll::schedule_age_check;
 use crate::shard::segments::{RETRY_NS, Segments};
 use strandline_disk::{Disk, DiskError};
 
-pub enum Rescanned {
+pub(crate) enum Rescanned {
     Active {
         active: Box<Active>,
         end: Offset,
@@ -32,7 +32,7 @@ pub enum Rescanned {
 
 impl Writer {
     /// Tries to resume a log, unless it is busy, the disk is still full, or the last attempt was too recent.
-    pub fn try_resume<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+    pub(crate) fn try_resume<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         let (log, env) = (&mut core.logs[number], core.cx.env());
 
         let is_busy =
@@ -72,7 +72,7 @@ impl Writer {
     }
 }
 
-pub fn complete<D: Disk>(
+pub(crate) fn complete<D: Disk>(
     core: &mut Core<D>,
     segments: &mut Segments,
     number: LogNumber,

@@ -18,7 +18,7 @@ const DETOURS_MAX: u32 = 8;
 const CREDIT_BYTES_MAX: i64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Route {
+pub(crate) enum Route {
     Journal,
     /// Straight to the segment, together with the log's backlog.
     Direct,
@@ -29,7 +29,7 @@ pub enum Route {
 }
 
 #[derive(Default)]
-pub struct Router {
+pub(crate) struct Router {
     pub plan: Plan,
     last: Option<LogNumber>,
     writes_until_sole: u32,
@@ -47,7 +47,7 @@ pub struct Router {
 
 impl Router {
     /// Whether a direct write can take the log's backlog along, without adding much to the queue that callers see.
-    pub fn may_carry(&self, log: &Log<Admitted>) -> bool {
+    pub(crate) fn may_carry(&self, log: &Log<Admitted>) -> bool {
         let least = if self.plan.saves_bandwidth() { 3 * CARRY_BYTES } else { CARRY_BYTES };
         let bytes_max = least.max(log.appends.queued_bytes()).max(self.outstanding / CARRY_FRACTION);
         log.backlog.bytes() <= bytes_max || log.has_direct_writes()
@@ -55,14 +55,14 @@ impl Router {
 
     /// Whether another log may be diverted, while `waiting_bytes` are about to be.
     #[inline]
-    pub fn may_divert(&self, waiting_bytes: usize) -> bool {
+    pub(crate) fn may_divert(&self, waiting_bytes: usize) -> bool {
         let share = self.plan.direct_share;
         share > 0.0 && self.credit >= ((1.0 - share) * waiting_bytes as f64) as i64
     }
 
     /// Balances the bytes that took each route against the plan's share.
     #[inline]
-    pub fn charge(&mut self, route: Route, bytes: usize, waiting_bytes: usize) {
+    pub(crate) fn charge(&mut self, route: Route, bytes: usize, waiting_bytes: usize) {
         let share = self.plan.direct_share;
         let earned = match route {
             Route::Journal => share,
@@ -75,7 +75,7 @@ impl Router {
     }
 
     #[inline]
-    pub fn candidate(&self, log: &Log<Admitted>) -> Candidate {
+    pub(crate) fn candidate(&self, log: &Log<Admitted>) -> Candidate {
         let active = log.segments.active();
         let is_unwritten = active.is_none_or(|active| !active.prewritten);
         let flush = match self.own_flush {
@@ -95,23 +95,23 @@ impl Router {
         }
     }
 
-    pub fn has_sole_log(&self) -> bool {
+    pub(crate) fn has_sole_log(&self) -> bool {
         self.writes_until_sole == 0
     }
 
-    pub fn is_sole(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_sole(&self, number: LogNumber) -> bool {
         self.has_sole_log() && self.last.is_none_or(|last| last == number)
     }
 
-    pub fn note_outstanding(&mut self, bytes: usize) {
+    pub(crate) fn note_outstanding(&mut self, bytes: usize) {
         self.outstanding = bytes.max(self.outstanding - self.outstanding / 32);
     }
 
-    pub fn outstanding(&self) -> usize {
+    pub(crate) fn outstanding(&self) -> usize {
         self.outstanding
     }
 
-    pub fn note_write(&mut self, number: LogNumber) {
+    pub(crate) fn note_write(&mut self, number: LogNumber) {
         self.writes_until_sole = match self.last.replace(number) {
             Some(other) if other != number => SOLE_WRITES,
             _ => self.writes_until_sole.saturating_sub(1),
@@ -120,7 +120,7 @@ impl Router {
 
     /// Routes a log's queued batches. `entry_max` is the largest batch that the journal takes now, and `carry_max`
     /// the largest direct write that may include the backlog.
-    pub fn choose(
+    pub(crate) fn choose(
         &mut self,
         log: &Log<Admitted>,
         number: LogNumber,

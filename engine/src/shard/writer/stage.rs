@@ -29,7 +29,7 @@ enum Timing {
 impl Writer {
     /// Stages a log's next write if it can. If not, a completion, a timer or this call schedules the log again.
     #[inline]
-    pub fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
+    pub(crate) fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         match self.timing(&mut core.logs[number], number, core.cx.now().boot_ns) {
             Timing::Now { may_divert } => self.stage_now(core, segments, number, may_divert),
             Timing::InTurn(wait) => self.coalescer.enqueue(&core.cx.config, &core.logs[number], number, wait),
@@ -74,7 +74,7 @@ impl Writer {
 
     /// Takes the next log whose batches have coalesced for long enough.
     #[inline]
-    pub fn next_coalesced<D: Disk>(&mut self, Core { cx, logs, .. }: &mut Core<D>) -> Option<LogNumber> {
+    pub(crate) fn next_coalesced<D: Disk>(&mut self, Core { cx, logs, .. }: &mut Core<D>) -> Option<LogNumber> {
         if self.coalescer.is_empty() || !self.direct.has_free_slot() {
             return None;
         }
@@ -88,7 +88,7 @@ impl Writer {
     }
 
     /// As [`Writer::stage`], without waiting for the log's turn.
-    pub fn stage_now<D: Disk>(
+    pub(crate) fn stage_now<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         segments: &mut Segments,

@@ -5,21 +5,21 @@ use crate::log::Log;
 use crate::log::waiters::WakeList;
 
 #[derive(Default)]
-pub struct TailingReaders(WakeList);
+pub(crate) struct TailingReaders(WakeList);
 
 impl TailingReaders {
     /// Publishes a log's bounds now, and queues its tailing readers to be woken.
     #[inline]
-    pub fn publish<A>(&mut self, log: &Log<A>) {
+    pub(crate) fn publish<A>(&mut self, log: &Log<A>) {
         log.store_bounds();
         log.shared.waiters.take(&mut self.0);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.0.wake();
     }
 }

@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(20);
 const BOOKKEEPING_WAIT_NS: u64 = 500_000_000;
 
 #[derive(Default)]
-pub struct Throttle {
+pub(crate) struct Throttle {
     unreported: usize,
     is_limited: bool,
     pub space_queue: SpaceQueue,
@@ -33,7 +33,7 @@ pub struct Throttle {
 
 /// The logs that wait for the disk to fall below its hard threshold. Only the first checks that, on a timer.
 #[derive(Default)]
-pub struct SpaceQueue {
+pub(crate) struct SpaceQueue {
     first: Option<LogNumber>,
     others: BTreeSet<LogNumber>,
 }
@@ -49,14 +49,14 @@ impl SpaceQueue {
     }
 
     /// Removes a log that is deleted or about to be staged. It joins again if it still has to wait.
-    pub fn leave(&mut self, number: LogNumber) {
+    pub(crate) fn leave(&mut self, number: LogNumber) {
         self.first.take_if(|first| *first == number);
         self.others.remove(&number);
     }
 
     /// The next log to wake, once the first no longer waits.
     #[inline]
-    pub fn pop_released(&mut self) -> Option<LogNumber> {
+    pub(crate) fn pop_released(&mut self) -> Option<LogNumber> {
         if self.first.is_some() { None } else { self.others.pop_first() }
     }
 }
@@ -64,7 +64,7 @@ impl SpaceQueue {
 impl Throttle {
     /// Counts an append, and returns when it may be written.
     #[inline]
-    pub fn admit<D>(&mut self, cx: &Context<D>, bytes: usize, now_ns: u64) -> u64 {
+    pub(crate) fn admit<D>(&mut self, cx: &Context<D>, bytes: usize, now_ns: u64) -> u64 {
         self.unreported += bytes;
         if self.unreported < REPORT_BYTES && !self.is_limited {
             return now_ns;
@@ -77,13 +77,13 @@ impl Throttle {
 
 /// Whether the disk is too full for a log's appends.
 #[inline]
-pub fn lacks_space<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+pub(crate) fn lacks_space<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
     cx.common.services.gauge.stage() == Stage::Hard && log.claimant() == Claimant::Producer
 }
 
 /// Has the consumer offsets compacted before they take much of what is left.
 #[cold]
-pub fn note_bookkeeping<D>(cx: &Context<D>, bytes: usize) {
+pub(crate) fn note_bookkeeping<D>(cx: &Context<D>, bytes: usize) {
     let services = &cx.common.services;
     services.scheduler.sweeps.note_bookkeeping(bytes as u64, services.gauge.read().free);
 }
@@ -97,7 +97,7 @@ fn may_await_space<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
 
 /// Whether the log's next append cannot be staged now. It is then either rejected or scheduled again later.
 #[inline]
-pub fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: LogNumber) -> bool {
+pub(crate) fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: LogNumber) -> bool {
     let log = &core.logs[number];
     let Some(first) = log.appends.queued().front() else { return false };
     let now_ns = core.cx.now().boot_ns;
@@ -124,7 +124,7 @@ pub fn must_wait<D: Disk>(core: &mut Core<D>, queue: &mut SpaceQueue, number: Lo
 }
 
 /// Retries the log's queued appends later if space is being freed, and rejects them otherwise.
-pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
+pub(crate) fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
     let log = &core.logs[number];
     let mut waits = may_await_space(&core.cx, log);
     if log.claimant() == Claimant::Bookkeeping && !core.cx.is_closing() {
@@ -148,7 +148,7 @@ pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &Ap
 }
 
 /// Whether space is about to be freed. Asks for a retention pass if one could free some.
-pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
+pub(crate) fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
     let services = &cx.common.services;
     let now_ns = cx.now().boot_ns;
     if cx.is_closing() || services.inbox.is_closed() {
@@ -162,7 +162,7 @@ pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
         || services.release_spares()
 }
 
-pub fn almost_full<D>(cx: &Context<D>, log: &Log<Admitted>) -> AppendError {
+pub(crate) fn almost_full<D>(cx: &Context<D>, log: &Log<Admitted>) -> AppendError {
     let Pressure { free, marks, .. } = cx.common.services.gauge.read();
     AppendError::DiskAlmostFull { log: log.id.clone(), free, mark: marks.hard }
 }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 const INTERVAL: Duration = Duration::from_millis(100);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub struct Controller<'a> {
+pub(crate) struct Controller<'a> {
     member: &'a Member,
     topics: Topics,
     placements: BTreeMap<String, (Placement, Repair)>,
@@ -24,11 +24,11 @@ pub struct Controller<'a> {
 }
 
 impl Controller<'_> {
-    pub fn new(member: &Member) -> Controller<'_> {
+    pub(crate) fn new(member: &Member) -> Controller<'_> {
         Controller { member, topics: Topics::default(), placements: BTreeMap::new(), flaws: BTreeMap::new() }
     }
 
-    pub async fn run(mut self, changes: &watch::Sender<()>) -> Result<Infallible> {
+    pub(crate) async fn run(mut self, changes: &watch::Sender<()>) -> Result<Infallible> {
         let mut decisions = self.member.consensus.metadata.clone();
         let mut last_cause = None;
         let mut last_index = None;

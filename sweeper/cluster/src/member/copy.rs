@@ -9,7 +9,7 @@ use strandline_embed::{Log, PartitionRole, ReplicaStatus, ReplicationStatus, Str
 const JOIN_LAG_MS: u64 = 500;
 const JOIN_LAG_OFFSETS: u64 = 10_000;
 
-pub struct LocalCopy {
+pub(crate) struct LocalCopy {
     pub log: Log,
     /// `None` before its first role.
     pub status: Option<ReplicationStatus>,
@@ -18,7 +18,10 @@ pub struct LocalCopy {
 }
 
 /// Adds its state to each partition of each placement group.
-pub fn inspect<'a>(store: &Strandline, logs: BTreeMap<&'a str, Vec<Log>>) -> Result<BTreeMap<&'a str, Vec<LocalCopy>>> {
+pub(crate) fn inspect<'a>(
+    store: &Strandline,
+    logs: BTreeMap<&'a str, Vec<Log>>,
+) -> Result<BTreeMap<&'a str, Vec<LocalCopy>>> {
     let statuses = store.replication_status()?.into_iter();
     let mut statuses = HashMap::<_, _>::from_iter(statuses.map(|own| ((own.topic.clone(), own.partition), own)));
     let corrupt = corrupt_logs(store)?;
@@ -36,37 +39,37 @@ pub fn inspect<'a>(store: &Strandline, logs: BTreeMap<&'a str, Vec<Log>>) -> Res
 }
 
 impl LocalCopy {
-    pub fn has_role(&self, role: PartitionRole, epoch: u64) -> bool {
+    pub(crate) fn has_role(&self, role: PartitionRole, epoch: u64) -> bool {
         self.status.as_ref().is_some_and(|status| status.role == role && status.epoch == epoch)
     }
 
-    pub fn replicas(&self) -> impl Iterator<Item = &ReplicaStatus> {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.status.iter().flat_map(|status| &status.replicas)
     }
 
     /// Whether it refuses to follow its leader.
-    pub fn is_in_conflict(&self) -> bool {
+    pub(crate) fn is_in_conflict(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.role == PartitionRole::Replica && status.in_conflict)
     }
 
     /// Whether it was emptied or has lost records in a repair. The store refuses to lead such a one.
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.recopying)
     }
 
     /// Whether it is read-only, empty, and follows no leader.
-    pub fn is_dropped(&self) -> bool {
+    pub(crate) fn is_dropped(&self) -> bool {
         let is_idle = |status: &ReplicationStatus| status.role == PartitionRole::Unassigned && status.end == 0;
         self.is_incomplete() && self.status.as_ref().is_some_and(is_idle)
     }
 
     /// Whether dropping it deletes nothing.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.is_dropped() || (self.status.is_none() && self.log.offsets().end == 0)
     }
 
     /// On the leader: whether a replica has almost everything.
-    pub fn is_near(&self, node: u64) -> bool {
+    pub(crate) fn is_near(&self, node: u64) -> bool {
         self.replicas().any(|replica| replica.node == node && replica.lag_ms <= JOIN_LAG_MS)
             && self.log.replica_lag().is_ok_and(|lag| lag.get(&node).is_some_and(|lag| *lag <= JOIN_LAG_OFFSETS))
     }

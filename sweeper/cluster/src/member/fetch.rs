@@ -18,7 +18,7 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const WAIT: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub async fn run(member: &Arc<Member>) -> Infallible {
+pub(crate) async fn run(member: &Arc<Member>) -> Infallible {
     let follow = |name: String| {
         let member = member.clone();
         async move { _ = join_all((0..LANES).map(|lane| run_lane(&member, &name, lane))).await }
@@ -45,6 +45,6 @@ async fn exchange(member: &Member, link: &mut Link, lane: usize) -> Result<(), E
     Ok(())
 }
 
-pub async fn serve(member: &Member, request: &[u8]) -> Result<ByteBuf, Error> {
+pub(crate) async fn serve(member: &Member, request: &[u8]) -> Result<ByteBuf, Error> {
     Ok(member.store.serve_fetch_async(request, RESPONSE_BYTES, WAIT).await?.into())
 }

@@ -26,7 +26,7 @@ const CLOSE_TIME: Duration = Duration::from_secs(5);
 /// How long a status waits for the latest metadata.
 const REFRESH_TIME: Duration = Duration::from_secs(1);
 
-pub struct Host {
+pub(crate) struct Host {
     pub store: Strandline,
     pub peers: Arc<Peers>,
     pub saved: Saved,
@@ -44,7 +44,7 @@ pub struct Host {
 
 /// What follows the current node.
 #[derive(Clone)]
-pub enum Order {
+pub(crate) enum Order {
     Stop,
     Renew(&'static str),
     /// A new node that starts a new Raft group with this state.
@@ -52,7 +52,7 @@ pub enum Order {
 }
 
 impl Host {
-    pub fn new(store: Strandline, peers: Peers, saved: Saved, lag_max_ms: u64) -> Host {
+    pub(crate) fn new(store: Strandline, peers: Peers, saved: Saved, lag_max_ms: u64) -> Host {
         Host {
             store,
             peers: Arc::new(peers),
@@ -67,7 +67,7 @@ impl Host {
         }
     }
 
-    pub fn member(&self) -> Result<Arc<Member>, Error> {
+    pub(crate) fn member(&self) -> Result<Arc<Member>, Error> {
         if self.outcome.borrow().is_some() {
             return Err(Error::new(ErrorKind::Closed, "the member has stopped"));
         }
@@ -75,13 +75,13 @@ impl Host {
     }
 
     /// The latest that it has applied or saved.
-    pub fn metadata(&self) -> Arc<Metadata> {
+    pub(crate) fn metadata(&self) -> Arc<Metadata> {
         let saved = self.saved.metadata();
         self.member().ok().map(|member| member.metadata()).filter(|own| own.index >= saved.index).unwrap_or(saved)
     }
 
     /// Ends the current node.
-    pub fn order(&self, order: Order) {
+    pub(crate) fn order(&self, order: Order) {
         self.order.send_modify(|current| {
             if !matches!(current, Some(Order::Stop)) {
                 *current = Some(order);
@@ -90,7 +90,7 @@ impl Host {
     }
 
     /// Runs until it is ordered to stop, or fails.
-    pub async fn run(&self) -> Result<()> {
+    pub(crate) async fn run(&self) -> Result<()> {
         tokio::select! {
             result = self.run_nodes() => result,
             never = self.peers.run() => match never {},
@@ -100,7 +100,7 @@ impl Host {
     }
 
     /// Call it once nothing runs any more.
-    pub fn finish(&self, outcome: Result<(), String>) {
+    pub(crate) fn finish(&self, outcome: Result<(), String>) {
         if let Ok(node) = self.store.node() {
             let problems = vec![("cluster_no_quorum", format!("Member {} has stopped.", self.peers.name))];
             node.set_cluster_state(Some(ClusterState { problems, ..ClusterState::default() }));
@@ -239,7 +239,7 @@ impl Host {
         }
     }
 
-    pub async fn pong(&self, ping: &Ping) -> Result<Pong, Error> {
+    pub(crate) async fn pong(&self, ping: &Ping) -> Result<Pong, Error> {
         self.peers.check_ping(ping)?;
         let mut pong = self.own_pong();
         if let Ok(member) = self.member() {
@@ -252,7 +252,11 @@ impl Host {
     }
 
     /// Evaluates what this member and the `others` report.
-    pub fn observe<T>(&self, mut others: BTreeMap<String, Arc<Pong>>, evaluate: impl Fn(&Observation<'_>) -> T) -> T {
+    pub(crate) fn observe<T>(
+        &self,
+        mut others: BTreeMap<String, Arc<Pong>>,
+        evaluate: impl Fn(&Observation<'_>) -> T,
+    ) -> T {
         others.insert(self.peers.name.clone(), Arc::new(self.own_pong()));
         let mut running = BTreeMap::new();
         for (name, pong) in others {
@@ -282,7 +286,7 @@ impl Host {
     }
 
     /// An operator acts on it, so it has nothing from before the call if that can be helped.
-    pub async fn status(&self) -> ClusterStatus {
+    pub(crate) async fn status(&self) -> ClusterStatus {
         let others = self.peers.alive_now().await;
         if let Ok(member) = self.member() {
             _ = timeout(REFRESH_TIME, member.current_metadata()).await;

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "identity";
 /// The directories of the Raft state, beside the file.
-pub const LOG: &str = "log";
-pub const SNAPSHOTS: &str = "snapshots";
+pub(crate) const LOG: &str = "log";
+pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// A sector is overwritten in place, which is atomic and works on a full disk. The first has the record. In a large
 /// cluster, further ones have the rest of `seen`, and each is valid by itself.
 const SECTOR_BYTES: usize = 512;
@@ -50,7 +50,7 @@ struct State {
     is_fresh: bool,
 }
 
-pub struct Identity {
+pub(crate) struct Identity {
     /// It also has the Raft state, which goes with the ID.
     pub directory: PathBuf,
     /// The records' directory.
@@ -135,7 +135,7 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 
 impl Identity {
     /// Refuses the directory of another member, or of a cluster with other members. Blocks.
-    pub fn open(directory: PathBuf, data: PathBuf, name: &str, others: &BTreeSet<&str>) -> Result<Identity> {
+    pub(crate) fn open(directory: PathBuf, data: PathBuf, name: &str, others: &BTreeSet<&str>) -> Result<Identity> {
         let stored = load(&directory)?;
         let copy = load(&data)?;
         let has_members = |record: &Record| match record.began_alone {
@@ -175,20 +175,20 @@ impl Identity {
         self.state.lock()
     }
 
-    pub fn node(&self) -> u64 {
+    pub(crate) fn node(&self) -> u64 {
         self.state().record.node
     }
 
-    pub fn is_fresh(&self) -> bool {
+    pub(crate) fn is_fresh(&self) -> bool {
         self.state().is_fresh
     }
 
-    pub fn cluster(&self) -> Option<u64> {
+    pub(crate) fn cluster(&self) -> Option<u64> {
         self.state().record.cluster
     }
 
     /// Follows a cluster whose members can change. The next tick stores it.
-    pub fn set_others(&self, others: &BTreeSet<&String>) {
+    pub(crate) fn set_others(&self, others: &BTreeSet<&String>) {
         let record = &mut self.state().record;
         record.began_alone.get_or_insert(record.seen.is_empty());
         record.seen.retain(|name, _| others.contains(name));
@@ -198,12 +198,12 @@ impl Identity {
     }
 
     /// The next tick stores it.
-    pub fn join(&self, cluster: u64) {
+    pub(crate) fn join(&self, cluster: u64) {
         self.state().record.cluster = Some(cluster);
     }
 
     /// Deletes the Raft state, which has to be closed, and takes a new ID. Blocks.
-    pub fn renew(&self) -> io::Result<()> {
+    pub(crate) fn renew(&self) -> io::Result<()> {
         let _disk = self.disk.lock();
         let previous = self.state().record.clone();
         let node = create(&self.directory, &self.data, previous)?.node;
@@ -216,7 +216,7 @@ impl Identity {
     }
 
     /// Raises the counter. No member learns of a count before it is durable. Blocks.
-    pub fn tick(&self) -> io::Result<()> {
+    pub(crate) fn tick(&self) -> io::Result<()> {
         let _disk = self.disk.lock();
         let mut record = self.state().record.clone();
         record.count += 1;
@@ -226,7 +226,7 @@ impl Identity {
         Ok(())
     }
 
-    pub fn ping(&self, roster: Roster) -> Ping {
+    pub(crate) fn ping(&self, roster: Roster) -> Ping {
         let State { record, first_count, .. } = &*self.state();
         Ping {
             name: record.name.clone(),
@@ -239,12 +239,12 @@ impl Identity {
         }
     }
 
-    pub fn is_of_other_cluster(&self, ping: &Ping) -> bool {
+    pub(crate) fn is_of_other_cluster(&self, ping: &Ping) -> bool {
         self.state().record.cluster.zip(ping.cluster).is_some_and(|(own, other)| own != other)
     }
 
     /// Compares the count from which the sender has started with the last one of its earlier process.
-    pub fn observe(&self, ping: &Ping) -> Verdict {
+    pub(crate) fn observe(&self, ping: &Ping) -> Verdict {
         let mut state = self.state();
         let Some(seen) = state.record.seen.get_mut(&ping.name) else { return Verdict::Unknown };
         let (node, process, count) = *seen;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 type Stored<T> = Result<T, StorageError<u64>>;
 type Meta = SnapshotMeta<u64, BasicNode>;
 
-pub struct Machine {
+pub(crate) struct Machine {
     pub metadata: watch::Sender<Arc<Metadata>>,
     /// The last entry and the last membership that were applied.
     meta: Meta,
@@ -25,7 +25,7 @@ pub struct Machine {
 }
 
 /// The state at one entry.
-pub struct Builder {
+pub(crate) struct Builder {
     meta: Meta,
     metadata: Arc<Metadata>,
     snapshots: SnapshotFile,
@@ -37,10 +37,10 @@ fn failed(error: impl std::error::Error + 'static) -> StorageError<u64> {
 
 /// The last snapshot. openraft may still be building one after it has shut down, so closing this rejects later writes.
 #[derive(Clone)]
-pub struct SnapshotFile(Arc<Mutex<Option<Snapshots>>>);
+pub(crate) struct SnapshotFile(Arc<Mutex<Option<Snapshots>>>);
 
 impl SnapshotFile {
-    pub async fn open(directory: PathBuf) -> io::Result<SnapshotFile> {
+    pub(crate) async fn open(directory: PathBuf) -> io::Result<SnapshotFile> {
         let snapshots = unblock(move || Snapshots::open(&directory)).await?;
         Ok(SnapshotFile(Arc::new(Mutex::new(Some(snapshots)))))
     }
@@ -57,7 +57,7 @@ impl SnapshotFile {
         .await
     }
 
-    pub async fn keep(&self, meta: Meta, data: Vec<u8>) -> io::Result<()> {
+    pub(crate) async fn keep(&self, meta: Meta, data: Vec<u8>) -> io::Result<()> {
         self.with(move |snapshots| snapshots.keep(meta.last_log_id.map_or(0, |last| last.index), &meta, &data)).await
     }
 
@@ -65,19 +65,19 @@ impl SnapshotFile {
         self.with(Snapshots::last).await
     }
 
-    pub async fn close(&self) {
+    pub(crate) async fn close(&self) {
         let shared = self.0.clone();
         unblock(move || *shared.lock() = None).await;
     }
 }
 
-pub fn set_membership(metadata: &mut Metadata, members: &Membership<u64, BasicNode>) {
+pub(crate) fn set_membership(metadata: &mut Metadata, members: &Membership<u64, BasicNode>) {
     let nodes = members.nodes().map(|(node, own)| (*node, own.addr.clone()));
     metadata.set_membership(nodes.collect(), members.voter_ids().collect());
 }
 
 impl Machine {
-    pub async fn open(snapshots: SnapshotFile) -> anyhow::Result<Machine> {
+    pub(crate) async fn open(snapshots: SnapshotFile) -> anyhow::Result<Machine> {
         let (meta, metadata) = match snapshots.last().await? {
             Some((meta, data)) => (meta, rmp_serde::from_slice(&data)?),
             None => Default::default(),

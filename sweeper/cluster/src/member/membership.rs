@@ -16,7 +16,7 @@ use strandline_embed::Error;
 use tokio::time::sleep;
 
 /// Returns once this node is admitted, and has applied everything that was decided before it started.
-pub async fn join(member: &Member) -> Result<()> {
+pub(crate) async fn join(member: &Member) -> Result<()> {
     let started = Instant::now();
     let mut warned_at = started;
     let index = loop {
@@ -47,7 +47,7 @@ pub async fn join(member: &Member) -> Result<()> {
 }
 
 /// Logs that the member has joined, but only once it is whole. An operator takes that as leave to replace the next one.
-pub async fn announce(member: &Member) -> Infallible {
+pub(crate) async fn announce(member: &Member) -> Infallible {
     let name = &member.peers.name;
     tracing::info!("member {name} is catching up as node {}", member.node);
     while !is_whole(member, &member.metadata()) {
@@ -70,7 +70,7 @@ fn is_whole(member: &Member, metadata: &Metadata) -> bool {
 }
 
 /// Whether a member may take part in forming a cluster.
-pub async fn is_new(member: &Member) -> bool {
+pub(crate) async fn is_new(member: &Member) -> bool {
     member.peers.identity.cluster().is_none()
         && member.consensus.raft.is_initialized().await == Ok(false)
         && member.store.replication_status().is_ok_and(|roles| roles.is_empty())
@@ -110,7 +110,7 @@ async fn request_admission(member: &Member) -> Result<u64, Error> {
 }
 
 /// On Raft's leader: makes `node` the only one of its name, and returns the index of the entry that records its start.
-pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Error> {
+pub(crate) async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Error> {
     if member.peers.alive().get(name).is_some_and(|pong| pong.report.level < member.metadata().level) {
         return Err(invalid(format!("member {name} runs an earlier release than its cluster: upgrade it")));
     }
@@ -133,7 +133,7 @@ pub async fn admit(member: &Member, name: &str, node: u64) -> Result<u64, Error>
 }
 
 /// The nodes and voters, including a change that is not committed yet.
-pub async fn effective(member: &Member) -> Result<Membership<u64, BasicNode>> {
+pub(crate) async fn effective(member: &Member) -> Result<Membership<u64, BasicNode>> {
     Ok(member.consensus.raft.with_raft_state(|state| state.membership_state.effective().membership().clone()).await?)
 }
 

@@ -2,20 +2,20 @@
 
 mod controller;
 mod copy;
-pub mod fetch;
-pub mod host;
-pub mod identity;
+pub(crate) mod fetch;
+pub(crate) mod host;
+pub(crate) mod identity;
 mod machine;
-pub mod membership;
+pub(crate) mod membership;
 mod monitor;
-pub mod peers;
+pub(crate) mod peers;
 mod placement;
 mod planner;
-pub mod raft;
-pub mod receipts;
-pub mod recovery;
-pub mod repair;
-pub mod saved;
+pub(crate) mod raft;
+pub(crate) mod receipts;
+pub(crate) mod recovery;
+pub(crate) mod repair;
+pub(crate) mod saved;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -45,7 +45,7 @@ use topics::Logs;
 const STALL_TIME: Duration = Duration::from_secs(4);
 
 /// One node of a member, while its Raft runs.
-pub struct Member {
+pub(crate) struct Member {
     pub node: u64,
     pub store: Strandline,
     pub consensus: Consensus,
@@ -62,7 +62,7 @@ pub struct Member {
 
 /// The result of the controller's last step.
 #[derive(Clone, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The index of the last metadata that it has applied without an error.
     pub applied: u64,
     /// By placement group.
@@ -72,7 +72,7 @@ pub struct Progress {
 }
 
 /// Runs a call that blocks on a thread for such calls.
-pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(call).await.map_err(|error| error.try_into_panic()) {
         Ok(value) => value,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -82,7 +82,7 @@ pub async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stati
 }
 
 /// Whether nothing may expire in the store, as after a restore.
-pub fn has_hold(store: &Strandline) -> bool {
+pub(crate) fn has_hold(store: &Strandline) -> bool {
     let policies = store.node().and_then(|node| Ok(node.policies()?));
     policies.is_ok_and(|policies| policies.definitions.keys().any(|name| name.as_str() == RETENTION_HOLD))
 }
@@ -136,28 +136,28 @@ impl Member {
         }
     }
 
-    pub fn metadata(&self) -> Arc<Metadata> {
+    pub(crate) fn metadata(&self) -> Arc<Metadata> {
         self.consensus.metadata.borrow().clone()
     }
 
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.progress.borrow().is_some()
     }
 
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let ticked_at = *self.ticked_at.borrow();
         let healthy_at = self.progress.borrow().as_ref().and_then(|progress| progress.healthy_at);
         healthy_at.is_some_and(|at| at.min(ticked_at).elapsed() < STALL_TIME)
     }
 
     /// The member that was last elected to lead a placement group.
-    pub fn leader(&self, placement: &str) -> Option<(u64, Address)> {
+    pub(crate) fn leader(&self, placement: &str) -> Option<(u64, Address)> {
         let metadata = self.metadata();
         let node = metadata.placements.get(placement)?.leader;
         Some((node, self.peers.address(metadata.nodes.get(&node)?)?))
     }
 
-    pub fn not_leader(&self, placement: &str) -> Error {
+    pub(crate) fn not_leader(&self, placement: &str) -> Error {
         let error = Error::new(ErrorKind::NotLeader, format!("it does not lead placement group {placement}"));
         match self.leader(placement).filter(|(node, _)| *node != self.node) {
             Some((node, address)) => error.with_leader(Leader::new(node).at(address.name(), address.endpoint())),
@@ -165,7 +165,7 @@ impl Member {
         }
     }
 
-    pub fn raft_leader(&self) -> Option<u64> {
+    pub(crate) fn raft_leader(&self) -> Option<u64> {
         self.consensus.raft.metrics().borrow().current_leader
     }
 
@@ -198,7 +198,7 @@ impl Member {
     }
 
     /// Only Raft's leader succeeds. Returns the index of the entry.
-    pub async fn commit(&self, command: Command) -> Result<u64, Error> {
+    pub(crate) async fn commit(&self, command: Command) -> Result<u64, Error> {
         self.record_members().await?;
         self.check(&command).await?;
         self.write(self.placed(command)).await
@@ -226,7 +226,7 @@ impl Member {
     }
 
     /// Only Raft's leader succeeds. Its metadata then has every decision so far, and this returns its index.
-    pub async fn read_index(&self) -> Result<u64, Error> {
+    pub(crate) async fn read_index(&self) -> Result<u64, Error> {
         match timeout(CALL_TIMEOUT, self.consensus.raft.ensure_linearizable()).await {
             Ok(Ok(_)) => Ok(self.metadata().index),
             _ => Err(unavailable("it does not lead a majority in Raft")),
@@ -241,7 +241,7 @@ impl Member {
     }
 
     /// Commits through Raft's leader. The command may take effect even after an error.
-    pub async fn propose(&self, command: Command) -> Result<u64, Error> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<u64, Error> {
         if self.raft_leader() == Some(self.node) {
             return self.commit(command).await;
         }
@@ -251,7 +251,7 @@ impl Member {
     }
 
     /// Metadata with every decision so far. This needs a quorum.
-    pub async fn current_metadata(&self) -> Result<Arc<Metadata>, Error> {
+    pub(crate) async fn current_metadata(&self) -> Result<Arc<Metadata>, Error> {
         let index = if self.raft_leader() == Some(self.node) {
             self.read_index().await?
         } else {
@@ -265,7 +265,7 @@ impl Member {
     }
 
     /// Waits a while for the controller to act on the entry at `index`.
-    pub async fn await_applied(&self, index: u64) {
+    pub(crate) async fn await_applied(&self, index: u64) {
         let is_applied = |progress: &Option<Progress>| progress.as_ref().is_some_and(|own| own.applied >= index);
         _ = timeout(CALL_TIMEOUT, self.progress.subscribe().wait_for(is_applied)).await;
     }

@@ -16,14 +16,14 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of the last check.
 #[derive(Clone, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     pub has_quorum: bool,
     /// The codes of the store's own problems.
     pub problems: Vec<String>,
 }
 
 /// Whether a problem is the cluster's, and says nothing about this member.
-pub fn is_of_cluster(code: &str) -> bool {
+pub(crate) fn is_of_cluster(code: &str) -> bool {
     code.starts_with("cluster_")
 }
 
@@ -50,7 +50,7 @@ fn state_of(status: &ClusterStatus, problems: Vec<(&'static str, String)>) -> Cl
     }
 }
 
-pub async fn run(host: &Host) -> Infallible {
+pub(crate) async fn run(host: &Host) -> Infallible {
     let mut since = BTreeMap::new();
     let mut has_had_quorum = false;
     loop {
@@ -70,7 +70,7 @@ pub async fn run(host: &Host) -> Infallible {
     }
 }
 
-pub async fn reload_certificates(host: &Host) -> Infallible {
+pub(crate) async fn reload_certificates(host: &Host) -> Infallible {
     let mut has_failed = false;
     loop {
         let tls = host.peers.tls.clone();

@@ -17,10 +17,10 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-pub const PING_INTERVAL: Duration = Duration::from_millis(200);
-pub const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// A member that has not responded for this long counts as failed.
-pub const SILENCE: Duration = Duration::from_millis(1_500);
+pub(crate) const SILENCE: Duration = Duration::from_millis(1_500);
 
 /// The last pings to one member.
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Contact {
 
 type Contacts = BTreeMap<String, Contact>;
 
-pub struct Peers {
+pub(crate) struct Peers {
     pub name: String,
     pub identity: Identity,
     pub tls: Tls,
@@ -49,14 +49,14 @@ pub struct Peers {
 }
 
 /// A connection to a member, which follows it to another address.
-pub struct Link {
+pub(crate) struct Link {
     pub name: String,
     peers: Arc<Peers>,
     connection: Option<Connection>,
 }
 
 impl Link {
-    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
+    pub(crate) async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
         let address = self.peers.address(&self.name).ok_or_else(|| unavailable("it is no member"))?;
         self.call_at(address, request, limit).await
     }
@@ -74,7 +74,7 @@ impl Link {
 }
 
 impl Peers {
-    pub fn new(identity: Identity, listed: BTreeMap<String, String>, tls: Tls) -> Peers {
+    pub(crate) fn new(identity: Identity, listed: BTreeMap<String, String>, tls: Tls) -> Peers {
         Peers {
             name: tls.name().to_owned(),
             identity,
@@ -88,16 +88,16 @@ impl Peers {
         }
     }
 
-    pub fn roster(&self) -> Roster {
+    pub(crate) fn roster(&self) -> Roster {
         self.roster.borrow().clone()
     }
 
-    pub fn watch_roster(&self) -> watch::Receiver<Roster> {
+    pub(crate) fn watch_roster(&self) -> watch::Receiver<Roster> {
         self.roster.subscribe()
     }
 
     /// Takes a roster if it is later than the known one.
-    pub fn adopt(&self, roster: &Roster) {
+    pub(crate) fn adopt(&self, roster: &Roster) {
         self.roster.send_if_modified(|known| {
             if (roster.generation, roster.version) <= (known.generation, known.version) {
                 return false;
@@ -108,17 +108,17 @@ impl Peers {
         });
     }
 
-    pub fn is_member(&self, name: &str) -> bool {
+    pub(crate) fn is_member(&self, name: &str) -> bool {
         let roster = self.roster.borrow();
         roster.members.contains_key(name) || (self.listed.contains_key(name) && !roster.former.contains(name))
     }
 
     /// Whether it is or was a member.
-    pub fn is_known(&self, name: &str) -> bool {
+    pub(crate) fn is_known(&self, name: &str) -> bool {
         self.is_member(name) || self.roster.borrow().former.contains(name)
     }
 
-    pub fn others(&self) -> BTreeSet<String> {
+    pub(crate) fn others(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::from_iter(self.roster.borrow().members.keys().chain(self.listed.keys()).cloned());
         names.retain(|name| *name != self.name && self.is_member(name));
         names
@@ -134,18 +134,18 @@ impl Peers {
     }
 
     /// Where it has last responded, or else where it should be.
-    pub fn address(&self, name: &str) -> Option<Address> {
+    pub(crate) fn address(&self, name: &str) -> Option<Address> {
         let reached = self.contacts.borrow().get(name).and_then(|own| Some(own.response.as_ref()?.2.clone()));
         let endpoint = reached.or_else(|| self.endpoints(name).into_iter().next())?;
         Some(Address { name: name.to_owned(), endpoint })
     }
 
-    pub fn link(self: &Arc<Self>, name: &str) -> Link {
+    pub(crate) fn link(self: &Arc<Self>, name: &str) -> Link {
         Link { name: name.to_owned(), peers: self.clone(), connection: None }
     }
 
     /// Keeps one task running for each other member, until the future is dropped.
-    pub async fn for_each_other<F>(&self, start: impl Fn(String) -> F) -> Infallible
+    pub(crate) async fn for_each_other<F>(&self, start: impl Fn(String) -> F) -> Infallible
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -165,7 +165,7 @@ impl Peers {
         }
     }
 
-    pub async fn run(self: &Arc<Self>) -> Infallible {
+    pub(crate) async fn run(self: &Arc<Self>) -> Infallible {
         self.for_each_other(|name| self.clone().ping(name)).await
     }
 
@@ -249,7 +249,7 @@ impl Peers {
     }
 
     /// Refuses the ping of another cluster. If that of its own shows that its list is wrong, this member stops.
-    pub fn check_ping(&self, ping: &Ping) -> Result<(), Error> {
+    pub(crate) fn check_ping(&self, ping: &Ping) -> Result<(), Error> {
         if self.identity.is_of_other_cluster(ping) {
             return Err(invalid("its directory is of another cluster: empty the one that is wrong"));
         }
@@ -275,17 +275,17 @@ impl Peers {
     }
 
     /// The last response of each member that has not failed.
-    pub fn alive(&self) -> BTreeMap<String, Arc<Pong>> {
+    pub(crate) fn alive(&self) -> BTreeMap<String, Arc<Pong>> {
         self.responses(|_, at| at.elapsed() < SILENCE)
     }
 
     /// Whether the last response of any member, however long ago, says that it holds back retention.
-    pub fn has_hold(&self) -> bool {
+    pub(crate) fn has_hold(&self) -> bool {
         self.responses(|_, _| true).iter().any(|(name, pong)| pong.report.has_hold && self.is_member(name))
     }
 
     /// Like `alive`, but only with responses to pings that are sent from now on.
-    pub async fn alive_now(&self) -> BTreeMap<String, Arc<Pong>> {
+    pub(crate) async fn alive_now(&self) -> BTreeMap<String, Arc<Pong>> {
         let started = Instant::now();
         let others = self.others();
         let outcome = |contact: &Contact| contact.last.filter(|(sent_at, _)| *sent_at >= started);
@@ -304,7 +304,7 @@ impl Peers {
 
     /// Waits for the others' verdict on this member's disk: that of all, or after a while of enough for a quorum. Only
     /// those count then that have seen this member stop.
-    pub async fn await_verdict(&self) {
+    pub(crate) async fn await_verdict(&self) {
         let started = Instant::now();
         let mut warned_at = started;
         let mut changes = self.contacts.subscribe();

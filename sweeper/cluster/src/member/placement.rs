@@ -16,7 +16,7 @@ use strandline_embed::{Log, PartitionRole, Strandline};
 const UNHEALTHY_MAX: Duration = Duration::from_secs(1);
 
 /// What a node knows in one step.
-pub struct Local<'a> {
+pub(crate) struct Local<'a> {
     pub store: &'a Strandline,
     pub node: u64,
     pub process: u64,
@@ -30,7 +30,7 @@ pub struct Local<'a> {
 }
 
 /// The same for one placement group.
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     local: &'a Local<'a>,
     name: &'a str,
     assignment: &'a Assignment,
@@ -38,14 +38,14 @@ pub struct View<'a> {
 }
 
 /// What a step leaves to do, because it needs the network.
-pub enum Action {
+pub(crate) enum Action {
     /// The next step proposes it again, if it is still needed.
     Propose(Command),
     Repair(Log),
 }
 
 #[derive(Default)]
-pub struct Placement {
+pub(crate) struct Placement {
     version: u64,
     /// The nodes whose addition was proposed for that version of the assignment, and may yet be committed.
     proposed: BTreeSet<u64>,
@@ -53,7 +53,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    pub async fn step(&mut self, view: View<'_>) -> Result<Option<Action>> {
+    pub(crate) async fn step(&mut self, view: View<'_>) -> Result<Option<Action>> {
         let Assignment { version, leader, .. } = *view.assignment;
         if self.version != version {
             tracing::info!("placement group {} has {}", view.name, view.describe());
@@ -115,7 +115,7 @@ impl Placement {
 }
 
 impl<'a> View<'a> {
-    pub fn new(local: &'a Local<'a>, name: &'a str, copies: Vec<LocalCopy>) -> View<'a> {
+    pub(crate) fn new(local: &'a Local<'a>, name: &'a str, copies: Vec<LocalCopy>) -> View<'a> {
         View { local, name, assignment: &local.metadata.placements[name], copies }
     }
 
@@ -131,7 +131,7 @@ impl<'a> View<'a> {
         )
     }
 
-    pub fn flaw(&self) -> Option<Flaw> {
+    pub(crate) fn flaw(&self) -> Option<Flaw> {
         // Outside the in-sync set, a copy is expected to be incomplete.
         if self.assignment.in_sync.contains(&self.local.node) && self.copies.iter().any(LocalCopy::is_incomplete) {
             Some(Flaw::Incomplete)

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// A member gets copies and leaders once it has been healthy for this long, so one that keeps failing gets none.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
-pub async fn run(member: &Member) -> Infallible {
+pub(crate) async fn run(member: &Member) -> Infallible {
     let mut planner = Planner { member, fit_since: BTreeMap::new() };
     loop {
         sleep(INTERVAL).await;

@@ -18,23 +18,23 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline::{Store, Topic};
-use strandline_embed::{Config};
+use strandline_embed::Config;
 use strandline_openraft::Groups;
 use tokio::sync::watch;
 
-pub struct Consensus {
+pub(crate) struct Consensus {
     pub raft: openraft::Raft<Types>,
     pub metadata: watch::Receiver<Arc<Metadata>>,
 }
 
 /// The files of a node's Raft state.
-pub struct Storage {
+pub(crate) struct Storage {
     store: Store,
     snapshots: SnapshotFile,
 }
 
 impl Storage {
-    pub async fn open(peers: &Peers) -> Result<Storage> {
+    pub(crate) async fn open(peers: &Peers) -> Result<Storage> {
         let directory = &peers.identity.directory;
         // The records' store stops short of a full disk. This one may use the rest, so that the member keeps voting.
         let config = Config {
@@ -52,7 +52,7 @@ impl Storage {
     /// Starts Raft, as the only voter of a new group if there is a `seed`.
     ///
     /// Returns `None` if the node has lost its log. It may have voted, so it must not take part under its ID again.
-    pub async fn start(&self, peers: &Arc<Peers>, seed: Option<Metadata>) -> Result<Option<Consensus>> {
+    pub(crate) async fn start(&self, peers: &Arc<Peers>, seed: Option<Metadata>) -> Result<Option<Consensus>> {
         let node = peers.identity.node();
         let mut log = Groups::<Types>::open(&self.store, &Topic::new("raft")?, Default::default()).await?.group(1);
         if let Some(seed) = seed {
@@ -94,7 +94,7 @@ impl Storage {
     }
 
     /// Call it once Raft has shut down.
-    pub async fn close(self) -> Result<()> {
+    pub(crate) async fn close(self) -> Result<()> {
         self.snapshots.close().await;
         Ok(unblock(|| self.store.close()).await?)
     }

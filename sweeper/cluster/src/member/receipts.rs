@@ -56,12 +56,12 @@ impl Receipt {
     }
 }
 
-pub fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
 }
 
 /// Returns the first offset of each append.
-pub async fn append_once(
+pub(crate) async fn append_once(
     member: &Member,
     placement: &str,
     id: WriteId,
@@ -113,7 +113,7 @@ async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), 
     Ok(())
 }
 
-pub async fn expire(member: &Member) -> Infallible {
+pub(crate) async fn expire(member: &Member) -> Infallible {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let metadata = member.metadata();

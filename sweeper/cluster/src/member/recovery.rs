@@ -21,7 +21,7 @@ const QUORUM_TIME: Duration = Duration::from_secs(6);
 const INVENTORY_TIME: Duration = Duration::from_secs(10);
 const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 
-pub async fn inventory(host: &Host) -> Result<Inventory, Error> {
+pub(crate) async fn inventory(host: &Host) -> Result<Inventory, Error> {
     let metadata = Metadata::clone(&host.metadata());
     let progress = host.member().ok().and_then(|member| member.progress.borrow().clone());
     let mut flaws = progress.unwrap_or_default().flaws;
@@ -44,7 +44,7 @@ pub async fn inventory(host: &Host) -> Result<Inventory, Error> {
     })
 }
 
-pub async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Error> {
+pub(crate) async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Error> {
     let mut topics = BTreeMap::new();
     let groups = store.consumer_groups_async().await?;
     let mut commits = HashMap::<LogId, Vec<u64>>::new();
@@ -113,7 +113,7 @@ fn has_other_quorum(host: &Host) -> bool {
 }
 
 /// Says what would be lost. If that `is_confirmed`, the cluster continues without it.
-pub async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Error> {
+pub(crate) async fn accept_loss(host: &Host, is_confirmed: bool) -> Result<Loss, Error> {
     let _recovering = host.recovering.lock().await;
     let current = current_metadata(host).await;
     if current.is_none() && has_other_quorum(host) {

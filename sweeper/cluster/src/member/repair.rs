@@ -13,7 +13,7 @@ const VERIFY_BYTES: usize = 16 << 20;
 const VERIFY_RECORDS: usize = 100_000;
 
 /// The logs in which a read or a scrub has found corruption, each with the end of the last corrupt region.
-pub fn corrupt_logs(store: &Strandline) -> Result<HashMap<LogId, u64>> {
+pub(crate) fn corrupt_logs(store: &Strandline) -> Result<HashMap<LogId, u64>> {
     let mut all = HashMap::<LogId, u64>::new();
     for drive in store.node()?.all_drives().iter() {
         for (segment, to) in drive.store().corrupt_segments() {
@@ -34,7 +34,7 @@ fn forget_corruption(store: &Strandline, log: &LogId) -> Result<()> {
 }
 
 /// On the leader: reads a part of a partition, and returns the offset after it, or `None` at the end.
-pub async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> Result<Option<u64>, Error> {
+pub(crate) async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> Result<Option<u64>, Error> {
     let log = member.store.existing_log_async(topic, partition).await?;
     let readable = log.offsets();
     let entries = log.read_async(from.clamp(readable.start, readable.end), VERIFY_RECORDS, VERIFY_BYTES).await?;
@@ -43,11 +43,11 @@ pub async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> 
 
 /// The partition that is being repaired, the leader's epoch, and how far that leader has read it.
 #[derive(Default)]
-pub struct Repair(Option<(LogId, u64, u64)>);
+pub(crate) struct Repair(Option<(LogId, u64, u64)>);
 
 impl Repair {
     /// A corrupt copy may be the only one of its other records, so it is deleted only after the leader has read them all.
-    pub async fn step(&mut self, member: &Member, assignment: &Assignment, log: &Log) -> Result<()> {
+    pub(crate) async fn step(&mut self, member: &Member, assignment: &Assignment, log: &Log) -> Result<()> {
         let Assignment { leader, epoch, .. } = *assignment;
         let Some((name, _)) = member.peers.alive().into_iter().find(|(_, pong)| pong.node == leader) else {
             return Ok(());

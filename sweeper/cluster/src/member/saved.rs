@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
-pub struct Saved(watch::Sender<Arc<Metadata>>);
+pub(crate) struct Saved(watch::Sender<Arc<Metadata>>);
 
 fn rows_of(metadata: &Metadata) -> Rows {
     let mut rest = Encoded::from(metadata.clone());
@@ -103,7 +103,7 @@ async fn save(store: &Strandline, metadata: &Metadata) -> strandline_embed::Resu
 
 impl Saved {
     /// A member can do without it, so an unreadable one is left out.
-    pub async fn open(store: &Strandline) -> Saved {
+    pub(crate) async fn open(store: &Strandline) -> Saved {
         let metadata = load(store).await.unwrap_or_else(|error| {
             tracing::warn!("cannot read the table {TABLE}: {error:#}");
             Metadata::default()
@@ -112,12 +112,12 @@ impl Saved {
     }
 
     /// The latest that this member has had, which may not be durable yet.
-    pub fn metadata(&self) -> Arc<Metadata> {
+    pub(crate) fn metadata(&self) -> Arc<Metadata> {
         self.0.borrow().clone()
     }
 
     /// Saves each change, but none of those that Raft replays at its start.
-    pub async fn follow(&self, store: &Strandline, changes: watch::Receiver<Arc<Metadata>>) -> Infallible {
+    pub(crate) async fn follow(&self, store: &Strandline, changes: watch::Receiver<Arc<Metadata>>) -> Infallible {
         let mut stored = None;
         let mut has_failed = false;
         loop {

@@ -16,7 +16,7 @@ const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What is open in the store.
 #[derive(Default)]
-pub struct Logs {
+pub(crate) struct Logs {
     /// The partitions of each topic, by its ID.
     topics: BTreeMap<u64, Vec<Log>>,
     /// The table of each placement group's receipts, by its name in the store.
@@ -28,16 +28,16 @@ fn receipts_name(metadata: &Metadata, placement: &str) -> Option<String> {
 }
 
 impl Logs {
-    pub fn partition(&self, topic: &Topic, partition: u32) -> Option<&Log> {
+    pub(crate) fn partition(&self, topic: &Topic, partition: u32) -> Option<&Log> {
         self.topics.get(&topic.id)?.get(partition as usize)
     }
 
-    pub fn receipts(&self, metadata: &Metadata, placement: &str) -> Option<&Table> {
+    pub(crate) fn receipts(&self, metadata: &Metadata, placement: &str) -> Option<&Table> {
         self.receipts.get(&receipts_name(metadata, placement)?)
     }
 
     /// The partitions of each placement group that has all of them open.
-    pub fn by_placement<'a>(&self, metadata: &'a Metadata) -> BTreeMap<&'a str, Vec<Log>> {
+    pub(crate) fn by_placement<'a>(&self, metadata: &'a Metadata) -> BTreeMap<&'a str, Vec<Log>> {
         let mut all = BTreeMap::<_, Vec<Log>>::new();
         for topic in metadata.topics.values() {
             all.entry(topic.placement.as_str())
@@ -71,7 +71,7 @@ fn stored_policy(topic: &Topic, is_held: bool) -> Policy {
 }
 
 #[derive(Default)]
-pub struct Topics {
+pub(crate) struct Topics {
     /// What the store was given, by topic ID.
     given: BTreeMap<u64, (Topic, Policy)>,
     /// The index of the metadata that was last applied without an error.
@@ -84,7 +84,7 @@ pub struct Topics {
 
 impl Topics {
     /// One topic's error does not hold up the others.
-    pub async fn apply(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
+    pub(crate) async fn apply(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
         let policies = member.store.node()?.policies()?;
         let is_compared = Arc::ptr_eq(&policies, &self.policies);
         let is_held = member.peers.has_hold();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::{Error, ErrorKind};
 
 impl Metadata {
-    pub fn set_membership(&mut self, mut nodes: BTreeMap<u64, String>, voters: BTreeSet<u64>) {
+    pub(crate) fn set_membership(&mut self, mut nodes: BTreeMap<u64, String>, voters: BTreeSet<u64>) {
         migrate::hide_learners(self, &mut nodes, &voters);
         self.voters = voters;
         if self.cluster == 0 {
@@ -19,7 +19,7 @@ impl Metadata {
     }
 
     /// Applies the command of the entry at `self.index`. After an error, nothing has changed.
-    pub fn apply(&mut self, command: Command) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, command: Command) -> Result<(), Error> {
         self.apply_avoiding(command, &BTreeSet::new())
     }
 
@@ -67,7 +67,7 @@ impl Metadata {
     }
 
     /// Leaves a group without a leader until the process `heir` has claimed it.
-    pub fn bequeath(&mut self, placement: &str, heir: u64) {
+    pub(crate) fn bequeath(&mut self, placement: &str, heir: u64) {
         self.placements.insert(placement.to_owned(), Assignment::first(self.index, NO_LEADER, BTreeSet::new()));
         self.group_mut(placement).heir = Some(heir);
     }
@@ -134,7 +134,7 @@ impl Metadata {
     }
 
     /// Prefers the members that are running, then those that have a copy already, and then those with the fewest partitions.
-    pub fn choose_holders(&self, placement: &str, copies: usize, down: &BTreeSet<String>) -> BTreeSet<String> {
+    pub(crate) fn choose_holders(&self, placement: &str, copies: usize, down: &BTreeSet<String>) -> BTreeSet<String> {
         let loads = self.loads();
         let in_sync = self.in_sync(placement);
         let joined = self.names();

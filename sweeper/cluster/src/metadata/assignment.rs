@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::Error;
 
 /// The leader of a group that waits for the heir of an accepted loss.
-pub const NO_LEADER: u64 = 0;
+pub(crate) const NO_LEADER: u64 = 0;
 
 /// Who should have the partitions of a placement group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub(crate) struct Group {
     /// The index of the Raft entry that has created it.
     pub id: u64,
     /// The members that should have a copy. This is only a target: another copy stays until all of these are in sync.
@@ -49,7 +49,7 @@ pub struct Assignments {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub(crate) enum Change {
     Elect {
         leader: u64,
         keeps_predecessor: bool,

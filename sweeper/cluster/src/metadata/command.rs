@@ -9,7 +9,7 @@ use strandline_embed::{Error, Policy};
 
 /// Those with a `version` take effect only if the group's assignment still has it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Command {
+pub(crate) enum Command {
     #[serde(rename = "DefineTopic", alias = "CreateTopic")]
     CreateTopic(String, #[serde(deserialize_with = "super::migrate::topic_config")] TopicConfig),
     SetLimits(String, Limits),
@@ -59,19 +59,19 @@ pub enum Command {
 }
 
 impl Command {
-    pub fn create_topic(name: &str, config: &TopicConfig) -> Command {
+    pub(crate) fn create_topic(name: &str, config: &TopicConfig) -> Command {
         Command::CreateTopic(name.to_owned(), config.clone())
     }
 
     /// Whether a client may send it. The others are safe only as the rules propose them.
-    pub fn is_for_clients(&self) -> bool {
+    pub(crate) fn is_for_clients(&self) -> bool {
         matches!(
             self,
             Command::CreateTopic(..) | Command::SetCopies(..) | Command::AddMember { .. } | Command::RemoveMember(_)
         )
     }
 
-    pub fn policy(&self) -> Option<&Policy> {
+    pub(crate) fn policy(&self) -> Option<&Policy> {
         match self {
             Command::CreateTopic(_, config) => Some(&config.policy),
             Command::ChangeTopic(_, TopicChange::Policy(policy)) => Some(policy),
@@ -80,7 +80,7 @@ impl Command {
     }
 
     /// Call it before proposing. It also bounds the size, since an entry that the Raft log rejects stops the node.
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Command::CreateTopic(name, config) => config.check(name),
             Command::SetLimits(name, limits) => check_name("topic", name).and(limits.check()),

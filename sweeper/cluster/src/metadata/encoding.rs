@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::Policy;
 
 #[derive(Serialize, Deserialize)]
-pub struct Encoded {
+pub(crate) struct Encoded {
     index: u64,
     cluster: u64,
     #[serde(rename = "voters")]
@@ -25,7 +25,7 @@ pub struct Encoded {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Layout {
+pub(crate) struct Layout {
     roster: Roster,
     voters: BTreeSet<u64>,
     default_copies: usize,
@@ -37,13 +37,13 @@ pub struct Layout {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct TopicHead {
+pub(crate) struct TopicHead {
     pub id: u64,
     spec: TopicSpec,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct TopicTail {
+pub(crate) struct TopicTail {
     /// Without it, the head's limits are the whole policy.
     policy: Option<Policy>,
     removed_groups: BTreeSet<String>,

@@ -19,7 +19,7 @@ use strandline::Fields;
 use strandline_embed::Error;
 
 /// What this release understands. A member that reports no level has 0.
-pub const LEVEL: u32 = 1;
+pub(crate) const LEVEL: u32 = 1;
 
 /// The built-in policy fields of the previous level.
 const PREVIOUS_FIELDS: &[&str] = &[
@@ -40,7 +40,7 @@ const PREVIOUS_FIELDS: &[&str] = &[
 ];
 
 /// The part of a command that needs this level, if any. The application has declared the `own_fields` of policies.
-pub fn novelty(command: &Command, own_fields: &[String]) -> Option<String> {
+pub(crate) fn novelty(command: &Command, own_fields: &[String]) -> Option<String> {
     match command {
         Command::CreateTopic(..) | Command::ChangeTopic(..) => {
             let fields = Fields::from(command.policy()?);
@@ -67,12 +67,12 @@ pub fn novelty(command: &Command, own_fields: &[String]) -> Option<String> {
 
 impl Metadata {
     /// Whether the gate is open.
-    pub fn is_upgraded(&self) -> bool {
+    pub(crate) fn is_upgraded(&self) -> bool {
         self.level >= LEVEL
     }
 
     /// Refuses a `novelty` while the gate is closed.
-    pub fn require_upgrade(&self, novelty: &str) -> Result<(), Error> {
+    pub(crate) fn require_upgrade(&self, novelty: &str) -> Result<(), Error> {
         if self.is_upgraded() {
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl Metadata {
     }
 
     /// The command that opens the gate, if it is closed and `levels` has this level for every member.
-    pub fn next_level(&self, levels: &BTreeMap<String, u32>) -> Option<Command> {
+    pub(crate) fn next_level(&self, levels: &BTreeMap<String, u32>) -> Option<Command> {
         let members = BTreeSet::from_iter(self.roster.members.keys().cloned());
         let have_reached = members.iter().all(|name| levels.get(name).is_some_and(|level| *level >= LEVEL));
         (self.has_roster() && have_reached && !self.is_upgraded())

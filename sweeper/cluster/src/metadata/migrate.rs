@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::{Error, Policy};
 
 /// A node counted only once it voted.
-pub fn hide_learners(metadata: &Metadata, nodes: &mut BTreeMap<u64, String>, voters: &BTreeSet<u64>) {
+pub(crate) fn hide_learners(metadata: &Metadata, nodes: &mut BTreeMap<u64, String>, voters: &BTreeSet<u64>) {
     if !metadata.has_roster() {
         nodes.retain(|node, _| voters.contains(node));
     }
 }
 
 /// The leader was the node that led the fewest groups.
-pub fn create_group(metadata: &mut Metadata, placement: &str) -> Result<(), Error> {
+pub(crate) fn create_group(metadata: &mut Metadata, placement: &str) -> Result<(), Error> {
     let load = |node: &&u64| metadata.placements.values().filter(|assignment| assignment.leader == **node).count();
     let leader = *metadata.nodes.keys().min_by_key(load).ok_or_else(|| invalid("the cluster has no members"))?;
     let assignment = Assignment::first(metadata.index, leader, metadata.voters.clone());
@@ -27,14 +27,14 @@ pub fn create_group(metadata: &mut Metadata, placement: &str) -> Result<(), Erro
 }
 
 /// Makes every member of the first roster a holder of the groups that exist already.
-pub fn hold_earlier_groups(metadata: &mut Metadata) {
+pub(crate) fn hold_earlier_groups(metadata: &mut Metadata) {
     let holders = BTreeSet::from_iter(metadata.roster.members.keys().cloned());
     let group = Group { id: metadata.index, holders, heir: None };
     metadata.groups = metadata.weights().into_keys().map(|name| (name.to_owned(), group.clone())).collect();
 }
 
 /// Also reads the command of 0.1.6, which has limits instead of a policy. Release 0.1.7 sends it whenever it can.
-pub fn topic_config<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TopicConfig, D::Error> {
+pub(crate) fn topic_config<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TopicConfig, D::Error> {
     #[derive(Deserialize)]
     struct Either {
         partitions: u32,

@@ -5,25 +5,27 @@
 mod apply;
 mod assignment;
 mod command;
-pub mod encoding;
-pub mod gate;
+pub(crate) mod encoding;
+pub(crate) mod gate;
 mod migrate;
 mod roster;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 mod topic;
 
-pub use assignment::{Assignment, Assignments, Change, Group, NO_LEADER};
-pub use command::Command;
-pub use roster::{COPIES_MIN, MEMBERS_MAX, Roster, RosterEntry};
-pub use topic::{Limits, Topic, TopicChange, TopicConfig, TopicSpec, parse_stored_name, stored_name};
+pub use assignment::{Assignment, Assignments};
+pub(crate) use assignment::{Change, Group, NO_LEADER};
+pub(crate) use command::Command;
+pub(crate) use roster::{COPIES_MIN, MEMBERS_MAX, Roster, RosterEntry};
+pub use topic::{Limits, TopicConfig, TopicSpec};
+pub(crate) use topic::{Topic, TopicChange, parse_stored_name, stored_name};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "encoding::Encoded", into = "encoding::Encoded")]
-pub struct Metadata {
+pub(crate) struct Metadata {
     /// The index of the last entry that was applied.
     pub index: u64,
     /// The ID of one of its first nodes.
@@ -53,21 +55,21 @@ impl Metadata {
         self.nodes.values().cloned().collect()
     }
 
-    pub fn holders(&self, placement: &str) -> BTreeSet<String> {
+    pub(crate) fn holders(&self, placement: &str) -> BTreeSet<String> {
         self.groups.get(placement).map(|group| group.holders.clone()).unwrap_or_default()
     }
 
-    pub fn nodes_of(&self, names: &BTreeSet<String>) -> BTreeSet<u64> {
+    pub(crate) fn nodes_of(&self, names: &BTreeSet<String>) -> BTreeSet<u64> {
         self.nodes.iter().filter(|(_, name)| names.contains(*name)).map(|(node, _)| *node).collect()
     }
 
     /// The members whose current node is in a group's in-sync set.
-    pub fn in_sync(&self, placement: &str) -> BTreeSet<String> {
+    pub(crate) fn in_sync(&self, placement: &str) -> BTreeSet<String> {
         let nodes = self.placements.get(placement).into_iter().flat_map(|assignment| &assignment.in_sync);
         nodes.filter_map(|node| self.nodes.get(node).cloned()).collect()
     }
 
-    pub fn config(&self, topic: &Topic) -> TopicConfig {
+    pub(crate) fn config(&self, topic: &Topic) -> TopicConfig {
         TopicConfig {
             partitions: topic.partitions,
             placement: Some(topic.placement.clone()),
@@ -78,7 +80,7 @@ impl Metadata {
     }
 
     /// The number of partitions in each placement group, by which copies and leaders are balanced.
-    pub fn weights(&self) -> BTreeMap<&str, u32> {
+    pub(crate) fn weights(&self) -> BTreeMap<&str, u32> {
         let mut weights = BTreeMap::new();
         for topic in self.topics.values() {
             *weights.entry(topic.placement.as_str()).or_default() += topic.partitions;
@@ -87,7 +89,7 @@ impl Metadata {
     }
 
     /// The partitions that each member should hold, and those that it leads.
-    pub fn loads(&self) -> Loads {
+    pub(crate) fn loads(&self) -> Loads {
         let mut loads = Loads::default();
         for (placement, weight) in self.weights() {
             for holder in self.holders(placement) {
@@ -102,17 +104,17 @@ impl Metadata {
 }
 
 #[derive(Default)]
-pub struct Loads {
+pub(crate) struct Loads {
     held: BTreeMap<String, u32>,
     led: BTreeMap<String, u32>,
 }
 
 impl Loads {
-    pub fn held(&self, member: &str) -> u32 {
+    pub(crate) fn held(&self, member: &str) -> u32 {
         self.held.get(member).copied().unwrap_or(0)
     }
 
-    pub fn led(&self, member: &str) -> u32 {
+    pub(crate) fn led(&self, member: &str) -> u32 {
         self.led.get(member).copied().unwrap_or(0)
     }
 }

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_embed::{Error, ErrorKind};
 
-pub const MEMBERS_MAX: usize = 32;
+pub(crate) const MEMBERS_MAX: usize = 32;
 /// An acknowledged write is on this many members, if the cluster has them.
-pub const COPIES_MIN: usize = 2;
+pub(crate) const COPIES_MIN: usize = 2;
 const COPIES_USUAL: usize = 3;
 const COPIES_DEFAULT_MAX: usize = 7;
 
 /// Who belongs to a cluster. Members also pass it on in their pings, so one that was away learns of the new ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roster {
+pub(crate) struct Roster {
     /// It rises when the Raft group is replaced, after it has permanently lost its majority.
     pub generation: u64,
     /// The index of the entry that has last changed it, or 0 if it is only a member's own list.
@@ -25,7 +25,7 @@ pub struct Roster {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RosterEntry {
+pub(crate) struct RosterEntry {
     pub endpoint: String,
     /// Whether it has run in this generation.
     pub has_joined: bool,
@@ -34,29 +34,29 @@ pub struct RosterEntry {
 }
 
 impl Roster {
-    pub fn of(endpoints: BTreeMap<String, String>) -> Roster {
+    pub(crate) fn of(endpoints: BTreeMap<String, String>) -> Roster {
         let entry = |(name, endpoint)| (name, RosterEntry { endpoint, has_joined: true, is_leaving: false });
         Roster { members: endpoints.into_iter().map(entry).collect(), ..Roster::default() }
     }
 
-    pub fn is_leaving(&self, name: &str) -> bool {
+    pub(crate) fn is_leaving(&self, name: &str) -> bool {
         self.members.get(name).is_some_and(|entry| entry.is_leaving)
     }
 
     /// The members that are not leaving.
-    pub fn staying(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn staying(&self) -> impl Iterator<Item = &String> {
         self.members.iter().filter(|(_, entry)| !entry.is_leaving).map(|(name, _)| name)
     }
 }
 
 impl Metadata {
     /// A member runs its controller only once this holds.
-    pub fn has_roster(&self) -> bool {
+    pub(crate) fn has_roster(&self) -> bool {
         !self.roster.members.is_empty()
     }
 
     /// Records the members that have formed the cluster, unless it has a roster.
-    pub fn set_first_roster(&mut self, endpoints: BTreeMap<String, String>) {
+    pub(crate) fn set_first_roster(&mut self, endpoints: BTreeMap<String, String>) {
         if self.has_roster() {
             return;
         }

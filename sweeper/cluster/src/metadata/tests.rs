@@ -12,14 +12,14 @@ fn formed(members: u8) -> Metadata {
     metadata
 }
 
-pub fn cluster(members: u8) -> Metadata {
+pub(crate) fn cluster(members: u8) -> Metadata {
     let mut metadata = formed(members);
     metadata.set_first_roster(metadata.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
     metadata
 }
 
 /// Also checks that an error changes nothing.
-pub fn apply(metadata: &mut Metadata, command: Command) -> Result<(), Error> {
+pub(crate) fn apply(metadata: &mut Metadata, command: Command) -> Result<(), Error> {
     metadata.index += 1;
     let before = format!("{metadata:?}");
     let result = command.check().and_then(|()| metadata.apply(command));

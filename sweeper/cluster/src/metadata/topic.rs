@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
 use strandline_embed::{Bound, Error, Policy};
 
-pub const PARTITIONS_MAX: u32 = 10_000;
-pub const GROUPS_MAX: usize = 100;
+pub(crate) const PARTITIONS_MAX: u32 = 10_000;
+pub(crate) const GROUPS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 100;
 
 /// The settings of a topic in a cluster.
@@ -118,7 +118,7 @@ pub struct TopicSpec {
 
 /// A topic that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Topic {
+pub(crate) struct Topic {
     /// The index of the Raft entry that has created it.
     pub id: u64,
     pub partitions: u32,
@@ -130,7 +130,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    pub fn new(name: &str, id: u64, config: TopicConfig) -> Topic {
+    pub(crate) fn new(name: &str, id: u64, config: TopicConfig) -> Topic {
         Topic {
             id,
             partitions: config.partitions,
@@ -142,7 +142,7 @@ impl Topic {
     }
 
     /// Has only the [`Limits`] of the policy.
-    pub fn spec(&self) -> TopicSpec {
+    pub(crate) fn spec(&self) -> TopicSpec {
         TopicSpec {
             partitions: self.partitions,
             placement: self.placement.clone(),
@@ -153,23 +153,23 @@ impl Topic {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum TopicChange {
+pub(crate) enum TopicChange {
     Policy(Policy),
     Groups(Vec<String>),
     Partitions(u32),
 }
 
 /// A recreated topic gets another name in the store, so a member that has missed the deletion cannot confuse the two.
-pub fn stored_name(name: &str, id: u64) -> String {
+pub(crate) fn stored_name(name: &str, id: u64) -> String {
     format!("{name}.{id}")
 }
 
-pub fn parse_stored_name(stored: &str) -> Option<(&str, u64)> {
+pub(crate) fn parse_stored_name(stored: &str) -> Option<(&str, u64)> {
     let (name, id) = stored.split_once('.')?;
     Some((name, id.parse().ok()?))
 }
 
-pub fn check_name(kind: &str, name: &str) -> Result<(), Error> {
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
@@ -177,7 +177,7 @@ pub fn check_name(kind: &str, name: &str) -> Result<(), Error> {
     Err(invalid(format!("the name of a {kind} has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores")))
 }
 
-pub fn check_size(partitions: u32, groups: &[String]) -> Result<(), Error> {
+pub(crate) fn check_size(partitions: u32, groups: &[String]) -> Result<(), Error> {
     if !(1..=PARTITIONS_MAX).contains(&partitions) || groups.len() > GROUPS_MAX {
         return Err(invalid(format!("a topic has 1 to {PARTITIONS_MAX} partitions, and up to {GROUPS_MAX} groups")));
     }
@@ -185,7 +185,7 @@ pub fn check_size(partitions: u32, groups: &[String]) -> Result<(), Error> {
 }
 
 /// The checks that need no store.
-pub fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), Error> {
+pub(crate) fn check_policy(policy: &Policy, is_queue: bool) -> Result<(), Error> {
     if is_queue && policy.cleanup.is_some_and(|cleanup| cleanup.compacts()) {
         return Err(invalid("a queue cannot be compacted"));
     }

@@ -18,19 +18,19 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
 type Stream = Framed<TlsStream<TcpStream>, LengthDelimitedCodec>;
 
 /// Each message follows its length, which has four big-endian bytes.
-pub fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Framed<S, LengthDelimitedCodec> {
+pub(crate) fn frames<S: AsyncRead + AsyncWrite>(stream: S) -> Framed<S, LengthDelimitedCodec> {
     LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_framed(stream)
 }
 
 /// Connects when it is first used, and again after a failure or a cancellation.
-pub struct Connection {
+pub(crate) struct Connection {
     pub address: Address,
     tls: Tls,
     stream: Option<Stream>,
@@ -48,21 +48,21 @@ async fn connect(address: Address, tls: Tls) -> Result<TlsStream<TcpStream>> {
 }
 
 impl Connection {
-    pub fn new(address: Address, tls: Tls) -> Connection {
+    pub(crate) fn new(address: Address, tls: Tls) -> Connection {
         Connection { address, tls, stream: None, connecting: None }
     }
 
     /// Whether its last call had a response.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.stream.is_some()
     }
 
-    pub async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
+    pub(crate) async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
         self.call_with(request, limit).await
     }
 
     /// Like `call`, for a request that may be of the application's protocol.
-    pub async fn call_with<T: DeserializeOwned>(
+    pub(crate) async fn call_with<T: DeserializeOwned>(
         &mut self,
         request: &Request<impl Serialize>,
         limit: Duration,

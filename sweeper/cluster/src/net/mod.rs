@@ -1,6 +1,6 @@
 //! The transport between members, and between clients and members.
 
-pub mod certificates;
-pub mod connection;
-pub mod protocol;
-pub mod tls;
+pub(crate) mod certificates;
+pub(crate) mod connection;
+pub(crate) mod protocol;
+pub(crate) mod tls;

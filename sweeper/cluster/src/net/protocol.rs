@@ -14,10 +14,10 @@ use std::io::Cursor;
 use strandline_embed::{Error, ErrorKind, ErrorReport};
 
 // A node's `addr` is its member's name, which the roster turns into an address.
-openraft::declare_raft_types!(pub Types: D = Command, R = Result<(), ErrorReport>);
+openraft::declare_raft_types!(pub(crate) Types: D = Command, R = Result<(), ErrorReport>);
 
 #[derive(Serialize, Deserialize)]
-pub enum Request<T = ()> {
+pub(crate) enum Request<T = ()> {
     /// A request of the application's protocol, with the names of the members that the client was given.
     Client(Vec<String>, T),
     Admin(AdminRequest),
@@ -29,10 +29,10 @@ pub enum Request<T = ()> {
 }
 
 /// A request whose part for the application is not decoded yet.
-pub type Envelope = Request<IgnoredAny>;
+pub(crate) type Envelope = Request<IgnoredAny>;
 
 #[derive(Serialize, Deserialize)]
-pub enum AdminRequest {
+pub(crate) enum AdminRequest {
     Status,
     Roster,
     Decide(Box<Command>),
@@ -40,7 +40,7 @@ pub enum AdminRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum PeerRequest {
+pub(crate) enum PeerRequest {
     Fetch(ByteBuf),
     /// Makes a node the sender's only one, and records that its process has started.
     Join(u64),
@@ -59,7 +59,7 @@ pub enum PeerRequest {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Ping {
+pub(crate) struct Ping {
     pub name: String,
     pub cluster: Option<u64>,
     pub node: u64,
@@ -72,7 +72,7 @@ pub struct Ping {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Pong {
+pub(crate) struct Pong {
     pub node: u64,
     /// It has never been part of a cluster.
     pub is_new: bool,
@@ -84,7 +84,7 @@ pub struct Pong {
 
 /// What a member says about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub roster: Roster,
     /// The generation of its Raft state, which its roster can be ahead of.
     pub generation: u64,
@@ -106,7 +106,7 @@ pub struct Report {
 
 /// What a member says about the disk of a ping's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Accepted,
     /// The disk has gone back in time, or its node was replaced.
     Rejected,
@@ -114,7 +114,7 @@ pub enum Verdict {
     Unknown,
 }
 
-pub fn encode(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("plain data")
 }
 
@@ -127,12 +127,12 @@ enum Outcome {
 }
 
 /// A successful response.
-pub fn reply(value: impl Serialize) -> Result<Vec<u8>, Error> {
+pub(crate) fn reply(value: impl Serialize) -> Result<Vec<u8>, Error> {
     // The request has been carried out.
     rmp_serde::to_vec_named(&Ok::<_, Outcome>(value)).map_err(|error| invalid(error).in_doubt())
 }
 
-pub fn encode_error(error: &Error) -> Vec<u8> {
+pub(crate) fn encode_error(error: &Error) -> Vec<u8> {
     let outcome = match error.kind() {
         ErrorKind::Conflict => Outcome::Conflict(error.to_string()),
         _ if is_final(error) => Outcome::Refused(error.to_string()),
@@ -142,7 +142,9 @@ pub fn encode_error(error: &Error) -> Vec<u8> {
 }
 
 /// The outer error says that the bytes are no response.
-pub fn decode_response<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<Result<T, Error>, rmp_serde::decode::Error> {
+pub(crate) fn decode_response<T: DeserializeOwned>(
+    mut bytes: &[u8],
+) -> Result<Result<T, Error>, rmp_serde::decode::Error> {
     Ok(Err(match rmp_serde::from_read(&mut bytes)? {
         Ok(value) => return Ok(Ok(value)),
         Err(_) if !bytes.is_empty() => rmp_serde::from_slice::<ErrorReport>(bytes)?.into(),

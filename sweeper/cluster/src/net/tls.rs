@@ -110,7 +110,7 @@ impl Credentials {
 }
 
 /// Whether a certificate, whose signature was verified, is for this name.
-pub fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
+pub(crate) fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let Ok(certificate) = ParsedCertificate::try_from(certificate) else { return false };
     ServerName::try_from(name).is_ok_and(|name| rustls::client::verify_server_name(&certificate, &name).is_ok())
 }

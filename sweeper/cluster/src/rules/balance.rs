@@ -19,7 +19,7 @@ struct Move<'a> {
 }
 
 /// The next move. `available` has the members that have been running and healthy for a while, without a damaged copy.
-pub fn next(metadata: &Metadata, available: &BTreeSet<String>) -> Option<Command> {
+pub(crate) fn next(metadata: &Metadata, available: &BTreeSet<String>) -> Option<Command> {
     let roster = &metadata.roster;
     let targets = Vec::from_iter(roster.staying().filter(|name| available.contains(*name)));
     let loads = metadata.loads();

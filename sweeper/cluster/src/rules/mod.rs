@@ -1,18 +1,18 @@
 //! Every decision of a cluster, as pure functions of the metadata and of what the members report.
 
-pub mod balance;
-pub mod recovery;
-pub mod roles;
-pub mod status;
+pub(crate) mod balance;
+pub(crate) mod recovery;
+pub(crate) mod roles;
+pub(crate) mod status;
 #[cfg(test)]
 mod tests;
-pub mod voters;
+pub(crate) mod voters;
 
 use serde::{Deserialize, Serialize};
 
 /// What is wrong with a member's copy of a placement group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Flaw {
+pub(crate) enum Flaw {
     /// A read has found corruption. It can still lead, but cannot serve those records.
     Corrupt,
     /// It was emptied, or has lost records in a repair. The store refuses to lead it.

@@ -11,7 +11,7 @@ const RECOVERED: &str = "default";
 
 /// What a running member has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     pub name: String,
     pub process: u64,
     pub node: u64,
@@ -26,14 +26,14 @@ pub struct Inventory {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StoredTopic {
+pub(crate) struct StoredTopic {
     pub config: TopicConfig,
     pub partitions: BTreeMap<u32, Extent>,
 }
 
 /// How far one copy of a partition reaches.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Extent {
+pub(crate) struct Extent {
     pub end: u64,
     pub watermark: u64,
     /// The epoch of its last record, or 0 if that is unknown.
@@ -135,7 +135,7 @@ impl fmt::Display for Loss {
 }
 
 /// The latest metadata of any member, with the topics that were created later.
-pub fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, String>) -> Metadata {
+pub(crate) fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, String>) -> Metadata {
     let best = inventories.iter().map(|inventory| &inventory.metadata).max_by_key(|metadata| metadata.index);
     let mut metadata = best.cloned().unwrap_or_default();
     metadata.set_first_roster(endpoints);
@@ -215,7 +215,7 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
 }
 
 /// `inventories` has every running member.
-pub fn assess(metadata: &Metadata, inventories: &[Inventory], has_quorum: bool) -> Loss {
+pub(crate) fn assess(metadata: &Metadata, inventories: &[Inventory], has_quorum: bool) -> Loss {
     let mut loss = Loss { rebuilds_metadata: !has_quorum, ..Loss::default() };
     loss.absent.extend(metadata.roster.members.keys().cloned());
     loss.absent.retain(|name| inventories.iter().all(|own| own.name != *name));
@@ -228,7 +228,7 @@ pub fn assess(metadata: &Metadata, inventories: &[Inventory], has_quorum: bool) 
 }
 
 /// The process of the member whose copy is kept.
-pub fn heir(group: &GroupLoss, inventories: &[Inventory]) -> u64 {
+pub(crate) fn heir(group: &GroupLoss, inventories: &[Inventory]) -> u64 {
     inventories.iter().find(|own| own.name == group.member).expect("it was chosen from them").process
 }
 
@@ -236,7 +236,7 @@ pub fn heir(group: &GroupLoss, inventories: &[Inventory]) -> u64 {
 ///
 /// Its index is also its generation, and has to exceed every epoch and generation so far, even on a member that is absent.
 /// The clock ensures that, since no cluster decides a thousand things in a millisecond.
-pub fn seed(mut metadata: Metadata, loss: &Loss, inventories: &[Inventory], now_ms: u64) -> Metadata {
+pub(crate) fn seed(mut metadata: Metadata, loss: &Loss, inventories: &[Inventory], now_ms: u64) -> Metadata {
     let topics = inventories.iter().flat_map(|own| own.topics.values());
     let epochs = topics.flat_map(|topic| topic.partitions.values()).map(|extent| extent.epoch);
     let ids = metadata.topics.values().map(|topic| topic.id);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Another node that responds to pings.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub is_healthy: bool,
     /// Whether it has acted on this version of the assignment. Until then, it may be about to delete its copy.
     pub is_current: bool,
@@ -25,7 +25,7 @@ pub struct Peer {
 
 /// What a node knows.
 #[derive(Clone, Debug)]
-pub struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     pub node: u64,
     pub assignment: &'a Assignment,
     /// The nodes of the members that should have a copy, and the number of those members.
@@ -47,7 +47,7 @@ pub struct Facts<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// With the replicas that writes wait for.
     Lead(BTreeSet<u64>),
     Follow,
@@ -58,7 +58,7 @@ pub enum Role {
 
 /// What it does once it has that role.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     Propose(Change),
     /// Waits until all awaited replicas have everything, and then proposes to add these.
     Confirm(BTreeSet<u64>),
@@ -70,7 +70,7 @@ pub enum Step {
     Inherit,
 }
 
-pub fn decide(facts: &Facts<'_>) -> (Role, Option<Step>) {
+pub(crate) fn decide(facts: &Facts<'_>) -> (Role, Option<Step>) {
     let Assignment { leader, in_sync, is_confirmed, .. } = facts.assignment;
     let (role, step) = if *leader == NO_LEADER {
         (Role::Unchanged, facts.is_heir.then_some(Step::Inherit))

@@ -90,7 +90,7 @@ pub struct GroupStatus {
 
 /// What a running member reports.
 #[derive(Clone, Debug, Default)]
-pub struct Presence {
+pub(crate) struct Presence {
     pub node: u64,
     pub is_ready: bool,
     pub is_healthy: bool,
@@ -99,7 +99,7 @@ pub struct Presence {
 }
 
 /// What one member knows.
-pub struct Observation<'a> {
+pub(crate) struct Observation<'a> {
     pub reporter: &'a str,
     pub metadata: &'a Metadata,
     pub roster: &'a Roster,
@@ -204,7 +204,7 @@ impl Observation<'_> {
     }
 
     /// Leaves out the topics and the balance, which are costly.
-    pub fn summary(&self) -> ClusterStatus {
+    pub(crate) fn summary(&self) -> ClusterStatus {
         let group = |placement: &str| (placement.to_owned(), self.group(placement));
         let mut status = ClusterStatus {
             reporter: self.reporter.to_owned(),
@@ -226,7 +226,7 @@ impl Observation<'_> {
         status
     }
 
-    pub fn status(&self) -> ClusterStatus {
+    pub(crate) fn status(&self) -> ClusterStatus {
         let config = |(name, topic): (&String, _)| (name.clone(), self.metadata.config(topic));
         let topics = self.metadata.topics.iter().map(config).collect();
         ClusterStatus { is_balanced: self.is_balanced(), topics, ..self.summary() }

@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 const VOTERS_MAX: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     SetVoters(BTreeSet<u64>),
     RemoveLearners(BTreeSet<u64>),
     Forget(String),
 }
 
 /// Whether no learner has yet to become a voter. Until then, the cluster survives fewer failures than its size suggests.
-pub fn are_complete(metadata: &Metadata) -> bool {
+pub(crate) fn are_complete(metadata: &Metadata) -> bool {
     metadata.voters.len() >= metadata.nodes.len().min(VOTERS_MAX)
 }
 
 /// The next step of Raft's `leader`. `running` has the nodes that have joined and respond, including the leader.
-pub fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) -> Option<Step> {
+pub(crate) fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) -> Option<Step> {
     let mut drained = BTreeSet::from_iter(metadata.roster.members.keys().cloned());
     drained.retain(|name| metadata.roster.is_leaving(name));
     for (placement, group) in &metadata.groups {

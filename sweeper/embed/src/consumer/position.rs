@@ -12,7 +12,7 @@ pub(super) struct Basis {
 }
 
 impl Basis {
-    pub fn of(log: &Log) -> Basis {
+    pub(crate) fn of(log: &Log) -> Basis {
         Basis { role: log.role(), cuts: log.inner.cuts() }
     }
 }
@@ -37,7 +37,7 @@ pub(super) struct Position {
 
 impl Position {
     /// All records of a partition that `is_added` after the consumer has opened are unread.
-    pub fn new(log: Log, is_added: bool) -> Position {
+    pub(crate) fn new(log: Log, is_added: bool) -> Position {
         let start = if is_added { 0 } else { log.offsets().start };
         Position {
             has_start: log.inner.is_available(),
@@ -52,19 +52,19 @@ impl Position {
     }
 
     /// Whether the log has kept its role and its records since the position was last checked.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.basis == Some(Basis::of(&self.log))
     }
 
-    pub fn has_uncommitted(&self) -> bool {
+    pub(crate) fn has_uncommitted(&self) -> bool {
         self.next != self.start
     }
 
-    pub fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.next = self.start;
     }
 
-    pub fn note_committed(&mut self) {
+    pub(crate) fn note_committed(&mut self) {
         self.committed = Some(self.next);
         self.start = self.next;
         self.attempted = None;
@@ -72,7 +72,7 @@ impl Position {
 
     /// Adjusts to the group's commit, which was read after `basis`, and to the truncations. A group without a commit has
     /// to read from `first_unread`, if that is known. Returns whether this voids records that were delivered.
-    pub fn resume(&mut self, basis: Basis, committed: Option<u64>, first_unread: Option<u64>) -> bool {
+    pub(crate) fn resume(&mut self, basis: Basis, committed: Option<u64>, first_unread: Option<u64>) -> bool {
         let log = &self.log.inner;
         let had_uncommitted = self.has_uncommitted();
         let attempted = self.attempted.take();

@@ -13,7 +13,7 @@ impl<Key, T> Default for Resumable<Key, T> {
 
 impl<Key: PartialEq, T> Resumable<Key, T> {
     /// Finishes the step that was started for the same `key`, or else `step`.
-    pub async fn run(&mut self, key: Key, step: impl Future<Output = T> + Send + 'static) -> T {
+    pub(crate) async fn run(&mut self, key: Key, step: impl Future<Output = T> + Send + 'static) -> T {
         self.0.take_if(|(started_for, _)| *started_for != key);
         let (_, running) = self.0.get_or_insert_with(|| (key, Box::pin(step)));
         let result = running.await;

@@ -17,7 +17,7 @@ use strandline_testkit::process::ChildGuard;
 use strandline_testkit::{Random, seeds};
 use transfers::{Acknowledged, Transfers, WRITERS, disturb};
 
-pub fn batch(log: &Log, value: impl AsRef<[u8]>) -> Batch {
+pub(crate) fn batch(log: &Log, value: impl AsRef<[u8]>) -> Batch {
     let mut batch = log.batch();
     batch.push(&Record { value: Some(value.as_ref()), ..Record::default() }).expect("it fits");
     batch

@@ -52,8 +52,7 @@ fn concurrent_topic_changes_share_commits_and_keep_their_own_outcomes() {
     for drives in [1, 3] {
         let host = Host::new();
         let config = strandline::Config { logs_max: 400, ..strandline::Config::new(host.path("a")) };
-        let node = Node::open_drives(config, &[host.path("b"), host.path("c")][..drives - 1])
-            .expect("opened");
+        let node = Node::open_drives(config, &[host.path("b"), host.path("c")][..drives - 1]).expect("opened");
         let topics =
             Vec::from_iter((0..205).map(|number| strandline::Topic::new(format!("t{number}")).expect("a name")));
         let policy = NewPolicy::Own(Policy::default().with_max_bytes(1 << 30).into());

@@ -52,7 +52,7 @@ impl Model {
 
     fn open(&mut self) {
         self.close();
-        let bucket = options(&self.dir, strandline::Config::new(&self.root).into()).check().expect("valid");
+        let bucket = options(&self.dir, strandline::Config::new(&self.root)).check().expect("valid");
         let bucket = bucket.bucket().expect("a bucket").clone();
         let builder = Strandline::builder(&self.root).configure(|config| config.reserve_bytes = 0);
         let store = builder.options(|options| options.journal_bytes(1 << 20).remote(bucket)).open().expect("a store");
@@ -112,7 +112,7 @@ impl Model {
         self.close();
         if loses_disk {
             self.root = self.next_root();
-            let options = options(&self.dir, strandline::Config::new(&self.root).into());
+            let options = options(&self.dir, strandline::Config::new(&self.root));
             strandline_sweeper::tiering::restore(options, RestoreMode::TakeOver).expect("a restore");
         }
         self.open();

@@ -24,7 +24,7 @@ fn committed(store: &Strandline) -> Option<u64> {
     store.committed("g", &log(store, "t")).expect("offsets")
 }
 
-pub fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
+pub(crate) fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
     let (leader, replica) = (log(leader, topic), log(replica, topic));
     loop {
         let update = block_on(leader.engine().fetch_for_replica(replica.engine().replica_position(), 1 << 20));
@@ -162,7 +162,7 @@ fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreat
     use strandline::{Bound, Config, Topic};
     use strandline_sweeper::node::{NewPolicy, Node};
     let dir = StoreDir::new();
-    let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }.into()).expect("a node");
+    let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }).expect("a node");
     let [a, b] = ["a", "b"].map(|name| Topic::new(name).expect("a name"));
     let create =
         |node: &Node, topic| drop(node.create_topic(topic, 2, &NewPolicy::Inherited, "test").expect("created"));
@@ -257,7 +257,7 @@ fn the_catalog_equals_a_fresh_listing_after_any_changes() {
     use strandline::{Config, Topic};
     use strandline_sweeper::node::{NewPolicy, Node};
     let dir = StoreDir::new();
-    let node = Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }.into()).expect("a node");
+    let node = Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }).expect("a node");
     let mut random = strandline_testkit::Random::new(87);
     let policies = node.store().policies();
     for step in 1..200 {

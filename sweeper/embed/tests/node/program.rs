@@ -3,13 +3,13 @@
 use std::process::Command;
 
 /// What the test harness prints before a command's own output.
-pub const PREAMBLE: &str = "\nrunning 1 test\n";
+pub(crate) const PREAMBLE: &str = "\nrunning 1 test\n";
 
 /// Set in the copy.
 const IS_COMMAND: &str = "TEST_IS_COMMAND";
 
 /// To the test harness, the arguments that the caller adds are filters that match no test.
-pub fn command() -> Command {
+pub(crate) fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     command.args(["--exact", "--nocapture", "--quiet", "program::a_copy_of_this_program_runs_commands", "--"]);
     command.env(IS_COMMAND, "1");

@@ -11,12 +11,12 @@ use strandline_sweeper::decide::Caps;
 use strandline_sweeper::pass::{Limits, Sweep};
 use strandline_testkit::mounted::Mounted;
 
-pub fn queue() -> Policy {
+pub(crate) fn queue() -> Policy {
     Policy::default().with_expires_consumed(true)
 }
 
 /// Appends two sealed segments of two records, and two more.
-pub fn fill(log: &Log) {
+pub(crate) fn fill(log: &Log) {
     for offset in 0..6 {
         log.append(offset.to_string()).expect("stored");
         if offset == 1 || offset == 3 {
@@ -26,7 +26,7 @@ pub fn fill(log: &Log) {
 }
 
 /// The starts of the logs after a pass on each drive.
-pub fn starts(node: &Strandline, logs: &[Log]) -> Vec<u64> {
+pub(crate) fn starts(node: &Strandline, logs: &[Log]) -> Vec<u64> {
     let pass = |store: &strandline::Store, _: &_| {
         Sweep::new(SharedClock::of(store)).pass_in_detail(store, read_of(store), &Limits::default())
     };

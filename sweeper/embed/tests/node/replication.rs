@@ -11,30 +11,30 @@ use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::compact::CompactSweep;
 use strandline_testkit::{Random, seeds};
 
-pub const LONG: Duration = Duration::from_secs(60);
-pub const SHORT: Duration = Duration::from_millis(50);
+pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const SHORT: Duration = Duration::from_millis(50);
 
-pub fn topic(node: &Strandline, partitions: u32) -> Vec<Log> {
+pub(crate) fn topic(node: &Strandline, partitions: u32) -> Vec<Log> {
     node.create_topic("t", partitions, &Policy::default()).expect("created")
 }
 
-pub fn assign(epoch: u64, leader: u64, on_leader: &[Log], on_replica: &[Log]) {
+pub(crate) fn assign(epoch: u64, leader: u64, on_leader: &[Log], on_replica: &[Log]) {
     on_leader.iter().for_each(|log| log.become_leader(epoch, &[1 - leader]).expect("promoted"));
     on_replica.iter().for_each(|log| log.become_replica(epoch, leader).expect("demoted"));
 }
 
-pub fn exchange(nodes: &[Strandline], leader: usize, replica: usize) -> Vec<(Log, Error)> {
+pub(crate) fn exchange(nodes: &[Strandline], leader: usize, replica: usize) -> Vec<(Log, Error)> {
     let request = nodes[replica].fetch_request(replica as u64, leader as u64).expect("open");
     let response = nodes[leader].serve_fetch(&request, 1 << 20, Duration::from_millis(2)).expect("served");
     nodes[replica].apply_fetch(response).expect("applied")
 }
 
-pub fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
+pub(crate) fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
     block_until(future, Some(Instant::now()))
 }
 
 /// Runs replica fetches between two nodes until `work` is done, and then two more.
-pub fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
+pub(crate) fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Output = Result<T>>) -> T {
     let mut work = pin!(work);
     let step = || assert_eq!(format!("{:?}", exchange(nodes, leader, 1 - leader)), "[]");
     let started = Instant::now();
@@ -48,18 +48,18 @@ pub fn replicating<T>(nodes: &[Strandline], leader: usize, work: impl Future<Out
     }
 }
 
-pub fn catch_up(nodes: &[Strandline], leader: usize, logs: &[Log]) {
+pub(crate) fn catch_up(nodes: &[Strandline], leader: usize, logs: &[Log]) {
     logs.iter().for_each(|log| _ = replicating(nodes, leader, log.append_replicated_async(log.batch(), LONG)));
 }
 
 /// A policy under which compaction drops tombstones as soon as it can.
-pub fn forgetful() -> Policy {
+pub(crate) fn forgetful() -> Policy {
     let soon = Duration::from_millis(1);
     Policy::default().with_delete_retention(soon).with_max_compaction_lag(soon)
 }
 
 /// Runs the pass that stamps a log's tombstones, and the one that drops them.
-pub fn compact(node: &Strandline, log: &Log) -> Result<()> {
+pub(crate) fn compact(node: &Strandline, log: &Log) -> Result<()> {
     log.engine().seal().wait()?;
     node.with_drive_of(&log.topic(), log.partition(), |store, _| {
         for _ in 0..2 {

@@ -63,7 +63,7 @@ fn a_restore_serves_all_uploaded_records() {
     pair.fill(0, 49);
     pair.logs[0][0].engine().seal().wait().expect("sealed");
     pair.hosts[0].await_uploads(&["a"], "t", 1);
-    let options = strandline::Config::from(strandline::Config::new(pair.hosts[0].path("x"))).remote(bucket.clone());
+    let options = strandline::Config::new(pair.hosts[0].path("x")).remote(bucket.clone());
     restore(options, RestoreMode::ReadOnly).expect("restored");
     assert_eq!(values(&open(&pair.hosts[0], "x", bucket).existing_log("t", 0).expect("listed")).len(), 50);
 }

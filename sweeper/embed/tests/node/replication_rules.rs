@@ -12,18 +12,18 @@ use strandline_embed::{AtomicWrite, Cleanup, Error, Log, Policy, Strandline};
 use strandline_testkit::mounted::Mounted;
 
 /// Node 0 leads the partitions in epoch 1.
-pub struct Pair {
+pub(crate) struct Pair {
     pub logs: [Vec<Log>; 2],
     pub nodes: [Strandline; 2],
     pub hosts: [Host; 2],
 }
 
 impl Pair {
-    pub fn new(partitions: u32) -> Pair {
+    pub(crate) fn new(partitions: u32) -> Pair {
         Pair::on([Host::new(), Host::new()], partitions, &Policy::default())
     }
 
-    pub fn on(hosts: [Host; 2], partitions: u32, policy: &Policy) -> Pair {
+    pub(crate) fn on(hosts: [Host; 2], partitions: u32, policy: &Policy) -> Pair {
         let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
         let logs = nodes.each_ref().map(|node| node.create_topic("t", partitions, policy).expect("created"));
         assign(1, 0, &logs[0], &logs[1]);
@@ -31,25 +31,25 @@ impl Pair {
     }
 
     /// Appends to each partition, and replicates that.
-    pub fn fill(&self, leader: usize, records: usize) {
+    pub(crate) fn fill(&self, leader: usize, records: usize) {
         for log in &self.logs[leader] {
             append(log, "acknowledged", records);
         }
         catch_up(&self.nodes, leader, &self.logs[leader]);
     }
 
-    pub fn restart(&mut self, node: usize) {
+    pub(crate) fn restart(&mut self, node: usize) {
         self.nodes[node].clone().close().expect("closed");
         self.nodes[node] = self.hosts[node].open(&["a"]);
         self.logs[node] = topic(&self.nodes[node], self.logs[node].len() as u32);
     }
 
-    pub fn await_conflict(&self, leader: usize) {
+    pub(crate) fn await_conflict(&self, leader: usize) {
         until(|| exchange(&self.nodes, leader, 1 - leader).iter().any(|(_, error)| error.is_conflict()));
     }
 
     /// Like `catch_up`, for partitions that have failed before.
-    pub fn converge(&self, leader: usize) {
+    pub(crate) fn converge(&self, leader: usize) {
         until(|| {
             exchange(&self.nodes, leader, 1 - leader);
             self.logs[leader].iter().all(|log| log.replica_lag().expect("a leader").values().eq([&0]))
@@ -58,13 +58,13 @@ impl Pair {
     }
 
     /// Copies the next partition that has changed.
-    pub fn copy_one(&self) {
+    pub(crate) fn copy_one(&self) {
         let response = self.nodes[0].serve_fetch(&self.nodes[1].fetch_request(1, 0).expect("open"), 1, SHORT);
         self.nodes[1].apply_fetch(response.expect("served")).expect("applied");
     }
 
     /// Stores a write on the leader that commits in partition 0 and appends to the others, and does not wait for it.
-    pub fn transform(&self, offset: u64) {
+    pub(crate) fn transform(&self, offset: u64) {
         let ends = || Vec::from_iter(self.logs[0][1..].iter().map(|log| log.engine().latest().0));
         let wanted = Vec::from_iter(ends().iter().map(|end| end + 1));
         let commits = self.logs[0][0].engine().commit_count();
@@ -79,7 +79,7 @@ impl Pair {
         });
     }
 
-    pub fn committed(&self, node: usize) -> Option<u64> {
+    pub(crate) fn committed(&self, node: usize) -> Option<u64> {
         self.nodes[node].committed("g", &self.logs[node][0]).expect("known")
     }
 }

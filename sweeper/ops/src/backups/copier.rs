@@ -21,7 +21,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub fn read(path: PathBuf) -> io::Result<Source> {
+    pub(crate) fn read(path: PathBuf) -> io::Result<Source> {
         let Some(entries) = if_exists(fs::read_dir(path.join(KEYS_DIRECTORY)))? else {
             return Ok(Source { path, keys: None });
         };
@@ -54,7 +54,13 @@ pub(crate) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub fn new(source: &'a Source, to: &'a Path, reserve: Option<u64>, rate: u64, shows_progress: bool) -> Copier<'a> {
+    pub(crate) fn new(
+        source: &'a Source,
+        to: &'a Path,
+        reserve: Option<u64>,
+        rate: u64,
+        shows_progress: bool,
+    ) -> Copier<'a> {
         let progress = if shows_progress { ProgressBar::new(0) } else { ProgressBar::hidden() };
         if let Ok(style) = ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {eta} left") {
             progress.set_style(style);
@@ -64,7 +70,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Durably copies the snapshot, which lists `segments`. Those that an interrupted run has copied are kept.
-    pub fn mirror(&mut self, segments: &[ListedSegment], earlier: Option<&Path>) -> io::Result<()> {
+    pub(crate) fn mirror(&mut self, segments: &[ListedSegment], earlier: Option<&Path>) -> io::Result<()> {
         make_directory(self.to)?;
         let own = BTreeSet::from_iter(segments.iter().map(|segment| SegmentFile::path(self.to, segment)));
         // The marker declares the copy complete, so it is removed first and written last.
@@ -98,7 +104,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Replaces the copy of a segment with one that shares nothing.
-    pub fn copy_again(&mut self, segment: &ListedSegment) -> io::Result<()> {
+    pub(crate) fn copy_again(&mut self, segment: &ListedSegment) -> io::Result<()> {
         self.unshared.insert(directory_name(&segment.id).to_string());
         let size = if_exists(self.copy_segment(segment))?.unwrap_or(0);
         self.shared_bytes = self.shared_bytes.saturating_sub(size);

@@ -56,7 +56,7 @@ pub(crate) fn origin(backup: &Path) -> Option<(u128, bool)> {
 }
 
 impl Destination {
-    pub fn partial(&self) -> PathBuf {
+    pub(crate) fn partial(&self) -> PathBuf {
         self.path.join(PARTIAL)
     }
 
@@ -73,7 +73,7 @@ impl Destination {
     }
 
     /// The latest copy of `part` to share files with. Its backup may lack another drive.
-    pub fn latest(&self, part: &str) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn latest(&self, part: &str) -> io::Result<Option<PathBuf>> {
         let mut parts = self.list()?.into_iter().map(|backup| backup.path.join(part));
         Ok(parts.rfind(|path| path.join(SNAPSHOT_FILE).is_file()))
     }
@@ -87,7 +87,7 @@ impl Destination {
 
     /// Marks the earlier backups in which any of these segments is corrupt, or the latest if it cannot be read. Returns
     /// all that are marked.
-    pub fn find_corrupt(&self, part: &str, segments: &BTreeSet<String>) -> io::Result<Vec<PathBuf>> {
+    pub(crate) fn find_corrupt(&self, part: &str, segments: &BTreeSet<String>) -> io::Result<Vec<PathBuf>> {
         let mut by_inode = BTreeMap::new();
         let mut is_corrupt = |root: &PathBuf| {
             let Ok((view, listing)) = View::open(root).and_then(|view| view.read().map(|listing| (view, listing)))
@@ -115,7 +115,7 @@ impl Destination {
     }
 
     /// Gives the copy a name that sorts after all others, even if the clock was set back.
-    pub fn finish(&self, now_ms: u64, is_complete: bool) -> io::Result<PathBuf> {
+    pub(crate) fn finish(&self, now_ms: u64, is_complete: bool) -> io::Result<PathBuf> {
         let time = self.list()?.last().map_or(0, |last| last.time + 1).max((now_ms / 1_000) as i64);
         let name = Timestamp::from_second(time).map_err(io::Error::other)?.strftime(NAME_FORMAT);
         let path = self.path.join(format!("{name}{}", if is_complete { "" } else { INCOMPLETE }));
@@ -124,7 +124,7 @@ impl Destination {
 
     /// Deletes the backups older than the last `keep` complete ones with this [`origin`]. The
     /// backups of other stores stay, and so do those of a node if `of` is one drive.
-    pub fn prune(
+    pub(crate) fn prune(
         &self,
         of: Option<(u128, bool)>,
         keep: usize,

@@ -15,7 +15,7 @@ pub(crate) struct NodeBackup {
 
 impl NodeBackup {
     /// Returns `None` if `path` is anything else, and an error if no copy of the layout is intact.
-    pub fn read(path: &Path) -> io::Result<Option<NodeBackup>> {
+    pub(crate) fn read(path: &Path) -> io::Result<Option<NodeBackup>> {
         let mut directories = vec![path.to_owned()];
         for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
             let name = entry.file_name();
@@ -32,7 +32,7 @@ impl NodeBackup {
     }
 
     /// The number of each drive, and the directory that it should have.
-    pub fn parts(&self) -> impl Iterator<Item = (usize, PathBuf)> {
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (usize, PathBuf)> {
         self.layout.0.active().map(|(number, _)| (number, self.path.join(part_name(number))))
     }
 }

@@ -24,11 +24,11 @@ pub(crate) struct SegmentFile {
 
 impl SegmentFile {
     /// Its path below a store, a snapshot or a backup.
-    pub fn path(root: &Path, segment: &ListedSegment) -> PathBuf {
+    pub(crate) fn path(root: &Path, segment: &ListedSegment) -> PathBuf {
         root.join(directory_name(&segment.id).as_str()).join(data_file_name(segment.generation).as_str())
     }
 
-    pub fn open(root: &Path, segment: &ListedSegment) -> io::Result<SegmentFile> {
+    pub(crate) fn open(root: &Path, segment: &ListedSegment) -> io::Result<SegmentFile> {
         let file = File::open(SegmentFile::path(root, segment))?;
         let size = file.metadata()?.len();
         let mut block = [0; BLOCK];
@@ -48,12 +48,12 @@ impl SegmentFile {
     }
 
     /// Whether both are whole copies of one sealed segment. The footer has the file's random ID, and is written last.
-    pub fn is_same(&self, other: &SegmentFile) -> bool {
+    pub(crate) fn is_same(&self, other: &SegmentFile) -> bool {
         self.footer.is_some() && (self.size, self.footer) == (other.size, other.footer)
     }
 
     /// Whether the file is all zeros between the index and the footer. Otherwise it may hold deleted records.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         let (mut at, end) = (self.live_bytes, self.size.saturating_sub(BLOCK as u64));
         let mut piece = Vec::new();
         while at < end {
@@ -69,7 +69,7 @@ impl SegmentFile {
 
     /// Writes and syncs a new, sparse file of `size` bytes. The caller must sync the directory. `before` is called with
     /// the size of each write.
-    pub fn copy(&self, to: &Path, size: u64, mut before: impl FnMut(u64) -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn copy(&self, to: &Path, size: u64, mut before: impl FnMut(u64) -> io::Result<()>) -> io::Result<()> {
         let copy = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
         let mut piece = Vec::new();
         for at in (0..self.live_bytes).step_by(PIECE_BYTES as usize) {

@@ -9,7 +9,7 @@ use clap::Subcommand;
 
 /// Subcommands of `clock`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum Clock {
+pub(crate) enum Clock {
     /// Confirm that the system time is correct and resume age-based expiry.
     #[command(after_help = "Example:\n  date && strandline clock confirm")]
     Confirm,

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 /// Arguments of `completions`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Completions {
+pub(crate) struct Completions {
     /// Shell to generate completions for.
     shell: Shell,
 }

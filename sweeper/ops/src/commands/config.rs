@@ -11,7 +11,7 @@ use std::fmt;
 
 /// Subcommands of `config`.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum ConfigCommand {
+pub(crate) enum ConfigCommand {
     /// Validate the configuration and print the settings that it overrides.
     #[command(after_help = "Example:\n  strandline --config store.toml config check")]
     Check,

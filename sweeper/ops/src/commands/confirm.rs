@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Arguments of `orphans confirm`.
 #[derive(Clone, Debug, Args)]
-pub struct Confirm {
+pub(crate) struct Confirm {
     /// Do not ask. Required without a terminal.
     #[arg(long, short)]
     yes: bool,

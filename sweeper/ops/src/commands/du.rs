@@ -27,7 +27,7 @@ use strandline::view::{StoreListing, View};
 
 /// Arguments of `du`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Du {}
+pub(crate) struct Du {}
 
 /// The depth of the store's deepest path, `snapshots/NAME/SEGMENT/data.G`. Deeper entries are foreign and not counted.
 const DEPTH: u32 = 3;

@@ -15,7 +15,7 @@ use strandline::{Damage, Offset};
 
 /// Arguments of `dump`.
 #[derive(Clone, Debug, Args)]
-pub struct Dump {
+pub(crate) struct Dump {
     /// Topic name or segment directory name.
     #[arg(value_name = "TOPIC|SEGMENT")]
     pub(super) what: String,

@@ -43,7 +43,7 @@ pub(super) fn note_hold(globals: &crate::cli::Globals) {
 
 impl Expiring {
     /// Lists what is due, and then holds retention if that is wanted.
-    pub fn check(service: &AdminService, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
+    pub(crate) fn check(service: &AdminService, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
         let now_ms = service.store.now().wall_ms;
         let policies = service.store.policies();
         let mut found = Expiring::default();

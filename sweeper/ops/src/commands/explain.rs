@@ -12,7 +12,7 @@ use clap::Args;
 
 /// Arguments of `explain`.
 #[derive(Clone, Debug, Args)]
-pub struct Explain {
+pub(crate) struct Explain {
     /// Topic name or segment directory name.
     #[arg(value_name = "TOPIC|SEGMENT")]
     what: String,

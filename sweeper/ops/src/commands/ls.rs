@@ -16,7 +16,7 @@ use strandline::view::View;
 
 /// Arguments of `ls`.
 #[derive(Clone, Debug, Args)]
-pub struct Ls {
+pub(crate) struct Ls {
     /// List this topic's segments.
     topic: Option<String>,
 }

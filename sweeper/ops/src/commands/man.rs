@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Arguments of `man`.
 #[derive(Clone, Debug, Args)]
-pub struct Man {
+pub(crate) struct Man {
     /// Subcommand to document, such as `policy define`. Defaults to `strandline` itself.
     command: Vec<String>,
 }

@@ -10,7 +10,7 @@ use clap::Subcommand;
 
 /// Subcommands of `orphans`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum OrphansCommand {
+pub(crate) enum OrphansCommand {
     /// List quarantined directories with their UIDs and deletion times.
     #[command(after_help = "Example:\n  strandline orphans list")]
     List,

@@ -9,14 +9,14 @@ use clap::Args;
 
 /// Arguments of `sweep`. An offline pass cannot see the embedding application's pins or consult its control plane.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     #[command(flatten)]
     mode: PassMode,
 }
 
 /// Arguments of `compact`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Compact {
+pub(crate) struct Compact {
     #[command(flatten)]
     mode: PassMode,
 }

@@ -36,7 +36,7 @@ An application can add its own fields, as the Kafka broker adds segment.bytes.";
 
 /// Subcommands of `policy`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum PolicyCommand {
+pub(crate) enum PolicyCommand {
     /// Create or replace a policy. Omitted fields inherit the global values.
     #[command(
         after_help = format!("{FIELDS}\n\nExample:\n  strandline policy define short --set retention.max_age_ms=1h --off retention.max_bytes")
@@ -97,7 +97,7 @@ pub enum PolicyCommand {
 
 /// Arguments of `policy define`.
 #[derive(Clone, Debug, Args)]
-pub struct Define {
+pub(crate) struct Define {
     /// Policy name.
     name: String,
     #[command(flatten)]
@@ -106,7 +106,7 @@ pub struct Define {
 
 /// Arguments of `policy global`.
 #[derive(Clone, Debug, Args)]
-pub struct GlobalArgs {
+pub(crate) struct GlobalArgs {
     /// Print the global values without changing them.
     #[arg(long, conflicts_with_all = ["set", "off", "yes"])]
     show: bool,

@@ -21,7 +21,7 @@ use strandline::remote::Location;
 
 /// Arguments of `repair`.
 #[derive(Clone, Debug, Args)]
-pub struct Repair {
+pub(crate) struct Repair {
     /// Topics to check (default: all).
     topics: Vec<String>,
     #[command(flatten)]

@@ -21,7 +21,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// `backup` is of the store at `root`, or of its node.
-    pub fn find(root: &Path, backup: &Path, damaged: &BTreeSet<&str>) -> Result<Copies, OpsError> {
+    pub(crate) fn find(root: &Path, backup: &Path, damaged: &BTreeSet<&str>) -> Result<Copies, OpsError> {
         let own = crate::metadata::read(root)?;
         let unreadable = |error| OpsError::new(Exit::Failed, "unreadable", format!("{}: {error}", backup.display()));
         let parts = fs::read_dir(backup).map_err(unreadable)?.flatten().map(|entry| entry.path());
@@ -56,12 +56,12 @@ impl Copies {
         Ok(Copies { backup, segments })
     }
 
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.segments.iter().map(|(segment, _)| directory_name(&segment.id).to_string()).collect()
     }
 
     /// Replaces the damaged files. After a crash, each segment has its old file or its new one.
-    pub fn apply(&self, root: &Path) -> Result<(), OpsError> {
+    pub(crate) fn apply(&self, root: &Path) -> Result<(), OpsError> {
         let failed = |error: io::Error| {
             OpsError::new(Exit::Failed, "disk", format!("cannot take a segment from the backup: {error}"))
         };

@@ -9,7 +9,7 @@ use clap::Args;
 
 /// Arguments of `restamp`.
 #[derive(Clone, Debug, Args)]
-pub struct Restamp {
+pub(crate) struct Restamp {
     /// Segment name from `ls TOPIC`.
     segment: String,
 }

@@ -27,7 +27,7 @@ use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 
 /// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// Snapshot name, a path (containing `/`) to a snapshot directory, or a store's remote.url.
     #[arg(value_name = "NAME|DIR|URL")]
     pub(super) snapshot: String,
@@ -123,7 +123,7 @@ impl Restore {
 }
 
 impl RestoreReport {
-    pub fn print(&self, globals: &Globals) -> Result<Exit, OpsError> {
+    pub(crate) fn print(&self, globals: &Globals) -> Result<Exit, OpsError> {
         print(globals, self)?;
         self.hint.filter(|_| !globals.json).inspect(|hint| eprintln!("{hint}"));
         Ok(if self.is_whole { Exit::Well } else { Exit::Found })
@@ -140,7 +140,7 @@ pub(super) struct Checked {
 
 impl Part<'_> {
     /// Checks the keys, and that a takeover would succeed.
-    pub fn check(&self, globals: &Globals) -> Result<Checked, OpsError> {
+    pub(crate) fn check(&self, globals: &Globals) -> Result<Checked, OpsError> {
         let from = match self.source.contains('/') {
             true => Path::new(self.source).to_owned(),
             false => globals.root()?.join(SNAPSHOTS_DIRECTORY).join(self.source),
@@ -176,7 +176,7 @@ impl Part<'_> {
     }
 
     /// `complete` can add to the store before it is first opened.
-    pub fn restore(
+    pub(crate) fn restore(
         &self,
         globals: &Globals,
         checked: &Checked,

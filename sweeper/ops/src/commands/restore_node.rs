@@ -75,7 +75,7 @@ pub(super) fn other_drives(part: &Part<'_>, globals: &Globals) -> Option<String>
 
 impl NodeSource {
     /// `None` if one store is to be restored as it is.
-    pub fn find(options: &Restore, globals: &Globals) -> Result<Option<NodeSource>, OpsError> {
+    pub(crate) fn find(options: &Restore, globals: &Globals) -> Result<Option<NodeSource>, OpsError> {
         let source = &options.snapshot;
 
         let is_directory = source.contains('/') && !source.contains("://");
@@ -116,7 +116,7 @@ impl NodeSource {
         Ok(Some(NodeSource { layout, parts, damage }))
     }
 
-    pub fn restore(self, options: &Restore, globals: &Globals) -> Result<Exit, OpsError> {
+    pub(crate) fn restore(self, options: &Restore, globals: &Globals) -> Result<Exit, OpsError> {
         let needed = if options.drive.is_some() { 1 } else { self.parts.len() };
         let targets = Vec::from_iter(options.to.iter().map(|to| Discovery::resolve(to)));
         for (index, one) in targets.iter().enumerate() {

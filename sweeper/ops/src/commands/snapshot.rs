@@ -19,7 +19,7 @@ use strandline_sweeper::backups::{SnapshotDirectory, list_snapshots};
 
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     /// Seal the active segments and hard-link all segments into `snapshots/NAME`.
     #[command(after_help = "Example:\n  strandline snapshot take monday")]
     Take {

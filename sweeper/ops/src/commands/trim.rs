@@ -13,7 +13,7 @@ use strandline::view::View;
 
 /// Arguments of `trim`.
 #[derive(Clone, Debug, Args)]
-pub struct Trim {
+pub(crate) struct Trim {
     /// Topic name.
     topic: String,
     /// Partition number. Required if the topic has several.

@@ -9,7 +9,7 @@ use clap::Args;
 
 /// Arguments of `upgrade`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     /// The same as without this flag.
     #[arg(long = "finalize")]
     _finalize: bool,

@@ -15,7 +15,7 @@ const RATE_SHOWN_AFTER_MS: u64 = 1_000;
 
 /// Arguments of `verify`.
 #[derive(Clone, Debug, Args)]
-pub struct Verify {
+pub(crate) struct Verify {
     /// Topics to check (default: all).
     topics: Vec<String>,
     /// Segments to read in parallel, 1 to 64 (default: 4 per core).

@@ -21,7 +21,7 @@ pub(crate) struct OnDrive<T> {
 }
 
 impl<T> OnDrive<T> {
-    pub fn new(number: usize, path: &Path, result: Result<T, OpsError>) -> OnDrive<T> {
+    pub(crate) fn new(number: usize, path: &Path, result: Result<T, OpsError>) -> OnDrive<T> {
         let error = result.as_ref().err().map(OpsError::refusal);
         OnDrive { number, path: path.to_string_lossy().into_owned(), result: result.ok(), error }
     }

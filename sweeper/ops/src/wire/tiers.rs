@@ -39,7 +39,7 @@ pub(crate) struct Usage {
 }
 
 impl Tiers {
-    pub fn new(status: TierStatus, now_ms: u64) -> Tiers {
+    pub(crate) fn new(status: TierStatus, now_ms: u64) -> Tiers {
         let usage = |usage: &TierUsage| Usage {
             uploaded_bytes: usage.uploaded_bytes,
             remote_only_bytes: usage.remote_only_bytes,
@@ -61,7 +61,7 @@ impl Tiers {
     }
 
     /// Adds the locations of a topic's segments.
-    pub fn with_segments(mut self, state: &State, topic: Option<&str>) -> Tiers {
+    pub(crate) fn with_segments(mut self, state: &State, topic: Option<&str>) -> Tiers {
         for (id, log) in state.logs.iter().filter(|(id, _)| topic.is_some_and(|topic| show(&id.topic) == topic)) {
             for (seq, record) in log.segments.iter().filter(|(_, record)| record.tier.location != Location::Local) {
                 let name = directory_name(&SegmentId { log: id.clone(), seq: *seq });
@@ -71,7 +71,7 @@ impl Tiers {
         self
     }
 
-    pub fn location(&self, segment: &str) -> &str {
+    pub(crate) fn location(&self, segment: &str) -> &str {
         self.segments.get(segment).map_or("local", String::as_str)
     }
 }
@@ -116,7 +116,7 @@ pub(crate) struct RequiredSegments {
 }
 
 impl RequiredSegments {
-    pub fn of(listing: &StoreListing) -> Option<RequiredSegments> {
+    pub(crate) fn of(listing: &StoreListing) -> Option<RequiredSegments> {
         let all = listing.logs.iter().flat_map(|log| &log.segments);
         let remote = all.filter(|segment| segment.location == Location::Remote);
         let needed = RequiredSegments {

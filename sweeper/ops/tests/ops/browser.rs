@@ -18,7 +18,7 @@ const START: &str = "exec chromium --headless --no-sandbox --disable-gpu --disab
 const WAIT: Duration = Duration::from_secs(60);
 
 /// A browser with one page.
-pub struct Browser {
+pub(crate) struct Browser {
     child: Child,
     to: ChildStdin,
     from: BufReader<ChildStdout>,
@@ -31,7 +31,7 @@ pub struct Browser {
 
 impl Browser {
     /// Starts a browser. If Chromium is not installed, reports the test as skipped and returns `None`.
-    pub fn start() -> Option<Browser> {
+    pub(crate) fn start() -> Option<Browser> {
         let there = Command::new("chromium").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         if !there.is_ok_and(|status| status.success()) {
             skipped("there is no chromium");
@@ -59,7 +59,7 @@ impl Browser {
     }
 
     /// Calls a DevTools method and returns its result.
-    pub fn call(&mut self, method: &str, parameters: Value) -> Value {
+    pub(crate) fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.number += 1;
         let mut message = json!({ "id": self.number, "method": method, "params": parameters });
         if !self.session.is_empty() {
@@ -97,7 +97,7 @@ impl Browser {
     }
 
     /// Sets the viewport size and the color scheme.
-    pub fn set_viewport(&mut self, width: u32, height: u32, scheme: &str) {
+    pub(crate) fn set_viewport(&mut self, width: u32, height: u32, scheme: &str) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", size);
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
@@ -105,12 +105,12 @@ impl Browser {
     }
 
     /// Loads a URL.
-    pub fn navigate(&mut self, address: &str) {
+    pub(crate) fn navigate(&mut self, address: &str) {
         self.call("Page.navigate", json!({ "url": address }));
     }
 
     /// Evaluates a script in the page and returns its value.
-    pub fn evaluate(&mut self, script: &str) -> Value {
+    pub(crate) fn evaluate(&mut self, script: &str) -> Value {
         let response =
             self.call("Runtime.evaluate", json!({ "expression": script, "returnByValue": true, "awaitPromise": true }));
         assert!(response["exceptionDetails"].is_null(), "{script}: {}", response["exceptionDetails"]);
@@ -118,7 +118,7 @@ impl Browser {
     }
 
     /// Waits until a script evaluates to a truthy value.
-    pub fn wait_for(&mut self, script: &str) {
+    pub(crate) fn wait_for(&mut self, script: &str) {
         let begun = Instant::now();
         while self.evaluate(&format!("(() => {{ try {{ return Boolean({script}) }} catch {{ return false }} }})()"))
             != true
@@ -130,7 +130,7 @@ impl Browser {
     }
 
     /// Saves a screenshot of the whole page to the directory in `STRANDLINE_PICTURES`, if that is set.
-    pub fn screenshot(&mut self, name: &str) {
+    pub(crate) fn screenshot(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("STRANDLINE_PICTURES") else { return };
         let screenshot = self.call("Page.captureScreenshot", json!({ "format": "png", "captureBeyondViewport": true }));
         let screenshot = BASE64_STANDARD.decode(screenshot["data"].as_str().expect("a picture")).expect("Base64");

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 
 /// A temporary directory for a store.
-pub struct StoreDir {
+pub(crate) struct StoreDir {
     directory: tempfile::TempDir,
 }
 
 /// The exit code and output of a command.
-pub struct CliOutput {
+pub(crate) struct CliOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
@@ -21,22 +21,22 @@ pub struct CliOutput {
 
 impl CliOutput {
     /// Parses standard output as JSON.
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {} {}", self.out, self.err))
     }
 }
 
 impl StoreDir {
-    pub fn new() -> StoreDir {
+    pub(crate) fn new() -> StoreDir {
         StoreDir { directory: tempfile::tempdir().expect("a directory") }
     }
 
-    pub fn root(&self) -> PathBuf {
+    pub(crate) fn root(&self) -> PathBuf {
         self.directory.path().join("store")
     }
 
     /// Opens the store in this process, with small segments.
-    pub fn open(&self) -> Store {
+    pub(crate) fn open(&self) -> Store {
         let config = Config {
             segment_bytes: 1 << 20,
             batch_bytes_max: 64 << 10,
@@ -48,7 +48,7 @@ impl StoreDir {
     }
 
     /// A closed store whose topic has `segments` segments of ten records each. The last is active.
-    pub fn filled(topic: &str, segments: u32) -> StoreDir {
+    pub(crate) fn filled(topic: &str, segments: u32) -> StoreDir {
         let dir = StoreDir::new();
         let store = dir.open();
         fill(&log(&store, topic), segments);
@@ -57,17 +57,17 @@ impl StoreDir {
     }
 
     /// Runs the command on the store.
-    pub fn run(&self, args: &[&str]) -> CliOutput {
+    pub(crate) fn run(&self, args: &[&str]) -> CliOutput {
         cli(&self.root(), args)
     }
 
     /// The lines of the audit log, oldest first.
-    pub fn audit(&self) -> Vec<Value> {
+    pub(crate) fn audit(&self) -> Vec<Value> {
         audit(&self.root())
     }
 
     /// Runs the command with `--json`, asserts that it succeeds, and parses its output.
-    pub fn json(&self, args: &[&str]) -> Value {
+    pub(crate) fn json(&self, args: &[&str]) -> Value {
         let output = self.run(&[&["--json"], args].concat());
         assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
         output.json()
@@ -75,7 +75,7 @@ impl StoreDir {
 }
 
 /// The audit records of the store at `root`, oldest first. Empty if it has no audit log yet.
-pub fn audit(root: &Path) -> Vec<Value> {
+pub(crate) fn audit(root: &Path) -> Vec<Value> {
     let bytes = std::fs::read(root.join("audit/0.jsonl")).unwrap_or_default();
     // The file is padded with a million newlines, which are slow to visit one by one.
     let blocks = bytes.chunks(4096).map(|block| if block == [b'\n'; 4096] { &block[..1] } else { block });
@@ -83,12 +83,12 @@ pub fn audit(root: &Path) -> Vec<Value> {
     lines.lines().filter(|line| !line.is_empty()).map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-pub fn log(store: &Store, topic: &str) -> Log {
+pub(crate) fn log(store: &Store, topic: &str) -> Log {
     store.log(&Topic::new(topic).expect("short"), RangeNumber::default()).expect("a log")
 }
 
 /// Appends ten records per segment, and seals all segments but the last.
-pub fn fill(log: &Log, segments: u32) {
+pub(crate) fn fill(log: &Log, segments: u32) {
     for segment in 0..segments {
         for number in 0..10 {
             let mut batch = log.batch();
@@ -105,7 +105,7 @@ pub fn fill(log: &Log, segments: u32) {
 }
 
 /// The CLI, without any inherited `STRANDLINE_*` variables.
-pub fn strandline() -> Command {
+pub(crate) fn strandline() -> Command {
     let mut command = program::command();
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
         command.env_remove(name);
@@ -114,12 +114,12 @@ pub fn strandline() -> Command {
 }
 
 /// Runs the CLI on the store at `root`.
-pub fn cli(root: &Path, args: &[&str]) -> CliOutput {
+pub(crate) fn cli(root: &Path, args: &[&str]) -> CliOutput {
     run(&[&["--root", root.to_str().expect("text")], args].concat(), &[])
 }
 
 /// Runs the CLI with these variables.
-pub fn run(args: &[&str], variables: &[(&str, &str)]) -> CliOutput {
+pub(crate) fn run(args: &[&str], variables: &[(&str, &str)]) -> CliOutput {
     let Output { status, stdout, stderr } =
         strandline().args(args).envs(variables.iter().copied()).output().expect("run");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
@@ -128,7 +128,7 @@ pub fn run(args: &[&str], variables: &[(&str, &str)]) -> CliOutput {
 }
 
 #[track_caller]
-pub fn assert_output(output: CliOutput, code: i32, expected: &str) {
+pub(crate) fn assert_output(output: CliOutput, code: i32, expected: &str) {
     assert!(
         output.code == code && (output.out.contains(expected) || output.err.contains(expected)),
         "{}: {}{}",
@@ -140,7 +140,7 @@ pub fn assert_output(output: CliOutput, code: i32, expected: &str) {
 
 /// Polls `is_done` for up to a minute.
 #[track_caller]
-pub fn until(mut is_done: impl FnMut() -> bool) {
+pub(crate) fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < Duration::from_secs(60), "timed out");

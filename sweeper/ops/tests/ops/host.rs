@@ -5,17 +5,17 @@ use std::path::PathBuf;
 use strandline::view::View;
 use strandline_embed::{DriveStatus, Log, Policy, Strandline};
 
-pub struct Host(tempfile::TempDir);
+pub(crate) struct Host(tempfile::TempDir);
 
 impl Host {
-    pub fn new() -> Host {
+    pub(crate) fn new() -> Host {
         let host = Host(tempfile::tempdir().expect("a directory"));
         host.configure("");
         host
     }
 
     /// With encryption and a bucket.
-    pub fn with_all_features() -> Host {
+    pub(crate) fn with_all_features() -> Host {
         let host = Host::new();
         let [key, bucket] = ["key", "bucket"].map(|name| host.text(name));
         std::fs::create_dir(&bucket).expect("created");
@@ -24,67 +24,67 @@ impl Host {
         host
     }
 
-    pub fn configure(&self, more: &str) {
+    pub(crate) fn configure(&self, more: &str) {
         let settings = "segment_bytes = \"4MiB\"\nmanifest_bytes = \"1MiB\"\njournal_bytes = \"1MiB\"\nshards = 1\nretention.interval = \"1s\"";
         std::fs::write(self.path("config.toml"), format!("{settings}\n{more}\n")).expect("written");
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    pub fn text(&self, name: &str) -> String {
+    pub(crate) fn text(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 
-    pub fn try_open(&self, drives: &[&str]) -> strandline_embed::Result<Strandline> {
+    pub(crate) fn try_open(&self, drives: &[&str]) -> strandline_embed::Result<Strandline> {
         let builder = Strandline::builder(self.path(drives[0])).config_file(self.path("config.toml")).admin_socket();
         drives[1..].iter().fold(builder, |builder, name| builder.drive(self.path(name))).open()
     }
 
-    pub fn open(&self, drives: &[&str]) -> Strandline {
+    pub(crate) fn open(&self, drives: &[&str]) -> Strandline {
         self.try_open(drives).expect("opened")
     }
 
-    pub fn cli(&self, drive: &str, args: &[&str]) -> CliOutput {
+    pub(crate) fn cli(&self, drive: &str, args: &[&str]) -> CliOutput {
         run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], args].concat(), &[])
     }
 
-    pub fn succeed(&self, drive: &str, args: &[&str]) -> String {
+    pub(crate) fn succeed(&self, drive: &str, args: &[&str]) -> String {
         let output = self.cli(drive, args);
         assert_eq!(output.code, 0, "{args:?}: {}{}", output.out, output.err);
         output.out
     }
 
-    pub fn unmount(&self, drive: &str) {
+    pub(crate) fn unmount(&self, drive: &str) {
         std::fs::rename(self.path(drive), self.path(&format!("{drive}.away"))).expect("moved");
         std::fs::create_dir(self.path(drive)).expect("a mount point");
     }
 
-    pub fn mount(&self, drive: &str) {
+    pub(crate) fn mount(&self, drive: &str) {
         std::fs::rename(self.path(&format!("{drive}.away")), self.path(drive)).expect("the mount point is still empty");
     }
 
     /// Copies a directory as an image of its drive would.
-    pub fn copy(&self, from: &str, to: &str) {
+    pub(crate) fn copy(&self, from: &str, to: &str) {
         let copied =
             std::process::Command::new("cp").args(["-a", "--sparse=always", &self.text(from), &self.text(to)]).status();
         assert!(copied.expect("cp is there").success());
     }
 
-    pub fn lose(&self, drive: &str) {
+    pub(crate) fn lose(&self, drive: &str) {
         std::fs::remove_dir_all(self.path(drive)).expect("removed");
     }
 
     /// Returns the backup's directory.
-    pub fn back_up(&self, drive: &str, args: &[&str]) -> String {
+    pub(crate) fn back_up(&self, drive: &str, args: &[&str]) -> String {
         let output = self.cli(drive, &[&["--json", "backup", &self.text("backups"), "--rate=0"], args].concat());
         assert_eq!(output.code, 0, "{}{}", output.out, output.err);
         output.json()["path"].as_str().expect("a path").to_owned()
     }
 
     /// Waits until these drives have uploaded `count` segments of a topic each.
-    pub fn await_uploads(&self, drives: &[&str], topic: &str, count: usize) {
+    pub(crate) fn await_uploads(&self, drives: &[&str], topic: &str, count: usize) {
         let uploaded = |drive: &str| {
             let state = self.state(drive);
             let own = state.records().filter(|(id, _)| id.log.topic.as_bytes() == topic.as_bytes());
@@ -93,15 +93,15 @@ impl Host {
         crate::common::until(|| drives.iter().all(|drive| uploaded(drive) == count));
     }
 
-    pub fn state(&self, drive: &str) -> strandline::manifest::state::State {
+    pub(crate) fn state(&self, drive: &str) -> strandline::manifest::state::State {
         View::open(&self.path(drive)).and_then(|view| view.read()).expect("a store").state
     }
 }
 
-pub const ALL: &[&str] = &["a", "b", "c"];
+pub(crate) const ALL: &[&str] = &["a", "b", "c"];
 
 /// Gives each partition a sealed segment, an active one and a committed offset.
-pub fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
+pub(crate) fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
     let logs = node.create_topic(topic, partitions, policy).expect("created");
     for log in &logs {
         log.append(format!("first of {}", log.partition())).expect("appended");
@@ -112,13 +112,13 @@ pub fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) ->
     logs
 }
 
-pub fn values(log: &Log) -> Vec<String> {
+pub(crate) fn values(log: &Log) -> Vec<String> {
     log.records(0)
         .map(|entry| String::from_utf8_lossy(entry.expect("read").value().expect("a value")).into_owned())
         .collect()
 }
 
-pub fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
+pub(crate) fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
     for partition in 0..partitions {
         let log = node.existing_log(topic, partition).expect("listed");
         assert_eq!(values(&log)[..2], [format!("first of {partition}"), "second".to_owned()]);
@@ -127,20 +127,20 @@ pub fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
     }
 }
 
-pub fn counts(node: &Strandline) -> Vec<usize> {
+pub(crate) fn counts(node: &Strandline) -> Vec<usize> {
     node.drives().expect("open").iter().map(|drive| drive.partitions).collect()
 }
 
-pub fn is_online(node: &Strandline) -> bool {
+pub(crate) fn is_online(node: &Strandline) -> bool {
     node.drives().expect("open").iter().all(|drive| drive.status != DriveStatus::Offline)
 }
 
-pub fn has_problem(node: &Strandline, code: &str) -> bool {
+pub(crate) fn has_problem(node: &Strandline, code: &str) -> bool {
     node.problems().expect("open").iter().any(|problem| problem.code == code)
 }
 
 /// A host with the contents of an archive of `tests/golden`.
-pub fn unpack(archive: &str) -> Host {
+pub(crate) fn unpack(archive: &str) -> Host {
     let host = Host::new();
     let archive = format!("../../tests/golden/{archive}.tar.gz");
     let tar =

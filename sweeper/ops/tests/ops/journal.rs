@@ -39,7 +39,7 @@ fn journalled(root: &Path) -> Store {
 }
 
 /// The same store after its process ended without closing it.
-pub fn crashed() -> StoreDir {
+pub(crate) fn crashed() -> StoreDir {
     if let Some(root) = root_of_child() {
         let _store = journalled(&root);
         std::process::exit(0);
@@ -55,7 +55,7 @@ fn offsets(dir: &StoreDir, topic: &str) -> Vec<u64> {
     dump.lines().filter_map(|line| line.strip_prefix("  ")?.split('\t').next()?.parse().ok()).collect()
 }
 
-pub fn assert_all_visible(dir: &StoreDir) {
+pub(crate) fn assert_all_visible(dir: &StoreDir) {
     assert_eq!(dir.json(&["ls", "a"])["ranges"][0]["end"], 10);
     assert_eq!(offsets(dir, "a"), Vec::from_iter(0..10));
     assert!(dir.run(&["dump", "b", "--from", "9"]).out.contains("record 9 of b"));

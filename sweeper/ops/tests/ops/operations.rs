@@ -11,7 +11,7 @@ use strandline_ops::request::{AdminRequest, Role};
 use strandline_ops::settings::Settings;
 
 /// One admin request, as each interface expresses it.
-pub struct Case {
+pub(crate) struct Case {
     pub request: &'static str,
     /// Its audit event, or empty for a read-only request.
     pub event: &'static str,
@@ -32,7 +32,7 @@ const fn case(
 
 /// The requests that a single store serves over every interface.
 #[rustfmt::skip]
-pub const CASES: [Case; 25] = [
+pub(crate) const CASES: [Case; 25] = [
     case(r#"{"ask":"topics"}"#, "", "ls", "GET /topics", ""),
     case(r#"{"ask":"explain","topic":"orders","range":0}"#, "", "explain orders", "GET /topics/orders/explain", ""),
     case(r#"{"ask":"policies"}"#, "", "policy list", "GET /policies", ""),

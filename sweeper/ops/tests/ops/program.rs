@@ -3,8 +3,8 @@
 use std::process::Command;
 
 /// What the program prints before a command's own output.
-pub const PREAMBLE: &str = "";
+pub(crate) const PREAMBLE: &str = "";
 
-pub fn command() -> Command {
+pub(crate) fn command() -> Command {
     Command::new(env!("CARGO_BIN_EXE_strandline"))
 }

@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 /// A store with a topic `orders`, its sweeper, and the routes.
-pub struct TestServer {
+pub(crate) struct TestServer {
     pub address: SocketAddr,
     pub reader: String,
     pub administrator: String,
@@ -31,20 +31,20 @@ pub struct TestServer {
 
 /// An HTTP response.
 #[derive(Debug)]
-pub struct HttpResponse {
+pub(crate) struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
 /// Runs load tests one at a time: each needs hundreds of the process's file descriptors.
-pub fn load_test() -> MutexGuard<'static, ()> {
+pub(crate) fn load_test() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A store of small segments.
-pub fn small(root: &Path) -> Config {
+pub(crate) fn small(root: &Path) -> Config {
     Config {
         segment_bytes: 128 << 10,
         batch_bytes_max: 32 << 10,
@@ -56,17 +56,17 @@ pub fn small(root: &Path) -> Config {
 }
 
 impl TestServer {
-    pub fn new() -> TestServer {
+    pub(crate) fn new() -> TestServer {
         TestServer::with(|_| {}, Schedule::default())
     }
 
     /// Calls `fill` on the store before serving it.
-    pub fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
+    pub(crate) fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
         TestServer::at(tempfile::tempdir().expect("a temporary directory"), fill, schedule)
     }
 
     /// The same in a directory that may already hold a store.
-    pub fn at(root: TempDir, fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
+    pub(crate) fn at(root: TempDir, fill: impl FnOnce(&Store), schedule: Schedule) -> TestServer {
         let store = Arc::new(Store::open(small(root.path())).expect("an open store"));
         fill(&store);
         let sweeper = Arc::new(Sweeper::start(store.clone(), schedule).expect("a sweeper"));
@@ -94,7 +94,7 @@ impl TestServer {
     }
 
     /// Serves another router as well, until the end of the test.
-    pub fn also(&self, router: axum::Router) -> SocketAddr {
+    pub(crate) fn also(&self, router: axum::Router) -> SocketAddr {
         let runtime = self.runtime.as_ref().expect("a runtime");
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -103,7 +103,7 @@ impl TestServer {
     }
 
     /// Appends `count` records to `orders`.
-    pub fn append(&self, count: u64) {
+    pub(crate) fn append(&self, count: u64) {
         for _ in 0..count {
             append(&self.store, "orders", b"one");
         }
@@ -111,7 +111,7 @@ impl TestServer {
     }
 
     /// Asserts that all appended records are readable and that appends still work.
-    pub fn assert_intact(&self) {
+    pub(crate) fn assert_intact(&self) {
         self.append(1);
         let log = log_of(&self.store, "orders");
         assert_eq!(log.latest().0, self.appended.load(Ordering::Relaxed));
@@ -124,7 +124,7 @@ impl TestServer {
     }
 
     /// Sends a raw request and returns the start of the response.
-    pub fn raw(&self, request: &str) -> String {
+    pub(crate) fn raw(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time");
         // The server may reject the request and close before it has been sent in full.
@@ -144,36 +144,36 @@ impl Drop for TestServer {
     }
 }
 
-pub fn topic(name: &str) -> Topic {
+pub(crate) fn topic(name: &str) -> Topic {
     Topic::new(name).expect("short")
 }
 
 /// Partition 0 of a topic.
-pub fn log_of(store: &Store, name: &str) -> Log {
+pub(crate) fn log_of(store: &Store, name: &str) -> Log {
     store.log(&topic(name), RangeNumber::default()).expect("a log")
 }
 
 /// Appends a record and waits until it is durable.
-pub fn append(store: &Store, name: &str, value: &[u8]) {
+pub(crate) fn append(store: &Store, name: &str, value: &[u8]) {
     let log = log_of(store, name);
     let mut batch = log.batch();
     batch.push(&Record { key: Some(b"k"), value: Some(value), ..Record::default() }).expect("space in the batch");
     log.append_blocking(batch.build().expect("a record")).expect("an append");
 }
 
-pub fn get(address: SocketAddr, path: &str, token: &str) -> HttpResponse {
+pub(crate) fn get(address: SocketAddr, path: &str, token: &str) -> HttpResponse {
     http_request(address, "GET", path, token, b"")
 }
 
 /// One request on a connection of its own.
-pub fn http_request(address: SocketAddr, method: &str, path: &str, token: &str, body: &[u8]) -> HttpResponse {
+pub(crate) fn http_request(address: SocketAddr, method: &str, path: &str, token: &str, body: &[u8]) -> HttpResponse {
     let stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time");
     request_over(stream, method, path, &format!("authorization: Bearer {token}\r\n"), body)
 }
 
 /// Sends one request over any stream.
-pub fn request_over(
+pub(crate) fn request_over(
     mut stream: impl Read + Write,
     method: &str,
     path: &str,
@@ -191,7 +191,7 @@ pub fn request_over(
 }
 
 /// Pipelines `count` requests on one connection and returns their status codes.
-pub fn many(address: SocketAddr, path: &str, token: &str, count: usize) -> Vec<u16> {
+pub(crate) fn many(address: SocketAddr, path: &str, token: &str, count: usize) -> Vec<u16> {
     let mut stream = std::io::BufReader::new(TcpStream::connect(address).expect("a connection"));
     let request = format!("GET {path} HTTP/1.1\r\nhost: here\r\nauthorization: Bearer {token}\r\n\r\n");
     stream.get_mut().write_all(request.repeat(count).as_bytes()).expect("sent");

@@ -40,7 +40,7 @@ async fn append_once(client: &mut Client) -> u64 {
 }
 
 /// Returns the cluster, which is stopped, and the sockets that hold its former addresses.
-pub fn unpack(name: &str) -> (Cluster, [TcpSocket; 3]) {
+pub(crate) fn unpack(name: &str) -> (Cluster, [TcpSocket; 3]) {
     let cluster = Cluster::stopped(3);
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(archive(name)).arg("--no-same-owner").current_dir(cluster.place.path());

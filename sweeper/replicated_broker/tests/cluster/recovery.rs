@@ -11,7 +11,7 @@ use strandline_cluster::TopicSpec;
 const COMMAND_LINE: &str = "COMMAND_LINE";
 
 /// Runs the `strandline` command, in a process without this one's `STRANDLINE_*` variables.
-pub fn strandline(root: &Path, arguments: &[&str]) {
+pub(crate) fn strandline(root: &Path, arguments: &[&str]) {
     let line = [&["strandline", "--root", root.to_str().expect("UTF-8")], arguments].concat();
     let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));
     command

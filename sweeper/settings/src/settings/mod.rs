@@ -22,10 +22,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::Config;
 use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::policy::DefaultRetention;
 use strandline::remote::Bucket;
-use strandline::{Config};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::Schedule;
 use strandline_sweeper::scrub::ScrubLimits;
@@ -319,7 +319,9 @@ impl Settings {
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
     pub fn options(&self) -> Config {
-        let mut options = self.config.clone()
+        let mut options = self
+            .config
+            .clone()
             .spare_max_age(self.spare_max_age)
             .default_retention(self.retention)
             .write_route(self.write_route)

@@ -86,7 +86,7 @@ impl AtomicChanges {
 }
 
 /// The offsets of the appends or a conflict. Either holds only once the replicas have confirmed it.
-pub type Written = (Result<Vec<Range<u64>>>, Confirmation);
+pub(crate) type Written = (Result<Vec<Range<u64>>>, Confirmation);
 
 /// Distinct logs, each with an index.
 #[derive(Default)]

@@ -125,7 +125,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(node: Node) -> Monitor {
+    pub(crate) fn new(node: Node) -> Monitor {
         Monitor {
             node,
             ticks: 0,

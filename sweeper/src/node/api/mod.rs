@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use strandline::pending::Pool;
-use strandline::{LogId, Config, Store};
+use strandline::{Config, LogId, Store};
 
 /// One or more stores with their sweepers, topics, consumer offsets and health. Clones share it. The facade, the admin
 /// service and the Kafka broker are its front ends. Methods block unless they are `async` or say otherwise.

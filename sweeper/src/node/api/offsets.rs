@@ -16,7 +16,7 @@ const GROUPS_MAX: usize = 10_000;
 const GROUP_BYTES_MAX: usize = 1 << 10;
 
 /// A group's new position in a partition. `None` deletes it.
-pub type Change = (Log, Option<Committed>);
+pub(crate) type Change = (Log, Option<Committed>);
 
 /// A committed or reported offset.
 #[derive(Clone, Debug)]

@@ -27,7 +27,7 @@ pub(super) struct QueueEffect {
 }
 
 impl QueueEffect {
-    pub fn is_in(&self, log: &Log) -> bool {
+    pub(crate) fn is_in(&self, log: &Log) -> bool {
         self.log.is_same(log)
     }
 }

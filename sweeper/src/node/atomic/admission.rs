@@ -91,7 +91,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub fn check(&self, parts: &[Part<'_>], credit: &Credit, only_deletes: bool) -> Result<(), AppendError> {
+    pub(crate) fn check(&self, parts: &[Part<'_>], credit: &Credit, only_deletes: bool) -> Result<(), AppendError> {
         let data = || parts.iter().filter(|part| part.is_data());
         let is_worker = only_deletes || credit.covers(|own| own.is_slowest && own.is_short_of_space, data());
         let claimant = if is_worker { Claimant::Worker } else { Claimant::Producer };
@@ -112,7 +112,7 @@ impl Admission {
         Ok(())
     }
 
-    pub fn add(&mut self, parts: &[Part<'_>]) {
+    pub(crate) fn add(&mut self, parts: &[Part<'_>]) {
         for part in parts.iter().filter(|part| part.is_data()) {
             *self.drives.entry(part.drive).or_default() += self.disk_bytes(part);
             *self.logs.entry(part.target).or_default() += part.stored_bytes();

@@ -36,7 +36,7 @@ pub(super) struct Unfinished {
 
 impl Unfinished {
     /// Drops the parts that are stored, and those whose log was truncated, restored or deleted.
-    pub fn refresh(&mut self, store: &Store) {
+    pub(crate) fn refresh(&mut self, store: &Store) {
         // The logs of a shard that has died are closed too.
         let is_deleted = |log: &Log| !log.is_open() && store.find(&log.id().topic, log.id().partition).is_ok();
         self.parts.retain(|part| part.log.history() == part.history && !is_deleted(&part.log));
@@ -70,7 +70,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn vote(&self, id: RoundId) -> Vote {
+    pub(crate) fn vote(&self, id: RoundId) -> Vote {
         match self.unfinished.get(&id) {
             Some(round) if round.is_committed => Vote::Committed,
             Some(_) => Vote::Prepared,
@@ -79,17 +79,17 @@ impl State {
     }
 
     /// The logs that must reject all other appends.
-    pub fn reserved(&self) -> impl Iterator<Item = &Log> {
+    pub(crate) fn reserved(&self) -> impl Iterator<Item = &Log> {
         self.unfinished.values().flat_map(|round| &round.parts).map(|part| &part.log).chain(&self.abandoned)
     }
 
     /// Whether the records take much of the free space that is left.
-    pub fn is_crowding(&self, store: &Store) -> bool {
+    pub(crate) fn is_crowding(&self, store: &Store) -> bool {
         let pressure = store.pressure();
         pressure.stage != Stage::Calm && self.unsealed_bytes > SEAL_BYTES_MIN.max(pressure.free / 8)
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.unfinished.is_empty() && self.blocked.is_empty() && !self.needs_trim
     }
 }
@@ -238,7 +238,7 @@ pub(super) struct NotStored {
 }
 
 impl Storing {
-    pub fn wait(self) -> Result<(), NotStored> {
+    pub(crate) fn wait(self) -> Result<(), NotStored> {
         let results = self.appends.into_iter().map(|append| block_on(self.log.outcome(append)));
         let errors = Vec::from_iter(results.filter_map(Result::err));
         let is_uncertain =

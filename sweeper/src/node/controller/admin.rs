@@ -19,17 +19,17 @@ use strandline::format::manifest::PolicyEdit;
 use strandline::id::StoreId;
 use strandline::manifest::state::State;
 use strandline::policy::{Levels, RETENTION_HOLD};
-use strandline::{Audited, OpenError, Config, Policies, Store};
+use strandline::{Audited, Config, OpenError, Policies, Store};
 
 impl Controller {
     /// `home` or, if it has failed, a drive that works.
-    pub fn lead(&self, home: &Drive) -> Drive {
+    pub(crate) fn lead(&self, home: &Drive) -> Drive {
         let working = || self.drives().iter().find(|drive| drive.failure().is_none()).cloned();
         home.failure().and_then(|_| working()).unwrap_or_else(|| home.clone())
     }
 
     /// With `discards`, an older copy of a drive is accepted even if records in the bucket or on it are then lost.
-    pub fn add_drive(&self, home: &Drive, path: &Path, discards: bool, actor: &str) -> Result<Audited<usize>> {
+    pub(crate) fn add_drive(&self, home: &Drive, path: &Path, discards: bool, actor: &str) -> Result<Audited<usize>> {
         if self.is_dry_run() {
             return Err(refusal(path, "a dry run changes no drives"));
         }
@@ -56,7 +56,7 @@ impl Controller {
     }
 
     /// Makes and audits a change to one drive.
-    pub fn change_drive<T>(
+    pub(crate) fn change_drive<T>(
         &self,
         home: &Drive,
         event: &'static str,
@@ -282,13 +282,13 @@ impl Session<'_> {
         enrolled.and(opened)
     }
 
-    pub fn cordon(&mut self, drive: &Drive, is_cordoned: bool) -> Result<()> {
+    pub(crate) fn cordon(&mut self, drive: &Drive, is_cordoned: bool) -> Result<()> {
         let mut change = self.begin()?;
         change.drives[drive.number].is_cordoned = is_cordoned;
         self.commit(change)
     }
 
-    pub fn retire(&mut self, drive: Drive, discards: bool) -> Result<()> {
+    pub(crate) fn retire(&mut self, drive: Drive, discards: bool) -> Result<()> {
         let is_offline = drive.failure().is_some();
         if !is_offline {
             drive.check_atomic_writes()?;
@@ -321,7 +321,7 @@ impl Session<'_> {
     }
 
     /// Creates the partitions that a restored drive lacks, and deletes its logs of deleted ones.
-    pub fn recreate(&mut self, drive: &Drive) -> Result<usize> {
+    pub(crate) fn recreate(&mut self, drive: &Drive) -> Result<usize> {
         let mut change = self.begin()?;
         drive.call(|_| Ok(()))?;
         let (view, number) = (self.view(), drive.number);

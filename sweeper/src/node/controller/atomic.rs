@@ -31,7 +31,7 @@ impl Drives for Weak<Controller> {
 }
 
 impl Controller {
-    pub fn write_atomically(&self, write: Write) -> Result<()> {
+    pub(crate) fn write_atomically(&self, write: Write) -> Result<()> {
         Ok(self.atomic.submit(self.own.clone(), write)?)
     }
 

@@ -43,11 +43,11 @@ struct Reading {
 }
 
 impl Mirror {
-    pub fn all() -> [Mirror; 2] {
+    pub(crate) fn all() -> [Mirror; 2] {
         KINDS.map(|files| Mirror { files, trail: Trail::default(), drives: BTreeMap::new() })
     }
 
-    pub fn sync(&mut self, online: &[Drive]) {
+    pub(crate) fn sync(&mut self, online: &[Drive]) {
         let files = self.files;
         let mut known = std::mem::take(&mut self.drives);
         let mut added = Vec::new();

@@ -48,7 +48,7 @@ impl Controller {
     }
 
     /// Uploads the layout if it has changed. The next call retries a failure.
-    pub fn upload_layout(&self) {
+    pub(crate) fn upload_layout(&self) {
         let revision = self.uploads.revision.load(SeqCst);
         let upload = async {
             let bucket = self.own_bucket().await?;
@@ -62,7 +62,7 @@ impl Controller {
     }
 
     /// Deletes the objects of retired drives, once the others have published the partitions that they took over.
-    pub fn erase_retired(&self) {
+    pub(crate) fn erase_retired(&self) {
         let has_published = |drive: &Drive| {
             let report = drive.sweeper().and_then(|sweeper| sweeper.tiering()?.health().last_report);
             report.is_some_and(|report| report.error.is_none())

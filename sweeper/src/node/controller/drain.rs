@@ -18,7 +18,7 @@ const STEP_BYTES: u64 = 16 << 30;
 
 impl Session<'_> {
     /// Returns how many partitions have moved. It fails after the others if one is missing or has failed.
-    pub fn drain(&mut self, source: &Drive) -> Result<usize> {
+    pub(crate) fn drain(&mut self, source: &Drive) -> Result<usize> {
         if self.workers.lock().is_some() {
             return Err(Reason::BadDrive.because("draining needs a stopped node: stop it, and run this again"));
         }

@@ -70,19 +70,19 @@ pub fn decode_layout(bytes: &[u8]) -> io::Result<Option<Layout>> {
     Ok(Some(layout))
 }
 
-pub fn read_file(path: &Path) -> io::Result<Option<Layout>> {
+pub(crate) fn read_file(path: &Path) -> io::Result<Option<Layout>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         bytes => decode_layout(&bytes?),
     }
 }
 
-pub fn exists(root: &Path) -> io::Result<bool> {
+pub(crate) fn exists(root: &Path) -> io::Result<bool> {
     Ok(root.join(FILES[0]).try_exists()? || root.join(FILES[1]).try_exists()?)
 }
 
 /// Reads a drive's copy of the layout. Returns `None` unless the drive belongs to a multi-drive node.
-pub fn read(root: &Path) -> io::Result<Option<Layout>> {
+pub(crate) fn read(root: &Path) -> io::Result<Option<Layout>> {
     let copies = [read_file(&root.join(FILES[0]))?, read_file(&root.join(FILES[1]))?];
     if copies.iter().all(Option::is_none) && FILES.iter().all(|name| root.join(name).exists()) {
         return Err(io::Error::other(format!("{} and {} are both corrupt", FILES[0], FILES[1])));

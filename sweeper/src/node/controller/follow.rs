@@ -57,7 +57,7 @@ fn by_node(topic: &Topic) -> OldTopic {
 }
 
 impl Task {
-    pub fn run(self, drive: &Drive) -> Result<Outcome> {
+    pub(crate) fn run(self, drive: &Drive) -> Result<Outcome> {
         let store = &drive.store;
         let opens = drive.opens().0;
         if self.behind.as_ref().is_none_or(|keys| !keys.is_empty()) {

@@ -36,14 +36,14 @@ impl Joining {
         members::get(policies, self.topic(), group).is_none_or(|member| !member.is_declared)
     }
 
-    pub fn is_done(&self, policies: &Policies) -> bool {
+    pub(crate) fn is_done(&self, policies: &Policies) -> bool {
         !self.groups.iter().any(|group| self.lacks(policies, group))
     }
 }
 
 impl Controller {
     /// Durably adds members. Once polled, it finishes even if the future is dropped. Concurrent calls share their commits.
-    pub async fn add_members(&self, own: Joining) -> Result<()> {
+    pub(crate) async fn add_members(&self, own: Joining) -> Result<()> {
         if own.is_done(&self.stored_policies()) {
             return Ok(());
         }
@@ -66,7 +66,7 @@ impl Controller {
     }
 
     /// Durably removes a group from the topic of `log`. Once polled, it finishes even if the future is dropped.
-    pub async fn remove_member(&self, log: &Log, group: &str) -> Result<()> {
+    pub(crate) async fn remove_member(&self, log: &Log, group: &str) -> Result<()> {
         let log = log.clone();
         let group = group.to_owned();
         self.change_members(move |controller| {
@@ -87,7 +87,7 @@ impl Controller {
 
     /// Makes members of the groups that have offsets or an assignment in these topics, and forgets the members of those
     /// that are gone.
-    pub fn adopt_groups(&self, topics: impl IntoIterator<Item = Topic>) -> Result<()> {
+    pub(crate) fn adopt_groups(&self, topics: impl IntoIterator<Item = Topic>) -> Result<()> {
         let requests = Vec::from_iter(topics.into_iter().map(|topic| (topic, Vec::new())));
         for some in requests.chunks(TOPICS_PER_COMMIT) {
             self.update_members(some)?;
@@ -97,7 +97,7 @@ impl Controller {
 
     /// Adopts what no call has: the groups of cancelled commits, of a drive that has returned, and of topics that have
     /// become queues through the global values.
-    pub fn adopt_all_groups(&self) -> Result<()> {
+    pub(crate) fn adopt_all_groups(&self) -> Result<()> {
         let policies = self.stored_policies();
         if !policies.has_queues() && !members::exist(&policies) {
             return Ok(());
@@ -117,18 +117,18 @@ impl Controller {
     }
 
     /// Waits for the passes that may not have seen a new member or a commit that has moved back.
-    pub async fn await_passes(&self) {
+    pub(crate) async fn await_passes(&self) {
         for drive in self.drives().iter() {
             drive.store.unless_offline(NodeLink::of(&drive.store).await_passes()).await;
         }
     }
 
     /// Whether a drive may release a queue's records by its members alone, while another drive is offline.
-    pub fn relies_on_roster(&self, topic: &Topic) -> bool {
+    pub(crate) fn relies_on_roster(&self, topic: &Topic) -> bool {
         self.drives().len() > 1 && Roster::of(&self.stored_policies(), topic) == Roster::Complete
     }
 
-    pub fn logs_of(&self, topic: &Topic) -> Result<Vec<Log>> {
+    pub(crate) fn logs_of(&self, topic: &Topic) -> Result<Vec<Log>> {
         Ok(self.topic(topic)?.iter().flat_map(|entry| entry.partitions.values().cloned()).collect())
     }
 
@@ -207,7 +207,7 @@ impl Controller {
     }
 
     /// Durably gives groups a row without an offset in those of the partitions that are online and have none.
-    pub fn add_rows(&self, groups: &[String], logs: &[Log]) -> Result<()> {
+    pub(crate) fn add_rows(&self, groups: &[String], logs: &[Log]) -> Result<()> {
         for drive in self.online() {
             let own = Vec::from_iter(logs.iter().filter(|log| log.is_open() && drive.store.owns(log)).cloned());
             let groups = groups.to_vec();

@@ -22,7 +22,7 @@ pub(super) fn assert_may_lock(rank: u8) {
 
 impl<const RANK: u8, T> Ranked<RANK, T> {
     #[track_caller]
-    pub fn lock(&self) -> Guard<'_, RANK, T> {
+    pub(crate) fn lock(&self) -> Guard<'_, RANK, T> {
         assert_may_lock(RANK);
         HELD.set(HELD.get() | 1 << RANK);
         Guard(self.0.lock())

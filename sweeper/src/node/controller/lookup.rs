@@ -15,33 +15,33 @@ use strandline::{Inventory, Log, LogId, LogInfo, OperationError, Policies, Polic
 
 impl Controller {
     /// The ID of the node's first store.
-    pub fn id(&self) -> StoreId {
+    pub(crate) fn id(&self) -> StoreId {
         self.only()
             .map_or_else(|| StoreId(self.layout.lock().first_store().unwrap_or_default()), |drive| drive.store.id())
     }
 
     /// The version of the current catalog.
-    pub fn version(&self) -> [u64; 2] {
+    pub(crate) fn version(&self) -> [u64; 2] {
         self.only().map_or_else(|| self.view().catalog.version.unwrap_or_default(), Drive::version)
     }
 
-    pub fn catalog(&self) -> Result<Arc<Catalog>> {
+    pub(crate) fn catalog(&self) -> Result<Arc<Catalog>> {
         self.only().map_or_else(|| Ok(self.view().catalog.clone()), Drive::catalog)
     }
 
     /// The topics that have changed since `catalog`, or `None` if any may have.
-    pub fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
+    pub(crate) fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
         match self.only() {
             Some(drive) => drive.changed_since(catalog),
             None => self.changes.since(catalog.version.filter(|[_, base]| *base == self.view().base)?[0]),
         }
     }
 
-    pub fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
+    pub(crate) fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
         self.only().map_or_else(|| Ok(self.view().catalog.get(topic).cloned()), |drive| drive.topic(topic))
     }
 
-    pub async fn topics(&self) -> Result<Topics> {
+    pub(crate) async fn topics(&self) -> Result<Topics> {
         if let Some(drive) = self.only() {
             return drive.topics().await;
         }
@@ -49,50 +49,50 @@ impl Controller {
         Ok(outlined::collect(self.view().catalog.topics().map(|(topic, entry)| (topic.clone(), numbers(entry)))))
     }
 
-    pub async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
+    pub(crate) async fn open_partitions(&self, topic: &Topic) -> Result<Vec<Log>> {
         match self.only() {
             Some(drive) => drive.open_partitions(topic).await,
             None => self.logs_of(topic),
         }
     }
 
-    pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
+    pub(crate) fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
         match self.only() {
             Some(drive) => block_on(drive.partitions(topic)),
             None => Ok(self.topic(topic)?.iter().flat_map(|entry| entry.partitions.keys().copied()).collect()),
         }
     }
 
-    pub fn log_count(&self) -> usize {
+    pub(crate) fn log_count(&self) -> usize {
         let count = |drive: &Drive| self.count_on(drive);
         self.drives().iter().map(count).sum::<usize>() + self.view().internal.len()
     }
 
     /// The number of a drive's partitions.
-    pub fn count_on(&self, drive: &Drive) -> usize {
+    pub(crate) fn count_on(&self, drive: &Drive) -> usize {
         self.only().map_or_else(|| self.layout.lock().count_on(drive.number), |drive| drive.store.log_count())
     }
 
     /// Whether a drive's log is the current one for its partition, rather than a stale copy.
-    pub fn serves(&self, log: &Log) -> bool {
+    pub(crate) fn serves(&self, log: &Log) -> bool {
         self.only().is_some() || self.view().catalog.log(log.id()).is_some_and(|listed| listed.is_same(log))
     }
 
-    pub fn stored_policies(&self) -> Arc<Policies> {
+    pub(crate) fn stored_policies(&self) -> Arc<Policies> {
         self.only().map_or_else(|| self.layout.lock().policies.clone(), |drive| drive.store.policies().stored())
     }
 
     /// All policies, with the application's bindings, if it manages them.
-    pub fn policies(&self) -> Result<Arc<Policies>> {
+    pub(crate) fn policies(&self) -> Result<Arc<Policies>> {
         self.only().map_or_else(|| Ok(self.stored_policies()), |drive| Ok(drive.store.policies().list()?))
     }
 
-    pub fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
+    pub(crate) fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
         self.only()
             .map_or_else(|| self.layout.lock().bound_to(name).cloned().collect(), |drive| drive.store.bound_to(name))
     }
 
-    pub fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
+    pub(crate) fn find_all(&self, ids: impl IntoIterator<Item = LogId>) -> Result<Vec<Log>> {
         let view = self.view();
         match self.only() {
             Some(drive) => drive.find_all(ids),
@@ -101,7 +101,7 @@ impl Controller {
     }
 
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
-    pub async fn find(&self, id: LogId) -> Result<Option<Log>> {
+    pub(crate) async fn find(&self, id: LogId) -> Result<Option<Log>> {
         let Some(drive) = self.only() else { return self.view().open(&id) };
         let found = drive.store.find_async(&id.topic, id.partition).await?;
         if !drive.is_changing(&id.topic) {
@@ -112,7 +112,7 @@ impl Controller {
     }
 
     /// Like [`Controller::find`], but creates a missing partition.
-    pub async fn log(&self, id: LogId) -> Result<Log> {
+    pub(crate) async fn log(&self, id: LogId) -> Result<Log> {
         let found = match self.only() {
             Some(drive) if drive.is_changing(&id.topic) || self.is_elsewhere(&id) => None,
             Some(drive) => {
@@ -141,11 +141,11 @@ impl Controller {
     }
 
     /// The segments of all partitions. Those of a drive that cannot list them show as failed.
-    pub fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
+    pub(crate) fn inventory(&self) -> std::result::Result<Inventory, OperationError> {
         self.only().map_or_else(|| Ok(self.merged_inventory(None)), Drive::inventory)
     }
 
-    pub fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
+    pub(crate) fn inventory_of(&self, topic: &Topic) -> Result<Inventory> {
         self.only().map_or_else(|| Ok(self.merged_inventory(Some(topic))), |drive| drive.inventory_of(topic))
     }
 

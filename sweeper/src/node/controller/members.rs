@@ -28,7 +28,7 @@ use strandline::id::StoreId;
 use strandline::outlined;
 use strandline::pending::{block_until, try_unblock};
 use strandline::policy::DefaultRetention;
-use strandline::{Audited, LogError, LogId, LogOptions, OpenError, Config, Snapshot, SnapshotError, Store};
+use strandline::{Audited, Config, LogError, LogId, LogOptions, OpenError, Snapshot, SnapshotError, Store};
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The drives record each other's layout versions once per this many intervals.
@@ -226,7 +226,7 @@ impl Supervisor for Weak<Controller> {
 
 impl Controller {
     /// Starts the workers of each drive, now or when it is first online.
-    pub fn start(&self, sweeping: Sweeping) -> Result<()> {
+    pub(crate) fn start(&self, sweeping: Sweeping) -> Result<()> {
         self.atomic.start(self.own.clone())?;
         let mut session = self.session();
         let sweeping = self.workers.lock().take().flatten().or(sweeping);
@@ -235,14 +235,14 @@ impl Controller {
         self.only().map_or(Ok(()), |drive| drive.start(sweeping))
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         *self.workers.lock() = None;
         let stop = |drive: Drive| if drive.can_go_offline() { drive.stop_workers() } else { drive.stop_threads() };
         close_each(self.drives().to_vec(), stop);
         self.upload_layout();
     }
 
-    pub fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
+    pub(crate) fn reconfigure(&self, retention: DefaultRetention, schedule: Schedule) {
         self.options.lock().iter_mut().for_each(|options| *options = options.clone().default_retention(retention));
         self.workers.lock().iter_mut().flatten().for_each(|(current, _)| *current = schedule);
         for drive in self.drives().iter() {

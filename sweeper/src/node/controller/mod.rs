@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use strandline::manifest::changes::TopicChanges;
-use strandline::{LogId, Config, Topic};
+use strandline::{Config, LogId, Topic};
 
 /// The sweeper's settings, if the drives get one.
 pub(super) type Sweeping = Option<(Schedule, PinBoard)>;
@@ -100,7 +100,7 @@ impl Controller {
         self.first.as_ref().filter(|_| !self.has_layout.load(SeqCst))
     }
 
-    pub fn drives(&self) -> Arc<[Drive]> {
+    pub(crate) fn drives(&self) -> Arc<[Drive]> {
         self.drives.lock().clone()
     }
 
@@ -108,13 +108,13 @@ impl Controller {
         self.drives().iter().filter(|drive| drive.store.is_available()).cloned().collect()
     }
 
-    pub fn drive(&self, number: usize) -> Result<Drive> {
+    pub(crate) fn drive(&self, number: usize) -> Result<Drive> {
         let drive = self.drives.lock().iter().find(|drive| drive.number == number).cloned();
         drive.ok_or_else(|| Reason::BadDrive.because(format!("no drive {number}: run `strandline drive list`")))
     }
 
     /// The drive of a partition.
-    pub fn drive_of(&self, log: &LogId) -> Result<Drive> {
+    pub(crate) fn drive_of(&self, log: &LogId) -> Result<Drive> {
         if let Some(drive) = self.only() {
             return Ok(drive.clone());
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::view::View;
-use strandline::{OpenError, Config, Store};
+use strandline::{Config, OpenError, Store};
 
 /// A drive whose recovery takes this much longer than `lock_wait` joins later.
 const OPEN_WAIT: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ pub(super) struct DriveHealth {
 
 impl Controller {
     /// Merges the problems of the drives. Those of one are critical only if no other drive works.
-    pub fn problems(&self, of: impl Fn(&Drive) -> Vec<Problem>) -> Vec<Problem> {
+    pub(crate) fn problems(&self, of: impl Fn(&Drive) -> Vec<Problem>) -> Vec<Problem> {
         if let Some(drive) = self.only() {
             let mut all = Problems(of(drive));
             all.add("partition_missing", self.health.lock().lacking.as_ref().map(|(text, _)| text.clone()));
@@ -88,7 +88,7 @@ impl Controller {
     }
 
     /// The problems that leave the node healthy. Does not block.
-    pub fn warnings(&self) -> Vec<Problem> {
+    pub(crate) fn warnings(&self) -> Vec<Problem> {
         let mut all = Problems::default();
         let mut by_device = HashMap::new();
         for (number, health) in &self.health.lock().drives {
@@ -99,16 +99,16 @@ impl Controller {
         all.0
     }
 
-    pub fn count_missing(&self, drive: &Drive) -> usize {
+    pub(crate) fn count_missing(&self, drive: &Drive) -> usize {
         self.view().anomalies(Anomaly::Missing, drive.number).count()
     }
 
-    pub fn is_cordoned(&self, drive: &Drive) -> bool {
+    pub(crate) fn is_cordoned(&self, drive: &Drive) -> bool {
         self.layout.lock().drives.get(drive.number).is_some_and(|record| record.is_cordoned)
     }
 
     /// Checks whether the only drive was restored from a multi-drive node, and notes which partitions it lacks.
-    pub fn check_saved_layout(&self) {
+    pub(crate) fn check_saved_layout(&self) {
         let Some(drive) = self.only() else { return };
         let root = &drive.store.config().root;
         let lacking =

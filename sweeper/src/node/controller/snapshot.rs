@@ -101,7 +101,7 @@ impl Controller {
     }
 
     /// Takes a snapshot of each of `drives` concurrently. They have the same topics, and the same atomic writes.
-    pub fn snapshot(&self, drives: &[Drive], name: &str, actor: &str) -> Vec<Taken> {
+    pub(crate) fn snapshot(&self, drives: &[Drive], name: &str, actor: &str) -> Vec<Taken> {
         if let Some(drive) = self.only() {
             return vec![self.snapshot_directly(drive, name, actor)];
         }

@@ -65,17 +65,17 @@ impl Deref for Session<'_> {
 }
 
 impl Controller {
-    pub fn session(&self) -> Session<'_> {
+    pub(crate) fn session(&self) -> Session<'_> {
         super::locks::assert_may_lock(0);
         Session { local: None, state: self.state.lock(), controller: self }
     }
 
-    pub fn is_reserved(&self, topic: &Topic) -> bool {
+    pub(crate) fn is_reserved(&self, topic: &Topic) -> bool {
         self.drives().iter().any(|drive| drive.is_reserved(topic))
     }
 
     /// Starts a change to a topic, after any deletion of it.
-    pub fn change(&self, topic: &Topic) -> Result<Session<'_>> {
+    pub(crate) fn change(&self, topic: &Topic) -> Result<Session<'_>> {
         let mut session = loop {
             self.drives().iter().for_each(|drive| drive.await_deletion(topic));
             let session = self.session();
@@ -87,7 +87,7 @@ impl Controller {
     }
 
     /// Completes or undoes interrupted changes, and loads the consumer offsets.
-    pub fn recover(&self) {
+    pub(crate) fn recover(&self) {
         self.recover_atomic_writes();
         self.session().sync();
         self.only().inspect(|drive| drive.recover());
@@ -97,7 +97,7 @@ impl Controller {
 
 impl Session<'_> {
     /// Extends the change to a topic that is not being deleted.
-    pub fn include(&mut self, topic: &Topic) -> Result<()> {
+    pub(crate) fn include(&mut self, topic: &Topic) -> Result<()> {
         let Some(drive) = self.controller.only() else { return Ok(()) };
         self.local.get_or_insert_with(|| drive.exclusive()).begin_change(topic)
     }
@@ -210,7 +210,7 @@ impl Session<'_> {
     }
 
     /// Does what is outstanding on every drive that is online. What fails stays a problem of its drive.
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         _ = self.sync_with(Creations::new());
     }
 

@@ -28,13 +28,13 @@ pub(super) struct Wanted {
 }
 
 impl Session<'_> {
-    pub fn create(&mut self, new: NewTopic<'_>) -> Result<()> {
+    pub(crate) fn create(&mut self, new: NewTopic<'_>) -> Result<()> {
         self.create_all(&[new])?.remove(0)
     }
 
     /// Creates all of each topic's new partitions, or none of them. A drive that fails meanwhile creates its own when it
     /// returns.
-    pub fn create_all(&mut self, topics: &[NewTopic<'_>]) -> Result<Vec<Result<()>>> {
+    pub(crate) fn create_all(&mut self, topics: &[NewTopic<'_>]) -> Result<Vec<Result<()>>> {
         if let Some(drive) = &self.local {
             self.check_not_elsewhere(topics.iter().flat_map(NewTopic::logs))?;
             return Ok(drive.create(topics));
@@ -171,7 +171,7 @@ impl Session<'_> {
     }
 
     /// Ends the session once the topics are durably gone, so that others can change while their logs are removed.
-    pub fn delete(mut self, topics: &[OldTopic], logs: &[strandline::Log]) -> Result<()> {
+    pub(crate) fn delete(mut self, topics: &[OldTopic], logs: &[strandline::Log]) -> Result<()> {
         let deletions = Vec::from_iter(self.drives().iter().map(|drive| drive.reserve_for_deletion(topics)));
         let is_local = self.local.is_some();
         match &self.local {
@@ -207,12 +207,12 @@ impl Session<'_> {
     }
 
     /// Destroys the keys that an earlier attempt to delete a topic may have left. A drive layout retries by itself.
-    pub fn delete_remains(&self, topic: &Topic) -> Result<()> {
+    pub(crate) fn delete_remains(&self, topic: &Topic) -> Result<()> {
         Ok(self.local.as_ref().map_or(Ok(()), |drive| drive.store.delete_topic(topic))?)
     }
 
     /// Replaces the own policy of an existing topic, and binds the topic to it.
-    pub fn bind_own(&mut self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+    pub(crate) fn bind_own(&mut self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
         if let Some(drive) = &self.local {
             return drive.bind_own(topic, fields, actor);
         }
@@ -227,7 +227,7 @@ impl Session<'_> {
     }
 
     /// Has one drive check, audit and make the change, and then commits it for all.
-    pub fn change_policy(&mut self, change: PolicyChange, actor: &str) -> Result<Changed> {
+    pub(crate) fn change_policy(&mut self, change: PolicyChange, actor: &str) -> Result<Changed> {
         let actor = actor.to_owned();
         if let Some(drive) = self.only() {
             return Ok(drive.store.policies().change(change, &actor).wait()?);

@@ -35,12 +35,12 @@ pub(super) enum Anomaly {
 }
 
 impl View {
-    pub fn starting_at(base: u64) -> View {
+    pub(crate) fn starting_at(base: u64) -> View {
         View { base, ..View::default() }
     }
 
     /// Returns a partition's handle. Fails if the partition is waiting, since that handle would never work.
-    pub fn open(&self, id: &LogId) -> Result<Option<Log>> {
+    pub(crate) fn open(&self, id: &LogId) -> Result<Option<Log>> {
         if self
             .anomalies
             .get(&id.topic)
@@ -55,7 +55,7 @@ impl View {
         Ok(self.catalog.log(id).cloned())
     }
 
-    pub fn anomalies(&self, kind: Anomaly, drive: usize) -> impl Iterator<Item = &LogId> {
+    pub(crate) fn anomalies(&self, kind: Anomaly, drive: usize) -> impl Iterator<Item = &LogId> {
         self.anomalies.values().flatten().filter(move |(own, on, _)| (*own, *on) == (kind, drive)).map(|(.., log)| log)
     }
 }

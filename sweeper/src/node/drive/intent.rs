@@ -24,7 +24,7 @@ pub(super) struct Creation {
 }
 
 impl Creation {
-    pub fn of(new: &NewTopic<'_>) -> Creation {
+    pub(crate) fn of(new: &NewTopic<'_>) -> Creation {
         let existing = new.existing.last().map_or(0, |last| last.get() + 1);
         Creation { partitions: new.partitions, existing, policy: new.policy.name(new.topic) }
     }
@@ -83,13 +83,13 @@ impl Intent {
         Some((topic, intent))
     }
 
-    pub async fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
+    pub(crate) async fn record(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
         let name = self.name(topic);
         self.edit(store, topic, (*self == Intent::Delete).then(|| PolicyEdit::Bound { topic: topic.clone(), name }))
             .await
     }
 
-    pub async fn clear(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
+    pub(crate) async fn clear(&self, store: &Store, topic: &Topic) -> Result<(), OperationError> {
         self.edit(store, topic, Some(PolicyEdit::Deleted { name: self.name(topic) })).await
     }
 

@@ -68,7 +68,7 @@ pub(in crate::node) struct Deletion {
 
 impl Deletion {
     /// Completes what [`Exclusive::delete`] has left. After an error, the drive's recovery does.
-    pub fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         let mut topics = self.topics.clone();
         // Without a marker, the drive has either missed the deletion or completed it.
         topics.retain(|old| self.drive.is_marked_deleted(&old.topic));
@@ -167,13 +167,13 @@ impl Drive {
 
 impl Exclusive<'_> {
     /// Starts a change to a topic, after completing or undoing an interrupted one.
-    pub fn begin_change(&self, topic: &Topic) -> Result<()> {
+    pub(crate) fn begin_change(&self, topic: &Topic) -> Result<()> {
         self.state.lifecycle.changing.lock().insert(topic.clone());
         self.settle(topic)
     }
 
     /// Creates all of each topic's new partitions, or none of them.
-    pub fn create(&self, topics: &[NewTopic<'_>]) -> Vec<Result<()>> {
+    pub(crate) fn create(&self, topics: &[NewTopic<'_>]) -> Vec<Result<()>> {
         // A topic of this name may have been deleted directly in the store. Background work retries a failure.
         if topics.iter().any(|new| self.had_offsets(new.topic)) {
             let _ = self.purge_offsets(Purge::All);
@@ -237,7 +237,7 @@ impl Exclusive<'_> {
     }
 
     /// Durably makes edits in order. A failure or a crash keeps a prefix of them.
-    pub async fn edit_members(&self, edits: Vec<PolicyEdit>) -> Result<()> {
+    pub(crate) async fn edit_members(&self, edits: Vec<PolicyEdit>) -> Result<()> {
         for some in edits.chunks(EDITS_PER_COMMIT) {
             self.store.submit_policy_edits(some.to_vec()).await?;
         }
@@ -259,14 +259,14 @@ impl Exclusive<'_> {
     }
 
     /// Replaces the own policy of an existing topic, and binds the topic to it.
-    pub fn bind_own(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+    pub(crate) fn bind_own(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
         self.store.policies().define(&own_policy(topic), fields, actor)?;
         self.store.policies().bind(topic, &own_policy(topic), actor)?;
         self.resize(topic, block_on(self.store.partitions(topic))?)
     }
 
     /// Deletes topics. One that has a [`Deletion`] is only marked as deleted, and the rest is left to that.
-    pub fn delete(&self, topics: &[OldTopic]) -> Result<()> {
+    pub(crate) fn delete(&self, topics: &[OldTopic]) -> Result<()> {
         if topics.iter().any(|old| old.topic.as_bytes() == crate::internal::OFFSETS_TOPIC.as_bytes()) {
             super::record_lost_offsets(&self.store)?;
         }
@@ -285,7 +285,7 @@ impl Exclusive<'_> {
     }
 
     /// Deletes a topic, but appends no tombstones for its offsets and state.
-    pub fn delete_logs(&self, topic: &Topic, actor: &str) -> Result<()> {
+    pub(crate) fn delete_logs(&self, topic: &Topic, actor: &str) -> Result<()> {
         block_on(self.mark_deleted(topic)).and_then(|()| self.remove(topic, actor))
     }
 
@@ -307,7 +307,7 @@ impl Exclusive<'_> {
     }
 
     /// Removes a topic with the node as the actor, and audits that.
-    pub fn discard(&self, topic: &Topic) -> Result<()> {
+    pub(crate) fn discard(&self, topic: &Topic) -> Result<()> {
         let remove = || self.remove(topic, ACTOR);
         self.store.audited(ACTOR, remove, |_, base| audit_event("topic_deleted", topic, base)).map(drop)
     }
@@ -333,7 +333,7 @@ impl Exclusive<'_> {
         self.delete_own_policy(topic, actor).await
     }
 
-    pub async fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
+    pub(crate) async fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
         // A supervised drive does not know whether a new topic of this name has the policy elsewhere.
         if (self.can_go_offline() && !has_internal_name(topic))
             || !self.store.policies().stored().definitions.contains_key(own_policy(topic).as_str())
@@ -355,7 +355,7 @@ impl Exclusive<'_> {
     }
 
     /// Completes an interrupted deletion. Undoes an interrupted creation, unless the topic existed or has records.
-    pub fn settle(&self, topic: &Topic) -> Result<()> {
+    pub(crate) fn settle(&self, topic: &Topic) -> Result<()> {
         let policies = self.store.policies().stored();
         if intent::is_deleting(&policies, topic) {
             self.discard(topic)?;

@@ -24,7 +24,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if let Some(maintenance) = &self.maintenance {
             maintenance.wake();
         }

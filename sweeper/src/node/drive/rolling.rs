@@ -154,7 +154,7 @@ impl Exclusive<'_> {
     }
 
     /// Applies the topic's segment size if it has changed.
-    pub fn resize(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
+    pub(crate) fn resize(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
         if self.state.segment_bytes.lock().get(topic).copied() == self.wanted_bytes(topic) {
             return Ok(());
         }
@@ -162,11 +162,11 @@ impl Exclusive<'_> {
     }
 
     /// Opens or creates logs. Those that are created together share a manifest commit.
-    pub fn open_all(&self, logs: impl IntoIterator<Item = (LogId, LogOptions)>) -> Result<Vec<Log>> {
+    pub(crate) fn open_all(&self, logs: impl IntoIterator<Item = (LogId, LogOptions)>) -> Result<Vec<Log>> {
         block_on(self.open_all_async(Vec::from_iter(logs)))
     }
 
-    pub async fn open_all_async(&self, logs: Vec<(LogId, LogOptions)>) -> Result<Vec<Log>> {
+    pub(crate) async fn open_all_async(&self, logs: Vec<(LogId, LogOptions)>) -> Result<Vec<Log>> {
         let mut opened = Vec::new();
         for some in logs.chunks(self.requests_at_once()) {
             for log in join_all(some.iter().map(|(id, options)| self.store.open_claimed(id.clone(), *options))).await {
@@ -177,7 +177,7 @@ impl Exclusive<'_> {
     }
 
     /// Opens or creates partitions with the topic's segment size.
-    pub async fn open_sized(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
+    pub(crate) async fn open_sized(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
         let wanted = self.wanted_bytes(topic);
         let was_set = self.state.segment_bytes.lock().remove(topic).is_some();
         let options = LogOptions {

@@ -89,7 +89,7 @@ impl Drive {
 
 impl Exclusive<'_> {
     /// Opens or creates a compacted internal topic.
-    pub fn internal_log(&self, name: &'static str) -> Result<Log> {
+    pub(crate) fn internal_log(&self, name: &'static str) -> Result<Log> {
         let log = self.ensure_internal(name, compacted())?;
         if !self.store.policies().stored().is_internal(&log.id().topic) {
             self.bind_own(&log.id().topic, compacted().into(), ACTOR)?;
@@ -118,7 +118,7 @@ impl Exclusive<'_> {
     }
 
     /// Removes the rows of deleted topics, and then their intents. The offsets must be loaded.
-    pub fn purge(&self) -> Result<()> {
+    pub(crate) fn purge(&self) -> Result<()> {
         self.purge_within(Purge::All)
     }
 

@@ -46,7 +46,7 @@ pub(super) struct Member {
 
 impl Member {
     /// Voids the updates on their way to the partition. `None` if it no longer follows that node.
-    pub fn join(partition: &Arc<Partition>, leader: u64) -> Option<Member> {
+    pub(crate) fn join(partition: &Arc<Partition>, leader: u64) -> Option<Member> {
         let mut state = partition.state();
         let epoch = state.following.as_ref().filter(|now| now.leader == leader && partition.log.is_open())?.epoch;
         state.generation += 1;
@@ -58,7 +58,7 @@ impl Member {
     }
 
     /// Responses can arrive in any order.
-    pub fn note_policy(&self, sent: &SentPolicy) {
+    pub(crate) fn note_policy(&self, sent: &SentPolicy) {
         let order = (self.generation, sent.version);
         if let Some(following) = &mut self.partition.state().following
             && following.policy.is_none_or(|(known, _)| known <= order)
@@ -67,7 +67,7 @@ impl Member {
         }
     }
 
-    pub fn note_confirmed(&self, version: Version) {
+    pub(crate) fn note_confirmed(&self, version: Version) {
         let mut state = self.partition.state();
         if state.generation == self.generation {
             state.confirmed = state.confirmed.max(Some(version));
@@ -75,7 +75,7 @@ impl Member {
     }
 
     /// Returns whether it is a conflict.
-    pub fn note_failure(&self, error: &NodeError) -> bool {
+    pub(crate) fn note_failure(&self, error: &NodeError) -> bool {
         let is_conflict = matches!(error, NodeError::Refused(Reason::Conflict, _));
         if let Some(following) = &mut self.partition.state().following {
             let since = following.failure.as_ref().map_or_else(clock::now, |failure| failure.since);
@@ -85,7 +85,7 @@ impl Member {
     }
 
     /// Applies a step that only advances the high watermark, unless it would have to wait.
-    pub fn try_apply_now(&self, step: &Step) -> bool {
+    pub(crate) fn try_apply_now(&self, step: &Step) -> bool {
         let Step::Watermark(offset) = *step else { return false };
         let Some(_changing) = self.partition.changing.try_lock() else { return false };
         let is_plain = self.is_current() && self.partition.log.reservation() == Reservation::None;
@@ -95,7 +95,7 @@ impl Member {
         is_plain
     }
 
-    pub async fn apply(
+    pub(crate) async fn apply(
         &self,
         replication: &Replication,
         step: Step,

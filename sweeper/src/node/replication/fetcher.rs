@@ -65,7 +65,7 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub fn add(&mut self, partition: Arc<Partition>) {
+    pub(crate) fn add(&mut self, partition: Arc<Partition>) {
         if self.new.is_empty() && self.failed.is_empty() && self.session.slots.is_empty() {
             self.heard_at = Some(clock::now());
         }
@@ -73,7 +73,7 @@ impl Fetcher {
         self.new.insert(partition.log.handle_id(), partition);
     }
 
-    pub fn remove(&mut self, partition: &Partition) {
+    pub(crate) fn remove(&mut self, partition: &Partition) {
         let key = partition.log.handle_id();
         self.new.remove(&key);
         self.failed.remove(&key);

@@ -27,7 +27,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub fn new(shares: Vec<Share>, last_released: u64, commits: u64) -> Ledger {
+    pub(crate) fn new(shares: Vec<Share>, last_released: u64, commits: u64) -> Ledger {
         let last_sequence = shares.last().map_or(0, |last| last.link.sequence).max(last_released);
         let entries = shares
             .into_iter()
@@ -36,19 +36,19 @@ impl Ledger {
         Ledger { entries, last_sequence, lost_commits: HashMap::new() }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub fn shares(&self) -> impl DoubleEndedIterator<Item = &Share> {
+    pub(crate) fn shares(&self) -> impl DoubleEndedIterator<Item = &Share> {
         self.entries.iter().map(|entry| &entry.share)
     }
 
-    pub fn next_sequence(&self) -> u64 {
+    pub(crate) fn next_sequence(&self) -> u64 {
         self.last_sequence + 1
     }
 
-    pub fn add(&mut self, link: Arc<Link>, is_released: Arc<AtomicBool>) {
+    pub(crate) fn add(&mut self, link: Arc<Link>, is_released: Arc<AtomicBool>) {
         assert_eq!(link.sequence, self.next_sequence(), "only the thread of atomic writes adds links");
         self.last_sequence = link.sequence;
         let share = Share { link, stage: Stage::Writing, is_present: true, is_replicated: false };
@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     /// Moves a link to a stage that was stored by the count `commits`. Without one, it forgets the link.
-    pub fn advance(&mut self, link: &Link, stage: Option<Stage>, commits: u64) {
+    pub(crate) fn advance(&mut self, link: &Link, stage: Option<Stage>, commits: u64) {
         let from = self.entries.partition_point(|entry| entry.share.link.sequence < link.sequence);
         let found = self.entries.range(from..).position(|entry| entry.share.link.write == link.write);
         let index = from + found.expect("a link stays until it is advanced");
@@ -83,7 +83,7 @@ impl Ledger {
     }
 
     /// Updates what the in-sync set has. Returns whether it has anything new.
-    pub fn note_replicated(&mut self, has: impl Fn(&Entry) -> bool) -> bool {
+    pub(crate) fn note_replicated(&mut self, has: impl Fn(&Entry) -> bool) -> bool {
         let mut has_news = false;
         self.entries.retain_mut(|entry| {
             let is_replicated = !entry.share.stage.is_unstored() && has(entry);
@@ -95,42 +95,42 @@ impl Ledger {
     }
 
     /// The links that an in-sync replica may have as pending, or lack.
-    pub fn unsettled(&self) -> impl Iterator<Item = &Link> {
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &Link> {
         self.shares().filter(|share| share.stage != Stage::Decided || !share.is_replicated).map(|share| &*share.link)
     }
 
     /// For how long the oldest undecided write has waited.
-    pub fn wait_time(&self, now: Instant) -> Duration {
+    pub(crate) fn wait_time(&self, now: Instant) -> Duration {
         let oldest = self.entries.iter().find(|entry| entry.share.stage != Stage::Decided);
         oldest.map_or(Duration::ZERO, |entry| now - entry.added_at)
     }
 
     /// The offset that the high watermark must not pass.
-    pub fn readable_end(&self) -> Offset {
+    pub(crate) fn readable_end(&self) -> Offset {
         Offset(self.unsettled().filter(|link| link.appends()).map(|link| link.first).min().unwrap_or(u64::MAX))
     }
 
     /// The end of the records whose links can be sent before them.
-    pub fn linked_end(&self) -> Offset {
+    pub(crate) fn linked_end(&self) -> Offset {
         let unstored = self.shares().filter(|share| share.stage.is_unstored() && share.link.appends());
         Offset(unstored.map(|share| share.link.first).min().unwrap_or(u64::MAX))
     }
 
     /// The last link with a commit of the group that has yet to take effect.
-    pub fn last_commit(&self, group: &str) -> Option<&Link> {
+    pub(crate) fn last_commit(&self, group: &str) -> Option<&Link> {
         let open = self.shares().filter(|share| !matches!(share.stage, Stage::Decided | Stage::Released));
         open.map(|share| &*share.link).rfind(|link| link.commit_of(group).is_some())
     }
 
     /// The sequence number of the last unsettled link that may commit for the group. One that was stored as decided no
     /// longer names its groups.
-    pub fn last_unsettled_commit(&self, group: &str) -> Option<u64> {
+    pub(crate) fn last_unsettled_commit(&self, group: &str) -> Option<u64> {
         self.unsettled().filter(|link| link.decided || link.commit_of(group).is_some()).map(|link| link.sequence).max()
     }
 
     /// Whether a commit does not skip the input of a write that was released. `None` stands for one that is known to
     /// continue from the stored offset.
-    pub fn admit_commit(&mut self, group: &str, offset: Option<i64>) -> bool {
+    pub(crate) fn admit_commit(&mut self, group: &str, offset: Option<i64>) -> bool {
         let skips = self.lost_commits.get(group).is_some_and(|lost| offset > Some(*lost));
         if !skips {
             self.lost_commits.remove(group);

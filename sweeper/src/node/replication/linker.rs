@@ -38,14 +38,14 @@ pub(in crate::node) struct Linker {
 }
 
 impl Linker {
-    pub fn new(replication: Arc<Replication>, members: Vec<Member>) -> Result<Arc<Linker>> {
+    pub(crate) fn new(replication: Arc<Replication>, members: Vec<Member>) -> Result<Arc<Linker>> {
         replication.start_resolver()?;
         Ok(Arc::new(Linker { replication, members, links: Mutex::default(), is_released: Arc::default() }))
     }
 
     /// Returns the rows to store with the write. `spans` has the offsets that it gets in each of its logs.
     /// `None` while one of its groups has an ordinary commit in flight, which its own would overwrite.
-    pub fn link(self: &Arc<Self>, spans: &[Range<u64>]) -> Result<Option<Addition>> {
+    pub(crate) fn link(self: &Arc<Self>, spans: &[Range<u64>]) -> Result<Option<Addition>> {
         let committing = self.replication.committing.lock();
         for Member { term, groups, .. } in &self.members {
             if groups.iter().any(|(group, _)| committing.contains_key(&(term.log.handle_id(), group.clone()))) {
@@ -100,7 +100,7 @@ impl Linker {
     }
 
     /// For a write that is stored: waits until every in-sync replica has its decision.
-    pub fn complete(&self, mut confirmation: Confirmation) -> Confirmation {
+    pub(crate) fn complete(&self, mut confirmation: Confirmation) -> Confirmation {
         confirmation.waits.clear();
         for (Member { term, .. }, link) in self.members.iter().zip(self.links.lock().iter()) {
             let wanted = Wanted { links: link.sequence..link.sequence + 1, ..Wanted::records(Offset(link.end)) };

@@ -180,7 +180,7 @@ pub(super) enum Refusal {
 }
 
 impl Request {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         rmp_serde::encode::write(&mut bytes, self).expect("plain data");
         rmp_serde::encode::write(&mut bytes, &self.extension).expect("plain data");
@@ -190,7 +190,7 @@ impl Request {
         with_trailer(bytes, 0, REQUEST)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Request> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Request> {
         let decode = |mut fields: &[u8]| {
             let mut request: Request = rmp_serde::from_read(&mut fields).ok()?;
             request.extension = rmp_serde::from_read(&mut fields).ok()?;
@@ -204,7 +204,7 @@ impl Request {
 }
 
 impl Response {
-    pub fn decode(bytes: &[u8]) -> Result<Response> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Response> {
         let decode = |mut fields: &[u8]| {
             let mut response: Response = rmp_serde::from_read(&mut fields).ok()?;
             if !fields.is_empty() {

@@ -59,18 +59,18 @@ pub(super) struct Failure {
 }
 
 impl Partition {
-    pub fn new(log: Log) -> Partition {
+    pub(crate) fn new(log: Log) -> Partition {
         Partition { log, changing: Default::default(), state: Mutex::default() }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, PartitionState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, PartitionState> {
         let state = self.state.lock();
         assert!(state.term.is_none() || state.following.is_none(), "{} both leads and follows", self.log.id());
         state
     }
 
     /// Waits for what an interrupted change has left in flight. `is_unfinished` is the value of `changing`.
-    pub async fn begin_change(&self, is_unfinished: &mut bool, replication: &Replication) -> Result<()> {
+    pub(crate) async fn begin_change(&self, is_unfinished: &mut bool, replication: &Replication) -> Result<()> {
         if std::mem::replace(is_unfinished, true) {
             self.log.flush().await?;
             Box::pin(replication.drive_of(self.log.id())?.await_commits()).await?;
@@ -79,7 +79,7 @@ impl Partition {
     }
 
     /// Refuses a role that precedes the current one, or that the log cannot take.
-    pub fn check_role(&self, role: StoredRole) -> Result<()> {
+    pub(crate) fn check_role(&self, role: StoredRole) -> Result<()> {
         let log = self.log.id();
         if !(1..=StoredRole::EPOCH_MAX).contains(&role.epoch) {
             return Err(Reason::BadReplication.because(format!(
@@ -107,7 +107,7 @@ impl Partition {
     }
 
     /// Call it before the copy's records are deleted.
-    pub fn restart_catch_up(&self) {
+    pub(crate) fn restart_catch_up(&self) {
         if let Some(following) = &mut self.state().following {
             following.catch_up_end = None;
             following.has_reported_damage = false;
@@ -115,7 +115,7 @@ impl Partition {
     }
 
     /// An atomic write from an earlier term must not complete in a later epoch.
-    pub fn check_unreserved(&self) -> Result<()> {
+    pub(crate) fn check_unreserved(&self) -> Result<()> {
         if self.log.reservation() == Reservation::Blocked {
             return Err(
                 Reason::DriveOffline.because(format!("log {} waits for an unfinished atomic write", self.log.id()))
@@ -125,7 +125,7 @@ impl Partition {
     }
 
     /// Also waits for the appends in flight.
-    pub async fn store_role(&self, role: StoredRole) -> Result<()> {
+    pub(crate) async fn store_role(&self, role: StoredRole) -> Result<()> {
         if self.log.stored_role() == Some(role) {
             self.log.flush().await?;
         } else {
@@ -135,7 +135,7 @@ impl Partition {
     }
 
     /// Turns the high watermark on or off. That of a leader without replicas is its durable end.
-    pub async fn use_high_watermark(&self, is_used: bool) -> Result<()> {
+    pub(crate) async fn use_high_watermark(&self, is_used: bool) -> Result<()> {
         if self.log.high_watermark().is_some() != is_used {
             self.log.set_high_watermark(is_used.then_some(Offset(u64::MAX))).await.map_err(engine_error)?;
         }

@@ -44,7 +44,7 @@ pub(super) fn trusted_time_ms(replication: &Replication, log: &Log) -> Option<u6
 }
 
 impl Read {
-    pub async fn run(mut self) -> Result<Contents> {
+    pub(crate) async fn run(mut self) -> Result<Contents> {
         // The end of a log whose drive is offline may be outdated.
         if !self.term.log.has_current_bounds() {
             return Err(Reason::DriveOffline.because("its drive is offline"));

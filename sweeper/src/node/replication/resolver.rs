@@ -30,7 +30,7 @@ pub(super) struct Signal {
 
 impl Signal {
     /// Call it after a link was added to the term's ledger.
-    pub fn watch(&self, term: &Arc<Term>) {
+    pub(crate) fn watch(&self, term: &Arc<Term>) {
         let mut terms = self.terms.lock();
         if terms.is_empty() {
             self.wake();
@@ -38,12 +38,12 @@ impl Signal {
         terms.insert((term.log.handle_id(), term.epoch), Arc::downgrade(term));
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.background.wake();
     }
 
     /// The terms that have links.
-    pub fn terms(&self) -> Vec<Arc<Term>> {
+    pub(crate) fn terms(&self) -> Vec<Arc<Term>> {
         let mut terms = Vec::new();
         self.terms.lock().retain(|_, term| {
             let term = term.upgrade().filter(|term| !term.has_ended() && !term.with_ledger(|ledger| ledger.is_empty()));
@@ -65,7 +65,7 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.signal.background.stop();
     }
 }

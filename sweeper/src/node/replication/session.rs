@@ -179,24 +179,24 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn new(replica: u64) -> Session {
+    pub(crate) fn new(replica: u64) -> Session {
         Session { replica, nonce: crate::passes::tiering::random() as u64, ..Session::default() }
     }
 
     /// Completes the requests that still wait, since another session has replaced this one.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.has_ended = true;
         self.changes.note(None);
     }
 
-    pub fn release_tombstones(&mut self) {
+    pub(crate) fn release_tombstones(&mut self) {
         for member in self.members.values_mut() {
             member.tombstones = None;
         }
     }
 
     /// Returns false for a repeated request, whose reports would be taken for those of later updates.
-    pub fn receive(&mut self, replication: &Replication, request: Request, response: &mut Outgoing) -> bool {
+    pub(crate) fn receive(&mut self, replication: &Replication, request: Request, response: &mut Outgoing) -> bool {
         let extension = request.extension;
         if request.header.sequence > 0 && extension.nonce != Some(self.nonce) {
             return false;
@@ -255,7 +255,7 @@ impl Session {
     }
 
     /// A pause ends only with a request, so none may wait much longer.
-    pub fn wait_max(&self) -> Duration {
+    pub(crate) fn wait_max(&self) -> Duration {
         if self.paused.is_empty() { Duration::MAX } else { FULL_PAUSE }
     }
 
@@ -353,7 +353,7 @@ impl Session {
     }
 
     /// Ready once the response has something.
-    pub fn poll_fill(
+    pub(crate) fn poll_fill(
         &mut self,
         replication: &Replication,
         response: &mut Outgoing,

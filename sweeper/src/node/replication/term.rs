@@ -48,7 +48,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    pub fn records(end: Offset) -> Wanted {
+    pub(crate) fn records(end: Offset) -> Wanted {
         Wanted { progress: Progress { end, commits: None }, readable: end, ..Wanted::default() }
     }
 }

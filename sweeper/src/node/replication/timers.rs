@@ -36,12 +36,12 @@ struct Timer<'a> {
 impl Timers {
     /// Starts the worker, unless it runs already. A node does this when it is created, so that its deadlines also
     /// hold at the limit on threads.
-    pub fn start(&self) -> std::io::Result<()> {
+    pub(crate) fn start(&self) -> std::io::Result<()> {
         self.background.start(|| Expiry(self.state.clone()))
     }
 
     /// `None` if `work` is not complete in time.
-    pub async fn within<F: Future>(&self, timeout: Duration, work: F) -> Option<F::Output> {
+    pub(crate) async fn within<F: Future>(&self, timeout: Duration, work: F) -> Option<F::Output> {
         let Some(deadline) = clock::now().checked_add(timeout) else { return Some(work.await) };
         let mut timer = Timer { timers: self, deadline, registered: None };
         let mut work = pin!(work);

@@ -36,11 +36,11 @@ struct Queue {
 pub(super) struct Turns([Queue; CLASSES.len()]);
 
 impl Turns {
-    pub fn push(&mut self, class: Class, slot: Slot) {
+    pub(crate) fn push(&mut self, class: Class, slot: Slot) {
         self.0[class as usize].slots.push_back(slot);
     }
 
-    pub fn order(&self) -> [Class; CLASSES.len()] {
+    pub(crate) fn order(&self) -> [Class; CLASSES.len()] {
         let mut order = CLASSES;
         if let Some(starved) = order.iter().position(|class| self.0[*class as usize].skips >= SKIPS_MAX) {
             order[..=starved].rotate_right(1);
@@ -49,7 +49,7 @@ impl Turns {
     }
 
     /// Starts to serve a class, with `free_bytes` left in the response. Returns the bytes that each turn may take.
-    pub fn begin(&mut self, class: Class, free_bytes: usize, max_bytes: usize) -> usize {
+    pub(crate) fn begin(&mut self, class: Class, free_bytes: usize, max_bytes: usize) -> usize {
         let queue = &mut self.0[class as usize];
         let share = (free_bytes / queue.slots.len().max(1)).max(SHARE_BYTES_MIN.min(max_bytes / 4)).max(1);
         let has_work = !queue.slots.is_empty() || queue.reading_bytes > 0;
@@ -57,21 +57,21 @@ impl Turns {
         share
     }
 
-    pub fn next(&mut self, class: Class, max_bytes: usize) -> Option<Slot> {
+    pub(crate) fn next(&mut self, class: Class, max_bytes: usize) -> Option<Slot> {
         let queue = &mut self.0[class as usize];
         if queue.reading_bytes / READ_AHEAD_RESPONSES < max_bytes { queue.slots.pop_front() } else { None }
     }
 
-    pub fn begin_read(&mut self, class: Class, bytes: usize) {
+    pub(crate) fn begin_read(&mut self, class: Class, bytes: usize) {
         self.0[class as usize].reading_bytes += bytes;
     }
 
-    pub fn end_read(&mut self, class: Class, bytes: usize) {
+    pub(crate) fn end_read(&mut self, class: Class, bytes: usize) {
         self.0[class as usize].reading_bytes -= bytes;
     }
 
     /// Whether a partition on a local drive waits for its turn.
-    pub fn has_local(&self) -> bool {
+    pub(crate) fn has_local(&self) -> bool {
         CLASSES.iter().any(|class| *class != Class::Bucket && !self.0[*class as usize].slots.is_empty())
     }
 }

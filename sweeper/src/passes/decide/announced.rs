@@ -8,14 +8,14 @@ const KEYS_MAX: usize = 1 << 16;
 
 /// The hashed keys of one batch, in offset order.
 #[derive(Debug, Default)]
-pub struct PrefetchQueue {
+pub(crate) struct PrefetchQueue {
     keys: Vec<(Offset, HashedKey)>,
     has_begun: bool,
 }
 
 impl PrefetchQueue {
     /// Queues a key of the next batch.
-    pub fn add(&mut self, keys: &KeyMap, offset: Offset, key: &[u8]) {
+    pub(crate) fn add(&mut self, keys: &KeyMap, offset: Offset, key: &[u8]) {
         if std::mem::take(&mut self.has_begun) {
             self.keys.clear();
         }
@@ -25,7 +25,7 @@ impl PrefetchQueue {
     }
 
     /// Prefetches the queued keys at the start of their batch.
-    pub fn begin(&mut self, keys: &KeyMap) {
+    pub(crate) fn begin(&mut self, keys: &KeyMap) {
         self.has_begun = true;
         if self.keys.len() > 1 {
             keys.fetch(self.keys.iter().map(|(_, key)| *key));
@@ -33,12 +33,12 @@ impl PrefetchQueue {
     }
 
     /// Discards the queued keys, because their batch is skipped.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.keys.clear();
     }
 
     /// Returns the hash of a record's key, from the queue if it is there.
-    pub fn hash(&self, keys: &KeyMap, offset: Offset, key: &[u8]) -> HashedKey {
+    pub(crate) fn hash(&self, keys: &KeyMap, offset: Offset, key: &[u8]) -> HashedKey {
         let at = self.keys.binary_search_by_key(&offset, |(offset, _)| *offset).ok();
         at.and_then(|at| self.keys.get(at)).map_or_else(|| keys.hash(key), |(_, hashed)| *hashed)
     }

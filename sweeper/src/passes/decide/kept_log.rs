@@ -59,7 +59,7 @@ impl DeletionPolicy {
         "delete_retention_ms",
     ];
 
-    pub fn new(effective: &Effective, rules: RetentionRules, expires_consumed: bool) -> DeletionPolicy {
+    pub(crate) fn new(effective: &Effective, rules: RetentionRules, expires_consumed: bool) -> DeletionPolicy {
         let deletes = effective.cleanup.value.deletes();
         let compacts = effective.cleanup.value.compacts();
         let applied = |value: Option<u64>, applies: bool| if applies { value } else { None };
@@ -75,7 +75,7 @@ impl DeletionPolicy {
     }
 
     /// The first field in which two policies differ.
-    pub fn difference(&self, other: &DeletionPolicy) -> Option<&'static str> {
+    pub(crate) fn difference(&self, other: &DeletionPolicy) -> Option<&'static str> {
         let index = self.0.iter().zip(&other.0).position(|(own, other)| own != other)?;
         DeletionPolicy::FIELDS.get(index).copied()
     }

@@ -14,7 +14,7 @@ pub enum Prediction {
 
 /// The scanned segments, oldest first.
 #[derive(Debug, Default)]
-pub struct SegmentScans(Vec<SegmentScan>);
+pub(crate) struct SegmentScans(Vec<SegmentScan>);
 
 #[derive(Debug)]
 struct SegmentScan {
@@ -30,12 +30,12 @@ struct SegmentScan {
 
 impl SegmentScans {
     /// Marks the start of a segment.
-    pub fn begin(&mut self, base: Offset) {
+    pub(crate) fn begin(&mut self, base: Offset) {
         self.0.push(SegmentScan { base, end: None, records: 0, has_non_values: false, has_superseded: false });
     }
 
     /// Counts a record. `is_value` means that it has both a key and a value.
-    pub fn note(&mut self, is_value: bool) {
+    pub(crate) fn note(&mut self, is_value: bool) {
         if let Some(last) = self.0.last_mut() {
             last.records = last.records.saturating_add(1);
             last.has_non_values |= !is_value;
@@ -43,7 +43,7 @@ impl SegmentScans {
     }
 
     /// Marks the record at `offset` as superseded.
-    pub fn mark_superseded(&mut self, offset: Offset) {
+    pub(crate) fn mark_superseded(&mut self, offset: Offset) {
         let after = self.0.partition_point(|segment| segment.base <= offset);
         if let Some(segment) = after.checked_sub(1).and_then(|at| self.0.get_mut(at)) {
             segment.has_superseded = true;
@@ -51,7 +51,7 @@ impl SegmentScans {
     }
 
     /// Marks the current segment as completely scanned.
-    pub fn end(&mut self, end: Offset) {
+    pub(crate) fn end(&mut self, end: Offset) {
         if let Some(last) = self.0.last_mut() {
             last.end = Some(end);
         }
@@ -59,7 +59,7 @@ impl SegmentScans {
 
     /// Predicts the effect of compaction on the segment `base..end`, if the scan suffices.
     #[must_use]
-    pub fn foresee(&self, base: Offset, end: Offset) -> Option<Prediction> {
+    pub(crate) fn foresee(&self, base: Offset, end: Offset) -> Option<Prediction> {
         let at = self.0.binary_search_by_key(&base, |segment| segment.base).ok()?;
         let segment = self.0.get(at).filter(|segment| segment.end == Some(end))?;
         match segment {

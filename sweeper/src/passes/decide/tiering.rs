@@ -41,7 +41,7 @@ pub(crate) struct TieredLog {
 
 impl TieredLog {
     /// The indexes of the segments that belong in the bucket and are not there.
-    pub fn backlog(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn backlog(&self) -> impl Iterator<Item = usize> {
         // With tiering off, a rewritten segment is still uploaded to replace the one in the catalog.
         let is_needed = |segment: &TieredSegment| segment.location == Location::Remote || segment.is_cataloged;
         let count = if self.tiering.is_enabled || self.is_copied {
@@ -58,7 +58,7 @@ impl TieredLog {
     }
 
     /// The indexes of the segments to evict. Only segments that a restore would find are evicted.
-    pub fn evictions(&self, now: &Now, is_short_of_space: bool) -> Vec<usize> {
+    pub(crate) fn evictions(&self, now: &Now, is_short_of_space: bool) -> Vec<usize> {
         let Tiering { is_enabled, local_max_age_ms, local_max_bytes, .. } = self.tiering;
         let (mut due, mut local_bytes) = (Vec::new(), 0_u64);
         for (index, segment) in self.segments.iter().enumerate().rev() {
@@ -77,12 +77,12 @@ impl TieredLog {
     }
 
     /// Whether the active segment is too old. A quiet log would otherwise never be uploaded.
-    pub fn needs_seal(&self, now: &Now) -> bool {
+    pub(crate) fn needs_seal(&self, now: &Now) -> bool {
         self.seal_in_ms(now) == Some(0)
     }
 
     /// The time until the active segment must be sealed.
-    pub fn seal_in_ms(&self, now: &Now) -> Option<u64> {
+    pub(crate) fn seal_in_ms(&self, now: &Now) -> Option<u64> {
         let max_ms = if self.is_copied {
             // Small segments pile up until the log is next compacted, so each makes the next one wait longer.
             (self.segments.len() as u64).saturating_mul(COPY_AGE_STEP_MS).clamp(COPY_AGE_MIN_MS, COPY_AGE_MAX_MS)
@@ -116,7 +116,7 @@ impl LeftoverSightings {
     /// breaker trips.
     ///
     /// Objects cannot be quarantined, so they stay for `hold_ms` after their first sighting instead.
-    pub fn review(
+    pub(crate) fn review(
         &mut self,
         (found, known): (BTreeMap<String, Leftover>, usize),
         (now, boot_ms): (&Now, u64),

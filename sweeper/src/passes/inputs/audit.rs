@@ -83,7 +83,7 @@ pub(crate) struct Trail {
 
 impl Trail {
     /// Returns whether the record is new and is kept.
-    pub fn insert(&mut self, line: &Line, bytes_max: u64) -> bool {
+    pub(crate) fn insert(&mut self, line: &Line, bytes_max: u64) -> bool {
         if !self.lines.insert(line.clone()) {
             return false;
         }

@@ -58,7 +58,7 @@ pub(crate) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn new(
+    pub(crate) fn new(
         store: &'a Store,
         pins: &'a PinBoard,
         pin_bytes_max: u64,
@@ -78,7 +78,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads the logs of the topics that pass `is_wanted`.
-    pub fn read(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Result<Vec<KeptLog>, Skip> {
+    pub(crate) fn read(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Result<Vec<KeptLog>, Skip> {
         let log_changes = self.store.log_changes();
         let mut infos = block_on(self.store.list_logs())?;
         infos.retain(|info| is_wanted(&info.id.topic));
@@ -86,7 +86,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads the logs of the compacted topics.
-    pub fn read_compacted(&self) -> Result<Vec<KeptLog>, Skip> {
+    pub(crate) fn read_compacted(&self) -> Result<Vec<KeptLog>, Skip> {
         let compacts = |topic: &Topic| self.policies.cleanup(topic).compacts();
         let topics = Vec::from_iter(self.policies.bindings.keys().filter(|topic| compacts(topic)));
         let are_few = topics.len() < self.store.log_count() / FEW_FRACTION;
@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
     }
 
     /// A replica compacts by itself, once it knows that its leader has the same policy.
-    pub fn for_compaction(&self, mut log: KeptLog) -> KeptLog {
+    pub(crate) fn for_compaction(&self, mut log: KeptLog) -> KeptLog {
         let follows = || NodeLink::of(self.store).leadership(self.store, &log.id) == Leadership::Follows;
         log.pins.retain(|pin| pin.holder != LEADER_PIN || !follows());
         log
@@ -114,7 +114,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads those of `logs` that still exist.
-    pub fn read_logs(&self, logs: &[LogId]) -> Result<Vec<KeptLog>, Skip> {
+    pub(crate) fn read_logs(&self, logs: &[LogId]) -> Result<Vec<KeptLog>, Skip> {
         let log_changes = self.store.log_changes();
         let mut infos = Vec::new();
         // A shard lists each request in one turn.
@@ -125,18 +125,18 @@ impl<'a> Source<'a> {
     }
 
     /// Reads logs from now on as if `name` were defined as `policy`.
-    pub fn assume_defined(&mut self, name: &PolicyName, policy: &strandline::Policy) {
+    pub(crate) fn assume_defined(&mut self, name: &PolicyName, policy: &strandline::Policy) {
         Arc::make_mut(&mut self.policies).definitions.insert(name.clone(), policy.clone());
     }
 
     /// Reads one topic as if it were bound to `policy`.
-    pub fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<KeptLog>, Skip> {
+    pub(crate) fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<KeptLog>, Skip> {
         self.purpose = Purpose::Preview;
         Arc::make_mut(&mut self.policies).bindings.insert(topic.clone(), policy.clone());
         self.read_topics(&[topic])
     }
 
-    pub fn policy_of(&self, policies: &Policies, topic: &Topic) -> (Effective, DeletionPolicy) {
+    pub(crate) fn policy_of(&self, policies: &Policies, topic: &Topic) -> (Effective, DeletionPolicy) {
         let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
         let effective = in_force(policies, topic, defaults, self.backstop_max_age_ms);
         (effective, deletion_policy(self.store, policies, topic, &effective))

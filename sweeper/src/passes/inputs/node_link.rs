@@ -48,25 +48,25 @@ pub(crate) struct NodeLink {
 }
 
 impl NodeLink {
-    pub fn of(store: &Store) -> Arc<NodeLink> {
+    pub(crate) fn of(store: &Store) -> Arc<NodeLink> {
         store.consumer_link()
     }
 
-    pub fn attach(&self, node: Weak<dyn NodeState>) {
+    pub(crate) fn attach(&self, node: Weak<dyn NodeState>) {
         *self.node.lock() = Some(node);
     }
 
-    pub fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed> {
+    pub(crate) fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed> {
         let node = self.node.lock().as_ref().and_then(Weak::upgrade);
         node.map_or_else(|| vec![Consumed::default(); logs.len()], |node| node.consumed(store, logs, purpose))
     }
 
-    pub fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
+    pub(crate) fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
         let node = self.node.lock().as_ref().and_then(Weak::upgrade);
         node.map(|node| node.leadership(store, log)).unwrap_or_default()
     }
 
-    pub fn begin_pass(&self) -> PassGuard {
+    pub(crate) fn begin_pass(&self) -> PassGuard {
         let (guard, ended) = oneshot::channel();
         let mut passes = self.passes.lock();
         passes.retain(|pass| pass.clone().now_or_never().is_none());
@@ -75,7 +75,7 @@ impl NodeLink {
     }
 
     /// Waits for the passes that may not have seen a commit.
-    pub async fn await_passes(&self) {
+    pub(crate) async fn await_passes(&self) {
         let passes = self.passes.lock().clone();
         for pass in passes {
             let _ended = pass.await;

@@ -42,7 +42,7 @@ fn is_consumption(own: &Deletion) -> bool {
 
 impl Executor<'_> {
     /// `timeout` applies to the application's registry. A dry run reports the same steps, and takes none.
-    pub fn run(&self, plans: Vec<LogPlan>, timeout: Duration) {
+    pub(crate) fn run(&self, plans: Vec<LogPlan>, timeout: Duration) {
         let store = self.source.store;
         // A commit that adds a hold is either seen by the check, or waits for this guard before it returns.
         let link = NodeLink::of(store);
@@ -62,18 +62,18 @@ impl Executor<'_> {
     }
 
     /// Takes only the rolls of these plans.
-    pub fn roll(&self, mut plans: Vec<LogPlan>) {
+    pub(crate) fn roll(&self, mut plans: Vec<LogPlan>) {
         for plan in &mut plans {
             plan.rewrite = None;
         }
         self.rewrite_and_roll(&self.open(plans));
     }
 
-    pub fn is_dry_run(&self) -> bool {
+    pub(crate) fn is_dry_run(&self) -> bool {
         self.done.borrow().dry_run
     }
 
-    pub fn fail(&self, segment: SegmentId, doing: SegmentOperation, error: impl Into<Refused>) {
+    pub(crate) fn fail(&self, segment: SegmentId, doing: SegmentOperation, error: impl Into<Refused>) {
         self.done.borrow_mut().failures.push(Failure { segment, doing, error: error.into() });
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Round {
 
 impl Round {
     /// Plans for all logs. Returns those whose roll age in the engine differs from their policy's.
-    pub fn list(&mut self, pass: &Executor<'_>) -> Result<Vec<RollTimer>, Skip> {
+    pub(crate) fn list(&mut self, pass: &Executor<'_>) -> Result<Vec<RollTimer>, Skip> {
         let inputs = pass.source.read(&|_| true)?;
         let policies = &pass.source.policies;
         let bound = policies.bindings.iter().map(|(topic, name)| (topic, name.as_str()));
@@ -60,7 +60,7 @@ impl Round {
     }
 
     /// Reports what is held or deferred: all of it right after the listing, and later no more than the cap.
-    pub fn show(&mut self, report: &mut Report, taken: &[LogPlan], caps: &Caps, has_listed: bool) {
+    pub(crate) fn show(&mut self, report: &mut Report, taken: &[LogPlan], caps: &Caps, has_listed: bool) {
         let cap = caps.segments_per_pass;
         report.unresolved.clone_from(&self.unresolved);
         report.stamps_ahead = std::mem::take(&mut self.findings.stamps_ahead);
@@ -71,7 +71,7 @@ impl Round {
     }
 
     /// Returns the logs, whose plans are now outdated.
-    pub fn note_growth(&mut self, grown: HashMap<LogId, u64>) -> Vec<LogId> {
+    pub(crate) fn note_growth(&mut self, grown: HashMap<LogId, u64>) -> Vec<LogId> {
         for (log, bytes) in grown.iter().filter(|(log, _)| !self.rolled.contains(log)) {
             let sum = self.growth.entry(log.clone()).or_default();
             *sum = sum.saturating_add(*bytes);
@@ -79,7 +79,7 @@ impl Round {
         grown.into_keys().collect()
     }
 
-    pub fn plan_again(&mut self, pass: &Executor<'_>, logs: &[LogId]) -> Result<(), Skip> {
+    pub(crate) fn plan_again(&mut self, pass: &Executor<'_>, logs: &[LogId]) -> Result<(), Skip> {
         for input in pass.source.read_logs(logs)? {
             self.due.insert(input.plan(&pass.now, &self.history, &mut Findings::default()));
         }
@@ -87,7 +87,7 @@ impl Round {
     }
 
     /// Takes one pass's plans. The logs that have grown most get up to half of it, and the others take turns.
-    pub fn take(&mut self, pass: &Executor<'_>, caps: &Caps) -> Result<Vec<LogPlan>, Skip> {
+    pub(crate) fn take(&mut self, pass: &Executor<'_>, caps: &Caps) -> Result<Vec<LogPlan>, Skip> {
         let cap = caps.segments_per_pass;
         let mut grown = Vec::from_iter(self.growth.drain().filter(|(log, _)| self.due.get(log).is_some()));
         outlined::sort_by_key(&mut grown, |(_, bytes)| Reverse(*bytes));
@@ -130,7 +130,7 @@ impl Round {
     }
 
     /// Follows up on an executed pass. `ends` has the start that it was to give each log.
-    pub fn conclude(&mut self, pass: &Executor<'_>, mut ends: HashMap<LogId, strandline::Offset>) {
+    pub(crate) fn conclude(&mut self, pass: &Executor<'_>, mut ends: HashMap<LogId, strandline::Offset>) {
         let done = pass.done.borrow();
         for deletion in &done.deletions {
             if ends.get(&deletion.segment.log) == Some(&deletion.offsets.end) {
@@ -152,7 +152,7 @@ impl Round {
     }
 
     /// The bytes that wait to expire, except in failing logs, which slower appends would not help.
-    pub fn backlog_bytes(&self) -> u64 {
+    pub(crate) fn backlog_bytes(&self) -> u64 {
         let failing: u128 = self.failing.iter().filter_map(|log| self.due.get(log)).map(LogPlan::expiring_bytes).sum();
         (self.due.backlog_bytes() - failing).try_into().unwrap_or(u64::MAX)
     }

@@ -20,7 +20,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub fn note(&mut self, done: &Report, has_listed: bool) {
+    pub(crate) fn note(&mut self, done: &Report, has_listed: bool) {
         for deletion in &done.deletions {
             let deleted = self.deleted.entry(deletion.reasons.label()).or_default();
             deleted.offsets = deleted.offsets.saturating_add(deletion.records());

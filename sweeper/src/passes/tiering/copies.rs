@@ -26,7 +26,7 @@ pub(super) struct Copies(HashMap<LogId, Round>);
 
 impl Copies {
     /// Lets the uploads of a compacted log start, or returns the boot time to wait for.
-    pub fn admit(&mut self, listed: &ListedLog<'_>, boot_ms: u64) -> Result<(), u64> {
+    pub(crate) fn admit(&mut self, listed: &ListedLog<'_>, boot_ms: u64) -> Result<(), u64> {
         let backlog = || listed.log.backlog().map(|index| listed.segments[index].1);
         let is_new =
             backlog().any(|record| record.generation > Generation(0) && record.tier.location == Location::Local);
@@ -43,12 +43,12 @@ impl Copies {
         Ok(())
     }
 
-    pub fn retain(&mut self, state: &State) {
+    pub(crate) fn retain(&mut self, state: &State) {
         self.0.retain(|id, _| state.logs.contains_key(id));
     }
 
     /// The catalog's next entry for a compacted log.
-    pub fn entry(&self, id: &LogId, log: &LogRecord, published: Option<&LogRecord>) -> LogRecord {
+    pub(crate) fn entry(&self, id: &LogId, log: &LogRecord, published: Option<&LogRecord>) -> LogRecord {
         let published = published.filter(|published| published.incarnation == log.incarnation);
         let next = log.for_catalog();
         let needed = self.0.get(id).map(|round| round.end).max(published.map(LogRecord::sealed_end));

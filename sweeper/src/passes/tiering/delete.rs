@@ -25,7 +25,7 @@ pub(super) struct Deleter {
 }
 
 impl Deleter {
-    pub async fn delete(
+    pub(crate) async fn delete(
         &mut self,
         input: PassInput<'_>,
         store: StoreId,

@@ -30,7 +30,7 @@ pub(super) struct Evictor {
 }
 
 impl Evictor {
-    pub async fn choose<'a>(
+    pub(crate) async fn choose<'a>(
         &mut self,
         input: PassInput<'_>,
         state: &'a State,
@@ -65,7 +65,13 @@ impl Evictor {
         Ok(due)
     }
 
-    pub async fn evict(&mut self, input: PassInput<'_>, due: Vec<Due<'_>>, catalog: &State, report: &mut TierReport) {
+    pub(crate) async fn evict(
+        &mut self,
+        input: PassInput<'_>,
+        due: Vec<Due<'_>>,
+        catalog: &State,
+        report: &mut TierReport,
+    ) {
         let at_once = match &due[..] {
             [first, ..] if self.failed_ms.contains_key(&first.record.uid) => 1, // The link may be slow.
             all if all.iter().all(|due| due.is_fresh) => AT_ONCE,

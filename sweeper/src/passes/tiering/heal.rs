@@ -20,14 +20,20 @@ pub(super) struct Healer {
 }
 
 impl Healer {
-    pub fn is_due(&mut self, input: PassInput<'_>) -> bool {
+    pub(crate) fn is_due(&mut self, input: PassInput<'_>) -> bool {
         while let Some(segment) = input.tiers.damaged_files().pop() {
             self.waiting.entry(segment).or_default();
         }
         self.waiting.values().any(|due_ms| *due_ms <= (input.boot_ms)()) || !input.tiers.unscrubbed_objects().is_empty()
     }
 
-    pub async fn heal_files(&mut self, input: PassInput<'_>, state: &State, catalog: &State, report: &mut TierReport) {
+    pub(crate) async fn heal_files(
+        &mut self,
+        input: PassInput<'_>,
+        state: &State,
+        catalog: &State,
+        report: &mut TierReport,
+    ) {
         let boot_ms = (input.boot_ms)();
         for (segment, _) in Vec::from_iter(self.waiting.extract_if(.., |_, due_ms| *due_ms <= boot_ms).take(AT_ONCE)) {
             match input.tiers.heal(&segment, predecessor(&segment, state, catalog)).await {

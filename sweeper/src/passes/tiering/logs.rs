@@ -54,7 +54,7 @@ pub(super) fn list<'a>(
 
 impl ListedLog<'_> {
     /// The uploadable bytes that a local retention limit cannot evict until they are uploaded.
-    pub fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
+    pub(crate) fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
         let TieredLog { segments, tiering, .. } = &self.log;
         let has_limit = !self.log.is_copied && tiering.local_max_bytes.or(tiering.local_max_age_ms).is_some();
         let committed = self.record.replica.high_watermark;

@@ -24,7 +24,7 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub async fn of(bucket: &dyn Bucket, state: &State, catalog: &State) -> Result<Listing, RemoteError> {
+    pub(crate) async fn of(bucket: &dyn Bucket, state: &State, catalog: &State) -> Result<Listing, RemoteError> {
         let listed = state.records().chain(catalog.records()).filter_map(|(_, record)| record.objects());
         let known = listed.chain(state.remote.deletions.values().map(|deletion| deletion.objects));
         let mut sizes: HashMap<_, _> = HashMap::from_iter(known.map(|objects| ((objects.uid, objects.term), 0)));
@@ -46,12 +46,12 @@ impl Listing {
         Ok(Listing { sizes, leftovers })
     }
 
-    pub fn known(&self) -> usize {
+    pub(crate) fn known(&self) -> usize {
         self.sizes.len()
     }
 
     /// The uploaded segments that lack an object, or part of one.
-    pub fn missing<'a>(&self, state: &'a State) -> impl Iterator<Item = (SegmentId, &'a SegmentRecord)> {
+    pub(crate) fn missing<'a>(&self, state: &'a State) -> impl Iterator<Item = (SegmentId, &'a SegmentRecord)> {
         state.records().filter(|(_, record)| {
             let objects = record.objects().filter(|_| record.tier.location.is_uploaded());
             objects.is_some_and(|objects| self.sizes.get(&(objects.uid, objects.term)) < Some(&objects.size()))

@@ -36,11 +36,11 @@ pub(super) struct Owner {
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    pub fn serialize<S: Serializer>(number: &u128, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(number: &u128, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&format_args!("{number:032x}"))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
         u128::from_str_radix(&String::deserialize(deserializer)?, 16).map_err(D::Error::custom)
     }
 }
@@ -68,18 +68,18 @@ pub(super) fn is_page_key(key: &str) -> bool {
 }
 
 impl Owner {
-    pub fn new(store: StoreId, token: u128, term: u16, catalog: Vec<String>) -> Owner {
+    pub(crate) fn new(store: StoreId, token: u128, term: u16, catalog: Vec<String>) -> Owner {
         Owner { format: FORMAT, store: store.0, token, term, catalog, version: String::new() }
     }
 
     /// The ownership claim that the manifest records.
-    pub fn claim(&self, bucket: &dyn Bucket) -> Claim {
+    pub(crate) fn claim(&self, bucket: &dyn Bucket) -> Claim {
         let url = bucket.url()[..bucket.url().floor_char_boundary(URL_BYTES_MAX)].to_owned();
         Claim { url, term: self.term, tokens: [self.token; 2], is_read_only: false }
     }
 
     /// Checks that the server enforces conditional writes. The probe is harmless on a server that does not.
-    pub async fn probe(&self, bucket: &dyn Bucket) -> Result<(), RemoteError> {
+    pub(crate) async fn probe(&self, bucket: &dyn Bucket) -> Result<(), RemoteError> {
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
         let other = Condition::Version(format!("\"{:032x}\"", random()));
         for (condition, header) in [(other, "If-Match"), (Condition::Absent, "If-None-Match")] {
@@ -97,7 +97,7 @@ impl Owner {
         Ok(())
     }
 
-    pub async fn read(bucket: &dyn Bucket) -> Result<Option<Owner>, RemoteError> {
+    pub(crate) async fn read(bucket: &dyn Bucket) -> Result<Option<Owner>, RemoteError> {
         let object = match bucket.get(OWNER_KEY, None).await {
             Err(error) if error.kind == RemoteErrorKind::NotFound => return Ok(None),
             object => object?,
@@ -115,7 +115,7 @@ impl Owner {
     }
 
     /// Replaces `previous`. A retry can conflict with its own first attempt, so a conflict is checked by reading back.
-    pub async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
+    pub(crate) async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
         let condition = previous.map_or(Condition::Absent, |previous| Condition::Version(previous.version.clone()));
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
         let Err(error) = bucket.put(OWNER_KEY, bytes.into(), condition).await else { return Ok(()) };
@@ -125,7 +125,7 @@ impl Owner {
     }
 
     /// Fences the present owner, and returns the claim for the new one.
-    pub async fn seize(&self, bucket: &dyn Bucket) -> Result<Claim, RemoteError> {
+    pub(crate) async fn seize(&self, bucket: &dyn Bucket) -> Result<Claim, RemoteError> {
         let term = self.term.checked_add(1).ok_or_else(|| invalid(bucket, "it was taken over too often"))?;
         let next = Owner { token: random(), term, ..self.clone() };
         self.probe(bucket).await?;
@@ -133,14 +133,14 @@ impl Owner {
         Ok(next.claim(bucket))
     }
 
-    pub async fn read_catalog(&self, bucket: &dyn Bucket) -> Result<State, RemoteError> {
+    pub(crate) async fn read_catalog(&self, bucket: &dyn Bucket) -> Result<State, RemoteError> {
         let (state, damaged) = self.salvage_catalog(bucket).await?;
         let Some(key) = damaged.first() else { return Ok(state) };
         Err(RemoteError::new(RemoteErrorKind::NotFound, format!("{}: {key} is missing or corrupt", bucket.url())))
     }
 
     /// Returns the readable part of the catalog, and the keys of missing or corrupt pages.
-    pub async fn salvage_catalog(&self, bucket: &dyn Bucket) -> Result<(State, BTreeSet<String>), RemoteError> {
+    pub(crate) async fn salvage_catalog(&self, bucket: &dyn Bucket) -> Result<(State, BTreeSet<String>), RemoteError> {
         let pages = stream::iter(&self.catalog).map(|key| bucket.get(key, None)).buffered(PAGES_AT_ONCE);
         let mut pages = pages.zip(stream::iter(&self.catalog));
         let mut state = State::default();
@@ -162,7 +162,11 @@ impl Owner {
     }
 
     /// Reads the owner object, and fails unless this store owns the prefix or can claim it.
-    pub async fn verify(bucket: &dyn Bucket, store: StoreId, state: &State) -> Result<Option<Owner>, RemoteError> {
+    pub(crate) async fn verify(
+        bucket: &dyn Bucket,
+        store: StoreId,
+        state: &State,
+    ) -> Result<Option<Owner>, RemoteError> {
         let (owner, claim) = (Owner::read(bucket).await?, state.remote.claim.clone().unwrap_or_default());
         let has_objects = || {
             let mut segments = state.logs.values().flat_map(|log| log.segments.values());

@@ -41,29 +41,35 @@ pub(super) struct CatalogPublisher {
 }
 
 impl CatalogPublisher {
-    pub fn is_owner(&self) -> bool {
+    pub(crate) fn is_owner(&self) -> bool {
         self.is_owner
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
-    pub fn catalog(&self) -> &State {
+    pub(crate) fn catalog(&self) -> &State {
         &self.catalog
     }
 
     /// The catalog, if a restore can read it.
-    pub fn restorable(&self) -> Option<&State> {
+    pub(crate) fn restorable(&self) -> Option<&State> {
         (self.needed.is_some() && self.damaged.is_empty()).then_some(&self.catalog)
     }
 
-    pub fn can_delete(&self, uid: &Uid) -> bool {
+    pub(crate) fn can_delete(&self, uid: &Uid) -> bool {
         self.needed.as_ref().is_some_and(|needed| !needed.contains(uid))
     }
 
     /// Turns the manifest's state into the next catalog.
-    pub fn draft(&self, mut state: State, policies: &Policies, defaults: DefaultRetention, copies: &Copies) -> State {
+    pub(crate) fn draft(
+        &self,
+        mut state: State,
+        policies: &Policies,
+        defaults: DefaultRetention,
+        copies: &Copies,
+    ) -> State {
         for (id, log) in &mut state.logs {
             let log = std::sync::Arc::make_mut(log);
             if policies.is_copied(&id.topic, defaults) {
@@ -79,7 +85,7 @@ impl CatalogPublisher {
         state
     }
 
-    pub fn is_current(&self, store: StoreId, draft: &State) -> bool {
+    pub(crate) fn is_current(&self, store: StoreId, draft: &State) -> bool {
         let mut pages = catalog::pages(store, draft);
         let is_next = |key: &String| pages.next().is_some_and(|page| key.starts_with(&page_prefix(&page)));
         self.is_owner
@@ -89,17 +95,17 @@ impl CatalogPublisher {
             && pages.next().is_none()
     }
 
-    pub fn is_check_due(&self, input: PassInput<'_>) -> bool {
+    pub(crate) fn is_check_due(&self, input: PassInput<'_>) -> bool {
         (input.boot_ms)() >= self.checked_ms.saturating_add(input.limits.delete_delay.as_millis() as u64)
     }
 
     /// Makes the next check download the pages instead of only listing them.
-    pub fn reread_pages(&mut self) {
+    pub(crate) fn reread_pages(&mut self) {
         self.rereads = true;
     }
 
     /// Loads the catalog that `owner` names, and finds its damaged pages.
-    pub async fn check(
+    pub(crate) async fn check(
         &mut self,
         input: PassInput<'_>,
         owner: Option<&Owner>,
@@ -129,7 +135,7 @@ impl CatalogPublisher {
     }
 
     /// Replaces the catalog of `previous`, which was [checked](CatalogPublisher::check).
-    pub async fn publish(
+    pub(crate) async fn publish(
         &mut self,
         tiers: &Tiers,
         bucket: &dyn Bucket,

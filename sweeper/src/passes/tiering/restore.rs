@@ -8,7 +8,7 @@ use strandline::id::StoreId;
 use strandline::manifest::state::{Stage, State};
 use strandline::pending::block_on;
 use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
-use strandline::{OpenError, Config};
+use strandline::{Config, OpenError};
 
 /// How often [`retry`] tries. A running owner may publish a new catalog during an attempt, which then fails.
 const ATTEMPTS: usize = 8;

@@ -63,31 +63,31 @@ impl Upload {
 
 impl Uploader {
     /// The entries for complete uploads, which are committed once the catalog lists them.
-    pub fn unpublished(&self) -> impl Iterator<Item = &RemoteEdit> {
+    pub(crate) fn unpublished(&self) -> impl Iterator<Item = &RemoteEdit> {
         self.uploads.values().filter_map(Upload::completed).map(|(_, entry)| entry)
     }
 
     /// The entries for complete uploads that `catalog` lists.
-    pub fn published(&self, catalog: &State) -> Vec<RemoteEdit> {
+    pub(crate) fn published(&self, catalog: &State) -> Vec<RemoteEdit> {
         let is_listed = |entry: &&RemoteEdit| matches!(entry, RemoteEdit::Moved { segment, uid, .. } if catalog.record(segment).is_some_and(|record| record.uid == *uid));
         self.unpublished().filter(is_listed).take(ENTRIES_MAX).cloned().collect()
     }
 
-    pub fn can_upload(&self, uid: &Uid) -> bool {
+    pub(crate) fn can_upload(&self, uid: &Uid) -> bool {
         self.uploads.get(uid).is_none_or(|upload| upload.unreadable.is_none() && upload.completed().is_none())
     }
 
     /// Whether the segment was uploaded within the last `FRESH_MS`.
-    pub fn is_fresh(&self, uid: &Uid) -> bool {
+    pub(crate) fn is_fresh(&self, uid: &Uid) -> bool {
         self.completed_ms.contains_key(uid)
     }
 
-    pub fn read_error(&self) -> Option<OperationError> {
+    pub(crate) fn read_error(&self) -> Option<OperationError> {
         self.uploads.values().find_map(|upload| upload.unreadable.clone()).map(|(error, _)| error)
     }
 
     /// Forgets the uploads that the manifest records as complete, and those of segments that are gone.
-    pub fn retain(&mut self, state: &State, boot_ms: u64) {
+    pub(crate) fn retain(&mut self, state: &State, boot_ms: u64) {
         let records =
             state.logs.values().flat_map(|log| log.segments.values().filter(|record| log.is_readable(record)));
         let started = records.filter(|record| record.tier.location == Location::Uploading);
@@ -97,7 +97,7 @@ impl Uploader {
     }
 
     /// Selects the oldest segments of the backlog.
-    pub async fn choose(
+    pub(crate) async fn choose(
         &mut self,
         input: PassInput<'_>,
         state: &State,
@@ -151,7 +151,7 @@ impl Uploader {
     }
 
     /// Uploads the chosen segments. `term` is the owner epoch of the bucket prefix.
-    pub async fn upload(
+    pub(crate) async fn upload(
         &mut self,
         input: PassInput<'_>,
         wanted: Vec<(SegmentId, Uid)>,

@@ -213,7 +213,7 @@ impl Machine {
             _ => Ok(()),
         };
         // An idle simulation jumps from timer to timer, which would soon empty the pool.
-        let options = self.config.clone().spare_max_age(Duration::from_secs(366 * 86_400));
+        let options = Config::from(self.config.clone()).spare_max_age(Duration::from_secs(366 * 86_400));
         let options = Some(self.journal.0).filter(|bytes| *bytes > 0).into_iter().fold(options, Config::journal_bytes);
         let options = options.spill_from(self.routes.0).change_route_every(self.routes.1);
         let small_journal = || options.write_back_bytes(self.journal.1).check().expect("valid sizes");

@@ -6,10 +6,10 @@ use super::machine::{Machine, small};
 use super::step::{At, LogOp, Step};
 use super::violation::Checked;
 use std::time::Duration;
+use strandline::Level;
 use strandline::config::{
     CheckedConfig, Config, DESCRIPTORS_MIN, Preallocate, Removal, Sabotage, SmallCommits, SyncMode,
 };
-use strandline::{Level, Config};
 use strandline_disk::sim::{Lie, Loss};
 use strandline_testkit::Random;
 

@@ -8,55 +8,55 @@ use std::time::Duration;
 
 /// The wall time at the simulated boot.
 const BOOTED_AT: Duration = Duration::from_secs(1_800_000_000);
-pub const USER: u32 = 1_000;
+pub(crate) const USER: u32 = 1_000;
 const DESCRIPTORS_MAX: u64 = 1 << 24;
 
 /// A register of a system call. Each handler reads it as the type that its call specifies.
 #[derive(Clone, Copy)]
-pub struct Argument(i64);
+pub(crate) struct Argument(i64);
 
 impl Argument {
     /// If the call takes a pointer here, `value` must be null or valid until the call returns.
-    pub unsafe fn new(value: i64) -> Argument {
+    pub(crate) unsafe fn new(value: i64) -> Argument {
         Argument(value)
     }
 
-    pub fn int(self) -> i32 {
+    pub(crate) fn int(self) -> i32 {
         self.0 as i32
     }
 
-    pub fn size(self) -> usize {
+    pub(crate) fn size(self) -> usize {
         self.0 as usize
     }
 
-    pub fn read<T: Copy>(self) -> Option<T> {
+    pub(crate) fn read<T: Copy>(self) -> Option<T> {
         // SAFETY: see `new`.
         unsafe { (self.0 as *const T).as_ref().copied() }
     }
 
     /// Zeroes a C structure, and returns it to be filled.
-    pub fn output<'a, T: Copy>(self) -> &'a mut T {
+    pub(crate) fn output<'a, T: Copy>(self) -> &'a mut T {
         self.items_mut::<u8>(size_of::<T>()).fill(0);
         &mut self.items_mut(1)[0]
     }
 
-    pub fn bytes<'a>(self, count: usize) -> &'a [u8] {
+    pub(crate) fn bytes<'a>(self, count: usize) -> &'a [u8] {
         // SAFETY: see `new`.
         if count == 0 { &[] } else { unsafe { std::slice::from_raw_parts(self.0 as *const u8, count) } }
     }
 
-    pub fn items_mut<'a, T>(self, count: usize) -> &'a mut [T] {
+    pub(crate) fn items_mut<'a, T>(self, count: usize) -> &'a mut [T] {
         // SAFETY: see `new`.
         if count == 0 { &mut [] } else { unsafe { std::slice::from_raw_parts_mut(self.0 as *mut T, count) } }
     }
 
     /// The first buffer of an array of `iovec`.
-    pub fn first_buffer<'a>(self) -> &'a [u8] {
+    pub(crate) fn first_buffer<'a>(self) -> &'a [u8] {
         let first = self.read::<libc::iovec>().expect("a buffer");
         Argument(first.iov_base as i64).bytes(first.iov_len)
     }
 
-    pub fn path<'a>(self) -> Result<&'a str> {
+    pub(crate) fn path<'a>(self) -> Result<&'a str> {
         if self.0 == 0 {
             return Err(libc::EFAULT);
         }
@@ -80,7 +80,7 @@ fn duration(time: libc::timespec) -> Duration {
 static CLOCK_AHEAD: Global<Duration> = Global::new(Duration::ZERO);
 
 /// Sets how far the wall clock is ahead of the true time. The other clocks are unaffected.
-pub fn set_clock_ahead(time: Duration) {
+pub(crate) fn set_clock_ahead(time: Duration) {
     CLOCK_AHEAD.with(|ahead| *ahead = time);
 }
 
@@ -88,12 +88,12 @@ fn wall_origin() -> Duration {
     BOOTED_AT + CLOCK_AHEAD.with(|ahead| *ahead)
 }
 
-pub fn wall_time() -> Duration {
+pub(crate) fn wall_time() -> Duration {
     wall_origin() + scheduler::now()
 }
 
 /// Whether Linux serves the call: memory, printing, and the end of the program.
-pub fn is_real(number: i64, args: [i64; 6]) -> bool {
+pub(crate) fn is_real(number: i64, args: [i64; 6]) -> bool {
     match number {
         libc::SYS_brk | libc::SYS_mmap | libc::SYS_mprotect | libc::SYS_mremap | libc::SYS_munmap => true,
         libc::SYS_exit_group | libc::SYS_rt_sigaction => true,
@@ -103,7 +103,7 @@ pub fn is_real(number: i64, args: [i64; 6]) -> bool {
     }
 }
 
-pub fn simulate(number: i64, args: [Argument; 6]) -> Result {
+pub(crate) fn simulate(number: i64, args: [Argument; 6]) -> Result {
     let [a, b, c, d, ..] = args;
     match number {
         libc::SYS_clock_gettime => {

@@ -12,7 +12,7 @@ use std::time::Duration;
 const FIRST: i32 = 100_000;
 
 /// An open file or directory.
-pub struct Open {
+pub(crate) struct Open {
     pub place: Place,
     pub flags: i32,
     pub position: Cell<usize>,
@@ -28,7 +28,7 @@ impl Drop for Open {
 }
 
 #[derive(Clone)]
-pub enum Object {
+pub(crate) enum Object {
     Counter(u64),
     Timer(Option<Duration>),
     File(Rc<Open>),
@@ -36,7 +36,7 @@ pub enum Object {
 
 static TABLE: Global<BTreeMap<i32, (Process, Object)>> = Global::new(BTreeMap::new());
 
-pub fn insert(object: Object) -> i64 {
+pub(crate) fn insert(object: Object) -> i64 {
     TABLE.with(|table| {
         let number = table.last_key_value().map_or(FIRST, |(last, _)| last + 1);
         table.insert(number, (Process::current(), object));
@@ -44,30 +44,30 @@ pub fn insert(object: Object) -> i64 {
     })
 }
 
-pub fn get(number: i32) -> Result<Object> {
+pub(crate) fn get(number: i32) -> Result<Object> {
     TABLE.with(|table| table.get(&number).map(|(_, object)| object.clone()).ok_or(libc::EBADF))
 }
 
 /// Do not keep the result across a wait, or a killed thread would keep the file open.
-pub fn file(number: i32) -> Result<Rc<Open>> {
+pub(crate) fn file(number: i32) -> Result<Rc<Open>> {
     if let Object::File(open) = get(number)? { Ok(open) } else { Err(libc::EINVAL) }
 }
 
-pub fn set(number: i32, object: Object) {
+pub(crate) fn set(number: i32, object: Object) {
     TABLE.with(|table| table.get_mut(&number).expect("it is open").1 = object);
     scheduler::wake(Event::Descriptor(number), usize::MAX);
 }
 
-pub fn close(number: i32) -> Result<()> {
+pub(crate) fn close(number: i32) -> Result<()> {
     TABLE.with(|table| table.remove(&number)).map(drop).ok_or(libc::EBADF)
 }
 
-pub fn of(process: Process) -> Vec<i32> {
+pub(crate) fn of(process: Process) -> Vec<i32> {
     TABLE.with(|table| table.iter().filter(|(_, (owner, _))| *owner == process).map(|(number, _)| *number).collect())
 }
 
 /// Every lock is exclusive, and none is waited for.
-pub fn lock(number: i32, operation: i32) -> Result<()> {
+pub(crate) fn lock(number: i32, operation: i32) -> Result<()> {
     let own = file(number)?;
     own.has_lock.set(false);
     if operation & libc::LOCK_UN != 0 {
@@ -82,7 +82,7 @@ pub fn lock(number: i32, operation: i32) -> Result<()> {
     Ok(())
 }
 
-pub fn poll(watched: &mut [libc::pollfd], deadline: Option<Duration>) -> Result {
+pub(crate) fn poll(watched: &mut [libc::pollfd], deadline: Option<Duration>) -> Result {
     loop {
         let now = scheduler::now();
         let mut until = deadline;

@@ -13,7 +13,7 @@ const ROOT: usize = 1;
 
 /// How a drive responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Health {
+pub(crate) enum Health {
     /// It works.
     #[default]
     Good,
@@ -57,7 +57,7 @@ struct Unsynced {
 
 /// A simulated drive. A clone is an image of it.
 #[derive(Clone, Default)]
-pub struct Drive {
+pub(crate) struct Drive {
     /// How it responds.
     pub health: Health,
     /// Its size in bytes.
@@ -77,7 +77,7 @@ pub struct Drive {
 static DRIVES: Global<Vec<Drive>> = Global::new(Vec::new());
 
 /// Adds an empty drive, and returns its number. Drive 7 has the path `/7`.
-pub fn mount(capacity: usize, latency: Duration) -> usize {
+pub(crate) fn mount(capacity: usize, latency: Duration) -> usize {
     DRIVES.with(|drives| {
         let mut drive = Drive { capacity, latency, last_inode: ROOT, ..Drive::default() };
         drive.erase();
@@ -87,7 +87,7 @@ pub fn mount(capacity: usize, latency: Duration) -> usize {
 }
 
 /// Inspects or changes a drive.
-pub fn with_drive<R>(number: usize, access: impl FnOnce(&mut Drive) -> R) -> R {
+pub(crate) fn with_drive<R>(number: usize, access: impl FnOnce(&mut Drive) -> R) -> R {
     scheduler::wake(Event::Drive(number), usize::MAX);
     DRIVES.with(|drives| access(&mut drives[number]))
 }
@@ -110,7 +110,7 @@ pub(super) fn release(place: Place) {
 
 impl Place {
     /// Waits while the drive hangs.
-    pub fn access<R>(self, access: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
+    pub(crate) fn access<R>(self, access: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
         while DRIVES.with(|drives| drives[self.drive].health) == Health::Hung {
             scheduler::wait(&[Event::Drive(self.drive)], None);
         }
@@ -121,12 +121,12 @@ impl Place {
     }
 
     /// Takes the time of one request, which is sometimes much longer than usual.
-    pub fn delay(self) {
+    pub(crate) fn delay(self) {
         let tenths = if random(50) == 0 { random(300) } else { random(20) };
         scheduler::sleep(DRIVES.with(|drives| drives[self.drive].latency) * tenths as u32 / 10);
     }
 
-    pub fn change<R>(self, change: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
+    pub(crate) fn change<R>(self, change: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
         self.delay();
         self.access(|drive| if drive.health == Health::Failing { Err(libc::EIO) } else { change(drive) })
     }
@@ -134,17 +134,17 @@ impl Place {
 
 impl Drive {
     /// The bytes of the files that have a name or are open.
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.inodes.values().filter(|inode| inode.links + inode.opens > 0).map(|inode| inode.file.allocated()).sum()
     }
 
     /// The bytes that can still be allocated.
-    pub fn free_bytes(&self) -> usize {
+    pub(crate) fn free_bytes(&self) -> usize {
         self.capacity.saturating_sub(self.used_bytes() + self.foreign_bytes)
     }
 
     /// Keeps what is durable and a random part of the rest. Descriptors that are open fail from then on.
-    pub fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         let kept_of_4 = random(5);
         self.make_durable(|_| random(4) < kept_of_4);
         for change in std::mem::take(&mut self.unsynced).into_iter().rev() {
@@ -163,13 +163,13 @@ impl Drive {
     }
 
     /// Removes everything.
-    pub fn erase(&mut self) {
+    pub(crate) fn erase(&mut self) {
         let inodes = BTreeMap::from([(ROOT, Inode { is_directory: true, links: 1, ..Inode::default() })]);
         self.restore(&Drive { inodes, ..Drive::default() });
     }
 
     /// Takes the contents that an image would have after a power cut.
-    pub fn restore(&mut self, image: &Drive) {
+    pub(crate) fn restore(&mut self, image: &Drive) {
         self.inodes.clone_from(&image.inodes);
         self.names.clone_from(&image.names);
         self.unsynced.clone_from(&image.unsynced);
@@ -268,7 +268,7 @@ impl Drive {
     }
 
     /// Makes everything durable, like `syncfs`.
-    pub fn sync_all(&mut self) {
+    pub(crate) fn sync_all(&mut self) {
         self.make_durable(|_| true);
         for inode in self.inodes.values_mut() {
             inode.file.sync(0..usize::MAX);

@@ -16,7 +16,7 @@ type Destructor = unsafe extern "C" fn(*mut c_void);
 static IS_REDIRECTED: AtomicBool = AtomicBool::new(false);
 static KEYS: Global<Vec<Option<Destructor>>> = Global::new(Vec::new());
 
-pub fn start_redirecting() -> std::io::Result<()> {
+pub(crate) fn start_redirecting() -> std::io::Result<()> {
     // SAFETY: all zeros are a valid `sigaction`, the handler has the signature of `SA_SIGINFO`, and the flag is static.
     let status = unsafe {
         libc::mallopt(libc::M_TRIM_THRESHOLD, c_int::MAX);
@@ -38,7 +38,7 @@ pub fn start_redirecting() -> std::io::Result<()> {
     Ok(())
 }
 
-pub fn stop_redirecting() {
+pub(crate) fn stop_redirecting() {
     IS_REDIRECTED.store(false, Relaxed);
 }
 

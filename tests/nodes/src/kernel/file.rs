@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
-pub const BLOCK: usize = 4_096;
+pub(crate) const BLOCK: usize = 4_096;
 const SECTOR: usize = 512;
 static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
@@ -25,7 +25,7 @@ fn bytes_mut(block: &mut Block) -> &mut [u8; BLOCK] {
 }
 
 #[derive(Clone, Default)]
-pub struct File {
+pub(crate) struct File {
     blocks: Vec<Block>,
     /// False for the blocks of holes, and how many others there are.
     is_allocated: Vec<bool>,
@@ -37,20 +37,20 @@ pub struct File {
 }
 
 impl File {
-    pub fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         self.length
     }
 
-    pub fn allocated(&self) -> usize {
+    pub(crate) fn allocated(&self) -> usize {
         self.allocated_blocks * BLOCK
     }
 
     /// The bytes that it takes to allocate a range.
-    pub fn missing(&self, range: &Range<usize>) -> usize {
+    pub(crate) fn missing(&self, range: &Range<usize>) -> usize {
         blocks_of(range).filter(|index| self.is_allocated.get(*index) != Some(&true)).count() * BLOCK
     }
 
-    pub fn allocate(&mut self, range: &Range<usize>) {
+    pub(crate) fn allocate(&mut self, range: &Range<usize>) {
         if range.end > self.length {
             self.resize(range.end);
         }
@@ -58,7 +58,7 @@ impl File {
         self.is_allocated[blocks_of(range)].fill(true);
     }
 
-    pub fn read(&self, position: usize, buffer: &mut [u8]) -> usize {
+    pub(crate) fn read(&self, position: usize, buffer: &mut [u8]) -> usize {
         let count = buffer.len().min(self.length.saturating_sub(position));
         let mut done = 0;
         while done < count {
@@ -71,7 +71,7 @@ impl File {
     }
 
     /// Writes to an allocated range.
-    pub fn write(&mut self, mut position: usize, mut bytes: &[u8]) {
+    pub(crate) fn write(&mut self, mut position: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let start = position % BLOCK;
             let (part, rest) = bytes.split_at(bytes.len().min(BLOCK - start));
@@ -86,7 +86,7 @@ impl File {
     }
 
     /// Shrinking is durable at once.
-    pub fn resize(&mut self, length: usize) {
+    pub(crate) fn resize(&mut self, length: usize) {
         self.blocks.resize(length.div_ceil(BLOCK), None);
         self.allocated_blocks -= self.is_allocated.iter().skip(self.blocks.len()).filter(|is_set| **is_set).count();
         self.is_allocated.resize(self.blocks.len(), false);
@@ -99,7 +99,7 @@ impl File {
     }
 
     /// Makes a range durable, with the length that it needs.
-    pub fn sync(&mut self, range: Range<usize>) {
+    pub(crate) fn sync(&mut self, range: Range<usize>) {
         self.unsynced.retain(|index, _| !blocks_of(&range).contains(index));
         if range.end > self.durable_length {
             self.durable_length = self.length;
@@ -107,7 +107,7 @@ impl File {
     }
 
     /// Loses none, some or all of the sectors that are not durable.
-    pub fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         let lost_of_16 = [0, 1, 8, 16, 16][random(5) as usize];
         for (index, old) in std::mem::take(&mut self.unsynced) {
             for (new, old) in bytes_mut(&mut self.blocks[index]).chunks_mut(SECTOR).zip(bytes_of(&old).chunks(SECTOR)) {

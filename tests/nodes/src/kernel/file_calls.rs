@@ -27,7 +27,7 @@ fn at<'a>(directory: i32, path: Argument) -> Result<Path<'a>> {
     Ok((drive::root(drive)?, rest))
 }
 
-pub fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result {
+pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result {
     match number {
         libc::SYS_open => return open(at(AT_FDCWD, a)?, b.int()),
         libc::SYS_openat => return open(at(a.int(), b)?, c.int()),

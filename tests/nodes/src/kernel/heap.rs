@@ -4,19 +4,19 @@ use super::Process;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-pub const PROCESSES_MAX: usize = 1 << 16;
+pub(crate) const PROCESSES_MAX: usize = 1 << 16;
 
 static OWNER: AtomicUsize = AtomicUsize::new(0);
 static BYTES: [AtomicUsize; PROCESSES_MAX] = [const { AtomicUsize::new(0) }; PROCESSES_MAX];
 
 /// Charges further allocations to a process, and returns the previous one.
-pub fn charge(process: Process) -> Process {
+pub(crate) fn charge(process: Process) -> Process {
     let previous = OWNER.load(Relaxed);
     OWNER.store(process.0, Relaxed);
     Process(previous)
 }
 
-pub fn bytes(process: Process) -> usize {
+pub(crate) fn bytes(process: Process) -> usize {
     BYTES[process.0].load(Relaxed)
 }
 
@@ -64,7 +64,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 /// Turns address randomization off for the programs that this one executes, unless a sandbox forbids that.
-pub fn disable_aslr() {
+pub(crate) fn disable_aslr() {
     // SAFETY: the call takes no pointer.
     unsafe { libc::personality(libc::ADDR_NO_RANDOMIZE as libc::c_ulong) };
 }

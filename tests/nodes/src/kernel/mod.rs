@@ -16,10 +16,10 @@ mod heap;
 mod scheduler;
 mod thread_locals;
 
-pub use calls::set_clock_ahead;
-pub use drive::{Drive, Health, mount, with_drive};
-pub use heap::disable_aslr;
-pub use scheduler::{Process, Task, fingerprint, leap, now, run, sleep};
+pub(crate) use calls::set_clock_ahead;
+pub(crate) use drive::{Drive, Health, mount, with_drive};
+pub(crate) use heap::disable_aslr;
+pub(crate) use scheduler::{Process, Task, fingerprint, leap, now, run, sleep};
 
 use std::cell::RefCell;
 

@@ -27,7 +27,7 @@ pub(super) enum Event {
 
 /// A group of threads, with their descriptors and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Process(pub(super) usize);
+pub(crate) struct Process(pub(super) usize);
 
 struct Thread {
     process: Process,
@@ -101,7 +101,7 @@ impl Scheduler {
 ///
 /// # Errors
 /// This machine cannot redirect system calls or switch thread-local variables.
-pub fn run<T: 'static>(seed: u64, main: impl FnOnce() -> T + 'static) -> std::io::Result<T> {
+pub(crate) fn run<T: 'static>(seed: u64, main: impl FnOnce() -> T + 'static) -> std::io::Result<T> {
     let unsupported = |what| Error::new(ErrorKind::Unsupported, format!("the simulation needs {what}"));
     if !thread_locals::is_supported() {
         return Err(unsupported("a processor with FSGSBASE"));
@@ -143,7 +143,7 @@ fn run_next() {
 }
 
 /// The time since the simulated boot.
-pub fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     with(|scheduler| scheduler.now)
 }
 
@@ -153,17 +153,17 @@ pub(super) fn read_clock() -> Duration {
 }
 
 /// Advances all clocks without running any thread, as when a machine is paused.
-pub fn leap(time: Duration) {
+pub(crate) fn leap(time: Duration) {
     with(|scheduler| scheduler.now += time);
 }
 
 /// Lets the other threads run for a time.
-pub fn sleep(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     wait(&[], Some(now().saturating_add(time)));
 }
 
 /// A hash of the order in which threads have run.
-pub fn fingerprint() -> u64 {
+pub(crate) fn fingerprint() -> u64 {
     with(|scheduler| scheduler.fingerprint)
 }
 
@@ -221,19 +221,19 @@ pub(super) fn join(thread: usize, deadline: Option<Duration>) {
 }
 
 /// A thread that returns a value.
-pub struct Task<T> {
+pub(crate) struct Task<T> {
     pub(super) thread: usize,
     result: Rc<Cell<Option<T>>>,
 }
 
 impl<T> Task<T> {
     /// Whether it has returned or was killed.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         with(|scheduler| scheduler.threads[self.thread].is_none())
     }
 
     /// Takes its value. `None` if it was killed, or still runs after `timeout`.
-    pub fn join(&self, timeout: Duration) -> Option<T> {
+    pub(crate) fn join(&self, timeout: Duration) -> Option<T> {
         join(self.thread, Some(now() + timeout));
         self.result.take()
     }
@@ -241,10 +241,10 @@ impl<T> Task<T> {
 
 impl Process {
     /// The process of the first thread.
-    pub const HOST: Process = Process(0);
+    pub(crate) const HOST: Process = Process(0);
 
     /// A process without threads.
-    pub fn create() -> Process {
+    pub(crate) fn create() -> Process {
         with(|scheduler| {
             assert!(scheduler.processes.len() < heap::PROCESSES_MAX, "too many processes");
             scheduler.processes.push(true);
@@ -253,12 +253,12 @@ impl Process {
     }
 
     /// The process of the running thread.
-    pub fn current() -> Process {
+    pub(crate) fn current() -> Process {
         with(|scheduler| scheduler.running().process)
     }
 
     /// Starts a thread. It need not be `Send`, since only one thread runs at a time.
-    pub fn spawn<T: 'static>(self, main: impl FnOnce() -> T + 'static) -> Task<T> {
+    pub(crate) fn spawn<T: 'static>(self, main: impl FnOnce() -> T + 'static) -> Task<T> {
         let result = Rc::new(Cell::new(None));
         let slot = result.clone();
         let body = move |yielder: &Yielder<(), ()>, ()| {
@@ -288,7 +288,7 @@ impl Process {
     }
 
     /// Stops its threads where they are, and closes its descriptors. No other process may use its values afterwards.
-    pub fn kill(self) {
+    pub(crate) fn kill(self) {
         assert!(self != Process::current() && self != Process::HOST, "{self:?} cannot be killed");
         with(|scheduler| scheduler.processes[self.0] = false);
         for id in self.thread_ids() {
@@ -316,17 +316,17 @@ impl Process {
     }
 
     /// The number of its threads.
-    pub fn threads(self) -> usize {
+    pub(crate) fn threads(self) -> usize {
         self.thread_ids().len()
     }
 
     /// The number of its open descriptors.
-    pub fn descriptors(self) -> usize {
+    pub(crate) fn descriptors(self) -> usize {
         descriptors::of(self).len()
     }
 
     /// The heap memory that its threads have allocated, and that is not yet freed.
-    pub fn heap_bytes(self) -> usize {
+    pub(crate) fn heap_bytes(self) -> usize {
         heap::bytes(self)
     }
 }

@@ -56,19 +56,19 @@ unsafe extern "C" fn inspect(module: *mut libc::dl_phdr_info, _size: usize, temp
 }
 
 /// Whether the processor and the kernel let a program set `fs`.
-pub fn is_supported() -> bool {
+pub(crate) fn is_supported() -> bool {
     // SAFETY: it only reads the auxiliary vector.
     unsafe { libc::getauxval(libc::AT_HWCAP2) & 2 != 0 }
 }
 
-pub struct ThreadLocals {
+pub(crate) struct ThreadLocals {
     start: *mut u8,
     layout: Layout,
     pointer: *mut u8,
 }
 
 impl ThreadLocals {
-    pub fn new() -> ThreadLocals {
+    pub(crate) fn new() -> ThreadLocals {
         let template = &*TEMPLATE;
         let below = template.pointer - template.lowest;
         let offset = below.next_multiple_of(ALIGNMENT);
@@ -86,7 +86,7 @@ impl ThreadLocals {
     }
 
     /// Runs `resume`, which only switches to the thread's stack, with these variables.
-    pub fn enter<R>(&self, resume: impl FnOnce() -> R) -> R {
+    pub(crate) fn enter<R>(&self, resume: impl FnOnce() -> R) -> R {
         // SAFETY: both areas are complete, and this frame uses no thread-local variable.
         unsafe {
             asm!("wrfsbase {}", in(reg) self.pointer);

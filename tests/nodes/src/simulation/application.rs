@@ -11,16 +11,16 @@ use std::fmt::{Debug, Display};
 use std::sync::OnceLock;
 use std::time::Duration;
 use strandline::config::Sabotage;
-use strandline_embed::{Cleanup, ErrorKind, Log, Config, Policy, Strandline, Table};
+use strandline_embed::{Cleanup, Config, ErrorKind, Log, Policy, Strandline, Table};
 
-pub const SETTINGS_FILE: &str = "/0/strandline.toml";
-pub const KEY_FILE: &str = "/0/master.key";
-pub const SEGMENT_BYTES: u64 = 128 << 10;
-pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
-pub const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const SETTINGS_FILE: &str = "/0/strandline.toml";
+pub(crate) const KEY_FILE: &str = "/0/master.key";
+pub(crate) const SEGMENT_BYTES: u64 = 128 << 10;
+pub(crate) const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Small sizes, so that a short history rolls, recycles and wraps everything.
-pub const SETTINGS: &str = r#"
+pub(crate) const SETTINGS: &str = r#"
 backend = "posix"
 batch_bytes_max = "32KiB"
 commit_bytes_max = "64KiB"
@@ -43,10 +43,10 @@ compaction.map_bytes = "1MiB"
 orphans.mode = "delete"
 "#;
 
-pub static ENGINE_DEFECT: OnceLock<Sabotage> = OnceLock::new();
+pub(crate) static ENGINE_DEFECT: OnceLock<Sabotage> = OnceLock::new();
 
 /// One run of the program. It is never dropped, since its process may be killed.
-pub struct Application {
+pub(crate) struct Application {
     pub cluster: &'static Cluster,
     pub node: usize,
     pub process: Process,
@@ -67,7 +67,7 @@ pub struct Application {
 
 impl Cluster {
     /// What the settings file cannot say.
-    pub fn options(&self, node: usize) -> impl FnOnce(Config) -> Config + Send + use<> {
+    pub(crate) fn options(&self, node: usize) -> impl FnOnce(Config) -> Config + Send + use<> {
         let bucket = self.configuration.is_tiered.then(|| self.machines[node].bucket.clone());
         move |mut options| {
             if let Some(bucket) = bucket {
@@ -79,7 +79,7 @@ impl Cluster {
 }
 
 impl Application {
-    pub fn start(cluster: &'static Cluster, node: usize) -> &'static Application {
+    pub(crate) fn start(cluster: &'static Cluster, node: usize) -> &'static Application {
         let application: &Application = Box::leak(Box::new(Application {
             cluster,
             node,
@@ -101,15 +101,15 @@ impl Application {
         application
     }
 
-    pub fn machine(&self) -> &'static Machine {
+    pub(crate) fn machine(&self) -> &'static Machine {
         &self.cluster.machines[self.node]
     }
 
-    pub fn store(&self) -> Result<Strandline, String> {
+    pub(crate) fn store(&self) -> Result<Strandline, String> {
         self.store.borrow().clone().ok_or_else(|| format!("node {} is not open", self.node))
     }
 
-    pub fn log(&self, partition: Partition) -> Result<Log, String> {
+    pub(crate) fn log(&self, partition: Partition) -> Result<Log, String> {
         if !self.roles.borrow().contains_key(&partition) {
             return Err(format!("{partition:?} has no role on node {}", self.node));
         }
@@ -117,7 +117,11 @@ impl Application {
     }
 
     /// Prints a call of the facade with its result.
-    pub fn report<T: Debug>(&self, call: impl Display, result: strandline_embed::Result<T>) -> Result<T, String> {
+    pub(crate) fn report<T: Debug>(
+        &self,
+        call: impl Display,
+        result: strandline_embed::Result<T>,
+    ) -> Result<T, String> {
         self.cluster.count(if result.is_ok() { "successes" } else { "errors" });
         match result {
             Ok(value) => {
@@ -136,7 +140,7 @@ impl Application {
         }
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.set(true);
         if let Some(store) = self.store.take() {
             _ = self.report("close()", store.close());

@@ -31,7 +31,7 @@ const HISTORIES_PER_CHANCE: u64 = 25;
 /// Only a thread that never waits makes a history take this long.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-pub fn parse_defect(name: &str) -> Result<Defect, String> {
+pub(crate) fn parse_defect(name: &str) -> Result<Defect, String> {
     let all = CONTROLS.map(|(defect, _)| defect);
     all.into_iter().find(|defect| format!("{defect:?}") == name).ok_or_else(|| format!("use one of {all:?}"))
 }
@@ -53,7 +53,7 @@ impl Case {
         all
     }
 
-    pub fn command(&self) -> io::Result<Command> {
+    pub(crate) fn command(&self) -> io::Result<Command> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(self.arguments()).env_clear().env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
         Ok(command)
@@ -135,7 +135,7 @@ fn broken_rule(outcome: &Outcome) -> Option<&str> {
 }
 
 /// Returns whether all histories are clean.
-pub fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> io::Result<bool> {
+pub(crate) fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> io::Result<bool> {
     let started = Instant::now();
     let count = seeds.end - seeds.start;
     let mut failures = 0;
@@ -188,7 +188,7 @@ fn is_cheap_for(defect: Defect, seed: u64) -> bool {
 }
 
 /// Returns whether every defect was found.
-pub fn run_controls(histories: usize) -> io::Result<bool> {
+pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
     let mut has_found_all = true;
     for (defect, rules) in CONTROLS {
         let cases = (0..).filter(|seed| is_cheap_for(defect, *seed)).take(histories).map(|seed| Case {
@@ -213,7 +213,7 @@ pub fn run_controls(histories: usize) -> io::Result<bool> {
 }
 
 /// Returns whether the history is clean.
-pub fn shrink(mut case: Case) -> io::Result<bool> {
+pub(crate) fn shrink(mut case: Case) -> io::Result<bool> {
     let mut original = Ok(String::new());
     find([case.clone()].into_iter(), |_, outcome| {
         original = outcome;

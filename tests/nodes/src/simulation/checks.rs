@@ -160,7 +160,7 @@ impl Application {
 }
 
 impl Cluster {
-    pub fn await_metadata(&self) {
+    pub(crate) fn await_metadata(&self) {
         for application in self.machines.iter().filter_map(|machine| machine.application.get()) {
             eventually(Rule::NoProgress, || {
                 if application.version.get() == self.metadata.borrow().version {
@@ -172,7 +172,7 @@ impl Cluster {
     }
 
     /// Ends all faults, waits until all nodes are in sync, and checks all data.
-    pub fn settle(&'static self) {
+    pub(crate) fn settle(&'static self) {
         trace!("the cluster settles");
         for node in self.nodes() {
             self.heal(node);
@@ -228,7 +228,7 @@ impl Cluster {
         Ok((original, highest_start))
     }
 
-    pub fn register_groups(&self) {
+    pub(crate) fn register_groups(&self) {
         for partition in self.snapshot().of(Topic::Jobs) {
             for group in self.snapshot().groups_of(Topic::Jobs) {
                 eventually(Rule::NoProgress, || {
@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     /// Leaves the queue with just the groups that read it.
-    pub fn release_queue(&self) {
+    pub(crate) fn release_queue(&self) {
         self.register_groups();
         for node in self.nodes() {
             eventually(Rule::NoProgress, || self.run(node, Application::delete_unknown_groups));
@@ -279,7 +279,7 @@ impl Cluster {
     }
 
     /// Drains the queue, lets the policies take effect, and then deletes everything.
-    pub fn finish(&'static self, random: &mut Random) {
+    pub(crate) fn finish(&'static self, random: &mut Random) {
         self.settle();
         trace!("the history ends");
         let metadata = self.snapshot();

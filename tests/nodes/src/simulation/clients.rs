@@ -11,14 +11,14 @@ use strandline::pending::block_until;
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Record, Role, Table};
 use strandline_testkit::Random;
 
-pub const KEYS: u8 = 6;
+pub(crate) const KEYS: u8 = 6;
 
 /// The ID and the size, repeated.
-pub fn value_of(id: Id, bytes: usize) -> Vec<u8> {
+pub(crate) fn value_of(id: Id, bytes: usize) -> Vec<u8> {
     (id << 32 | bytes as u64).to_le_bytes().repeat(bytes / 8)
 }
 
-pub fn id_of(value: &[u8]) -> Id {
+pub(crate) fn id_of(value: &[u8]) -> Id {
     let id = value.first_chunk().map_or(0, |word| u64::from_le_bytes(*word) >> 32);
     if value != value_of(id, value.len()) {
         Rule::ForeignRecord.fail(format!("a value of {} bytes was never written", value.len()));
@@ -27,14 +27,14 @@ pub fn id_of(value: &[u8]) -> Id {
 }
 
 /// Sometimes drops the future before it is complete.
-pub fn impatiently<T>(random: &mut Random, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(crate) fn impatiently<T>(random: &mut Random, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let deadline = random.one_in(12).then(|| Instant::now() + Duration::from_micros(random.below_u64(3_000)));
     block_until(call, deadline).unwrap_or_else(|| Err(Error::Unconfirmed("it was cancelled".to_owned())))
 }
 
 impl Application {
     /// The epoch in which the node takes itself for the leader.
-    pub fn led_epoch(&self, partition: Partition) -> Option<u64> {
+    pub(crate) fn led_epoch(&self, partition: Partition) -> Option<u64> {
         match self.log(partition).ok()?.role() {
             Some(Role::Leader(epoch)) => Some(epoch),
             _ if self.cluster.is_replicated() => None,
@@ -42,7 +42,7 @@ impl Application {
         }
     }
 
-    pub fn is_current(&self, partition: Partition, epoch: Option<u64>) -> bool {
+    pub(crate) fn is_current(&self, partition: Partition, epoch: Option<u64>) -> bool {
         self.cluster.metadata.borrow().partitions.get(&partition).is_some_and(|own| Some(own.epoch) == epoch)
     }
 
@@ -60,7 +60,7 @@ impl Application {
         batch
     }
 
-    pub fn append(&self, partition: Partition, bytes: usize, random: &mut Random) -> Result<(), String> {
+    pub(crate) fn append(&self, partition: Partition, bytes: usize, random: &mut Random) -> Result<(), String> {
         let log = self.log(partition)?;
         let ids = Vec::from_iter((0..=random.below(3)).map(|_| self.cluster.next_id()));
         let version = self.version.get();
@@ -98,14 +98,14 @@ impl Application {
         }
     }
 
-    pub fn write(&self, id: Id, write: AtomicWrite, what: &str, random: &mut Random) -> Result<(), String> {
+    pub(crate) fn write(&self, id: Id, write: AtomicWrite, what: &str, random: &mut Random) -> Result<(), String> {
         let store = self.store()?;
         let write = self.output(id, write, random)?;
         self.note_write(id, what, impatiently(random, store.write_async(write)))
     }
 
     /// Completes a write with both results, and sometimes with a row.
-    pub fn output(&self, id: Id, mut write: AtomicWrite, random: &mut Random) -> Result<AtomicWrite, String> {
+    pub(crate) fn output(&self, id: Id, mut write: AtomicWrite, random: &mut Random) -> Result<AtomicWrite, String> {
         for partition in RESULTS {
             let log = self.log(partition)?;
             write.append(&log, self.batch(partition, &log, &[id], random.pick(&[16, 16, 3_000])));
@@ -123,7 +123,7 @@ impl Application {
         Ok(write)
     }
 
-    pub fn note_write(&self, id: Id, what: &str, result: Result<Vec<Range<u64>>, Error>) -> Result<(), String> {
+    pub(crate) fn note_write(&self, id: Id, what: &str, result: Result<Vec<Range<u64>>, Error>) -> Result<(), String> {
         if result.as_ref().is_err_and(|error| !matches!(error.kind(), ErrorKind::Unconfirmed | ErrorKind::Closed)) {
             for partition in RESULTS {
                 self.cluster.oracle().note_refused(partition, id);
@@ -147,7 +147,7 @@ impl Application {
         }
     }
 
-    pub fn write_row(&self, random: &mut Random) -> Result<(), String> {
+    pub(crate) fn write_row(&self, random: &mut Random) -> Result<(), String> {
         let table = self.open_table()?;
         let id = self.cluster.next_id();
         let key = random.below(KEYS.into()) as u8;
@@ -165,7 +165,7 @@ impl Application {
         self.report(format_args!("state.{call}"), result)
     }
 
-    pub fn read_rows(&self) -> Result<Records, String> {
+    pub(crate) fn read_rows(&self) -> Result<Records, String> {
         let started = now();
         let epoch = self.led_epoch(STATE);
         let decode = |rows: BTreeMap<Vec<u8>, Vec<u8>>| {
@@ -181,7 +181,7 @@ impl Application {
     }
 
     /// Reads up to `count` records, from an offset or the log's start. Returns them with the offset to continue from.
-    pub fn read(&self, partition: Partition, from: u64, count: usize) -> Result<(Records, u64), String> {
+    pub(crate) fn read(&self, partition: Partition, from: u64, count: usize) -> Result<(Records, u64), String> {
         let log = self.log(partition)?;
         let epoch = self.led_epoch(partition);
         let acknowledged = self.cluster.oracle().of(partition).end();
@@ -206,7 +206,7 @@ impl Application {
     }
 
     /// Waits until the replicas have everything, which also proves that this node leads.
-    pub fn confirm(&self, partition: Partition) -> Result<(), String> {
+    pub(crate) fn confirm(&self, partition: Partition) -> Result<(), String> {
         let log = self.log(partition)?;
         let latest = self.cluster.oracle().of(partition).epoch;
         self.report(
@@ -222,7 +222,7 @@ impl Application {
     }
 
     /// Takes one turn of a group. Returns whether it has read anything.
-    pub fn consume(
+    pub(crate) fn consume(
         &self,
         group: &str,
         partition: Partition,
@@ -283,7 +283,7 @@ impl Application {
         Ok(true)
     }
 
-    pub fn register(&self, group: &str) -> Result<(), String> {
+    pub(crate) fn register(&self, group: &str) -> Result<(), String> {
         let partitions = self.cluster.metadata.borrow().of(Topic::Jobs);
         let epochs = Vec::from_iter(partitions.iter().map(|partition| self.led_epoch(*partition)));
         // The queue may be an earlier one of this name.
@@ -300,11 +300,11 @@ impl Application {
         Ok(())
     }
 
-    pub fn delete_group(&self, group: &str) -> Result<(), String> {
+    pub(crate) fn delete_group(&self, group: &str) -> Result<(), String> {
         self.report(format_args!("delete_consumer_group({group:?})"), self.store()?.delete_consumer_group(group))
     }
 
-    pub fn trim(&self, partition: Partition, random: &mut Random) -> Result<(), String> {
+    pub(crate) fn trim(&self, partition: Partition, random: &mut Random) -> Result<(), String> {
         let log = self.log(partition)?;
         let offsets = log.offsets();
         let before = offsets.end.min(offsets.start + random.below_u64(12));
@@ -312,7 +312,7 @@ impl Application {
         self.report(format_args!("{partition:?}.trim({before})"), impatiently(random, log.trim_async(before))).map(drop)
     }
 
-    pub fn seal(&self, log: &Log) -> Result<(), String> {
+    pub(crate) fn seal(&self, log: &Log) -> Result<(), String> {
         let sealed = log.engine().seal().wait().map(drop).map_err(Error::from);
         self.report(format_args!("{}[{}].engine().seal()", log.topic(), log.partition()), sealed)
     }

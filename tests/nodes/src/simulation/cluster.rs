@@ -14,14 +14,14 @@ use std::time::Duration;
 use strandline_harness::bucket::SimBucket;
 use strandline_testkit::Random;
 
-pub const DRIVE_BYTES: usize = 64 << 20;
+pub(crate) const DRIVE_BYTES: usize = 64 << 20;
 /// Longer than any timeout or backoff of the product.
-pub const PATIENCE: Duration = Duration::from_secs(400);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(400);
 
 /// The generation of each topic that a node may have. `None` while it is being deleted.
-pub type Generations = BTreeMap<Topic, Option<u32>>;
+pub(crate) type Generations = BTreeMap<Topic, Option<u32>>;
 
-pub struct Machine {
+pub(crate) struct Machine {
     pub drives: Vec<usize>,
     pub bucket: Arc<SimBucket>,
     pub application: Cell<Option<&'static Application>>,
@@ -34,17 +34,17 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn paths(&self) -> Vec<String> {
+    pub(crate) fn paths(&self) -> Vec<String> {
         self.drives.iter().map(|drive| format!("/{drive}/store")).collect()
     }
 
-    pub fn has_good_drives(&self) -> bool {
+    pub(crate) fn has_good_drives(&self) -> bool {
         self.drives
             .iter()
             .all(|drive| with_drive(*drive, |drive| drive.health == Health::Good && drive.foreign_bytes == 0))
     }
 
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.application.get().is_some()
             && !self.is_uninformed.get()
             && self.loss_percent.get() == 0
@@ -52,7 +52,7 @@ impl Machine {
     }
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub configuration: Configuration,
     pub machines: Vec<Machine>,
     pub metadata: RefCell<Metadata>,
@@ -69,7 +69,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(configuration: Configuration, random: &mut Random) -> &'static Cluster {
+    pub(crate) fn new(configuration: Configuration, random: &mut Random) -> &'static Cluster {
         let machine = |_| Machine {
             drives: (0..configuration.drives)
                 .map(|_| mount(DRIVE_BYTES, Duration::from_micros(random.pick(&[20, 100, 500]))))
@@ -96,49 +96,49 @@ impl Cluster {
         }))
     }
 
-    pub fn nodes(&self) -> std::ops::Range<usize> {
+    pub(crate) fn nodes(&self) -> std::ops::Range<usize> {
         0..self.configuration.nodes
     }
 
-    pub fn is_replicated(&self) -> bool {
+    pub(crate) fn is_replicated(&self) -> bool {
         self.configuration.nodes > 1
     }
 
-    pub fn oracle(&self) -> RefMut<'_, Oracle> {
+    pub(crate) fn oracle(&self) -> RefMut<'_, Oracle> {
         self.oracle.borrow_mut()
     }
 
     /// For a change after which less may be deleted.
-    pub fn restrict(&self) -> RefMut<'_, Oracle> {
+    pub(crate) fn restrict(&self) -> RefMut<'_, Oracle> {
         self.oracle().allow_deletions(now());
         self.oracle()
     }
 
-    pub fn next_id(&self) -> Id {
+    pub(crate) fn next_id(&self) -> Id {
         self.last_id.update(|id| id + 1);
         self.last_id.get()
     }
 
-    pub fn snapshot(&self) -> Metadata {
+    pub(crate) fn snapshot(&self) -> Metadata {
         self.metadata.borrow().clone()
     }
 
-    pub fn change(&self) -> RefMut<'_, Metadata> {
+    pub(crate) fn change(&self) -> RefMut<'_, Metadata> {
         let mut metadata = self.metadata.borrow_mut();
         metadata.version += 1;
         metadata
     }
 
-    pub fn leader_of(&self, partition: Partition) -> usize {
+    pub(crate) fn leader_of(&self, partition: Partition) -> usize {
         self.metadata.borrow().partitions[&partition].leader
     }
 
-    pub fn count(&self, name: &str) {
+    pub(crate) fn count(&self, name: &str) {
         *self.counts.borrow_mut().entry(name.to_owned()).or_default() += 1;
     }
 
     /// Counts a fault with each feature that is in use.
-    pub fn note_fault(&self, fault: Fault) {
+    pub(crate) fn note_fault(&self, fault: Fault) {
         let oracle = self.oracle();
         let has_records =
             |topic| oracle.partitions.iter().any(|(partition, history)| partition.topic == topic && history.end() > 0);
@@ -159,13 +159,13 @@ impl Cluster {
         }
     }
 
-    pub fn start(&'static self, node: usize) {
+    pub(crate) fn start(&'static self, node: usize) {
         if self.machines[node].application.get().is_none() {
             self.machines[node].application.set(Some(Application::start(self, node)));
         }
     }
 
-    pub fn kill(&self, node: usize) {
+    pub(crate) fn kill(&self, node: usize) {
         let Some(application) = self.machines[node].application.take() else { return };
         trace!("node {node} ends");
         application.process.kill();
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Closes the node first. It must not take long on drives that work.
-    pub fn stop(&self, node: usize) {
+    pub(crate) fn stop(&self, node: usize) {
         let Some(application) = self.machines[node].application.get() else { return };
         let must_end = self.machines[node].has_good_drives();
         let timeout = if must_end { PATIENCE } else { Duration::from_secs(5) };
@@ -189,7 +189,7 @@ impl Cluster {
     }
 
     /// Starts a call on a node, if that runs.
-    pub fn spawn(&self, node: usize, call: impl FnOnce(&'static Application) -> Result<(), String> + 'static) {
+    pub(crate) fn spawn(&self, node: usize, call: impl FnOnce(&'static Application) -> Result<(), String> + 'static) {
         if let Some(application) = self.machines[node].application.get() {
             let task = application.process.spawn(move || drop(call(application)));
             self.calls.borrow_mut().push((format!("the call that began at {:?} on node {node}", now()), task));
@@ -197,19 +197,19 @@ impl Cluster {
     }
 
     /// Runs a call on a node that has no fault.
-    pub fn run<T: 'static>(&self, node: usize, call: impl FnOnce(&'static Application) -> T + 'static) -> T {
+    pub(crate) fn run<T: 'static>(&self, node: usize, call: impl FnOnce(&'static Application) -> T + 'static) -> T {
         let application = self.machines[node].application.get().expect("it was started");
         finish(application.process, move || call(application))
     }
 
-    pub fn check_calls_ended(&self) -> Result<(), String> {
+    pub(crate) fn check_calls_ended(&self) -> Result<(), String> {
         let mut calls = self.calls.borrow_mut();
         calls.retain(|(_, task)| !task.has_ended());
         calls.first().map_or(Ok(()), |(name, _)| Err(format!("{name} has not ended")))
     }
 }
 
-pub fn finish<T: 'static>(process: Process, call: impl FnOnce() -> T + 'static) -> T {
+pub(crate) fn finish<T: 'static>(process: Process, call: impl FnOnce() -> T + 'static) -> T {
     let started = now();
     process
         .spawn(call)
@@ -218,7 +218,7 @@ pub fn finish<T: 'static>(process: Process, call: impl FnOnce() -> T + 'static) 
 }
 
 /// Repeats an attempt, and fails the rule if it never succeeds.
-pub fn eventually<T>(rule: Rule, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+pub(crate) fn eventually<T>(rule: Rule, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let started = now();
     loop {
         match attempt() {

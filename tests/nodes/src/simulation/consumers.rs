@@ -9,7 +9,7 @@ use std::ops::Range;
 use strandline_embed::{AtomicWrite, Consumer, Error, ErrorKind};
 use strandline_testkit::Random;
 
-pub struct Reader {
+pub(crate) struct Reader {
     consumer: Consumer,
     /// The offset after all that it has delivered or reported as deleted.
     furthest: u64,
@@ -21,7 +21,7 @@ pub struct Reader {
 
 impl Application {
     /// Takes one turn of a group's consumer. Returns whether it has read anything.
-    pub fn run_consumer(
+    pub(crate) fn run_consumer(
         &self,
         group: &str,
         partition: Partition,

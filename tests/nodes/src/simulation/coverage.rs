@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 macro_rules! checks {
     ($($name:ident: $when:literal,)*) => {
         #[derive(Clone, Copy, Debug)]
-        pub enum Check { $($name),* }
+        pub(crate) enum Check { $($name),* }
 
         /// Each check, and the situation that is counted for it.
-        pub const CHECKS: &[(Check, &str)] = &[$((Check::$name, $when)),*];
+        pub(crate) const CHECKS: &[(Check, &str)] = &[$((Check::$name, $when)),*];
     };
 }
 
@@ -64,16 +64,16 @@ checks! {
 static COUNTS: [AtomicU64; CHECKS.len()] = [const { AtomicU64::new(0) }; CHECKS.len()];
 
 impl Check {
-    pub fn note(self) {
+    pub(crate) fn note(self) {
         self.note_if(true);
     }
 
-    pub fn note_if(self, could_fail: bool) {
+    pub(crate) fn note_if(self, could_fail: bool) {
         COUNTS[self as usize].fetch_add(could_fail.into(), Relaxed);
     }
 
     /// In this process, which runs one history.
-    pub fn count(self) -> u64 {
+    pub(crate) fn count(self) -> u64 {
         COUNTS[self as usize].load(Relaxed)
     }
 }

@@ -24,7 +24,7 @@ use strandline_testkit::Random;
 
 const SEGMENT_HEADER_BYTES: u64 = 4_096;
 
-pub enum Backup {
+pub(crate) enum Backup {
     /// An image of a replica's drives and bucket, as a snapshot of its machine would have them.
     Image { drives: Vec<Drive>, objects: Objects, generations: Generations },
     /// The output of `strandline backup` for a single node, with all that was true of it.
@@ -45,7 +45,7 @@ fn run_command(root: &str, arguments: &str) {
 
 impl Application {
     /// Each drive's logs.
-    pub fn all_logs(&self) -> Result<Vec<Log>, String> {
+    pub(crate) fn all_logs(&self) -> Result<Vec<Log>, String> {
         let mut all = Vec::new();
         let listed = self.store()?.with_each_drive(|store, _| -> strandline_embed::Result<()> {
             for (topic, partitions) in store.topics()? {
@@ -104,7 +104,7 @@ impl Cluster {
         self.await_metadata();
     }
 
-    pub fn corrupt(&'static self, node: usize, random: &mut Random) -> Option<()> {
+    pub(crate) fn corrupt(&'static self, node: usize, random: &mut Random) -> Option<()> {
         self.settle();
         let (partition, _) = self.choose(&[Topic::Events, Topic::Jobs], random)?;
         let hits_offsets = !random.one_in(3);
@@ -130,7 +130,7 @@ impl Cluster {
         Some(())
     }
 
-    pub fn back_up(&'static self, node: usize) {
+    pub(crate) fn back_up(&'static self, node: usize) {
         let machine = &self.machines[node];
         if self.is_replicated() {
             let drives = machine.drives.iter().map(|drive| with_drive(*drive, |drive| drive.clone())).collect();
@@ -167,7 +167,7 @@ impl Cluster {
         }
     }
 
-    pub fn restore(&'static self, node: usize, random: &mut Random) -> Option<()> {
+    pub(crate) fn restore(&'static self, node: usize, random: &mut Random) -> Option<()> {
         let machine = &self.machines[node];
         let backup = machine.backup.borrow().clone();
         self.settle();

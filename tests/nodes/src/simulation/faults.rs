@@ -10,7 +10,7 @@ use strandline_harness::bucket::Failure;
 use strandline_testkit::Random;
 
 /// Lets time pass in leaps, after each of which the background work can finish.
-pub fn pass_time(leaps: u32, each: Duration) {
+pub(crate) fn pass_time(leaps: u32, each: Duration) {
     for _ in 0..leaps {
         leap(each);
         sleep(Duration::from_millis(400));
@@ -19,7 +19,7 @@ pub fn pass_time(leaps: u32, each: Duration) {
 
 impl Cluster {
     /// Returns `None` if the fault does not apply.
-    pub fn inject(&'static self, fault: Fault, random: &mut Random) -> Option<()> {
+    pub(crate) fn inject(&'static self, fault: Fault, random: &mut Random) -> Option<()> {
         let node = random.below(self.configuration.nodes);
         let machine = &self.machines[node];
         let drive = random.pick(&machine.drives);
@@ -107,20 +107,20 @@ impl Cluster {
         }
     }
 
-    pub fn cut_power(&self, node: usize) {
+    pub(crate) fn cut_power(&self, node: usize) {
         self.kill(node);
         for drive in &self.machines[node].drives {
             with_drive(*drive, Drive::cut_power);
         }
     }
 
-    pub fn fill(&self, drive: usize, free_bytes: usize) {
+    pub(crate) fn fill(&self, drive: usize, free_bytes: usize) {
         trace!("drive /{drive} has {free_bytes} bytes left");
         self.oracle().was_full = true;
         with_drive(drive, |drive| drive.foreign_bytes += drive.free_bytes().saturating_sub(free_bytes));
     }
 
-    pub fn troubled_node(&self, random: &mut Random) -> usize {
+    pub(crate) fn troubled_node(&self, random: &mut Random) -> usize {
         let mut nodes = Vec::from_iter(self.nodes().filter(|node| !self.machines[*node].is_healthy()));
         if nodes.is_empty() {
             nodes.extend(self.nodes());
@@ -128,7 +128,7 @@ impl Cluster {
         random.pick(&nodes)
     }
 
-    pub fn heal(&'static self, node: usize) {
+    pub(crate) fn heal(&'static self, node: usize) {
         let machine = &self.machines[node];
         if !machine.is_healthy() {
             trace!("the faults of node {node} end");
@@ -165,7 +165,7 @@ impl Cluster {
         Some(())
     }
 
-    pub fn move_leaders(&self, partitions: impl IntoIterator<Item = Partition>, node: usize) {
+    pub(crate) fn move_leaders(&self, partitions: impl IntoIterator<Item = Partition>, node: usize) {
         let metadata = &mut *self.change();
         let partitions = Vec::from_iter(partitions);
         trace!("node {node} is elected for {partitions:?} in epoch {}", metadata.version);
@@ -174,7 +174,7 @@ impl Cluster {
         }
     }
 
-    pub fn evict(&self, node: usize) {
+    pub(crate) fn evict(&self, node: usize) {
         trace!("node {node} leaves the in-sync sets");
         for assignment in self.change().partitions.values_mut() {
             assignment.evict(node);
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// Starts to take the replicas back that have caught up. Fails unless all are in sync already.
-    pub fn readmit(&'static self) -> Result<(), String> {
+    pub(crate) fn readmit(&'static self) -> Result<(), String> {
         let mut result = Ok(());
         for (partition, assignment) in self.snapshot().partitions {
             for node in self.nodes().filter(|node| !assignment.can_elect(*node)) {

@@ -11,7 +11,7 @@ use strandline_testkit::Random;
 const FREE_BYTES: usize = 1_600 << 10;
 
 impl Cluster {
-    pub fn flood(&'static self, node: usize, random: &mut Random) -> Option<()> {
+    pub(crate) fn flood(&'static self, node: usize, random: &mut Random) -> Option<()> {
         self.settle();
         let topic = if self.snapshot().of(Topic::Jobs).is_empty() { Topic::Events } else { Topic::Jobs };
         let (partition, _) = self.choose(&[topic], random)?;

@@ -17,7 +17,7 @@ use strandline_sweeper::node::Defect;
 use strandline_testkit::Random;
 
 /// A violation ends the process.
-pub fn run(case: Case, is_quiet: bool) -> io::Result<()> {
+pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     trace::start(!is_quiet);
     std::panic::set_hook(Box::new(|panic| Rule::Panic.fail(panic)));
     if let Some(defect) = case.defect {
@@ -84,7 +84,7 @@ impl Cluster {
         self.register_groups();
     }
 
-    pub fn add_group(&self, topic: Topic) -> String {
+    pub(crate) fn add_group(&self, topic: Topic) -> String {
         let name = format!("group{}", self.next_id());
         self.metadata.borrow_mut().groups.insert(name.clone(), topic);
         name
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// A partition of these topics, and a node that mostly is its leader.
-    pub fn choose(&self, topics: &[Topic], random: &mut Random) -> Option<(Partition, usize)> {
+    pub(crate) fn choose(&self, topics: &[Topic], random: &mut Random) -> Option<(Partition, usize)> {
         let all = Vec::from_iter(topics.iter().flat_map(|topic| self.metadata.borrow().of(*topic)));
         let partition = *all.get(random.below(all.len().max(1)))?;
         let mut nodes = Vec::from_iter(self.oracle().of(partition).leaders.iter().copied());
@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     /// Returns `None` if the step does not apply.
-    pub fn take_step(&'static self, action: Action, mut random: Random) -> Option<()> {
+    pub(crate) fn take_step(&'static self, action: Action, mut random: Random) -> Option<()> {
         match action {
             Action::RegisterGroup => {
                 let (_, node) = self.choose(&[Topic::Jobs], &mut random)?;

@@ -4,7 +4,7 @@ use super::oracle::{Limits, PROCESSOR, Partition, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub epoch: u64,
     pub leader: usize,
     /// The replicas that can be elected.
@@ -14,15 +14,15 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    pub fn awaited(&self) -> Vec<u64> {
+    pub(crate) fn awaited(&self) -> Vec<u64> {
         self.in_sync.iter().chain(self.joining.keys()).map(|node| *node as u64).collect()
     }
 
-    pub fn can_elect(&self, node: usize) -> bool {
+    pub(crate) fn can_elect(&self, node: usize) -> bool {
         self.leader == node || self.in_sync.contains(&node)
     }
 
-    pub fn elect(&mut self, node: usize, epoch: u64) {
+    pub(crate) fn elect(&mut self, node: usize, epoch: u64) {
         self.in_sync.insert(self.leader);
         self.in_sync.remove(&node);
         self.joining.clear();
@@ -30,14 +30,14 @@ impl Assignment {
         self.epoch = epoch;
     }
 
-    pub fn evict(&mut self, node: usize) {
+    pub(crate) fn evict(&mut self, node: usize) {
         self.in_sync.remove(&node);
         self.joining.remove(&node);
     }
 }
 
 #[derive(Clone, Default)]
-pub struct Metadata {
+pub(crate) struct Metadata {
     /// Rises with each change, and serves as the epoch of an election.
     pub version: u64,
     pub partitions: BTreeMap<Partition, Assignment>,
@@ -49,7 +49,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// Replaces any topic of that name. The new one gets the leader of the others.
-    pub fn create(&mut self, topic: Topic, partitions: u32, nodes: usize) {
+    pub(crate) fn create(&mut self, topic: Topic, partitions: u32, nodes: usize) {
         let generation = self.of(topic).first().map_or(0, |old| old.generation + 1);
         let leader = self.partitions.values().next().map_or(0, |other| other.leader);
         let in_sync = BTreeSet::from_iter((0..nodes).filter(|node| *node != leader));
@@ -61,7 +61,13 @@ impl Metadata {
     }
 
     /// Makes the leader wait for a replica that has caught up, and returns the version of that change.
-    pub fn begin_joining(&mut self, partition: Partition, epoch: u64, node: usize, has_caught_up: bool) -> Option<u64> {
+    pub(crate) fn begin_joining(
+        &mut self,
+        partition: Partition,
+        epoch: u64,
+        node: usize,
+        has_caught_up: bool,
+    ) -> Option<u64> {
         let assignment =
             self.partitions.get_mut(&partition).filter(|own| own.epoch == epoch && !own.can_elect(node))?;
         if !has_caught_up {
@@ -72,7 +78,7 @@ impl Metadata {
         Some(self.version)
     }
 
-    pub fn end_joining(&mut self, partition: Partition, version: u64, node: usize, is_confirmed: bool) {
+    pub(crate) fn end_joining(&mut self, partition: Partition, version: u64, node: usize, is_confirmed: bool) {
         if let Some(assignment) = self.partitions.get_mut(&partition)
             && assignment.joining.get(&node) == Some(&version)
         {
@@ -83,11 +89,11 @@ impl Metadata {
         }
     }
 
-    pub fn of(&self, topic: Topic) -> Vec<Partition> {
+    pub(crate) fn of(&self, topic: Topic) -> Vec<Partition> {
         self.partitions.keys().filter(|partition| partition.topic == topic).copied().collect()
     }
 
-    pub fn groups_of(&self, topic: Topic) -> Vec<String> {
+    pub(crate) fn groups_of(&self, topic: Topic) -> Vec<String> {
         let mut names =
             Vec::from_iter(self.groups.iter().filter(|(_, own)| **own == topic).map(|(name, _)| name.clone()));
         if topic == Topic::Jobs {

@@ -101,7 +101,7 @@ fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
     Err(case.command()?.arg0("strandline-nodes").env(QUIET, if is_quiet { "1" } else { "0" }).exec())
 }
 
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run { histories, first, keep_going, drill } => {
             campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going, drill)

@@ -9,7 +9,7 @@ const FETCH_WAIT: Duration = Duration::from_millis(300);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Application {
-    pub fn start_fetching(&'static self) {
+    pub(crate) fn start_fetching(&'static self) {
         for leader in self.cluster.nodes().filter(|other| *other != self.node) {
             for lane in 0..self.cluster.configuration.lanes {
                 self.process.spawn(move || self.keep_fetching(leader, lane));

@@ -6,13 +6,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// The group that turns jobs into results with atomic writes.
-pub const PROCESSOR: &str = "processor";
+pub(crate) const PROCESSOR: &str = "processor";
 
 /// An upper bound of the headers and padding of one record.
 const OVERHEAD_BYTES: u64 = 8 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Rule {
+pub(crate) enum Rule {
     /// A record that was acknowledged or read stays at its offset.
     LostRecord,
     /// A record was appended to its partition, once, by a call that was not refused.
@@ -60,14 +60,14 @@ pub enum Rule {
 
 impl Rule {
     /// Ends the history.
-    pub fn fail(self, what: impl fmt::Display) -> ! {
+    pub(crate) fn fail(self, what: impl fmt::Display) -> ! {
         eprintln!("{self:?}: {:.2000}", what.to_string());
         std::process::exit(1)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// Limited by age and size.
     Events,
     /// A queue.
@@ -79,13 +79,13 @@ pub enum Topic {
 }
 
 impl Topic {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         ["events", "jobs", "results", "state"][self as usize]
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Partition {
+pub(crate) struct Partition {
     pub topic: Topic,
     /// Rises when the topic is recreated.
     pub generation: u32,
@@ -98,21 +98,21 @@ impl fmt::Debug for Partition {
     }
 }
 
-pub const RESULTS: [Partition; 2] = [
+pub(crate) const RESULTS: [Partition; 2] = [
     Partition { topic: Topic::Results, generation: 0, index: 0 },
     Partition { topic: Topic::Results, generation: 0, index: 1 },
 ];
-pub const STATE: Partition = Partition { topic: Topic::State, generation: 0, index: 0 };
+pub(crate) const STATE: Partition = Partition { topic: Topic::State, generation: 0, index: 0 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     pub age: Option<Duration>,
     pub bytes: Option<u64>,
 }
 
 /// Identifies a value, or both parts of an atomic write.
-pub type Id = u64;
-pub type Records = BTreeMap<u64, Id>;
+pub(crate) type Id = u64;
+pub(crate) type Records = BTreeMap<u64, Id>;
 
 #[derive(Clone)]
 struct Sent {
@@ -123,7 +123,7 @@ struct Sent {
 }
 
 #[derive(Clone, Default)]
-pub struct Group {
+pub(crate) struct Group {
     /// Whether it is certain to hold the partition, and whether its removal has begun.
     holds: bool,
     pub is_removed: bool,
@@ -134,18 +134,18 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn attempt(&mut self, offset: u64) {
+    pub(crate) fn attempt(&mut self, offset: u64) {
         self.attempted = self.attempted.max(offset);
     }
 
-    pub fn acknowledge(&mut self, offset: u64) {
+    pub(crate) fn acknowledge(&mut self, offset: u64) {
         self.holds = true;
         self.acknowledged = self.acknowledged.max(offset);
     }
 }
 
 #[derive(Clone, Default)]
-pub struct History {
+pub(crate) struct History {
     sent: BTreeMap<Id, Sent>,
     /// The records that were acknowledged, or read on any node.
     pub known: Records,
@@ -161,24 +161,24 @@ pub struct History {
 }
 
 impl History {
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.known.last_key_value().map_or(0, |(offset, _)| offset + 1)
     }
 
-    pub fn group(&mut self, name: &str) -> &mut Group {
+    pub(crate) fn group(&mut self, name: &str) -> &mut Group {
         self.groups.entry(name.to_owned()).or_default()
     }
 
-    pub fn bytes_of(&self, records: &Records) -> u64 {
+    pub(crate) fn bytes_of(&self, records: &Records) -> u64 {
         records.values().map(|id| self.sent[id].bytes).sum()
     }
 
-    pub fn release(&mut self, before: u64) {
+    pub(crate) fn release(&mut self, before: u64) {
         self.released = self.released.max(before);
     }
 
     /// Checks that a consumer may pass these offsets without a word, when the log starts at `start`.
-    pub fn check_unskipped(&mut self, name: &str, offsets: Range<u64>, start: u64) {
+    pub(crate) fn check_unskipped(&mut self, name: &str, offsets: Range<u64>, start: u64) {
         let Group { attempted, acknowledged, is_removed, .. } = *self.group(name);
         // A group without a commit begins at the log's start.
         let begins_at = if acknowledged == 0 || is_removed { start } else { 0 };
@@ -209,14 +209,14 @@ impl History {
 
 /// A change to a table's key. Until it is acknowledged, it may take effect at any time.
 #[derive(Clone)]
-pub struct RowWrite {
+pub(crate) struct RowWrite {
     pub key: u8,
     pub value: Option<Id>,
     pub during: Range<Duration>,
 }
 
 #[derive(Clone, Default)]
-pub struct Oracle {
+pub(crate) struct Oracle {
     pub partitions: BTreeMap<Partition, History>,
     /// The limits on events that each node may be enforcing.
     pub limits: [Vec<Limits>; 3],
@@ -232,12 +232,12 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    pub fn of(&mut self, partition: Partition) -> &mut History {
+    pub(crate) fn of(&mut self, partition: Partition) -> &mut History {
         self.partitions.entry(partition).or_default()
     }
 
     /// Notes what may be deleted by now. Call it before any change that allows less.
-    pub fn allow_deletions(&mut self, now: Duration) {
+    pub(crate) fn allow_deletions(&mut self, now: Duration) {
         for (partition, history) in &mut self.partitions {
             if partition.topic == Topic::Jobs {
                 history.release_consumed();
@@ -250,7 +250,7 @@ impl Oracle {
     }
 
     /// Consumers then repeat their input. Their groups still hold the queues.
-    pub fn lose_commits(&mut self) {
+    pub(crate) fn lose_commits(&mut self) {
         self.may_tear.extend(self.inputs.keys());
         for group in self.partitions.values_mut().flat_map(|history| history.groups.values_mut()) {
             group.acknowledged = 0;
@@ -259,23 +259,23 @@ impl Oracle {
         self.commit_losses += 1;
     }
 
-    pub fn note_sent(&mut self, partition: Partition, id: Id, bytes: u64, at: Duration) {
+    pub(crate) fn note_sent(&mut self, partition: Partition, id: Id, bytes: u64, at: Duration) {
         self.of(partition).sent.insert(id, Sent { at, bytes, offset: None, may_expire: false });
     }
 
     /// The group was at `position`, and has found these offsets.
-    pub fn note_input(&mut self, id: Id, partition: Partition, position: u64, offsets: Range<u64>) {
+    pub(crate) fn note_input(&mut self, id: Id, partition: Partition, position: u64, offsets: Range<u64>) {
         self.of(partition).missed.extend(position..offsets.start);
         self.inputs.insert(id, (partition, offsets));
     }
 
-    pub fn note_refused(&mut self, partition: Partition, id: Id) {
+    pub(crate) fn note_refused(&mut self, partition: Partition, id: Id) {
         if let Some(Sent { offset: Some(offset), .. }) = self.of(partition).sent.remove(&id) {
             Rule::ForeignRecord.fail(format!("{id} was refused, and is at {offset} of {partition:?}"));
         }
     }
 
-    pub fn note_record(&mut self, partition: Partition, offset: u64, id: Id) {
+    pub(crate) fn note_record(&mut self, partition: Partition, offset: u64, id: Id) {
         let history = self.of(partition);
         if let Some(old) = history.known.insert(offset, id)
             && old != id
@@ -287,7 +287,7 @@ impl Oracle {
         }
     }
 
-    pub fn check_start(&mut self, partition: Partition, start: u64, now: Duration) {
+    pub(crate) fn check_start(&mut self, partition: Partition, start: u64, now: Duration) {
         self.allow_deletions(now);
         let history = self.of(partition);
         for (offset, id) in history.known.range(history.released.min(start)..start) {
@@ -299,7 +299,7 @@ impl Oracle {
     }
 
     /// Checks what a read of these offsets has returned.
-    pub fn check_read(&mut self, partition: Partition, offsets: Range<u64>, records: &Records) {
+    pub(crate) fn check_read(&mut self, partition: Partition, offsets: Range<u64>, records: &Records) {
         for (offset, id) in records {
             self.note_record(partition, *offset, *id);
         }
@@ -311,7 +311,7 @@ impl Oracle {
     }
 
     /// Checks a value that a leader has read, starting `at` this time.
-    pub fn check_row(&self, key: u8, value: Option<Id>, at: Duration) {
+    pub(crate) fn check_row(&self, key: u8, value: Option<Id>, at: Duration) {
         let writes = || self.rows.values().filter(|write| write.key == key);
         let latest = writes().filter(|write| write.during.end < at).map(|write| write.during.start).max();
         let is_possible = writes().any(|write| write.value == value && Some(write.during.end) >= latest);
@@ -321,7 +321,7 @@ impl Oracle {
     }
 
     /// Checks the offsets, once nothing is in flight. A consumer commits past deleted records by itself.
-    pub fn check_commits(&mut self, partition: Partition, commits: &BTreeMap<String, Option<u64>>, start: u64) {
+    pub(crate) fn check_commits(&mut self, partition: Partition, commits: &BTreeMap<String, Option<u64>>, start: u64) {
         for (name, offset) in commits {
             let Group { attempted, acknowledged, .. } = *self.of(partition).group(name);
             if offset.unwrap_or(0) < acknowledged {
@@ -336,7 +336,7 @@ impl Oracle {
     }
 
     /// Checks all atomic writes, once the results were read and nothing is in flight.
-    pub fn check_writes(&mut self, processed: &BTreeMap<Partition, u64>) {
+    pub(crate) fn check_writes(&mut self, processed: &BTreeMap<Partition, u64>) {
         let [first, second] = RESULTS.map(|partition| BTreeSet::from_iter(self.of(partition).known.values().copied()));
         for (partition, committed) in processed {
             let history = &self.partitions[partition];

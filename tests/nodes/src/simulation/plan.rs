@@ -3,12 +3,12 @@
 use std::time::Duration;
 use strandline_testkit::Random;
 
-pub const STEPS: usize = 200;
-pub const FEATURES: [&str; 8] =
+pub(crate) const STEPS: usize = 200;
+pub(crate) const FEATURES: [&str; 8] =
     ["1 drive", "3 drives", "tiering", "encryption", "tables", "queues", "atomic", "replicas"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     Restart,
     Kill,
     PowerCut,
@@ -25,7 +25,7 @@ pub enum Fault {
     IdleWeek,
 }
 
-pub const FAULTS: [Fault; 14] = {
+pub(crate) const FAULTS: [Fault; 14] = {
     use Fault::*;
     [
         Restart,
@@ -46,7 +46,7 @@ pub const FAULTS: [Fault; 14] = {
 };
 
 #[derive(Debug)]
-pub struct Configuration {
+pub(crate) struct Configuration {
     pub nodes: usize,
     pub drives: usize,
     pub shards: usize,
@@ -63,7 +63,7 @@ pub struct Configuration {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Append,
     AppendAtomically,
     Process,
@@ -87,13 +87,13 @@ pub enum Action {
 
 /// Its own seed draws its details, so that they stay when other steps are left out.
 #[derive(Clone, Copy)]
-pub struct Step {
+pub(crate) struct Step {
     pub action: Action,
     pub seed: u64,
     pub pause: Duration,
 }
 
-pub fn draw(seed: u64) -> (Configuration, Vec<Step>) {
+pub(crate) fn draw(seed: u64) -> (Configuration, Vec<Step>) {
     let random = &mut Random::salted(seed, 1);
     let nodes = random.pick(&[1, 3]);
     let drives = random.pick(&[1, 1, 3]);

@@ -49,7 +49,7 @@ scenarios! {
 }
 
 /// A failure ends the process.
-pub fn run(name: Option<String>, seed: u64) -> io::Result<()> {
+pub(crate) fn run(name: Option<String>, seed: u64) -> io::Result<()> {
     let Some(name) = name else {
         for (name, _) in SCENARIOS {
             println!("{name}");

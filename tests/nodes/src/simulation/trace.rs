@@ -14,13 +14,13 @@ macro_rules! trace {
 }
 
 /// The line is formatted either way, so that the heap has the same layout.
-pub fn print(text: Arguments<'_>) {
+pub(crate) fn print(text: Arguments<'_>) {
     let line = format!("{:.4} {text}\n", now().as_secs_f64());
     eprint!("{}", if IS_ON.load(Relaxed) { line.as_str() } else { "" });
 }
 
 /// The subscriber is installed either way, since a log line's fields may read the clock.
-pub fn start(is_on: bool) {
+pub(crate) fn start(is_on: bool) {
     IS_ON.store(is_on, Relaxed);
     tracing::subscriber::set_global_default(Printer).expect("it is the first");
 }

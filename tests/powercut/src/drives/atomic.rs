@@ -14,7 +14,7 @@ use strandline_testkit::Random;
 const WRITES: u64 = 150;
 
 /// Opens the node. Once the drives are formatted, any one of them is enough to find the others.
-pub fn open(drives: &[&Drive]) -> Outcome<Strandline> {
+pub(crate) fn open(drives: &[&Drive]) -> Outcome<Strandline> {
     let builder = Strandline::builder(drives[0].root()).options(|options| options.journal_bytes(512 << 10));
     let builder = builder.configure(|config| {
         config.segment_bytes = 256 << 10;
@@ -26,7 +26,7 @@ pub fn open(drives: &[&Drive]) -> Outcome<Strandline> {
 }
 
 /// Runs all writers, and returns the moments at which the power can be cut.
-pub fn write_all(drives: &[Drive], transfers: &Transfers, writes: u64) -> Outcome<Vec<Snapshot<Acknowledged>>> {
+pub(crate) fn write_all(drives: &[Drive], transfers: &Transfers, writes: u64) -> Outcome<Vec<Snapshot<Acknowledged>>> {
     let ledger = Mutex::new(Acknowledged::default());
     let write = |writer: usize| {
         (1..=writes).try_for_each(|number| transfers.write(writer, number).map(|()| lock(&ledger)[writer] = number))
@@ -40,7 +40,7 @@ pub fn write_all(drives: &[Drive], transfers: &Transfers, writes: u64) -> Outcom
 }
 
 /// Mounts the drives as a cut leaves them, and returns what was acknowledged by then.
-pub fn load_cut(
+pub(crate) fn load_cut(
     options: &Options,
     drives: &mut [Drive],
     cutters: &mut [Cutter<'_>],
@@ -57,7 +57,7 @@ pub fn load_cut(
     Ok(snapshot.ledger)
 }
 
-pub fn run(options: &Options) -> Outcome {
+pub(crate) fn run(options: &Options) -> Outcome {
     let mut drives = recording_drives(options)?;
     let store = open(&Vec::from_iter(&drives))?;
     let transfers = Transfers::open(&store)?;

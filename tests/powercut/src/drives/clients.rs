@@ -22,19 +22,19 @@ use std::time::{Duration, Instant};
 use strandline_testkit::kafka::Client;
 
 /// Partitions per topic. Partition `n` of the first topic is on drive `n % 3`.
-pub const PARTITIONS: usize = 6;
-pub const TOPIC: &str = "events";
+pub(crate) const PARTITIONS: usize = 6;
+pub(crate) const TOPIC: &str = "events";
 const GROUP: &str = "readers";
 
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     pub partitions: [Progress; PARTITIONS],
     /// Whether each topic exists. One that is being created or deleted has no entry.
     pub topics: BTreeMap<String, bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub acknowledged: i64,
     pub committed: i64,
     pub errors: u64,
@@ -46,7 +46,7 @@ fn name<T: From<StrBytes>>(text: &'static str) -> T {
     StrBytes::from_static_str(text).into()
 }
 
-pub fn connect(address: SocketAddr) -> Outcome<Client> {
+pub(crate) fn connect(address: SocketAddr) -> Outcome<Client> {
     let client = Client::connect(address)?;
     client.stream.set_read_timeout(Some(Duration::from_secs(20)))?;
     Ok(client)
@@ -102,7 +102,7 @@ fn commit(client: &mut Client, partition: usize, offset: i64) -> Outcome<bool> {
 }
 
 /// The group's committed offset, or `None` if the broker returns an error.
-pub fn committed(client: &mut Client, partition: usize) -> Outcome<Option<i64>> {
+pub(crate) fn committed(client: &mut Client, partition: usize) -> Outcome<Option<i64>> {
     let topic =
         OffsetFetchRequestTopic::default().with_name(name(TOPIC)).with_partition_indexes(vec![partition as i32]);
     let response =
@@ -163,7 +163,7 @@ fn work(address: SocketAddr, partition: usize, ledger: &Mutex<Ledger>, stops: &A
 }
 
 /// Runs a client for each partition until `meanwhile` returns.
-pub fn during(address: SocketAddr, ledger: &Mutex<Ledger>, meanwhile: impl FnOnce() -> Outcome) -> Outcome {
+pub(crate) fn during(address: SocketAddr, ledger: &Mutex<Ledger>, meanwhile: impl FnOnce() -> Outcome) -> Outcome {
     let stops = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let clients = Vec::from_iter(
@@ -175,7 +175,7 @@ pub fn during(address: SocketAddr, ledger: &Mutex<Ledger>, meanwhile: impl FnOnc
     })
 }
 
-pub fn check_topics(client: &mut Client, ledger: &Ledger) -> Outcome {
+pub(crate) fn check_topics(client: &mut Client, ledger: &Ledger) -> Outcome {
     let topics = client.request(9, &MetadataRequest::default().with_topics(None))?.topics;
     let listed = topics.iter().filter(|topic| !topic.is_internal);
     let listed = BTreeMap::from_iter(
@@ -189,7 +189,7 @@ pub fn check_topics(client: &mut Client, ledger: &Ledger) -> Outcome {
 }
 
 /// Checks a broker whose drives are all online.
-pub fn check(address: SocketAddr, ledger: &Ledger) -> Outcome {
+pub(crate) fn check(address: SocketAddr, ledger: &Ledger) -> Outcome {
     let client = &mut connect(address)?;
     check_topics(client, ledger)?;
     for (partition, own) in ledger.partitions.iter().enumerate().filter(|_| ledger.topics.contains_key(TOPIC)) {

@@ -12,13 +12,13 @@ use std::time::Duration;
 use strandline_testkit::Random;
 
 /// A snapshot of what was acknowledged, with each disk's event count at that time.
-pub struct Snapshot<L = Ledger> {
+pub(crate) struct Snapshot<L = Ledger> {
     pub ledger: L,
     pub positions: Vec<usize>,
 }
 
 /// Three drives that record their writes.
-pub fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
+pub(crate) fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
     let drives = (0..3).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
     for drive in &drives {
         rustix::fs::syncfs(std::fs::File::open(drive.point())?)?;
@@ -27,7 +27,7 @@ pub fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
     Ok(drives)
 }
 
-pub fn run(options: &Options) -> Outcome {
+pub(crate) fn run(options: &Options) -> Outcome {
     if options.cuts == 0 {
         return Ok(());
     }
@@ -97,7 +97,7 @@ fn workload(options: &Options, drives: &[Drive]) -> Outcome<Vec<(&'static str, V
 }
 
 /// Runs `work`, and takes a snapshot whenever the disks have advanced.
-pub fn sample<L: Clone>(
+pub(crate) fn sample<L: Clone>(
     drives: &[Drive],
     ledger: &Mutex<L>,
     work: impl FnOnce() -> Outcome + Send,

@@ -21,7 +21,7 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 
 /// Each drive has its own FUSE server, so that it can hang alone. The field order is the required drop order.
-pub struct Drive {
+pub(crate) struct Drive {
     pub mounted: Option<Mounted>,
     pub disk: SharedDisk,
     number: u64,
@@ -32,7 +32,7 @@ pub struct Drive {
 }
 
 impl Drive {
-    pub fn new(fs: FileSystem) -> Outcome<Drive> {
+    pub(crate) fn new(fs: FileSystem) -> Outcome<Drive> {
         let temp_dir = tempfile::tempdir()?;
         ["served", "mounted"].iter().try_for_each(|name| std::fs::create_dir(temp_dir.path().join(name)))?;
         let mut server = DiskServer::start(&temp_dir.path().join("served"))?;
@@ -42,22 +42,22 @@ impl Drive {
         drive.mount().map(|()| drive)
     }
 
-    pub fn point(&self) -> PathBuf {
+    pub(crate) fn point(&self) -> PathBuf {
         self.temp_dir.path().join("mounted")
     }
 
-    pub fn root(&self) -> PathBuf {
+    pub(crate) fn root(&self) -> PathBuf {
         self.point().join("data")
     }
 
-    pub fn mount(&mut self) -> Outcome {
+    pub(crate) fn mount(&mut self) -> Outcome {
         self.mounted = None;
         self.mounted = Some(Device::attach(&self.file)?.mount(self.fs, &self.point())?);
         Ok(())
     }
 
     /// Mounts a disk image from a power cut.
-    pub fn load(&mut self, image: Image) -> Outcome {
+    pub(crate) fn load(&mut self, image: Image) -> Outcome {
         self.mounted = None;
         self.server.stop_serving(self.number);
         (self.number, self.file, self.disk) = self.server.start_serving(Disk::new(image));
@@ -66,7 +66,7 @@ impl Drive {
 }
 
 /// A broker process, killed on drop.
-pub struct Broker {
+pub(crate) struct Broker {
     _process: ChildGuard,
     pub address: SocketAddr,
     http: SocketAddr,
@@ -79,7 +79,7 @@ fn command(options: &Options, program: &str) -> Command {
 }
 
 impl Broker {
-    pub fn start(options: &Options, drives: &[Drive]) -> Outcome<Broker> {
+    pub(crate) fn start(options: &Options, drives: &[Drive]) -> Outcome<Broker> {
         let mut command = command(options, "strandline-broker");
         for flag in ["--listen", "--admin-listen", "--http-listen"] {
             command.args([flag, "127.0.0.1:0"]);
@@ -102,7 +102,7 @@ impl Broker {
     }
 
     /// The response to `GET /health`.
-    pub fn health(&self) -> String {
+    pub(crate) fn health(&self) -> String {
         let get = || {
             let mut stream = TcpStream::connect(self.http)?;
             stream.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
@@ -113,12 +113,12 @@ impl Broker {
         get().unwrap_or_else(|error| error.to_string())
     }
 
-    pub fn has_no_problem(&self) -> bool {
+    pub(crate) fn has_no_problem(&self) -> bool {
         self.health().trim_end().ends_with(r#"{"is_well":true}"#)
     }
 }
 
-pub fn cli(options: &Options, drive: &Drive, words: &[&str]) -> Outcome {
+pub(crate) fn cli(options: &Options, drive: &Drive, words: &[&str]) -> Outcome {
     let output = command(options, "strandline").arg("--root").arg(drive.root()).args(words).output()?;
     let printed = [output.stdout, output.stderr].concat();
     if output.status.success() {

@@ -30,7 +30,7 @@ fn with_context(error: Error, context: &str) -> Error {
 
 /// Arguments of `drives`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// The directory with the `strandline` and `strandline-broker` programs.
     #[arg(long, default_value = "target/release")]
     programs: PathBuf,
@@ -57,7 +57,7 @@ pub struct Options {
     lying_drive: bool,
 }
 
-pub fn run(options: &Options) -> Result<bool, RunError> {
+pub(crate) fn run(options: &Options) -> Result<bool, RunError> {
     let result = match options {
         Options { replicated: true, .. } => replicated::run(options),
         Options { atomic: true, .. } => atomic::run(options),

@@ -19,7 +19,7 @@ enum Fault {
     MissingAtStart,
 }
 
-pub fn run(options: &Options) -> Outcome {
+pub(crate) fn run(options: &Options) -> Outcome {
     let all = [Fault::Errors, Fault::Hung, Fault::Full, Fault::MissingAtStart];
     // The first drive is special: it stores the consumer groups, and breaks ties between drives.
     for (count, victim, faults) in [(3, 0, &all[..]), (3, 2, &all), (1, 0, &all[..1])] {
@@ -41,7 +41,13 @@ pub fn run(options: &Options) -> Outcome {
 }
 
 /// Creates or deletes a topic.
-pub fn change_topic(options: &Options, drive: &Drive, ledger: &Mutex<Ledger>, name: &str, exists: bool) -> Outcome {
+pub(crate) fn change_topic(
+    options: &Options,
+    drive: &Drive,
+    ledger: &Mutex<Ledger>,
+    name: &str,
+    exists: bool,
+) -> Outcome {
     lock(ledger).topics.remove(name);
     let partitions = format!("--partitions={PARTITIONS}");
     cli(

@@ -74,7 +74,7 @@ fn check(led: &Transfers, copied: &Transfers, acknowledged: &Acknowledged) -> Ou
     Ok(stored)
 }
 
-pub fn run(options: &Options) -> Outcome {
+pub(crate) fn run(options: &Options) -> Outcome {
     let mut drives = recording_drives(options)?;
     let snapshots = with_pair(&drives, 0, 1, |led, _| {
         led.add_input()?;

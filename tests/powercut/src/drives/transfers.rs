@@ -10,13 +10,13 @@ use strandline_testkit::Random;
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The number of writers. The last one makes ordinary appends instead of atomic writes.
-pub const WRITERS: usize = 5;
+pub(crate) const WRITERS: usize = 5;
 const LOGS: usize = 6;
 
 /// How many writes of each writer were acknowledged.
-pub type Acknowledged = [u64; WRITERS];
+pub(crate) type Acknowledged = [u64; WRITERS];
 
-pub struct Transfers {
+pub(crate) struct Transfers {
     store: Strandline,
     pub logs: Vec<Log>,
     table: Table,
@@ -38,18 +38,18 @@ fn value(writer: usize, number: u64) -> String {
 }
 
 impl Transfers {
-    pub fn open(store: &Strandline) -> Outcome<Transfers> {
+    pub(crate) fn open(store: &Strandline) -> Outcome<Transfers> {
         let logs = store.create_topic("transfers", LOGS as u32, &Policy::default())?;
         Ok(Transfers { table: store.table("rows")?, logs, store: store.clone() })
     }
 
     #[allow(dead_code, reason = "only the power cuts replicate")]
-    pub fn partitions(&self) -> Vec<Log> {
+    pub(crate) fn partitions(&self) -> Vec<Log> {
         self.logs.iter().cloned().chain([self.table.log()]).collect()
     }
 
     /// Keeps the commits below the ends of their logs. A restore or a new epoch would otherwise move them back.
-    pub fn add_input(&self) -> Outcome {
+    pub(crate) fn add_input(&self) -> Outcome {
         for log in &self.logs {
             let mut input = log.batch();
             (0..200).try_for_each(|_| input.push(&Record::default()))?;
@@ -59,7 +59,7 @@ impl Transfers {
     }
 
     /// Performs a writer's write `number`, counting from 1.
-    pub fn write(&self, writer: usize, number: u64) -> strandline_embed::Result<()> {
+    pub(crate) fn write(&self, writer: usize, number: u64) -> strandline_embed::Result<()> {
         let value = value(writer, number);
         let mut write = AtomicWrite::default();
         for log in logs_of(writer, number).into_iter().map(|log| &self.logs[log]) {
@@ -78,7 +78,7 @@ impl Transfers {
     }
 
     /// Returns how many writes of each writer are stored.
-    pub fn check(&self, acknowledged: &Acknowledged) -> Outcome<Acknowledged> {
+    pub(crate) fn check(&self, acknowledged: &Acknowledged) -> Outcome<Acknowledged> {
         let mut found = BTreeMap::<(usize, u64), Vec<usize>>::new();
         for (index, log) in self.logs.iter().enumerate() {
             let mut last = Acknowledged::default();
@@ -128,7 +128,7 @@ impl Transfers {
 
 /// Tries to append to each available log while a drive is offline. Such an append must not take the offset of an
 /// unfinished atomic write's batch. Returns how many logs refused.
-pub fn disturb(store: &Strandline) -> usize {
+pub(crate) fn disturb(store: &Strandline) -> usize {
     let logs = (0..LOGS as u32).filter_map(|partition| store.existing_log("transfers", partition).ok());
     logs.filter(|log| log.engine().is_available() && log.append("meanwhile").is_err()).count()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     Read,
     Write,
     /// A write that is durable before it completes.
@@ -30,7 +30,7 @@ pub enum Kind {
     Change,
 }
 
-pub const KINDS: [Kind; 15] = [
+pub(crate) const KINDS: [Kind; 15] = [
     Kind::Read,
     Kind::Write,
     Kind::DurableWrite,
@@ -49,7 +49,7 @@ pub const KINDS: [Kind; 15] = [
 ];
 
 /// The number of operations of each kind.
-pub type Counts = [u64; KINDS.len()];
+pub(crate) type Counts = [u64; KINDS.len()];
 
 impl Kind {
     /// Whether an operation of this kind changes or syncs something.
@@ -70,12 +70,12 @@ impl Kind {
     }
 
     /// The kind's index in [`Counts`].
-    pub fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         self as usize
     }
 
     /// The failure modes that apply to this kind, each with its useful repetitions.
-    pub fn failure_modes(self) -> Vec<(FailureMode, Repeat)> {
+    pub(crate) fn failure_modes(self) -> Vec<(FailureMode, Repeat)> {
         let errnos: &[Errno] = match self {
             Kind::Read | Kind::Open | Kind::List => &[Errno::IO, Errno::INTR, Errno::AGAIN, Errno::CANCELED],
             Kind::Change => &[Errno::IO, Errno::NOSPC, Errno::ROFS],
@@ -109,7 +109,7 @@ impl Kind {
 
 /// How an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailureMode {
+pub(crate) enum FailureMode {
     /// It has no effect and returns this error.
     Errno(Errno),
     /// It takes effect but returns EIO.
@@ -127,11 +127,11 @@ pub enum FailureMode {
 }
 
 /// The duration of an injected delay.
-pub const DELAY: Duration = Duration::from_millis(200);
+pub(crate) const DELAY: Duration = Duration::from_millis(200);
 
 /// How often a fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub(crate) enum Repeat {
     Once,
     /// On every matching operation from the first failure on.
     Forever,
@@ -143,7 +143,7 @@ const ERRNOS: [Errno; 8] =
 
 /// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub(crate) struct Fault {
     pub kind: Kind,
     /// Which operation of that kind fails, counting from 1.
     pub k: u64,
@@ -153,7 +153,7 @@ pub struct Fault {
 
 impl Fault {
     /// Whether the store must hide this fault from callers: a delay, or a single short or interrupted transfer.
-    pub fn is_harmless(&self) -> bool {
+    pub(crate) fn is_harmless(&self) -> bool {
         match self.failure {
             FailureMode::Delay => true,
             FailureMode::Short | FailureMode::Errno(Errno::INTR | Errno::AGAIN) => {
@@ -174,7 +174,7 @@ impl fmt::Display for Fault {
 
 /// Counts operations and fails the chosen ones.
 #[derive(Clone, Debug, Default)]
-pub struct Faults {
+pub(crate) struct Faults {
     armed: Option<Fault>,
     counts: Counts,
     fired: Fired,
@@ -182,7 +182,7 @@ pub struct Faults {
 
 /// The effect of an armed fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Fired {
+pub(crate) struct Fired {
     /// How often it fired.
     pub times: u64,
     /// The first operation that it affected.
@@ -191,25 +191,25 @@ pub struct Fired {
 
 impl Faults {
     /// Resets the counts and arms `fault`.
-    pub fn arm(&mut self, fault: Option<Fault>) {
+    pub(crate) fn arm(&mut self, fault: Option<Fault>) {
         *self = Faults { armed: fault, ..Faults::default() };
     }
 
     /// Disarms the fault and keeps the counts.
-    pub fn disarm(&mut self) {
+    pub(crate) fn disarm(&mut self) {
         self.armed = None;
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.counts
     }
 
-    pub fn fired(&self) -> &Fired {
+    pub(crate) fn fired(&self) -> &Fired {
         &self.fired
     }
 
     /// Counts an operation on `path`, and returns how it should fail, if at all.
-    pub fn next(&mut self, kind: Kind, path: impl FnOnce() -> String) -> Option<FailureMode> {
+    pub(crate) fn next(&mut self, kind: Kind, path: impl FnOnce() -> String) -> Option<FailureMode> {
         self.counts[kind.index()] += 1;
         if kind.changes() {
             self.counts[Kind::Change.index()] += 1;

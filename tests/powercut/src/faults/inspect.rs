@@ -11,7 +11,7 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 const EXTRA_BATCHES: usize = 2;
 
 /// Checks every log, and then appends to it.
-pub fn check_all(job: &Job, models: &[Model], closes: bool) -> JobResult {
+pub(crate) fn check_all(job: &Job, models: &[Model], closes: bool) -> JobResult {
     let mut session = Session::new(job, models);
     session.strict = true;
     if !session.open() {

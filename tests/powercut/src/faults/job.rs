@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// A job, passed to the child in a file. Its clock counts how often the fault has fired.
-pub type Job = crate::job::Job<Task>;
+pub(crate) type Job = crate::job::Job<Task>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Task {
+pub(crate) enum Task {
     /// Creates a store with data in every log.
     Create,
     /// Runs the script with a fault armed.
@@ -40,7 +40,7 @@ pub enum Task {
 
 /// The result of a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct JobResult {
+pub(crate) struct JobResult {
     /// The expected contents of the logs after the job.
     pub models: Vec<Model>,
     pub violations: Vec<Broken>,
@@ -60,7 +60,7 @@ pub struct JobResult {
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Runs the job in `file` and saves its result.
-pub fn run_job(file: &Path) -> Result<(), RunError> {
+pub(crate) fn run_job(file: &Path) -> Result<(), RunError> {
     std::panic::set_hook(Box::new(|panic| lock(&PANICS).push(panic.to_string())));
     let job: Job = load(file).map_err(system("reading a job"))?;
     let mut result = match &job.task {

@@ -15,7 +15,7 @@ const IDLE: usize = LOGS - 1;
 const IDLE_TIME: Duration = Duration::from_millis(40);
 
 /// Creates a store with data in every log.
-pub fn create(job: &Job) -> JobResult {
+pub(crate) fn create(job: &Job) -> JobResult {
     let models: Vec<Model> = (0..LOGS).map(|log| Model::new(LONG + log)).collect();
     let mut session = Session::new(job, &models);
     session.strict = true;
@@ -31,7 +31,7 @@ pub fn create(job: &Job) -> JobResult {
 }
 
 /// Runs the script.
-pub fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) -> JobResult {
+pub(crate) fn load(job: &Job, models: &[Model], (once, drops): (bool, bool), end: End) -> JobResult {
     let mut session = Session::new(job, models);
     let unclean = if drops { Shutdown::Lost } else { Shutdown::Killed };
     if session.open() {

@@ -2,20 +2,20 @@
 //! and fails the k-th one of a kind while the store runs a script. The fault is then lifted, another process opens the
 //! store, and all acknowledged data must be present.
 
-pub mod fault;
+pub(crate) mod fault;
 mod inspect;
 mod job;
 mod load;
-pub mod model;
+pub(crate) mod model;
 mod options;
 mod plan;
 mod report;
 mod run;
-pub mod served;
+pub(crate) mod served;
 mod session;
-pub mod tree;
+pub(crate) mod tree;
 
-pub use options::Options;
+pub(crate) use options::Options;
 
 use crate::controls::{expected_violations, judge};
 use crate::error::{RunError, system};
@@ -27,7 +27,7 @@ use strandline_tests::tiers::controls::Tier;
 use strandline_tests::tiers::promise::Promise;
 
 /// Runs the cases, and returns whether the test passed.
-pub fn run(options: &Options) -> Result<bool, RunError> {
+pub(crate) fn run(options: &Options) -> Result<bool, RunError> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, report::FILE_SYSTEM));
     let options = &Options { seed: Some(seed), ..options.clone() };
     let report =
@@ -45,13 +45,13 @@ pub fn run(options: &Options) -> Result<bool, RunError> {
 }
 
 /// Runs the cases of a negative control. Returns the violated guarantees and the number of cases run.
-pub fn broken(options: &Options, interrupt: Interrupt) -> Result<(BTreeSet<Promise>, u64), RunError> {
+pub(crate) fn broken(options: &Options, interrupt: Interrupt) -> Result<(BTreeSet<Promise>, u64), RunError> {
     let report = run::Run::new(options, interrupt)?.run()?;
     let cases = report.cases();
     Ok((report.broken, cases))
 }
 
 /// The entry point of a child process.
-pub fn run_job(file: &Path) -> Result<(), RunError> {
+pub(crate) fn run_job(file: &Path) -> Result<(), RunError> {
     job::run_job(file)
 }

@@ -33,7 +33,7 @@ enum Existence {
 
 /// How the store was shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shutdown {
+pub(crate) enum Shutdown {
     /// The store was closed cleanly.
     Closed,
     /// The process was killed, and the page cache survived.
@@ -44,7 +44,7 @@ pub enum Shutdown {
 
 /// The expected state of one log. Batch numbers keep increasing when the log is deleted and recreated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Model {
+pub(crate) struct Model {
     /// The log index, which determines the contents of its batches.
     log: usize,
     exists: Existence,
@@ -60,12 +60,12 @@ pub struct Model {
 
 impl Model {
     /// Models a log that does not exist yet.
-    pub fn new(log: usize) -> Model {
+    pub(crate) fn new(log: usize) -> Model {
         Model { log, exists: Existence::No, start: (0, 0), seen: 0, cut: None, next: 0, batches: BTreeMap::new() }
     }
 
     /// The log index, which determines the contents of its batches.
-    pub fn log(&self) -> usize {
+    pub(crate) fn log(&self) -> usize {
         self.log
     }
 
@@ -74,7 +74,7 @@ impl Model {
     }
 
     /// The end offsets of the durable batches, in order.
-    pub fn durable_ends(&self) -> Vec<u64> {
+    pub(crate) fn durable_ends(&self) -> Vec<u64> {
         let ends = self.batches.iter().filter_map(|(number, state)| match state {
             BatchState::Durable(first) => Some(self.end_of(*number, *first)),
             _ => None,
@@ -83,26 +83,26 @@ impl Model {
     }
 
     /// The number of durable batches.
-    pub fn durable_count(&self) -> u64 {
+    pub(crate) fn durable_count(&self) -> u64 {
         self.durable_ends().len() as u64
     }
 
     /// Records that the log was created or found.
-    pub fn created(&mut self) {
+    pub(crate) fn created(&mut self) {
         if self.cut != Some(0) {
             self.exists = Existence::Yes;
         }
     }
 
     /// Records an attempt to create the log whose outcome is unknown.
-    pub fn maybe_created(&mut self) {
+    pub(crate) fn maybe_created(&mut self) {
         if self.exists == Existence::No {
             self.exists = Existence::Maybe;
         }
     }
 
     /// Records that a batch is about to be submitted, and returns its number.
-    pub fn append(&mut self) -> u64 {
+    pub(crate) fn append(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
         self.batches.insert(number, BatchState::Maybe(None));
@@ -110,13 +110,13 @@ impl Model {
     }
 
     /// Like [`Model::append`], with a given number, which must exceed all earlier ones.
-    pub fn append_as(&mut self, number: u64) {
+    pub(crate) fn append_as(&mut self, number: u64) {
         self.next = number + 1;
         self.batches.insert(number, BatchState::Maybe(None));
     }
 
     /// Records an acknowledgement during a fault, when earlier batches that were not durable may still be lost.
-    pub fn appended_during_fault(&mut self, number: u64, first: u64, level: Level) {
+    pub(crate) fn appended_during_fault(&mut self, number: u64, first: u64, level: Level) {
         let state = if level == Level::Durable {
             BatchState::Durable(first)
         } else {
@@ -127,7 +127,7 @@ impl Model {
     }
 
     /// Records an acknowledgement. A durable batch makes all earlier batches durable.
-    pub fn appended(&mut self, number: u64, first: u64, level: Level) {
+    pub(crate) fn appended(&mut self, number: u64, first: u64, level: Level) {
         let state = if level == Level::Durable {
             BatchState::Durable(first)
         } else {
@@ -144,12 +144,12 @@ impl Model {
     }
 
     /// Records that an append was rejected without effect.
-    pub fn rejected(&mut self, number: u64) {
+    pub(crate) fn rejected(&mut self, number: u64) {
         self.batches.insert(number, BatchState::Absent);
     }
 
     /// Records a trim to `to`, which may or may not have been acknowledged.
-    pub fn trimmed(&mut self, to: u64, acknowledged: bool) {
+    pub(crate) fn trimmed(&mut self, to: u64, acknowledged: bool) {
         self.start.1 = self.start.1.max(to);
         if acknowledged {
             self.start.0 = self.start.0.max(to);
@@ -157,7 +157,7 @@ impl Model {
     }
 
     /// Records a truncation to `end`, which may or may not have been acknowledged. No appends may be in flight.
-    pub fn truncated(&mut self, end: u64, acknowledged: bool) {
+    pub(crate) fn truncated(&mut self, end: u64, acknowledged: bool) {
         self.seen = self.seen.min(end);
         if !acknowledged {
             self.cut = Some(self.cut.map_or(end, |cut| cut.min(end)));
@@ -180,7 +180,7 @@ impl Model {
     }
 
     /// Records a deletion of the log, which may or may not have been acknowledged.
-    pub fn deleted(&mut self, acknowledged: bool) {
+    pub(crate) fn deleted(&mut self, acknowledged: bool) {
         self.seen = 0;
         if acknowledged {
             (self.exists, self.start) = (Existence::No, (0, 0));
@@ -197,7 +197,7 @@ impl Model {
     }
 
     /// Records that the store was shut down.
-    pub fn shut_down(&mut self, how: Shutdown) {
+    pub(crate) fn shut_down(&mut self, how: Shutdown) {
         self.cut = None;
         self.update_batches(|state| match (state, how) {
             (BatchState::Volatile(first, _) | BatchState::InPageCache(first), Shutdown::Closed) => {
@@ -216,12 +216,12 @@ impl Model {
     }
 
     /// Records a read up to `end`. Those records must survive.
-    pub fn read_to(&mut self, end: u64) {
+    pub(crate) fn read_to(&mut self, end: u64) {
         self.seen = self.seen.max(end);
     }
 
     /// The number, first offset and end of each batch that may be present at a known offset, in order.
-    pub fn positions(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
+    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = (u64, u64, u64)> + '_ {
         self.batches.iter().filter_map(|(number, state)| match state {
             BatchState::Durable(first)
             | BatchState::Volatile(first, _)
@@ -232,7 +232,7 @@ impl Model {
     }
 
     /// Forgets the batches that must be absent. If one is found later, it counts as never appended.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         let (log, start) = (self.log, self.start.0);
         self.batches.retain(|number, state| match state {
             BatchState::Durable(first)
@@ -245,12 +245,12 @@ impl Model {
     }
 
     /// Whether an unacknowledged truncation may already have cleared the data at `offset`.
-    pub fn may_be_cleared(&self, offset: u64) -> bool {
+    pub(crate) fn may_be_cleared(&self, offset: u64) -> bool {
         self.cut.is_some_and(|cut| offset >= cut)
     }
 
     /// Records that a reader saw `found`, which must survive from now on.
-    pub fn observed(&mut self, found: &LogContents) {
+    pub(crate) fn observed(&mut self, found: &LogContents) {
         let cut = self.cut.unwrap_or(u64::MAX);
         self.seen = self.seen.max(found.end.min(cut));
         for held in found.batches.iter().filter(|held| held.end <= cut) {
@@ -259,7 +259,7 @@ impl Model {
     }
 
     /// Resets the model to `found`, the log's complete contents after an open without faults.
-    pub fn reset_to(&mut self, found: Option<&LogContents>) {
+    pub(crate) fn reset_to(&mut self, found: Option<&LogContents>) {
         self.update_batches(|_| BatchState::Absent);
         match found {
             None => (self.exists, self.seen, self.start) = (Existence::No, 0, (0, 0)),
@@ -271,7 +271,7 @@ impl Model {
     }
 
     /// Checks `found` against the model.
-    pub fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
+    pub(crate) fn allows(&self, found: Option<&LogContents>) -> Result<(), Broken> {
         match (self.exists, found) {
             (Existence::Yes, None) => lost("it is not there".to_owned()),
             (_, None) => Ok(()),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// Options of `faults`.
 #[derive(Clone, Debug, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Number of cases.
     #[arg(long, default_value_t = 200)]
     pub cases: u64,

@@ -7,7 +7,7 @@ use strandline_testkit::Random;
 
 /// How the script ends before the store is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum End {
+pub(crate) enum End {
     /// The store is closed cleanly.
     Close,
     /// The process exits with appends in flight.
@@ -19,7 +19,7 @@ pub enum End {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Case {
+pub(crate) struct Case {
     pub number: u64,
     /// The index of the store configuration.
     pub config: usize,
@@ -29,7 +29,7 @@ pub struct Case {
 
 /// The cases of one seed.
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     seed: u64,
     /// For each configuration, the number of operations of each kind that a fault may target.
     counts: Vec<Counts>,
@@ -39,7 +39,7 @@ pub struct Plan {
 impl Plan {
     /// `observed` holds each configuration's minimum operation counts. The last eighth of the operations is not
     /// targeted, because a run may not reach it. Kinds that never occur are skipped.
-    pub fn new(seed: u64, observed: &[Counts]) -> Plan {
+    pub(crate) fn new(seed: u64, observed: &[Counts]) -> Plan {
         let counts: Vec<Counts> = observed.iter().map(|counts| counts.map(|count| count - count.div_ceil(8))).collect();
         let occurs = |kind: &Kind| counts.iter().any(|counts| counts[kind.index()] > 0);
         let of = |kind: Kind| kind.failure_modes().into_iter().map(move |(failure, times)| (kind, failure, times));
@@ -52,7 +52,7 @@ impl Plan {
     }
 
     /// Returns case `number`. Cases are distinct until every operation has been targeted.
-    pub fn case(&self, number: u64) -> Case {
+    pub(crate) fn case(&self, number: u64) -> Case {
         let (index, round) = (number as usize % self.failure_modes.len(), number / self.failure_modes.len() as u64);
         let (kind, failure, times) = self.failure_modes[index];
         let mut random = Random::salted(self.seed, 1_000 + index as u64);

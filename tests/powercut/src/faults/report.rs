@@ -13,15 +13,15 @@ use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
 
 /// The tier and file system names in the `--record` file.
-pub const TIER: &str = "t5-below";
-pub const FILE_SYSTEM: &str = "fuse";
+pub(crate) const TIER: &str = "t5-below";
+pub(crate) const FILE_SYSTEM: &str = "fuse";
 
 /// The share of faults that must fire. A fault that never fires tests nothing.
 const FIRED_PERCENT_MIN: u64 = 90;
 
 /// Totals over a set of cases.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Sums {
+pub(crate) struct Sums {
     pub cases: u64,
     /// Faults that fired at least once.
     pub fired: u64,
@@ -38,7 +38,7 @@ pub struct Sums {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     seed: u64,
     sabotage: Option<Defect>,
     kernel: String,
@@ -67,7 +67,7 @@ impl Sums {
 }
 
 impl Report {
-    pub fn new(seed: u64, sabotage: Option<Defect>) -> Report {
+    pub(crate) fn new(seed: u64, sabotage: Option<Defect>) -> Report {
         let Host { kernel, commit, .. } = Host::probe(FILE_SYSTEM);
         let (kinds, total) = (BTreeMap::new(), Sums::default());
         let (violations, broken, unfired) = (Vec::new(), BTreeSet::new(), Vec::new());
@@ -75,17 +75,17 @@ impl Report {
     }
 
     /// The number of cases run.
-    pub fn cases(&self) -> u64 {
+    pub(crate) fn cases(&self) -> u64 {
         self.total.cases
     }
 
     /// Sets the run's duration.
-    pub fn took(&mut self, ms: u64) {
+    pub(crate) fn took(&mut self, ms: u64) {
         self.took_ms = ms;
     }
 
     /// Adds the result of one case.
-    pub fn add(&mut self, case: &Case, fired: u64, result: &JobResult, checked: u64) {
+    pub(crate) fn add(&mut self, case: &Case, fired: u64, result: &JobResult, checked: u64) {
         let violations = u64::from(!result.violations.is_empty());
         let JobResult { calls, refused, .. } = *result;
         let crashes = u64::from(case.end != End::Close);
@@ -98,7 +98,7 @@ impl Report {
     }
 
     /// The run's entry for the `--record` file.
-    pub fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> Run {
         let host =
             Host { kernel: self.kernel.clone(), file_system: FILE_SYSTEM.to_owned(), commit: self.commit.clone() };
         Run {
@@ -111,7 +111,7 @@ impl Report {
     }
 
     /// Succeeds if there was no violation and enough faults fired.
-    pub fn verdict(&self) -> Result<(), String> {
+    pub(crate) fn verdict(&self) -> Result<(), String> {
         let Sums { cases, fired, .. } = self.total;
         match self.violations.len() {
             0 if fired * 100 < cases * FIRED_PERCENT_MIN || cases == 0 => {

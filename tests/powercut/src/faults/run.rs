@@ -39,7 +39,7 @@ const CONFIGS: [(Io, Sync); 7] = [
 const DRY_RUNS: usize = 3;
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
-pub struct Run<'a> {
+pub(crate) struct Run<'a> {
     options: &'a Options,
     interrupt: Interrupt,
     report: Report,
@@ -64,7 +64,7 @@ struct JobOutput {
 
 impl<'a> Run<'a> {
     /// Mounts the file system in a temporary directory. Fails without FUSE or permission to mount.
-    pub fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, RunError> {
+    pub(crate) fn new(options: &'a Options, interrupt: Interrupt) -> Result<Run<'a>, RunError> {
         let temp_dir = fuse::temp_dir().map_err(system("a temporary directory"))?;
         let point = temp_dir.path().join("mounted");
         std::fs::create_dir(&point).map_err(system("a directory to mount at"))?;
@@ -74,7 +74,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the requested cases. Violations are part of the report, not errors.
-    pub fn run(mut self) -> Result<Report, RunError> {
+    pub(crate) fn run(mut self) -> Result<Report, RunError> {
         let since = Instant::now();
         let mut bases = Vec::new();
         let mut counts = Vec::new();

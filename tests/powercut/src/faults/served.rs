@@ -18,7 +18,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The largest FUSE write request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
@@ -34,7 +34,7 @@ const BLOCK: usize = 4096;
 
 /// The mounted file system, unmounted on drop.
 #[derive(Debug)]
-pub struct FaultServer {
+pub(crate) struct FaultServer {
     shared: Arc<Mutex<FsState>>,
     // Unmounts on drop.
     _fuse: Fuse,
@@ -54,7 +54,7 @@ struct FsState {
 
 impl FaultServer {
     /// Mounts at `point`. Fails without FUSE or permission to mount.
-    pub fn start(point: &Path) -> io::Result<FaultServer> {
+    pub(crate) fn start(point: &Path) -> io::Result<FaultServer> {
         let shared = FsState {
             tree: Tree::default(),
             lookups: BTreeMap::new(),
@@ -68,7 +68,7 @@ impl FaultServer {
     }
 
     /// Serves `tree` with `fault` armed. The clock's event count is the number of times that the fault has fired.
-    pub fn start_serving(&self, tree: Tree, fault: Option<Fault>, clock: Option<Clock>) {
+    pub(crate) fn start_serving(&self, tree: Tree, fault: Option<Fault>, clock: Option<Clock>) {
         let mut shared = lock(&self.shared);
         shared.faults.arm(fault);
         (shared.tree, shared.clock) = (tree, clock);
@@ -77,27 +77,27 @@ impl FaultServer {
     }
 
     /// Disarms the fault.
-    pub fn disarm(&self) {
+    pub(crate) fn disarm(&self) {
         lock(&self.shared).faults.disarm();
     }
 
     /// Arms a fault on the current tree, replacing any earlier fault.
-    pub fn arm(&self, fault: Fault) {
+    pub(crate) fn arm(&self, fault: Fault) {
         lock(&self.shared).faults.arm(Some(fault));
     }
 
     /// How often the most recently armed fault has fired.
-    pub fn times_fired(&self) -> u64 {
+    pub(crate) fn times_fired(&self) -> u64 {
         lock(&self.shared).faults.fired().times
     }
 
     /// The number of files and directories, and the total file size.
-    pub fn extent(&self) -> (u64, u64) {
+    pub(crate) fn extent(&self) -> (u64, u64) {
         lock(&self.shared).tree.extent()
     }
 
     /// Removes the tree and returns it. Writes that are still in flight are lost.
-    pub fn stop_serving(&self) -> (Tree, Counts, Fired) {
+    pub(crate) fn stop_serving(&self) -> (Tree, Counts, Fired) {
         let mut shared = lock(&self.shared);
         shared.generation += 1;
         let tree = std::mem::take(&mut shared.tree);

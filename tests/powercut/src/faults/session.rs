@@ -21,7 +21,7 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 const ERRORS_KEPT: usize = 6;
 
 /// A store in use.
-pub struct Session<'a> {
+pub(crate) struct Session<'a> {
     job: &'a Job,
     clock: Option<Clock>,
     store: Option<Store>,
@@ -33,7 +33,7 @@ pub struct Session<'a> {
 }
 
 /// Appends in flight, with their batch numbers.
-pub type Waiting = Vec<(u64, Appending)>;
+pub(crate) type Waiting = Vec<(u64, Appending)>;
 
 /// Buffered configurations keep no spare files, so deleted segments are truncated and unlinked instead of recycled.
 fn config(job: &Job) -> Config {
@@ -46,19 +46,19 @@ fn config(job: &Job) -> Config {
 
 impl<'a> Session<'a> {
     /// Starts a session with these expected contents. Does not open the store.
-    pub fn new(job: &'a Job, models: &[Model]) -> Session<'a> {
+    pub(crate) fn new(job: &'a Job, models: &[Model]) -> Session<'a> {
         let result = JobResult { models: models.to_vec(), ..JobResult::default() };
         let logs = models.iter().map(|_| None).collect();
         Session { job, clock: Clock::open(&job.clock).ok(), store: None, logs, strict: false, result }
     }
 
     /// How often the fault has fired.
-    pub fn times_fired(&self) -> u64 {
+    pub(crate) fn times_fired(&self) -> u64 {
         self.clock.as_ref().and_then(|clock| clock.read().ok()).map_or(0, |time| time.events)
     }
 
     /// Records a violation that no fault excuses.
-    pub fn violated(&mut self, broken: Broken) {
+    pub(crate) fn violated(&mut self, broken: Broken) {
         self.result.violations.push(broken);
     }
 
@@ -67,7 +67,7 @@ impl<'a> Session<'a> {
     }
 
     /// Counts a call, and returns its value or records its error.
-    pub fn record_call<T, E: Display>(&mut self, doing: &str, result: Result<T, E>) -> Option<T> {
+    pub(crate) fn record_call<T, E: Display>(&mut self, doing: &str, result: Result<T, E>) -> Option<T> {
         self.result.calls += 1;
         let error = match result {
             Ok(result) => return Some(result),
@@ -85,21 +85,21 @@ impl<'a> Session<'a> {
     }
 
     /// The open store.
-    pub fn store(&self) -> Option<&Store> {
+    pub(crate) fn store(&self) -> Option<&Store> {
         self.store.as_ref()
     }
 
     /// The log, if it is open.
-    pub fn log(&self, which: usize) -> Option<Log> {
+    pub(crate) fn log(&self, which: usize) -> Option<Log> {
         self.logs[which].clone()
     }
 
-    pub fn model(&mut self, which: usize) -> &mut Model {
+    pub(crate) fn model(&mut self, which: usize) -> &mut Model {
         &mut self.result.models[which]
     }
 
     /// Opens the store but not its logs. Returns false on failure.
-    pub fn open(&mut self) -> bool {
+    pub(crate) fn open(&mut self) -> bool {
         let opened = Store::open(self.job.shape.options(config(self.job)));
         self.store = self.record_call("opening", opened);
         // If the disk fails during an open, unreadable data counts as damaged until the next open.
@@ -113,7 +113,7 @@ impl<'a> Session<'a> {
     }
 
     /// Opens or creates a log.
-    pub fn open_log(&mut self, which: usize) {
+    pub(crate) fn open_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let opened = store.log(&content::topic(which), RangeNumber::default());
         self.logs[which] = self.record_call("opening a log", opened);
@@ -124,14 +124,14 @@ impl<'a> Session<'a> {
     }
 
     /// Opens a log if it exists.
-    pub fn find_log(&mut self, which: usize) {
+    pub(crate) fn find_log(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let found = store.find(&content::topic(which), RangeNumber::default());
         self.logs[which] = self.record_call("finding a log", found).flatten();
     }
 
     /// Closes the store. If that fails, the shutdown counts as `otherwise`.
-    pub fn close(&mut self, otherwise: Shutdown) {
+    pub(crate) fn close(&mut self, otherwise: Shutdown) {
         let Some(store) = self.store.take() else { return };
         self.logs.iter_mut().for_each(|log| *log = None);
         let closed = self.record_call("closing", store.close());
@@ -139,7 +139,7 @@ impl<'a> Session<'a> {
     }
 
     /// Abandons the store without closing it, because the process is about to exit.
-    pub fn leave(&mut self, how: Shutdown) {
+    pub(crate) fn leave(&mut self, how: Shutdown) {
         std::mem::forget(self.store.take());
         self.shut_down(how);
     }
@@ -149,7 +149,7 @@ impl<'a> Session<'a> {
     }
 
     /// Submits batches without waiting.
-    pub fn start(&mut self, which: usize, batches: usize, level: Level) -> Waiting {
+    pub(crate) fn start(&mut self, which: usize, batches: usize, level: Level) -> Waiting {
         let Some(log) = self.log(which) else { return Waiting::new() };
         let mut waiting = Waiting::new();
         for _ in 0..batches {
@@ -164,7 +164,7 @@ impl<'a> Session<'a> {
     }
 
     /// Waits for submitted batches, and returns how many were acknowledged.
-    pub fn finish(&mut self, which: usize, waiting: Waiting) -> usize {
+    pub(crate) fn finish(&mut self, which: usize, waiting: Waiting) -> usize {
         let mut acknowledged = 0;
         for (number, appending) in waiting {
             let result = appending.wait();
@@ -183,13 +183,13 @@ impl<'a> Session<'a> {
     }
 
     /// Appends batches, and returns how many were acknowledged.
-    pub fn append(&mut self, which: usize, batches: usize, level: Level) -> usize {
+    pub(crate) fn append(&mut self, which: usize, batches: usize, level: Level) -> usize {
         let waiting = self.start(which, batches, level);
         self.finish(which, waiting)
     }
 
     /// Reads a log and compares it with its model.
-    pub fn read(&mut self, which: usize) -> Option<LogContents> {
+    pub(crate) fn read(&mut self, which: usize) -> Option<LogContents> {
         let log = self.log(which)?;
         let read = check::read(&log, LONG + which);
         let wrong = matches!(
@@ -209,14 +209,14 @@ impl<'a> Session<'a> {
     }
 
     /// Seals the active segment.
-    pub fn seal(&mut self, which: usize) {
+    pub(crate) fn seal(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let sealed = log.seal().wait();
         self.record_call("a seal", sealed);
     }
 
     /// Merges a log's sealed segments into one, keeping every record.
-    pub fn merge(&mut self, which: usize) {
+    pub(crate) fn merge(&mut self, which: usize) {
         let Some(store) = self.store.take() else { return };
         let log = LogId { topic: content::topic(which), partition: RangeNumber::default() };
         if let Some((compacting, info)) = self.record_call("beginning to compact", store.compacting(&log)) {
@@ -236,7 +236,7 @@ impl<'a> Session<'a> {
     }
 
     /// Drops the last batches.
-    pub fn truncate(&mut self, which: usize, batches: usize) {
+    pub(crate) fn truncate(&mut self, which: usize, batches: usize) {
         let (Some(log), ends) = (self.log(which), self.model(which).durable_ends()) else { return };
         let Some(end) = ends.iter().rev().nth(batches).copied() else { return };
         let truncated = log.truncate_to(Offset(end)).wait();
@@ -248,7 +248,7 @@ impl<'a> Session<'a> {
     }
 
     /// Trims the oldest batches.
-    pub fn trim(&mut self, which: usize, batches: usize) {
+    pub(crate) fn trim(&mut self, which: usize, batches: usize) {
         let (Some(log), ends) = (self.log(which), self.model(which).durable_ends()) else { return };
         let Some(start) = ends.get(batches).copied() else { return };
         let trimmed = log.trim(Offset(start)).wait();
@@ -260,7 +260,7 @@ impl<'a> Session<'a> {
     }
 
     /// Deletes the oldest segment, unless it is the only one.
-    pub fn delete_oldest(&mut self, which: usize) {
+    pub(crate) fn delete_oldest(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let stats = log.stats().wait();
         let Some(info) = self.record_call("statistics", stats) else { return };
@@ -271,7 +271,7 @@ impl<'a> Session<'a> {
     }
 
     /// Deletes the log.
-    pub fn delete(&mut self, which: usize) {
+    pub(crate) fn delete(&mut self, which: usize) {
         let Some(store) = &self.store else { return };
         let deleted = store.delete_log(&content::topic(which), RangeNumber::default());
         let deleted = self.record_call("the deletion of a log", deleted);
@@ -280,7 +280,7 @@ impl<'a> Session<'a> {
     }
 
     /// Verifies the log's data on disk.
-    pub fn verify(&mut self, which: usize) {
+    pub(crate) fn verify(&mut self, which: usize) {
         let Some(log) = self.log(which) else { return };
         let verified = log.verify(None).wait();
         let corruption =

@@ -9,20 +9,20 @@ use strandline_testkit::Random;
 const BLOCK: usize = 4096;
 
 /// The node number of the root directory.
-pub const ROOT: u64 = 0;
+pub(crate) const ROOT: u64 = 0;
 
 type Names = BTreeMap<OsString, u64>;
 
 /// Node numbers are never reused.
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub(crate) struct Tree {
     nodes: BTreeMap<u64, Node>,
     next: u64,
 }
 
 /// A file or a directory.
 #[derive(Clone, Debug)]
-pub enum Node {
+pub(crate) enum Node {
     File(Content),
     Directory {
         /// The current entries.
@@ -34,7 +34,7 @@ pub enum Node {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Content {
+pub(crate) struct Content {
     /// The bytes that reads return.
     pub now: Vec<u8>,
     /// The bytes that survive a power cut.
@@ -43,13 +43,13 @@ pub struct Content {
 
 /// How much unsynced state a power cut loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub(crate) enum Loss {
     All,
     /// A random part: all directory changes or none, and each file block independently.
     Some,
 }
 
-pub type FsResult<T> = Result<T, Errno>;
+pub(crate) type FsResult<T> = Result<T, Errno>;
 
 impl Default for Tree {
     fn default() -> Tree {
@@ -83,7 +83,7 @@ impl Content {
 }
 
 impl Tree {
-    pub fn node(&self, number: u64) -> FsResult<&Node> {
+    pub(crate) fn node(&self, number: u64) -> FsResult<&Node> {
         self.nodes.get(&number).ok_or(Errno::NOENT)
     }
 
@@ -111,17 +111,17 @@ impl Tree {
     }
 
     /// Looks up a name in a directory.
-    pub fn find(&self, directory: u64, name: &OsStr) -> FsResult<u64> {
+    pub(crate) fn find(&self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.names(directory)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
     /// The entries of a directory, in name order.
-    pub fn list(&self, directory: u64) -> FsResult<Vec<(OsString, u64)>> {
+    pub(crate) fn list(&self, directory: u64) -> FsResult<Vec<(OsString, u64)>> {
         Ok(self.names(directory)?.iter().map(|(name, number)| (name.clone(), *number)).collect())
     }
 
     /// A node's path below the root, for messages.
-    pub fn path(&self, number: u64) -> String {
+    pub(crate) fn path(&self, number: u64) -> String {
         let name_in = |parent: u64| {
             let names = self.names(parent).ok()?;
             names.iter().find_map(|(name, of)| (*of == number).then(|| name.to_string_lossy().into_owned()))
@@ -137,11 +137,11 @@ impl Tree {
     }
 
     /// Creates an empty file.
-    pub fn create(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
+    pub(crate) fn create(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.add(directory, name, Node::File(Content::default()))
     }
 
-    pub fn create_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
+    pub(crate) fn create_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<u64> {
         self.add(directory, name, Node::Directory { now: Names::new(), durable: Names::new(), parent: directory })
     }
 
@@ -158,14 +158,14 @@ impl Tree {
     }
 
     /// Removes a file's name. Open handles keep working.
-    pub fn unlink(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
+    pub(crate) fn unlink(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
         self.file(self.find(directory, name)?)?;
         self.names_mut(directory)?.remove(name);
         Ok(())
     }
 
     /// Removes an empty directory.
-    pub fn remove_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
+    pub(crate) fn remove_directory(&mut self, directory: u64, name: &OsStr) -> FsResult<()> {
         if !self.names(self.find(directory, name)?)?.is_empty() {
             return Err(Errno::NOTEMPTY);
         }
@@ -174,7 +174,7 @@ impl Tree {
     }
 
     /// Renames an entry, and replaces an existing target unless `exclusive` is set.
-    pub fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), exclusive: bool) -> FsResult<()> {
+    pub(crate) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), exclusive: bool) -> FsResult<()> {
         let number = self.find(from.0, from.1)?;
         match self.find(to.0, to.1) {
             Ok(_) if exclusive => return Err(Errno::EXIST),
@@ -193,14 +193,14 @@ impl Tree {
     }
 
     /// Returns fewer than `length` bytes at the end of the file.
-    pub fn read(&mut self, number: u64, offset: u64, length: usize) -> FsResult<Vec<u8>> {
+    pub(crate) fn read(&mut self, number: u64, offset: u64, length: usize) -> FsResult<Vec<u8>> {
         let now = &self.file(number)?.now;
         let from = (offset as usize).min(now.len());
         Ok(now[from..now.len().min(from + length)].to_vec())
     }
 
     /// Also updates the durable contents if `durable` is set.
-    pub fn write(&mut self, number: u64, offset: u64, bytes: &[u8], durable: bool) -> FsResult<()> {
+    pub(crate) fn write(&mut self, number: u64, offset: u64, bytes: &[u8], durable: bool) -> FsResult<()> {
         let content = self.file(number)?;
         Content::write(&mut content.now, offset as usize, bytes);
         if durable {
@@ -210,13 +210,19 @@ impl Tree {
     }
 
     /// Sets a file's length.
-    pub fn resize(&mut self, number: u64, length: u64) -> FsResult<()> {
+    pub(crate) fn resize(&mut self, number: u64, length: u64) -> FsResult<()> {
         self.file(number)?.now.resize(length as usize, 0);
         Ok(())
     }
 
     /// Implements `fallocate`: extends the file if `grows` is set, and zeroes the span if `zeroes` is set.
-    pub fn allocate(&mut self, number: u64, (offset, length): (u64, u64), zeroes: bool, grows: bool) -> FsResult<()> {
+    pub(crate) fn allocate(
+        &mut self,
+        number: u64,
+        (offset, length): (u64, u64),
+        zeroes: bool,
+        grows: bool,
+    ) -> FsResult<()> {
         let now = &mut self.file(number)?.now;
         let end = (offset + length) as usize;
         if grows && now.len() < end {
@@ -230,14 +236,14 @@ impl Tree {
     }
 
     /// Makes a file durable.
-    pub fn sync(&mut self, number: u64) -> FsResult<()> {
+    pub(crate) fn sync(&mut self, number: u64) -> FsResult<()> {
         let content = self.file(number)?;
         content.durable.clone_from(&content.now);
         Ok(())
     }
 
     /// Makes the entries of all directories durable, like a file system that journals directory changes in order.
-    pub fn sync_names(&mut self) {
+    pub(crate) fn sync_names(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::Directory { now, durable, .. } = node {
                 durable.clone_from(now);
@@ -246,14 +252,14 @@ impl Tree {
     }
 
     /// Discards a file's unsynced data, as a failed sync does.
-    pub fn drop_dirty(&mut self, number: u64) -> FsResult<()> {
+    pub(crate) fn drop_dirty(&mut self, number: u64) -> FsResult<()> {
         let content = self.file(number)?;
         content.now.clone_from(&content.durable);
         Ok(())
     }
 
     /// Discards the unsynced data of all files, as when a drive loses its cache.
-    pub fn drop_all_dirty(&mut self) {
+    pub(crate) fn drop_all_dirty(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::File(content) = node {
                 content.now.clone_from(&content.durable);
@@ -262,7 +268,7 @@ impl Tree {
     }
 
     /// Simulates a power cut. No handle survives it, so unlinked nodes are freed.
-    pub fn cut(&mut self, loss: Loss, random: &mut Random) {
+    pub(crate) fn cut(&mut self, loss: Loss, random: &mut Random) {
         if loss == Loss::Some && random.one_in(2) {
             self.sync_names();
         }
@@ -276,7 +282,7 @@ impl Tree {
     }
 
     /// Frees the nodes that have no name, now or after a power cut, and are not in use.
-    pub fn free_unlinked(&mut self, is_in_use: impl Fn(u64) -> bool) {
+    pub(crate) fn free_unlinked(&mut self, is_in_use: impl Fn(u64) -> bool) {
         let (mut found, mut at) = (BTreeSet::from([ROOT]), vec![ROOT]);
         while let Some(number) = at.pop() {
             let Some(Node::Directory { now, durable, .. }) = self.nodes.get(&number) else { continue };
@@ -286,7 +292,7 @@ impl Tree {
     }
 
     /// The number of linked files and directories, and the total file size.
-    pub fn extent(&self) -> (u64, u64) {
+    pub(crate) fn extent(&self) -> (u64, u64) {
         let (mut count, mut bytes, mut at) = (0, 0, vec![ROOT]);
         while let Some(number) = at.pop() {
             match self.nodes.get(&number) {

@@ -30,7 +30,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const PLANTED: &str = "planted";
 
 /// The thread that makes administrative requests.
-pub struct AdminLoad {
+pub(crate) struct AdminLoad {
     shared: Arc<LoadContext>,
     sweeper: Arc<Sweeper>,
     random: Random,
@@ -38,13 +38,13 @@ pub struct AdminLoad {
 }
 
 impl AdminLoad {
-    pub fn new(shared: Arc<LoadContext>, sweeper: Arc<Sweeper>) -> AdminLoad {
+    pub(crate) fn new(shared: Arc<LoadContext>, sweeper: Arc<Sweeper>) -> AdminLoad {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, 55);
         AdminLoad { shared, sweeper, random, rounds: 0 }
     }
 
     /// Runs until shutdown.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let (mut leaked, mut planted) = (Instant::now(), Instant::now());
         self.change_policies();
         while !self.shared.is_over() {
@@ -118,7 +118,7 @@ impl AdminLoad {
             10 => {
                 let info = reporter.report_unless_removed("statistics", log.stats().wait());
                 let sealed = info.into_iter().flat_map(|info| info.segments);
-                let sealed = sealed.filter(|segment| segment.state == SegmentState::Sealed).last();
+                let sealed = sealed.filter(|segment| segment.state == SegmentState::Sealed).next_back();
                 if let Some(segment) = sealed {
                     reporter.report_unless_removed("an index", log.rebuild_index(segment.seq).wait());
                 }

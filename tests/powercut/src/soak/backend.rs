@@ -12,20 +12,20 @@ use strandline_tests::record::temp_file_system;
 use tempfile::TempDir;
 
 /// The field order is the drop order: the server must unmount before its directory is removed.
-pub struct Backend {
+pub(crate) struct Backend {
     server: Option<FaultServer>,
     temp_dir: TempDir,
 }
 
 impl Backend {
     /// Uses the system's temporary directory.
-    pub fn disk() -> Result<Backend, RunError> {
+    pub(crate) fn disk() -> Result<Backend, RunError> {
         let temp_dir = TempDir::with_prefix("strandline-soak-").map_err(system("a temporary directory"))?;
         Ok(Backend { server: None, temp_dir })
     }
 
     /// Uses an in-memory FUSE file system. Fails without FUSE or permission to mount.
-    pub fn fuse() -> Result<Backend, RunError> {
+    pub(crate) fn fuse() -> Result<Backend, RunError> {
         let temp_dir = fuse::temp_dir().map_err(system("a temporary directory"))?;
         let point = temp_dir.path().join("mounted");
         std::fs::create_dir(&point).map_err(system("a directory to mount at"))?;
@@ -35,43 +35,43 @@ impl Backend {
     }
 
     /// Whether faults can be injected.
-    pub fn injects_faults(&self) -> bool {
+    pub(crate) fn injects_faults(&self) -> bool {
         self.server.is_some()
     }
 
     /// The file system's name in the `--record` file.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         if self.injects_faults() { "fuse".to_owned() } else { temp_file_system() }
     }
 
     /// The directory for the test's own files.
-    pub fn temp_dir(&self) -> &Path {
+    pub(crate) fn temp_dir(&self) -> &Path {
         self.temp_dir.path()
     }
 
     /// The store's directory.
-    pub fn root(&self) -> PathBuf {
+    pub(crate) fn root(&self) -> PathBuf {
         self.temp_dir.path().join(if self.injects_faults() { "mounted/store" } else { "store" })
     }
 
     /// The number of the store's files and directories, and the total file size.
-    pub fn extent(&self) -> (u64, u64) {
+    pub(crate) fn extent(&self) -> (u64, u64) {
         self.server.as_ref().map_or_else(|| sample::extent(&self.root()), FaultServer::extent)
     }
 
     /// Arms a fault.
-    pub fn arm(&self, fault: Fault) {
+    pub(crate) fn arm(&self, fault: Fault) {
         self.server.iter().for_each(|server| server.arm(fault));
     }
 
     /// Disarms the fault, and returns how often it fired.
-    pub fn disarm(&self) -> u64 {
+    pub(crate) fn disarm(&self) -> u64 {
         self.server.iter().for_each(FaultServer::disarm);
         self.server.as_ref().map_or(0, FaultServer::times_fired)
     }
 
     /// Invalidates all handles, and simulates a power cut if `cut` is given. No process may be using the store.
-    pub fn restart(&self, cut: Option<Loss>, random: &mut Random) {
+    pub(crate) fn restart(&self, cut: Option<Loss>, random: &mut Random) {
         let Some(server) = &self.server else { return };
         let (mut tree, ..) = server.stop_serving();
         if let Some(loss) = cut {

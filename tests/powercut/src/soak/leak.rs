@@ -12,7 +12,7 @@ const BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
-pub enum Leak {
+pub(crate) enum Leak {
     /// Leak 64 KiB of memory per second.
     Memory,
     /// Leak one file descriptor per second.
@@ -23,7 +23,7 @@ pub enum Leak {
 
 impl Leak {
     /// Leaks once. `round` must be unique within `root`.
-    pub fn leak(self, root: &Path, round: u64) -> std::io::Result<()> {
+    pub(crate) fn leak(self, root: &Path, round: u64) -> std::io::Result<()> {
         match self {
             // Without `black_box`, the optimizer would remove the allocation.
             Leak::Memory => std::mem::forget(std::hint::black_box(vec![round as u8 | 1; BYTES])),

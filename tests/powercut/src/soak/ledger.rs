@@ -23,7 +23,7 @@ const ERRORS_KEPT: usize = 5;
 
 /// When calls are allowed to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorWindow {
+pub(crate) enum ErrorWindow {
     /// Never, because no fault is active.
     No,
     /// Until this time.
@@ -34,7 +34,7 @@ pub enum ErrorWindow {
 
 /// The expected state of all logs of a store.
 #[derive(Debug)]
-pub struct Oracle {
+pub(crate) struct Oracle {
     logs: Vec<TrackedLog>,
     pub error_window: ErrorWindow,
     /// Whether a fault has occurred since the store was opened, so that data that was not durable may be lost.
@@ -154,7 +154,7 @@ impl TrackedLog {
 
 impl Oracle {
     /// Starts with a store that does not exist yet.
-    pub fn new(now: Instant) -> Oracle {
+    pub(crate) fn new(now: Instant) -> Oracle {
         let tracked = |role: &super::role::Role| TrackedLog {
             model: Model::new(role.of),
             retention: role.retention,
@@ -182,29 +182,29 @@ impl Oracle {
     }
 
     /// Records that a fault is about to start, and for how long it excuses errors.
-    pub fn expect_errors(&mut self, error_window: ErrorWindow) {
+    pub(crate) fn expect_errors(&mut self, error_window: ErrorWindow) {
         (self.error_window, self.had_fault) = (error_window, true);
     }
 
     /// The lowest number of scans of any log since the store was opened, ignoring halted logs.
-    pub fn scans(&self) -> u64 {
+    pub(crate) fn scans(&self) -> u64 {
         self.logs.iter().filter(|tracked| !tracked.halted).map(|tracked| tracked.scans).min().unwrap_or(u64::MAX)
     }
 
     /// Whether the store is open and every log has been scanned since.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.open && self.logs.iter().all(|tracked| tracked.scans > 0)
     }
 
     /// Records that the store was shut down.
-    pub fn shut_down(&mut self, how: Shutdown) {
+    pub(crate) fn shut_down(&mut self, how: Shutdown) {
         let how = if self.had_fault { Shutdown::Lost } else { how };
         self.logs.iter_mut().for_each(|tracked| tracked.shut_down(how));
         (self.error_window, self.had_fault, self.open) = (ErrorWindow::No, false, false);
     }
 
     /// Takes the counters of a process that has exited.
-    pub fn take_counted(&mut self) -> Counted {
+    pub(crate) fn take_counted(&mut self) -> Counted {
         std::mem::take(&mut self.counted)
     }
 
@@ -229,7 +229,7 @@ impl Oracle {
     }
 
     /// Applies a message from the store's process.
-    pub fn apply(&mut self, message: Message, now: Instant) {
+    pub(crate) fn apply(&mut self, message: Message, now: Instant) {
         self.last_message = now;
         match message {
             Message::Opened(damaged) => {
@@ -278,7 +278,7 @@ impl Oracle {
     }
 
     /// The time since the last message.
-    pub fn silent(&self, now: Instant) -> Duration {
+    pub(crate) fn silent(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.last_message)
     }
 }

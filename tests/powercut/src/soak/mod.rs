@@ -24,7 +24,7 @@ mod tables;
 mod workload;
 mod writer;
 
-pub use options::Options;
+pub(crate) use options::Options;
 
 use crate::error::{RunError, system};
 use crate::job::{load, save};
@@ -40,7 +40,7 @@ use strandline_measure::Interrupt;
 use strandline_tests::record::{Host, Run};
 
 /// Runs the soak test, and returns whether it passed.
-pub fn run(options: &Options) -> Result<bool, RunError> {
+pub(crate) fn run(options: &Options) -> Result<bool, RunError> {
     let report = Report::new(match &options.again {
         Some(samples) => load(samples).map_err(system("reading samples"))?,
         None => run_parts(options)?,
@@ -87,6 +87,6 @@ fn run_parts(options: &Options) -> Result<RunResult, RunError> {
 }
 
 /// The entry point of a child process.
-pub fn run_job(file: &Path) -> Result<(), RunError> {
+pub(crate) fn run_job(file: &Path) -> Result<(), RunError> {
     workload::run(file)
 }

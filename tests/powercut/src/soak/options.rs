@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// Storage under the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum On {
+pub(crate) enum On {
     /// The temporary directory.
     Disk,
     /// An in-memory FUSE file system.
@@ -17,7 +17,7 @@ pub enum On {
 
 /// Options of `soak`.
 #[derive(Clone, Debug, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Total duration in minutes. Each kind of storage needs at least 10 for a verdict on memory.
     #[arg(long, default_value_t = 30.0)]
     pub minutes: f64,

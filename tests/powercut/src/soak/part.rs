@@ -41,7 +41,7 @@ const HARMLESS_FAULT_TIME: Duration = Duration::from_millis(1_500);
 const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The field order is the drop order: the process must exit before its storage is removed.
-pub struct Part {
+pub(crate) struct Part {
     process: Option<StoreProcess>,
     processes_started: u64,
     oracle: Arc<Mutex<Oracle>>,
@@ -62,7 +62,12 @@ pub struct Part {
 type Continue = Result<bool, RunError>;
 
 impl Part {
-    pub fn new(backend: Backend, (seed, duration): (u64, Duration), options: &Options, interrupt: Interrupt) -> Part {
+    pub(crate) fn new(
+        backend: Backend,
+        (seed, duration): (u64, Duration),
+        options: &Options,
+        interrupt: Interrupt,
+    ) -> Part {
         let since = Instant::now();
         Part {
             process: None,
@@ -83,7 +88,7 @@ impl Part {
     }
 
     /// Runs until the time is up or a violation is found.
-    pub fn run(mut self) -> Result<PartResult, RunError> {
+    pub(crate) fn run(mut self) -> Result<PartResult, RunError> {
         while Instant::now() < self.until && self.run_process()? {}
         // A final process verifies that all data survived.
         if self.oracle().broken.is_empty() && self.start()? {

@@ -13,7 +13,7 @@ const FIRST_LIFETIME_SHARE: f64 = 0.75;
 
 /// What happens to a store while it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The process is paused for this long.
     Stop(Duration),
     /// The store is closed and opened again by the same process.
@@ -28,7 +28,7 @@ pub enum Event {
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// It closes the store and exits.
     Close,
     /// It is killed.
@@ -61,7 +61,7 @@ impl fmt::Display for End {
 
 /// The random choices of one part.
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     random: Random,
     injects_faults: bool,
     first_lifetime: Option<Duration>,
@@ -69,7 +69,7 @@ pub struct Plan {
 
 impl Plan {
     /// Plans a part of this duration.
-    pub fn new(seed: u64, duration: Duration, injects_faults: bool) -> Plan {
+    pub(crate) fn new(seed: u64, duration: Duration, injects_faults: bool) -> Plan {
         let first_lifetime = Some(duration.mul_f64(FIRST_LIFETIME_SHARE));
         Plan { random: Random::salted(seed, 300 + u64::from(injects_faults)), injects_faults, first_lifetime }
     }
@@ -79,17 +79,17 @@ impl Plan {
     }
 
     /// How long the next process lives.
-    pub fn lifetime(&mut self) -> Duration {
+    pub(crate) fn lifetime(&mut self) -> Duration {
         self.first_lifetime.take().unwrap_or_else(|| self.between(15_000, 45_000))
     }
 
     /// The time until the next event.
-    pub fn pause(&mut self) -> Duration {
+    pub(crate) fn pause(&mut self) -> Duration {
         self.between(2_000, 7_000)
     }
 
     /// How the current process ends.
-    pub fn end(&mut self) -> End {
+    pub(crate) fn end(&mut self) -> End {
         let ends = [End::Kill, End::Close, End::Power(Loss::Some), End::Power(Loss::All)];
         let ends = if self.injects_faults { &ends[..] } else { &ends[..2] };
         self.random.pick(ends)
@@ -97,7 +97,7 @@ impl Plan {
 
     /// The next event. It reopens the store only if `reopens` is set, because state that an open store leaks duration a
     /// long time to show.
-    pub fn event(&mut self, reopens: bool) -> Event {
+    pub(crate) fn event(&mut self, reopens: bool) -> Event {
         loop {
             let event = self.any();
             if reopens || !matches!(event, Event::Reopen | Event::Disruptive(..)) {
@@ -135,7 +135,7 @@ impl Plan {
 }
 
 /// Fails every allocation with ENOSPC.
-pub const DISK_FULL: Fault =
+pub(crate) const DISK_FULL: Fault =
     Fault { kind: Kind::Allocate, k: 1, failure: FailureMode::Errno(Errno::NOSPC), times: Repeat::Forever };
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ const CHARTS: [(&str, &[Curve]); 3] = [
 ];
 
 /// Draws a run.
-pub fn draw(result: &RunResult) -> String {
+pub(crate) fn draw(result: &RunResult) -> String {
     let parts: Vec<String> =
         result.courses.iter().map(|part| format!("{:.0} min on {}", part.took_s / 60.0, part.on)).collect();
     let title = format!("Soak, seed {}, commit {}: {}", result.seed, result.commit, parts.join(", then "));

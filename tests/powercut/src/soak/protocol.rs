@@ -11,7 +11,7 @@ use strandline_tests::tiers::promise::Broken;
 
 /// The parameters of a process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Job {
+pub(crate) struct Job {
     /// The store's directory.
     pub root: PathBuf,
     /// The store's configuration.
@@ -27,7 +27,7 @@ pub struct Job {
 /// A command from the parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Command {
+pub(crate) enum Command {
     /// Scan every log and report its contents.
     Scan,
     /// Close and reopen the store.
@@ -38,7 +38,7 @@ pub enum Command {
 
 /// A message to the parent. A call is reported before it is made, and its result afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Message {
+pub(crate) enum Message {
     /// The store was opened and reported this damage.
     Opened(Vec<String>),
     /// A scan of this log begins. It must contain all records that were reported as read before.
@@ -124,7 +124,7 @@ impl From<AckLevel> for Level {
 
 /// An operation that removes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Removal {
+pub(crate) enum Removal {
     /// Removes the records from this offset on.
     Truncate(u64),
     /// Removes the records before this offset.
@@ -135,7 +135,7 @@ pub enum Removal {
 
 /// Activity counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counted {
+pub(crate) struct Counted {
     /// Records that were acknowledged.
     pub records: u64,
     /// Their bytes.

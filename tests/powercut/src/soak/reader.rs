@@ -28,12 +28,12 @@ fn followed() -> impl Iterator<Item = usize> {
 
 /// The logs that are never deleted. [`strandline::Store::find`] recreates a log that is deleted between its two
 /// lookups.
-pub fn permanent_logs() -> impl Iterator<Item = usize> {
+pub(crate) fn permanent_logs() -> impl Iterator<Item = usize> {
     (0..ROLES.len()).filter(|log| ROLES[*log].retention != Retention::Transient)
 }
 
 /// Tails the logs.
-pub fn follow(shared: &Arc<LoadContext>) {
+pub(crate) fn follow(shared: &Arc<LoadContext>) {
     let mut followers: Vec<(usize, Option<Follower>, Instant)> =
         followed().map(|log| (log, None, Instant::now())).collect();
     while !shared.is_over() {
@@ -66,7 +66,7 @@ pub fn follow(shared: &Arc<LoadContext>) {
 }
 
 /// Repeatedly reads each log from its start.
-pub fn catch_up(shared: &Arc<LoadContext>) {
+pub(crate) fn catch_up(shared: &Arc<LoadContext>) {
     while !shared.is_over() {
         for which in permanent_logs() {
             if let Some(log) = shared.find(which) {

@@ -10,28 +10,28 @@ use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 
 /// The tier's name in the `--record` file.
-pub const TIER: &str = "t10";
+pub(crate) const TIER: &str = "t10";
 
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     result: RunResult,
     judged: Vec<Vec<Evaluation>>,
 }
 
 impl Report {
     /// Evaluates a run.
-    pub fn new(result: RunResult) -> Report {
+    pub(crate) fn new(result: RunResult) -> Report {
         let judged = result.courses.iter().map(|part| judge(&part.samples)).collect();
         Report { result, judged }
     }
 
     /// The raw results.
-    pub fn result(&self) -> &RunResult {
+    pub(crate) fn result(&self) -> &RunResult {
         &self.result
     }
 
     /// The entries for the `--record` file, one per part.
-    pub fn runs(&self) -> Vec<Run> {
+    pub(crate) fn runs(&self) -> Vec<Run> {
         let of = |(part, judged): (&PartResult, &Vec<Evaluation>)| {
             let RunResult { seed, kernel, commit, date, .. } = &self.result;
             let host = Host { kernel: kernel.clone(), file_system: part.on.clone(), commit: commit.clone() };
@@ -54,7 +54,7 @@ impl Report {
     }
 
     /// Succeeds if nothing grew, there was no violation, and there were enough samples.
-    pub fn verdict(&self) -> Result<(), String> {
+    pub(crate) fn verdict(&self) -> Result<(), String> {
         let broken: Vec<String> =
             self.result.courses.iter().flat_map(|part| &part.broken).map(ToString::to_string).collect();
         let grown: Vec<&str> = self.grown().into_iter().map(Measure::name).collect();
@@ -70,7 +70,7 @@ impl Report {
     }
 
     /// Succeeds if the injected leak was detected in the expected metrics and in no others.
-    pub fn notices(&self, leak: Leak) -> Result<(), String> {
+    pub(crate) fn notices(&self, leak: Leak) -> Result<(), String> {
         let (must, may): (&[Measure], &[Measure]) = match leak {
             Leak::Memory => (&[Measure::Anonymous], &[Measure::Resident]),
             Leak::Descriptor => (&[Measure::Descriptors], &[]),

@@ -10,7 +10,7 @@ use strandline::OperationError;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 #[derive(Debug, Default)]
-pub struct Reporter {
+pub(crate) struct Reporter {
     line: Mutex<Vec<u8>>,
     /// The number of policy changes.
     pub policies: AtomicU64,
@@ -21,13 +21,13 @@ pub struct Reporter {
 }
 
 /// Wall time in milliseconds.
-pub fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 impl Reporter {
     /// Sends a message, and exits if the parent is gone.
-    pub fn send(&self, message: &Message) {
+    pub(crate) fn send(&self, message: &Message) {
         let mut line = lock(&self.line);
         line.clear();
         let written = serde_json::to_writer(&mut *line, message).map_err(std::io::Error::from).and_then(|()| {
@@ -41,12 +41,12 @@ impl Reporter {
     }
 
     /// Reports a failed call.
-    pub fn refused(&self, doing: &str, error: impl std::fmt::Display) {
+    pub(crate) fn refused(&self, doing: &str, error: impl std::fmt::Display) {
         self.send(&Message::Refused(doing.to_owned(), error.to_string()));
     }
 
     /// Reports a failed operation, unless its target was concurrently removed.
-    pub fn report_unless_removed<T>(&self, doing: &str, result: Result<T, OperationError>) -> Option<T> {
+    pub(crate) fn report_unless_removed<T>(&self, doing: &str, result: Result<T, OperationError>) -> Option<T> {
         match result {
             Ok(result) => Some(result),
             Err(
@@ -64,12 +64,12 @@ impl Reporter {
     }
 
     /// Reports a violation.
-    pub fn add_violation(&self, promise: Promise, seen: impl Into<String>) {
+    pub(crate) fn add_violation(&self, promise: Promise, seen: impl Into<String>) {
         self.send(&Message::Violation(Broken::new(promise, seen)));
     }
 
     /// The counters kept here.
-    pub fn counted(&self) -> Counted {
+    pub(crate) fn counted(&self) -> Counted {
         let get = |number: &AtomicU64| number.load(Ordering::Relaxed);
         Counted {
             policies: get(&self.policies),

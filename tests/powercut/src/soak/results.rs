@@ -8,7 +8,7 @@ use strandline_tests::tiers::promise::Broken;
 
 /// The result of one part of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct PartResult {
+pub(crate) struct PartResult {
     /// The file system under the store.
     pub on: String,
     pub took_s: f64,
@@ -35,7 +35,7 @@ pub struct PartResult {
 
 /// A whole run, as saved by `--samples`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RunResult {
+pub(crate) struct RunResult {
     pub seed: u64,
     pub kernel: String,
     pub commit: String,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// How a log's records are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
+pub(crate) enum Retention {
     /// By size-based retention.
     Bytes,
     /// By time-based retention.
@@ -17,7 +17,7 @@ pub enum Retention {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Role {
+pub(crate) struct Role {
     /// The topic name, or its prefix for a transient topic.
     pub topic: &'static str,
     /// The log index that determines the contents of its batches.
@@ -31,7 +31,7 @@ const fn role(topic: &'static str, of: usize, retention: Retention, rest_ms: u64
     Role { topic, of, retention, rest: Duration::from_millis(rest_ms) }
 }
 
-pub const ROLES: [Role; 8] = [
+pub(crate) const ROLES: [Role; 8] = [
     role("orders", 0, Retention::Bytes, 20),
     role("frames", LONG + 1, Retention::Bytes, 60),
     role("clicks", 2, Retention::Age, 20),
@@ -44,12 +44,12 @@ pub const ROLES: [Role; 8] = [
 ];
 
 /// The size limits between which the policy alternates.
-pub const BYTES_KEPT: [u64; 2] = [256 << 10, 512 << 10];
+pub(crate) const BYTES_KEPT: [u64; 2] = [256 << 10, 512 << 10];
 /// The age limits between which the policy alternates, in milliseconds.
-pub const AGES_KEPT_MS: [u64; 2] = [3_000, 6_000];
+pub(crate) const AGES_KEPT_MS: [u64; 2] = [3_000, 6_000];
 
 /// The name of the policy.
-pub fn policy(retention: Retention) -> Option<&'static str> {
+pub(crate) fn policy(retention: Retention) -> Option<&'static str> {
     match retention {
         Retention::Bytes => Some("by-bytes"),
         Retention::Age => Some("by-age"),

@@ -6,7 +6,7 @@ use std::path::Path;
 use strandline_measure::host::proc_number;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// Seconds since the part began.
     pub at_s: f64,
     /// The number of the process within the part.
@@ -33,7 +33,7 @@ pub struct Sample {
 
 impl Sample {
     /// Samples a process. Returns `None` if it has exited.
-    pub fn of_process(pid: u32) -> Option<Sample> {
+    pub(crate) fn of_process(pid: u32) -> Option<Sample> {
         let process = Path::new("/proc").join(pid.to_string());
         let status = process.join("status");
         let descriptors = std::fs::read_dir(process.join("fd")).ok()?.count() as u64;
@@ -49,7 +49,7 @@ impl Sample {
 
 /// The number of files and directories below `directory`, and their allocated bytes. Skips entries that vanish
 /// meanwhile.
-pub fn extent(directory: &Path) -> (u64, u64) {
+pub(crate) fn extent(directory: &Path) -> (u64, u64) {
     let (mut count, mut bytes) = (0, 0);
     let Ok(entries) = std::fs::read_dir(directory) else { return (0, 0) };
     for entry in entries.flatten() {

@@ -33,7 +33,7 @@ const CORRELATION_MAX: f64 = 0.9;
 /// A sampled metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Measure {
+pub(crate) enum Measure {
     /// Anonymous resident memory.
     Anonymous,
     /// Resident memory.
@@ -48,12 +48,12 @@ pub enum Measure {
     Files,
 }
 
-pub const MEASURES: [Measure; 6] =
+pub(crate) const MEASURES: [Measure; 6] =
     [Measure::Anonymous, Measure::Resident, Measure::Descriptors, Measure::Threads, Measure::Bytes, Measure::Files];
 
 impl Measure {
     /// The label in reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Measure::Anonymous => "anonymous memory, KiB",
             Measure::Resident => "resident memory, KiB",
@@ -65,7 +65,7 @@ impl Measure {
     }
 
     /// The metric's value in `sample`.
-    pub fn of(self, sample: &Sample) -> f64 {
+    pub(crate) fn of(self, sample: &Sample) -> f64 {
         match self {
             Measure::Anonymous => sample.anonymous as f64 / 1024.0,
             Measure::Resident => sample.resident as f64 / 1024.0,
@@ -86,7 +86,7 @@ impl Measure {
     }
 
     /// The tolerated growth over a window in which the metric's median is `level`.
-    pub fn tolerance(self, level: f64) -> f64 {
+    pub(crate) fn tolerance(self, level: f64) -> f64 {
         let (least, share) = match self {
             Measure::Anonymous | Measure::Resident => (2_048.0, 0.05),
             Measure::Threads => (3.0, 0.03),
@@ -101,7 +101,7 @@ impl Measure {
 
 /// A metric's linear trend.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Slope {
+pub(crate) struct Slope {
     /// The metric's median.
     pub level: f64,
     /// The growth per second.
@@ -117,7 +117,7 @@ pub struct Slope {
 
 impl Slope {
     /// Fits a line to `(seconds, value)` points in time order. Returns `None` if there are too few.
-    pub fn through(points: &[(f64, f64)]) -> Option<Slope> {
+    pub(crate) fn through(points: &[(f64, f64)]) -> Option<Slope> {
         let bins = bins(points);
         let (Some(first), Some(last)) = (bins.first(), bins.last()) else { return None };
         if bins.len() < BINS_MIN {
@@ -140,12 +140,12 @@ impl Slope {
     }
 
     /// The total growth over the window.
-    pub fn growth(&self) -> f64 {
+    pub(crate) fn growth(&self) -> f64 {
         self.per_s * self.span_s
     }
 
     /// Whether the growth is significant and exceeds the tolerance.
-    pub fn grows(&self, measure: Measure) -> bool {
+    pub(crate) fn grows(&self, measure: Measure) -> bool {
         let tolerances = self.growth() / measure.tolerance(self.level);
         // Resident memory rises in steps, whose flat stretches put the lower end at exactly 0.
         (self.low > 0.0 && tolerances > 1.0) || (self.low == 0.0 && tolerances > 2.0)
@@ -157,7 +157,7 @@ fn median(figures: &[f64]) -> f64 {
 }
 
 /// Groups points, which must be in time order, into bins. Returns each bin's median time and value.
-pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+pub(crate) fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let bin = |point: &(f64, f64)| (point.0 / BIN_S).floor();
     points
         .chunk_by(|one, other| bin(one) == bin(other))
@@ -182,7 +182,7 @@ fn variance_inflation(bins: &[(f64, f64)], per_s: f64) -> f64 {
 /// A window of time over which growth is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Window {
+pub(crate) enum Window {
     /// A whole part.
     Whole,
     /// A process, by its number.
@@ -193,7 +193,7 @@ pub enum Window {
 
 /// The trend of one metric in one window.
 #[derive(Clone, Debug, Serialize)]
-pub struct Evaluation {
+pub(crate) struct Evaluation {
     pub measure: Measure,
     pub window: Window,
     pub slope: Slope,
@@ -201,7 +201,7 @@ pub struct Evaluation {
 }
 
 /// Evaluates every metric in every window of a part.
-pub fn judge(samples: &[Sample]) -> Vec<Evaluation> {
+pub(crate) fn judge(samples: &[Sample]) -> Vec<Evaluation> {
     let judged = MEASURES.into_iter().flat_map(|measure| {
         sample_windows(samples, measure.warm_up_s()).into_iter().filter_map(move |(window, samples)| {
             let points: Vec<(f64, f64)> = samples.iter().map(|sample| (sample.at_s, measure.of(sample))).collect();

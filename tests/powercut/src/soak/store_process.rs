@@ -17,7 +17,7 @@ use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// A child process and the thread that reads its messages. The process is killed on drop.
 #[derive(Debug)]
-pub struct StoreProcess {
+pub(crate) struct StoreProcess {
     child: ChildGuard,
     stdin: ChildStdin,
     listener: Option<JoinHandle<()>>,
@@ -28,7 +28,7 @@ pub struct StoreProcess {
 
 impl StoreProcess {
     /// Starts a process, and applies its messages to `oracle`.
-    pub fn start(job: &Job, temp_dir: &Path, oracle: &Arc<Mutex<Oracle>>) -> Result<StoreProcess, RunError> {
+    pub(crate) fn start(job: &Job, temp_dir: &Path, oracle: &Arc<Mutex<Oracle>>) -> Result<StoreProcess, RunError> {
         let (mut command, stderr) = job_command(job, &["soak"], temp_dir)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         // Per-thread malloc arenas and retained free memory would obscure the store's own memory use.
@@ -53,24 +53,24 @@ impl StoreProcess {
         Ok(StoreProcess { child, stdin, listener: Some(listener), stderr, since })
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Sends a command. A process that has exited is detected elsewhere.
-    pub fn send(&mut self, command: Command) {
+    pub(crate) fn send(&mut self, command: Command) {
         if let Ok(line) = serde_json::to_string(&command) {
             let _ = writeln!(self.stdin, "{line}").and_then(|()| self.stdin.flush());
         }
     }
 
     /// Sends a signal, to stop or resume the process.
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let _ = self.child.signal(signal);
     }
 
     /// The exit status and standard error, if the process has exited.
-    pub fn ended(&mut self) -> Option<String> {
+    pub(crate) fn ended(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
         Some(self.stderr.describe_exit(status))
     }

@@ -35,7 +35,7 @@ struct Pair {
 
 /// Writes and compares until shutdown. A failed call may still take effect, so an error stops this thread until the
 /// store is reopened.
-pub fn run(shared: &Arc<LoadContext>) {
+pub(crate) fn run(shared: &Arc<LoadContext>) {
     if let Err(refused) = work(shared) {
         shared.reporter.refused("tables", refused);
     }

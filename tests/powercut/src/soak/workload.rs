@@ -35,7 +35,7 @@ const READERS: [fn(&Arc<LoadContext>); 3] = [reader::follow, reader::catch_up, t
 
 /// The state that all threads share while the store is open.
 #[derive(Debug)]
-pub struct LoadContext {
+pub(crate) struct LoadContext {
     pub job: Job,
     pub store: Arc<Store>,
     pub reporter: Arc<Reporter>,
@@ -48,12 +48,12 @@ pub struct LoadContext {
 }
 
 impl LoadContext {
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
     /// Sleeps for this long, or until shutdown.
-    pub fn sleep(&self, duration: Duration) {
+    pub(crate) fn sleep(&self, duration: Duration) {
         let until = Instant::now() + duration;
         while !self.is_over() {
             let left = until.saturating_duration_since(Instant::now());
@@ -65,7 +65,7 @@ impl LoadContext {
     }
 
     /// The log's current topic, if it exists. A transient topic is matched by prefix.
-    pub fn topic(&self, log: usize) -> Option<Topic> {
+    pub(crate) fn topic(&self, log: usize) -> Option<Topic> {
         let role = &ROLES[log];
         let topics = self.reporter.report_unless_removed("topics", self.store.topics())?;
         let is_match = |topic: &Topic| match role.retention {
@@ -80,14 +80,14 @@ impl LoadContext {
     }
 
     /// Opens the log if it exists.
-    pub fn find(&self, log: usize) -> Option<Log> {
+    pub(crate) fn find(&self, log: usize) -> Option<Log> {
         let topic = self.topic(log)?;
         self.reporter.report_unless_removed("finding a log", self.store.find(&topic, RangeNumber::default()))?
     }
 }
 
 /// Runs the job in `file`.
-pub fn run(file: &Path) -> Result<(), RunError> {
+pub(crate) fn run(file: &Path) -> Result<(), RunError> {
     static REPORTER: OnceLock<Arc<Reporter>> = OnceLock::new();
     let job: Job = load(file).map_err(system("reading a job"))?;
     let reporter = REPORTER.get_or_init(Arc::default).clone();

@@ -31,7 +31,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 /// The number of attempts at a scan, which restarts when retention overtakes it.
 const SCAN_ATTEMPTS: usize = 100;
 
-pub struct SoakWriter {
+pub(crate) struct SoakWriter {
     shared: Arc<LoadContext>,
     which: usize,
     role: &'static Role,
@@ -46,7 +46,7 @@ pub struct SoakWriter {
 }
 
 impl SoakWriter {
-    pub fn new(shared: Arc<LoadContext>, which: usize) -> SoakWriter {
+    pub(crate) fn new(shared: Arc<LoadContext>, which: usize) -> SoakWriter {
         let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, which as u64);
         SoakWriter {
             number: shared.opening << 24,
@@ -67,7 +67,7 @@ impl SoakWriter {
     }
 
     /// Loads the log until shutdown.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         self.log = self.shared.find(self.which);
         self.scan();
         while !self.shared.is_over() {

@@ -17,7 +17,7 @@ const TWICE_ONE_IN: u64 = 64;
 
 /// A tier with numbered cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tier {
+pub(crate) enum Tier {
     /// Random histories.
     T1,
     /// Every short sequence.
@@ -38,7 +38,7 @@ type Case = Box<dyn FnMut(u64) -> Checked<Tally>>;
 
 impl Tier {
     /// Its name on the command line.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Tier::T1 => "t1",
             Tier::T1b => "t1b",
@@ -51,7 +51,7 @@ impl Tier {
     }
 
     /// The number of cases, or `None` if it is unlimited.
-    pub fn cases(self) -> Option<u64> {
+    pub(crate) fn cases(self) -> Option<u64> {
         match self {
             Tier::T1 | Tier::T2 | Tier::Tables => None,
             Tier::T1b => Some(exhaustive::cases()),
@@ -94,7 +94,7 @@ impl Tier {
 
 /// The result of a run.
 #[derive(Debug, Default)]
-pub struct Ended {
+pub(crate) struct Ended {
     /// One past the last case that was run.
     pub to: u64,
     /// How many were run.
@@ -108,7 +108,7 @@ pub struct Ended {
 }
 
 /// Runs cases in order on a pool of threads, until all are done, time runs out, or one violates an invariant.
-pub fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration>) -> Ended {
+pub(crate) fn run(tier: Tier, cases: Range<u64>, threads: usize, limit: Option<Duration>) -> Ended {
     let (next, stop, started) = (AtomicU64::new(cases.start), AtomicBool::new(false), Instant::now());
     let ended = Mutex::new(Ended::default());
     let work = |thread: u64| {

@@ -44,7 +44,7 @@ struct Run {
     uploaded: [u64; LOGS],
 }
 
-fn options(features: &[Feature], random: &mut Random) -> Options {
+fn options(features: &[Feature], random: &mut Random) -> Config {
     let config = strandline::Config {
         shards: random.pick(&[1, 2]),
         segment_bytes: random.pick(&[64 << 10, 256 << 10]),

@@ -19,7 +19,7 @@ use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::Location;
 use strandline::simulation::Operation;
-use strandline::{Offset, OperationError, Config, Repaired, layout};
+use strandline::{Config, Offset, OperationError, Repaired, layout};
 use strandline_disk::sim::SimWorld;
 use strandline_disk::{Disk, Wait};
 use strandline_sweeper::decide::{ClockGuard, Now};
@@ -30,7 +30,7 @@ fn encrypted(options: Config) -> Config {
     options.encryption(Arc::new(MasterKey::new([1; 32])))
 }
 
-pub struct Tiered {
+pub(crate) struct Tiered {
     pub sim: Sim,
     pub bucket: SimBucket,
     pub sweep: TierSweep,
@@ -40,7 +40,7 @@ pub struct Tiered {
 
 impl Tiered {
     /// Opens a store that evicts every uploaded segment from disk, and deletes objects without delay.
-    pub fn open(world: SimWorld, options: Config, bucket: SimBucket, histories: Vec<History>) -> Tiered {
+    pub(crate) fn open(world: SimWorld, options: Config, bucket: SimBucket, histories: Vec<History>) -> Tiered {
         let (mut defaults, mut limits) = (DefaultRetention::default(), TierLimits::default());
         (defaults.tiering.local_max_bytes, limits.delete_delay) = (Some(0), Duration::ZERO);
         let sim = Sim::open(world, options.remote(Arc::new(bucket.clone())), histories);
@@ -54,11 +54,11 @@ impl Tiered {
     }
 
     /// Each log has `segments` sealed segments of three records, and an active one.
-    pub fn filled(logs: usize, segments: usize) -> Tiered {
+    pub(crate) fn filled(logs: usize, segments: usize) -> Tiered {
         Tiered::filled_with(large_journal(config()), logs, segments)
     }
 
-    pub fn filled_with(options: Config, logs: usize, segments: usize) -> Tiered {
+    pub(crate) fn filled_with(options: Config, logs: usize, segments: usize) -> Tiered {
         let mut store =
             Tiered::open(world(), options, SimBucket::new(1, Default::default()), vec![History::default(); logs]);
         (0..logs).for_each(|log| store.fill(log, segments));
@@ -66,19 +66,19 @@ impl Tiered {
         store
     }
 
-    pub fn fill(&mut self, log: usize, segments: usize) {
+    pub(crate) fn fill(&mut self, log: usize, segments: usize) {
         for _ in 0..segments {
             self.sim.commit(&[log], 3);
             self.sim.wait(self.sim.logs[log].seal()).expect("a seal");
         }
     }
 
-    pub fn reopen(&self, world: SimWorld, bucket: SimBucket) -> Tiered {
+    pub(crate) fn reopen(&self, world: SimWorld, bucket: SimBucket) -> Tiered {
         Tiered::open(world, self.sim.options(), bucket, self.sim.histories.clone())
     }
 
     /// Runs a tiering pass, calling `watch` at each turn. Cancels the pass if `watch` returns false.
-    pub fn watch_pass(&mut self, mut watch: impl FnMut(&mut Sim) -> bool) -> Option<TierReport> {
+    pub(crate) fn watch_pass(&mut self, mut watch: impl FnMut(&mut Sim) -> bool) -> Option<TierReport> {
         let (policies, now) = (self.state().policies, self.sim.machine.running().disks[0].now());
         let input = PassInput {
             tiers: &self.sim.machine.running().tiers(),
@@ -99,13 +99,13 @@ impl Tiered {
         report
     }
 
-    pub fn pass(&mut self) -> TierReport {
+    pub(crate) fn pass(&mut self) -> TierReport {
         self.watch_pass(|_| true).expect("a report")
     }
 
     /// Runs passes until nothing is left to do, and lets files be removed.
     #[track_caller]
-    pub fn run_until_idle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..3 {
             let report = self.pass();
             assert!(report.error.is_none(), "{report}");
@@ -113,13 +113,13 @@ impl Tiered {
         self.sim.advance_secs(1);
     }
 
-    pub fn state(&mut self) -> State {
+    pub(crate) fn state(&mut self) -> State {
         let state = self.sim.machine.running().tiers().state();
         self.sim.wait(state).expect("the state").1
     }
 
     /// The locations of the sealed segments of all logs.
-    pub fn locations(&mut self) -> Vec<Location> {
+    pub(crate) fn locations(&mut self) -> Vec<Location> {
         let state = self.state();
         let sealed = state.logs.values().flat_map(|log| log.segments.values());
         sealed
@@ -128,11 +128,11 @@ impl Tiered {
             .collect()
     }
 
-    pub fn trim(&mut self, log: usize, start: u64) {
+    pub(crate) fn trim(&mut self, log: usize, start: u64) {
         self.sim.wait(self.sim.logs[log].trim(Offset(start))).expect("a trim");
     }
 
-    pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, OperationError> {
+    pub(crate) fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, OperationError> {
         let (reply, repaired) = strandline::pending::pair();
         assert!(self.sim.machine.running().try_submit(
             log,
@@ -147,14 +147,14 @@ impl Tiered {
     }
 
     /// Deletes a log's topic with its keys, and creates it again.
-    pub fn recreate(&mut self, log: usize) {
+    pub(crate) fn recreate(&mut self, log: usize) {
         let first = self.sim.machine.running().queues[0].clone();
         self.sim.wait(self.sim.logs[log].clone().delete_with_keys(&first)).expect("a deletion");
         self.sim.histories[log] = History::default();
         self.sim.recreate(log);
     }
 
-    pub fn corrupt_object(&self, key: &str, position: usize) {
+    pub(crate) fn corrupt_object(&self, key: &str, position: usize) {
         let mut contents = self.bucket.lock();
         let (bytes, _) = contents.objects.get_mut(key).expect("an object");
         Arc::make_mut(bytes)[position] ^= 1;
@@ -162,12 +162,12 @@ impl Tiered {
 
     /// The offsets of a log that a restore would have now.
     #[track_caller]
-    pub fn restorable(&self, log: usize) -> std::ops::Range<usize> {
+    pub(crate) fn restorable(&self, log: usize) -> std::ops::Range<usize> {
         self.restore(&self.bucket.fork(), RestoreMode::ReadOnly).read_back(log)
     }
 
     /// Applies one update from `leader`, and returns whether `replica` had all records before.
-    pub fn replicate(&mut self, leader: usize, replica: usize) -> Result<bool, strandline::ReplicationError> {
+    pub(crate) fn replicate(&mut self, leader: usize, replica: usize) -> Result<bool, strandline::ReplicationError> {
         let [leader, replica] = [leader, replica].map(|log| self.sim.logs[log].clone());
         let update = self.sim.wait(leader.fetch_for_replica(replica.replica_position(), 8_000))?;
         let update = strandline::ReplicaUpdate::from_bytes(update.to_bytes())?;
@@ -176,7 +176,7 @@ impl Tiered {
 
     /// Checks what a log holds against what was sent, and returns its offsets.
     #[track_caller]
-    pub fn read_back(&mut self, log: usize) -> std::ops::Range<usize> {
+    pub(crate) fn read_back(&mut self, log: usize) -> std::ops::Range<usize> {
         let start = self.sim.logs[log].earliest().0 as usize;
         let found = serials(&self.sim.read(log, Offset(start as u64), 64 << 10).expect("readable"));
         let sent = self.sim.histories[log].sent.get(start..).unwrap_or_default();
@@ -185,7 +185,7 @@ impl Tiered {
     }
 
     #[track_caller]
-    pub fn check(&mut self) {
+    pub(crate) fn check(&mut self) {
         for log in 0..self.sim.logs.len() {
             assert!(self.read_back(log).end >= self.sim.histories[log].acknowledged, "log {log} lost records");
         }
@@ -194,7 +194,7 @@ impl Tiered {
 
     /// Checks that the bucket holds the objects that the manifest lists, and no others.
     #[track_caller]
-    pub fn assert_exact_objects(&mut self) {
+    pub(crate) fn assert_exact_objects(&mut self) {
         let state = self.state();
         let listed = state.logs.values().flat_map(|log| log.segments.values()).filter_map(|segment| segment.objects());
         let mut keys = Vec::from_iter(listed.flat_map(|objects| Vec::from_iter(objects.keys())));
@@ -203,7 +203,7 @@ impl Tiered {
     }
 
     /// A new store from `bucket` alone.
-    pub fn restore(&self, bucket: &SimBucket, mode: RestoreMode) -> Tiered {
+    pub(crate) fn restore(&self, bucket: &SimBucket, mode: RestoreMode) -> Tiered {
         let (store, state) = strandline::pending::block_on(restored_state(bucket, mode)).expect("a catalog");
         let (world, config) = (world(), &self.sim.machine.config);
         {

@@ -51,7 +51,7 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub async fn handle(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Response, Malformed> {
+    pub(crate) async fn handle(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Response, Malformed> {
         let request: FetchRequest = frame.decode()?;
         let refuse = |error: ResponseError| {
             Ok(frame.respond(&FetchResponse::default().with_error_code(error.code())).unwrap_or_default().into())

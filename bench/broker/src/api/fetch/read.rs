@@ -62,13 +62,13 @@ fn is_evicted(entry: &Entry) -> bool {
 
 impl FetchReader<'_> {
     /// Waits for a download permit if the fetch needs one. A hung bucket must not tie up all memory for responses.
-    pub async fn download_permit(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    pub(crate) async fn download_permit(&self, session: &mut Session) -> Option<tokio::sync::SemaphorePermit<'_>> {
         let is_needed = self.broker.store().config().bucket().is_some()
             && session.ready().iter().any(|key| is_evicted(&session.entries[*key]));
         if is_needed { timeout_at(self.deadline, self.broker.downloads.acquire()).await.ok()?.ok() } else { None }
     }
 
-    pub async fn read(&self, session: &mut Session, limit: usize, may_download: bool) -> Fetched {
+    pub(crate) async fn read(&self, session: &mut Session, limit: usize, may_download: bool) -> Fetched {
         let mut keys = session.ready();
         let mut fetched =
             Fetched { parts: Vec::with_capacity(keys.len()), first: keys.first().copied(), ..Fetched::default() };

@@ -69,7 +69,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Applies a request, and returns the entries that it has added.
-    pub fn update(&mut self, broker: &Broker, request: &FetchRequest) -> Vec<usize> {
+    pub(crate) fn update(&mut self, broker: &Broker, request: &FetchRequest) -> Vec<usize> {
         let mut added = Vec::new();
         self.fetches += 1;
         for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
@@ -131,7 +131,7 @@ impl Session {
     }
 
     /// Looks up the logs of the entries that have none.
-    pub fn resolve(&mut self, broker: &Broker) {
+    pub(crate) fn resolve(&mut self, broker: &Broker) {
         self.failed.retain(|key| {
             let entry = &mut self.entries[*key];
             let log = |name: &str| partition_at_epoch(broker, name, entry.partition, entry.leader_epoch);
@@ -154,7 +154,7 @@ impl Session {
 
     /// Refreshes the start and end offsets of `listed` entries and of others that may have changed. Returns the keys
     /// of those that did.
-    pub fn update_bounds(&mut self, listed: impl Iterator<Item = usize>) -> Vec<usize> {
+    pub(crate) fn update_bounds(&mut self, listed: impl Iterator<Item = usize>) -> Vec<usize> {
         let mut keys = if self.entries.len() <= SCAN_ALWAYS_MAX
             || self.scanned.is_none_or(|last| last.elapsed() >= SCAN_INTERVAL)
         {
@@ -171,16 +171,16 @@ impl Session {
         keys
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.vacant.len()
     }
 
     /// Reserves the memory that the session needs between fetches. Returns false if there is not enough.
-    pub fn reserve(&mut self, broker: &Broker) -> bool {
+    pub(crate) fn reserve(&mut self, broker: &Broker) -> bool {
         if self.reserved.0 < self.bytes {
             self.reserved.1 = None;
             self.reserved = (self.bytes, broker.session_memory.try_take(self.bytes));
@@ -189,12 +189,12 @@ impl Session {
     }
 
     /// Waits until a log has records or an error.
-    pub async fn wait(&mut self) {
+    pub(crate) async fn wait(&mut self) {
         self.readers.ready().await;
     }
 
     /// The entries that have records or an error now, in the order in which to serve them.
-    pub fn ready(&mut self) -> Vec<usize> {
+    pub(crate) fn ready(&mut self) -> Vec<usize> {
         let mut keys = self.readers.ready().now_or_never().unwrap_or_default();
         keys.extend(&self.failed);
         keys.sort_unstable_by_key(|key| (self.entries[*key].served, *key));
@@ -202,7 +202,7 @@ impl Session {
     }
 
     /// Makes [`Session::wait`] watch for records from `offset` on, or from the entry's fetch offset if it is `None`.
-    pub fn watch_from(&mut self, key: usize, offset: Option<Offset>) {
+    pub(crate) fn watch_from(&mut self, key: usize, offset: Option<Offset>) {
         if let Some(reader) = self.readers.get_mut(&key) {
             reader.seek(offset.unwrap_or(self.entries[key].offset));
         }
@@ -210,7 +210,7 @@ impl Session {
 
     /// Notes that this fetch served the entry. After an error, the next fetch looks the log up again, since the topic
     /// may have been recreated.
-    pub fn note_served(&mut self, key: usize, has_failed: bool) {
+    pub(crate) fn note_served(&mut self, key: usize, has_failed: bool) {
         self.entries[key].served = self.fetches;
         if has_failed {
             self.failed.insert(key);

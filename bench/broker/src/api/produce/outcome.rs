@@ -20,18 +20,18 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
-    pub fn refused(why: Refused) -> Outcome {
+    pub(crate) fn refused(why: Refused) -> Outcome {
         Outcome::Known(Box::new(refused(why)))
     }
 
-    pub fn submitted(partition: Arc<Partition>, mut appending: Appending, append_time_ms: i64) -> Outcome {
+    pub(crate) fn submitted(partition: Arc<Partition>, mut appending: Appending, append_time_ms: i64) -> Outcome {
         match appending.try_take() {
             Some(result) => Outcome::Known(Box::new(appended(&partition.log, result, append_time_ms))),
             None => Outcome::Appending(partition, appending, append_time_ms),
         }
     }
 
-    pub async fn response(self) -> PartitionProduceResponse {
+    pub(crate) async fn response(self) -> PartitionProduceResponse {
         match self {
             Outcome::Queued => unreachable!("all batches are submitted before any response"),
             Outcome::Known(response) => *response,

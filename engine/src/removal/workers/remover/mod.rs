@@ -44,7 +44,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// A callback for failed flushes.
-pub type Alarm = Box<dyn Fn(&DiskError)>;
+pub(crate) type Alarm = Box<dyn Fn(&DiskError)>;
 
 /// One released file, or one orphan in the trash.
 struct Job {
@@ -77,7 +77,7 @@ struct Finished {
 type ToCommit = mpsc::UnboundedSender<Finished>;
 
 /// What the stages share.
-pub struct Remover<D: Disk> {
+pub(crate) struct Remover<D: Disk> {
     disk: D,
     store: StoreId,
     edits: Edits,
@@ -94,7 +94,7 @@ pub struct Remover<D: Disk> {
 }
 
 impl<D: Disk> Remover<D> {
-    pub fn new(
+    pub(crate) fn new(
         disk: D,
         store: StoreId,
         edits: Edits,
@@ -121,7 +121,7 @@ impl<D: Disk> Remover<D> {
     ///
     /// # Errors
     /// The manifest accepts no more edits.
-    pub async fn run(self) -> Result<(), ManifestError> {
+    pub(crate) async fn run(self) -> Result<(), ManifestError> {
         let (to_commit, finished) = mpsc::unbounded();
         join5(
             boxed(self.run_intake()),

@@ -24,7 +24,7 @@ pub(super) struct SpaceMonitor<D> {
 }
 
 impl<D: Disk> SpaceMonitor<D> {
-    pub fn new(disk: D, services: Arc<StoreServices>, marks: WatermarkConfig) -> SpaceMonitor<D> {
+    pub(crate) fn new(disk: D, services: Arc<StoreServices>, marks: WatermarkConfig) -> SpaceMonitor<D> {
         SpaceMonitor {
             disk,
             services,
@@ -37,7 +37,7 @@ impl<D: Disk> SpaceMonitor<D> {
     }
 
     /// When [`SpaceMonitor::maintain`] is due; `None` while nothing has changed.
-    pub fn due_ns(&self) -> Option<u64> {
+    pub(crate) fn due_ns(&self) -> Option<u64> {
         let Some(last_ns) = self.maintained_ns.get().filter(|_| !self.services.gauge.needs_reserve.load(Relaxed))
         else {
             return Some(0);
@@ -56,12 +56,12 @@ impl<D: Disk> SpaceMonitor<D> {
     }
 
     /// Requests the release of the emergency reserve, because removal itself has run out of space.
-    pub fn request_reserve(&self) {
+    pub(crate) fn request_reserve(&self) {
         self.services.request_reserve();
     }
 
     /// Samples free space after a removal, so that a shortage ends as soon as enough was freed.
-    pub fn note_freed(&self) {
+    pub(crate) fn note_freed(&self) {
         if self.services.gauge.stage() > Stage::Calm {
             self.sample(self.services.gauge.ran_out_of_space());
             self.services.inbox.nudge();
@@ -75,7 +75,7 @@ impl<D: Disk> SpaceMonitor<D> {
     ///
     /// # Errors
     /// A flush failed. Other failures are only logged.
-    pub async fn maintain(&self, reserve: &mut Reserve) -> Result<(), DiskError> {
+    pub(crate) async fn maintain(&self, reserve: &mut Reserve) -> Result<(), DiskError> {
         let now_ns = self.disk.now().boot_ns;
         if self.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
             return Ok(());
@@ -128,7 +128,7 @@ impl<D: Disk> SpaceMonitor<D> {
     }
 
     /// Logs a failure, once until something succeeds.
-    pub fn warn(&self, error: &DiskError) {
+    pub(crate) fn warn(&self, error: &DiskError) {
         if !self.has_warned.replace(true) {
             tracing::warn!(%error, "free space maintenance failed");
         }

@@ -18,7 +18,7 @@ impl Journal {
             && cx.disk.is_written_below(&ring.file, Position(RING_START.0 + ring.header.capacity));
     }
 
-    pub fn uses_fua(&self) -> bool {
+    pub(crate) fn uses_fua(&self) -> bool {
         self.uses_fua
     }
 

@@ -14,7 +14,7 @@ const BUSY_FRACTION: u64 = 4;
 const WINDOW_NS: u64 = 10_000_000_000;
 
 #[derive(Default)]
-pub struct Growth {
+pub(crate) struct Growth {
     /// The head and the time when the current window began.
     window: (u64, u64),
     /// No attempt is made before this time.

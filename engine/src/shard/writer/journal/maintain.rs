@@ -23,7 +23,7 @@ const SMALL_FRAMES_MIN: u32 = 16;
 const FILL_AHEAD_SEGMENTS: u64 = 4;
 
 #[derive(Default)]
-pub struct Maintenance {
+pub(crate) struct Maintenance {
     is_running: bool,
     retry_at_ns: u64,
     /// The ring is zero from the head up to this LSN.
@@ -44,25 +44,25 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn note_frame(&mut self, is_small: bool) {
+    pub(crate) fn note_frame(&mut self, is_small: bool) {
         self.small_frames = if is_small { self.small_frames.saturating_add(1) } else { 0 };
         self.wants_fill = self.small_frames >= SMALL_FRAMES_MIN;
     }
 
     /// Starts over in a ring that begins at this LSN.
-    pub fn note_new_ring(&mut self, base: u64) {
+    pub(crate) fn note_new_ring(&mut self, base: u64) {
         self.filled = self.filled.max(base);
     }
 
     /// The LSN that frames must stay below, because zeros are being written there.
-    pub fn filling_from(&self) -> u64 {
+    pub(crate) fn filling_from(&self) -> u64 {
         if self.is_filling { self.filled } else { u64::MAX }
     }
 }
 
 impl Journal {
     /// The task that creates or reuses a journal file, if this shard should have one.
-    pub fn start<D: Disk>(
+    pub(crate) fn start<D: Disk>(
         &self,
         cx: &Context<D>,
         is_serving: bool,
@@ -87,7 +87,7 @@ impl Journal {
     }
 
     /// Starts what is due, and returns when to call again.
-    pub fn maintain<D: Disk>(
+    pub(crate) fn maintain<D: Disk>(
         &mut self,
         core: &Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
@@ -196,7 +196,12 @@ impl Journal {
     }
 
     /// Marks the journal as empty unless a failed log still needs it. Returns whether that is done.
-    pub fn close<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, backlogs: Backlogs) -> bool {
+    pub(crate) fn close<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        backlogs: Backlogs,
+    ) -> bool {
         let is_busy = self.maintenance.is_running || (self.ring.is_some() && self.grow(&core.cx, mailbox, backlogs));
         if !is_busy
             && !std::mem::replace(&mut self.maintenance.is_closed, true)
@@ -215,7 +220,7 @@ impl Journal {
     }
 
     /// Continues [`Journal::note_all_durable`] with some logs.
-    pub fn renew_ends<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+    pub(crate) fn renew_ends<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         if self.ends.renewal.len() > RENEWED_PER_TURN {
             cx.woken().set();
         }
@@ -299,7 +304,7 @@ impl Journal {
         self.spawn(cx, mailbox, async move { JournalCompletion::Filled(zero(&env, &file, span).await.map(|()| to)) });
     }
 
-    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: JournalCompletion) {
+    pub(crate) fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: JournalCompletion) {
         let result = match completion {
             JournalCompletion::Written(end, result) => return self.complete_write(end, result),
             JournalCompletion::Synced(end, result) => return self.complete_sync(end, &result),

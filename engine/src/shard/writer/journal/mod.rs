@@ -37,7 +37,7 @@ const HOLD_MAX: Duration = Duration::from_millis(5);
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
 
-pub enum JournalCompletion {
+pub(crate) enum JournalCompletion {
     Started(Result<JournalFile, DiskError>),
     /// The write of the frame that ends at this LSN.
     Written(u64, Result<(), DiskError>),
@@ -52,13 +52,13 @@ pub enum JournalCompletion {
 
 /// The backlogs that need the journal.
 #[derive(Clone, Copy)]
-pub struct Backlogs {
+pub(crate) struct Backlogs {
     /// The oldest frame that any of them needs.
     pub oldest: Option<u64>,
     pub count: usize,
 }
 
-pub struct SubmittedFrame {
+pub(crate) struct SubmittedFrame {
     /// The log and byte range of each entry.
     pub members: Vec<(LogNumber, Range<Position>)>,
     pub started_ns: u64,
@@ -95,7 +95,7 @@ struct PendingEnds {
 }
 
 #[derive(Default)]
-pub struct Journal {
+pub(crate) struct Journal {
     pub has_write_cache: bool,
     uses_fua: bool,
     /// With the header as it is on disk.
@@ -125,41 +125,46 @@ pub struct Journal {
 
 impl Journal {
     /// The largest batch that fits a frame; 0 while the journal cannot be used.
-    pub fn entry_bytes_max(&self) -> usize {
+    pub(crate) fn entry_bytes_max(&self) -> usize {
         self.ring
             .as_ref()
             .filter(|_| self.failure.is_none() && !self.maintenance.is_closed)
             .map_or(0, |ring| ring.header.frame_bytes - FRAME_HEADER_BYTES - ENTRY_BYTES)
     }
 
-    pub fn header(&self) -> Option<&JournalHeader> {
+    pub(crate) fn header(&self) -> Option<&JournalHeader> {
         self.ring.as_ref().map(|ring| &ring.header)
     }
 
-    pub fn completed_lsn(&self) -> u64 {
+    pub(crate) fn completed_lsn(&self) -> u64 {
         self.completed
     }
 
-    pub fn appended_bytes(&self) -> u64 {
+    pub(crate) fn appended_bytes(&self) -> u64 {
         self.appended
     }
 
-    pub fn failure(&self) -> Option<&DiskError> {
+    pub(crate) fn failure(&self) -> Option<&DiskError> {
         self.failure.as_ref()
     }
 
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         !self.in_flight.is_empty() || !self.open.members.is_empty()
     }
 
     /// How full the ring would be with its tail at `lsn`. Above 1 it has no space for a frame.
-    pub fn usage(&self, lsn: u64) -> f64 {
+    pub(crate) fn usage(&self, lsn: u64) -> f64 {
         self.header()
             .map_or(0.0, |header| (self.head - lsn) as f64 / (header.capacity - header.frame_bytes as u64) as f64)
     }
 
     /// Makes space for `length` bytes of batches in the open frame. Returns false if that has to wait.
-    pub fn reserve<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, length: usize) -> bool {
+    pub(crate) fn reserve<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        length: usize,
+    ) -> bool {
         if self.open.buffer.is_some() && (self.space().len() < length || self.open.builder.bytes() >= self.full_bytes())
         {
             self.submit(core, mailbox);
@@ -175,43 +180,43 @@ impl Journal {
     }
 
     /// Where the next entry's batches go.
-    pub fn space(&mut self) -> &mut [u8] {
+    pub(crate) fn space(&mut self) -> &mut [u8] {
         self.open.builder.space(self.open.buffer.as_deref_mut().unwrap_or_default())
     }
 
-    pub fn open_bytes(&self) -> usize {
+    pub(crate) fn open_bytes(&self) -> usize {
         self.open.builder.bytes()
     }
 
-    pub fn note_outstanding(&mut self, bytes: usize) {
+    pub(crate) fn note_outstanding(&mut self, bytes: usize) {
         self.outstanding = self.outstanding.max(bytes);
     }
 
     /// The size at which a frame starts beside others. In a larger one, more batches share an entry.
-    pub fn full_bytes(&self) -> usize {
+    pub(crate) fn full_bytes(&self) -> usize {
         let least = if self.has_write_cache && !self.uses_fua { PIPELINE_BYTES_WITH_CACHE } else { PIPELINE_BYTES };
         (self.outstanding / PIPELINE_STAGES).min(self.entry_bytes_max() / 2).max(least)
     }
 
-    pub fn open_entries(&self) -> usize {
+    pub(crate) fn open_entries(&self) -> usize {
         self.open.members.len()
     }
 
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.writing > 0
     }
 
-    pub fn has_free_slot(&self, config: &CheckedConfig) -> bool {
+    pub(crate) fn has_free_slot(&self, config: &CheckedConfig) -> bool {
         self.writing < config.commit_depth.min(FRAMES_IN_FLIGHT_MAX)
     }
 
-    pub fn open_lsn(&self) -> u64 {
+    pub(crate) fn open_lsn(&self) -> u64 {
         self.head
     }
 
     /// Adds the entry for what was written to [`Journal::space`].
     #[inline]
-    pub fn push(&mut self, number: LogNumber, entry: Entry, level: Level) {
+    pub(crate) fn push(&mut self, number: LogNumber, entry: Entry, level: Level) {
         self.open.level = self.open.level.max(Some(level));
         self.open.builder.push(entry);
         self.open.members.push((number, entry.position..entry.position.plus(entry.length)));
@@ -219,7 +224,7 @@ impl Journal {
     }
 
     /// Queues the log's durable end to be recorded in one of the next frames.
-    pub fn note_durable(&mut self, number: LogNumber, now_ns: u64) {
+    pub(crate) fn note_durable(&mut self, number: LogNumber, now_ns: u64) {
         let PendingEnds { queue, is_queued, since_ns, .. } = &mut self.ends;
         if is_queued.len() <= number.slot() {
             is_queued.resize(number.slot() + 1, false);
@@ -233,7 +238,7 @@ impl Journal {
     }
 
     #[inline]
-    pub fn submit_if_due<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
+    pub(crate) fn submit_if_due<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
         if self.open.members.is_empty() {
             self.open.buffer = None;
             return false;
@@ -242,7 +247,7 @@ impl Journal {
         (is_full || (self.writing == 0 && !self.holds_back(&core.cx))) && self.submit(core, mailbox)
     }
 
-    pub fn set_congested(&mut self, is_congested: bool) {
+    pub(crate) fn set_congested(&mut self, is_congested: bool) {
         self.is_congested = is_congested;
     }
 
@@ -256,12 +261,12 @@ impl Journal {
     }
 
     /// When the open frame is due, if only that keeps it from being submitted.
-    pub fn held_until_ns(&self) -> Option<u64> {
+    pub(crate) fn held_until_ns(&self) -> Option<u64> {
         if self.writing == 0 && !self.open.members.is_empty() { self.open.held_until_ns } else { None }
     }
 
     /// Stops the open frame from being held back.
-    pub fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         self.open.held_until_ns = Some(0);
     }
 
@@ -335,7 +340,7 @@ impl Journal {
     }
 
     /// The next frame that is written like all before it, but not durable yet.
-    pub fn next_written(&mut self) -> Option<&SubmittedFrame> {
+    pub(crate) fn next_written(&mut self) -> Option<&SubmittedFrame> {
         let next = self.in_flight.partition_point(|frame| frame.end <= self.written);
         self.in_flight
             .get(next)
@@ -344,7 +349,7 @@ impl Journal {
     }
 
     /// Starts a sync of the plain frames that are written, unless one is running. They share it, and nothing else waits.
-    pub fn sync<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
+    pub(crate) fn sync<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
         // A durably written frame has completed already, so a written frame at the front is a plain one.
         let Some(seen) = self
             .in_flight
@@ -375,7 +380,7 @@ impl Journal {
     }
 
     /// Takes the oldest frame if it has completed. After a failed frame, all later ones fail too.
-    pub fn pop_completed(&mut self) -> Option<(SubmittedFrame, Result<(), DiskError>)> {
+    pub(crate) fn pop_completed(&mut self) -> Option<(SubmittedFrame, Result<(), DiskError>)> {
         let mut frame = self.in_flight.pop_front_if(|frame| frame.result.is_some())?;
         self.completed = frame.end;
         if let Some(Err(error)) = frame.result.take() {
@@ -386,12 +391,12 @@ impl Journal {
 
     /// The oldest frame that replay would read.
     #[cfg(feature = "simulation")]
-    pub fn tail(&self) -> Option<u64> {
+    pub(crate) fn tail(&self) -> Option<u64> {
         self.growth.previous.as_ref().or(self.ring.as_ref()).map(|ring| ring.header.tail)
     }
 
     #[cfg(feature = "simulation")]
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let ends = self.in_flight.iter().map(|frame| frame.end);
         assert!([self.completed].into_iter().chain(ends).chain([self.head]).is_sorted(), "frames are out of order");
         let incomplete = self.in_flight.iter().filter(|frame| !frame.is_written && frame.result.is_none());

@@ -19,7 +19,7 @@ const PAUSE_NS_PER_LOG: u64 = 1_000;
 
 /// A pass over the failed logs.
 #[derive(Default)]
-pub struct Scan {
+pub(crate) struct Scan {
     next: usize,
     not_before_ns: u64,
     /// The memory of the backlogs scanned so far.
@@ -28,7 +28,7 @@ pub struct Scan {
 }
 
 /// The backlog of a failed log. It stays in memory for reads.
-pub enum Stranded {
+pub(crate) enum Stranded {
     /// It keeps the journal's tail from advancing. The first commit from this time on triggers another rescue.
     InJournal(u64),
     Rescued(Name),

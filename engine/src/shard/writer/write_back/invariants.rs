@@ -5,7 +5,7 @@ use crate::log::backlog::NO_LSN;
 use crate::shard::log_table::LogTable;
 
 impl WriteBack {
-    pub fn check_invariants(&self, logs: &LogTable, journal_tail: Option<u64>) {
+    pub(crate) fn check_invariants(&self, logs: &LogTable, journal_tail: Option<u64>) {
         let mut memory = 0;
         let mut listed = 0;
         for number in logs.numbers() {

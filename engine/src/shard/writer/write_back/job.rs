@@ -49,7 +49,7 @@ async fn next_piece<D: Disk>(env: &Env<D>, image: &Image, ticket: &Ticket, at: P
 }
 
 /// Returns false if the flush of another file failed meanwhile, which may have dropped these writes.
-pub async fn write_back<D: Disk>(
+pub(crate) async fn write_back<D: Disk>(
     env: &Env<D>,
     file: &File,
     is_prewritten: bool,
@@ -97,7 +97,7 @@ async fn sync<D: Disk>(env: &Env<D>, file: &File, ticket: &Ticket) -> Result<(),
 
 /// Writes the frame at `lsn` of the spill file, after its new tail if there is one. Returns the file's header and the
 /// frame's length.
-pub async fn spill<D: Disk>(
+pub(crate) async fn spill<D: Disk>(
     env: &Env<D>,
     JournalFile { file, mut header }: JournalFile,
     (tail, lsn): (Option<u64>, u64),
@@ -132,10 +132,10 @@ pub async fn spill<D: Disk>(
 }
 
 /// A backlog's spilled extents with their bytes.
-pub type Loaded = Result<Vec<(Extent, Vec<u8>)>, DiskError>;
+pub(crate) type Loaded = Result<Vec<(Extent, Vec<u8>)>, DiskError>;
 
 /// Reads the spilled parts of several backlogs together, and sends each to its job.
-pub async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Sender<Loaded>)>) {
+pub(crate) async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Sender<Loaded>)>) {
     let ranges = Vec::from_iter(requests.iter().flat_map(|(spilled, _)| &spilled.extents).map(Extent::range));
     let Some((Spilled { file, .. }, _)) = requests.first() else { return };
     let mut parts = extents::read_all(&SegmentSource::new(disk, file), &ranges).await.into_iter();
@@ -146,7 +146,7 @@ pub async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Se
 }
 
 /// Copies a log's backlogs into a journal file of its own, which the next open replays.
-pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, images: &[Image]) -> Result<Name, DiskError> {
+pub(crate) async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, images: &[Image]) -> Result<Name, DiskError> {
     let (disk, seen) = (&env.disk, env.common.failures.count());
     let _permit = env.descriptors.reserve(2).await?;
     let name = file::create(disk, Kind::Rescue, async |file| {

@@ -29,9 +29,9 @@ use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use failure::{Scan, Stranded};
 use futures_channel::oneshot;
-pub use pages::Pages;
+pub(crate) use pages::Pages;
 use spill::Spill;
-pub use spill::SpillDone;
+pub(crate) use spill::SpillDone;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -45,7 +45,7 @@ const LARGE_BYTES_MAX: usize = 2 << 20;
 
 const JOBS_MAX: usize = 32;
 
-pub enum JobDone {
+pub(crate) enum JobDone {
     Synced(Image, File),
     /// The writes have to be repeated.
     Uncertain,
@@ -57,7 +57,7 @@ pub enum JobDone {
 type Key = (u64, LogNumber);
 
 #[derive(Default)]
-pub struct WriteBack {
+pub(crate) struct WriteBack {
     pub pages: Pages,
     /// Backlogs without a job, with the time since when they wait.
     waiting: BTreeMap<Key, u64>,
@@ -97,7 +97,7 @@ pub struct WriteBack {
 }
 
 impl WriteBack {
-    pub fn backlogs(&self) -> Backlogs {
+    pub(crate) fn backlogs(&self) -> Backlogs {
         Backlogs { oldest: self.oldest_lsn(), count: self.waiting.len() + self.held.len() }
     }
 
@@ -113,23 +113,23 @@ impl WriteBack {
     }
 
     /// The memory of the batches that are still to be written.
-    pub fn unwritten(&self) -> usize {
+    pub(crate) fn unwritten(&self) -> usize {
         self.memory.saturating_sub(self.pacer.unsynced_bytes())
     }
 
     /// Whether appends outrun write-back.
-    pub fn is_behind(&self, config: &CheckedConfig) -> bool {
+    pub(crate) fn is_behind(&self, config: &CheckedConfig) -> bool {
         !self.is_stalled && self.unwritten() as f64 / self.capacity(config) as f64 > schedule::USAGE_BEHIND
     }
 
     /// Takes the plan, and the longest that a commit takes without counting as queued.
-    pub fn follow(&mut self, plan: Plan, commit_limit_ns: u64) {
+    pub(crate) fn follow(&mut self, plan: Plan, commit_limit_ns: u64) {
         self.plan = plan;
         self.commit_limit_ns = commit_limit_ns;
         self.spill.below_bytes = plan.spill_below;
     }
 
-    pub fn is_full(&self, config: &CheckedConfig) -> bool {
+    pub(crate) fn is_full(&self, config: &CheckedConfig) -> bool {
         self.memory >= self.capacity(config)
     }
 
@@ -139,28 +139,28 @@ impl WriteBack {
 
     /// Whether failed logs block the journal's tail or use much of the buffer, so that waiting for space could last
     /// forever.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
-    pub fn is_writing(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_writing(&self, number: LogNumber) -> bool {
         self.running.contains_key(&number) || self.spill.is_writing(number)
     }
 
     /// Whether the backlog of the active segment is being written.
-    pub fn is_writing_active(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
+    pub(crate) fn is_writing_active(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
         log.rolled.is_none() && self.is_writing(number)
     }
 
     /// Whether the log may roll before its backlog is written.
     #[inline]
-    pub fn may_roll(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
+    pub(crate) fn may_roll(&self, log: &Log<Admitted>, number: LogNumber) -> bool {
         log.rolled.is_none() && log.backlog.spilled().is_none() && !self.spill.is_writing(number)
     }
 
     /// Has a rolled segment written back in time for the next roll.
     #[inline]
-    pub fn follow_roll(&mut self, log: &Log<Admitted>, number: LogNumber) {
+    pub(crate) fn follow_roll(&mut self, log: &Log<Admitted>, number: LogNumber) {
         let (Some(_), Some(active)) = (&log.rolled, log.segments.active()) else { return };
         match self.running.get(&number) {
             Some(ticket) if active.staged_end().0 >= active.roll_bytes / 2 => ticket.hurry(),
@@ -169,31 +169,31 @@ impl WriteBack {
         }
     }
 
-    pub fn is_awaited(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_awaited(&self, number: LogNumber) -> bool {
         self.awaited.contains(&number)
     }
 
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         !self.running.is_empty() || self.spill.is_running()
     }
 
     /// Whether [`WriteBack::run`] may take a while.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.has_due() || self.is_busy()
     }
 
-    pub fn hold(&self, is_holding: bool) -> bool {
+    pub(crate) fn hold(&self, is_holding: bool) -> bool {
         self.pacer.hold(is_holding)
     }
 
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         // The spill file stays only if a failed log needs it.
         !self.is_busy() && self.waiting.is_empty() && !(self.spill.has_file() && self.spill.is_empty())
     }
 
     /// Adds a journal entry to a log's backlog.
     #[inline]
-    pub fn push<D: Disk>(
+    pub(crate) fn push<D: Disk>(
         &mut self,
         cx: &Context<D>,
         (log, number): (&mut Log<Admitted>, LogNumber),
@@ -225,7 +225,7 @@ impl WriteBack {
     }
 
     /// Queues a backlog for paced write-back, whatever its age.
-    pub fn make_due(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+    pub(crate) fn make_due(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         if !log.backlog.is_large && !self.is_writing(number) {
             log.backlog.is_large = true;
             // Small ones are due because a direct write is next, and make way soonest.
@@ -238,7 +238,7 @@ impl WriteBack {
     }
 
     /// Drops the active segment's backlog, because a direct write has made it durable or its log was deleted.
-    pub fn discard(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+    pub(crate) fn discard(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         let Some(lsn) = log.backlog.lsn() else { return };
         self.waiting.remove(&(lsn, number));
         self.held.remove(&(lsn, number));
@@ -253,7 +253,7 @@ impl WriteBack {
     }
 
     /// Drops the backlog of a deleted log, unless a rescue is copying it. [`WriteBack::rescue_stranded`] then does.
-    pub fn discard_deleted(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
+    pub(crate) fn discard_deleted(&mut self, log: &mut Log<Admitted>, number: LogNumber) {
         if !self.is_writing(number) {
             if log.backlog.is_large {
                 self.large.retain(|other| *other != number);
@@ -268,7 +268,7 @@ impl WriteBack {
     }
 
     /// Returns whether the log has a job to wait for.
-    pub fn request(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
+    pub(crate) fn request(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
         let is_waiting = log.oldest_backlog().lsn().is_some_and(|lsn| self.waiting.contains_key(&(lsn, number)));
         let has_job = self.running.get(&number).inspect(|ticket| ticket.hurry()).is_some()
             || is_waiting
@@ -280,19 +280,19 @@ impl WriteBack {
         has_job
     }
 
-    pub fn request_all(&mut self, journal: &Journal) {
+    pub(crate) fn request_all(&mut self, journal: &Journal) {
         self.urgent_below = journal.completed_lsn();
     }
 
     /// Tries the segment again after a failure that lost nothing.
-    pub fn retry(&mut self, log: &Log<Admitted>, number: LogNumber) {
+    pub(crate) fn retry(&mut self, log: &Log<Admitted>, number: LogNumber) {
         if log.has_backlog() {
             self.awaited.insert(number);
         }
     }
 
     /// Starts the jobs that are due, and returns when to call again.
-    pub fn run<D: Disk>(
+    pub(crate) fn run<D: Disk>(
         &mut self,
         core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
@@ -380,7 +380,7 @@ impl WriteBack {
     }
 
     /// Returns the rolled segment whose backlog is now durable, and which can be sealed.
-    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, done: JobDone) -> Option<Seq> {
+    pub(crate) fn complete<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, done: JobDone) -> Option<Seq> {
         self.running.remove(&number).inspect(|ticket| ticket.hurry());
         let key = (core.logs[number].oldest_backlog().lsn().expect("a backlog outlives its job"), number);
         let is_synced = matches!(done, JobDone::Synced(..));

@@ -28,7 +28,7 @@ struct Cached {
 }
 
 #[derive(Default)]
-pub struct Pages {
+pub(crate) struct Pages {
     pub pool: PagePool,
     cached: BinaryHeap<Reverse<Cached>>,
     cached_bytes: usize,
@@ -41,12 +41,12 @@ pub struct Pages {
 }
 
 impl Pages {
-    pub fn new(config: &CheckedConfig) -> Pages {
+    pub(crate) fn new(config: &CheckedConfig) -> Pages {
         Pages { pool: PagePool::new(config.page_pool_bytes()), budget: config.tail_cache_bytes, ..Pages::default() }
     }
 
     /// Adds a page that is in no backlog to its log's tail cache.
-    pub fn cache<A>(&mut self, log: &Log<A>, number: LogNumber, page: Page) {
+    pub(crate) fn cache<A>(&mut self, log: &Log<A>, number: LogNumber, page: Page) {
         self.pool.clock += page.bytes.as_slice().len() as u64;
         log.shared.tail.push(page.clone());
         if log.is_cached.get() {
@@ -57,7 +57,7 @@ impl Pages {
     }
 
     /// Takes over a page that write-back no longer needs. It is kept for the log's readers if it `is_cached`.
-    pub fn retire(&mut self, number: LogNumber, is_cached: bool, page: Page) {
+    pub(crate) fn retire(&mut self, number: LogNumber, is_cached: bool, page: Page) {
         if !is_cached {
             return self.unlisted.push(page);
         }
@@ -82,7 +82,7 @@ impl Pages {
 
     /// Frees what is over the budget. Buffers of producers go to `payloads`.
     #[inline]
-    pub fn evict(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
+    pub(crate) fn evict(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
         if !self.unlisted.is_empty() || self.has_old_unread() || self.is_over_budget(logs) {
             self.free(logs, payloads);
         }

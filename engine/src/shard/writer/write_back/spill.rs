@@ -29,13 +29,13 @@ const SCANNED_MAX: usize = 4_096;
 const RETRY_NS: u64 = 10_000_000_000;
 
 /// A log's part of a frame.
-pub struct Member {
+pub(crate) struct Member {
     number: LogNumber,
     pub entry: Entry,
     pub image: Image,
 }
 
-pub enum SpillDone {
+pub(crate) enum SpillDone {
     Created(Result<JournalFile, DiskError>),
     /// With the header as it is on disk now, and the frame's length.
     Written(Vec<Member>, Result<(JournalHeader, usize), DiskError>),
@@ -43,7 +43,7 @@ pub enum SpillDone {
 }
 
 #[derive(Default)]
-pub struct Spill {
+pub(crate) struct Spill {
     ring: Option<JournalFile>,
     /// Only smaller backlogs are spilled.
     pub below_bytes: usize,
@@ -66,34 +66,34 @@ pub struct Spill {
 }
 
 impl Spill {
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.is_running
     }
 
-    pub fn has_file(&self) -> bool {
+    pub(crate) fn has_file(&self) -> bool {
         self.ring.is_some()
     }
 
-    pub fn is_writing(&self, number: LogNumber) -> bool {
+    pub(crate) fn is_writing(&self, number: LogNumber) -> bool {
         self.writing.contains(&number)
     }
 
-    pub fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         self.ticket.iter().for_each(|ticket| ticket.hurry());
     }
 
     /// How full the ring would be with its tail at `lsn`.
-    pub fn usage(&self, lsn: u64) -> f64 {
+    pub(crate) fn usage(&self, lsn: u64) -> f64 {
         self.ring.as_ref().map_or(0.0, |ring| (self.head - lsn) as f64 / ring.header.capacity as f64)
     }
 
     /// Whether the file is to be drained and removed.
-    pub fn is_unwanted<D: Disk>(&self, cx: &Context<D>) -> bool {
+    pub(crate) fn is_unwanted<D: Disk>(&self, cx: &Context<D>) -> bool {
         self.has_failed || cx.is_closing() || cx.common.services.gauge.stage() != Stage::Calm
     }
 
     /// Forgets a log's spilled batches, before they leave its backlog.
-    pub fn forget(&mut self, log: &Log<Admitted>, number: LogNumber) {
+    pub(crate) fn forget(&mut self, log: &Log<Admitted>, number: LogNumber) {
         if let Some(key) = log.backlog.spilled().map(|spilled| (spilled.start().lsn, number)) {
             self.logs.remove(&key);
             self.failed_logs.remove(&key);
@@ -101,18 +101,18 @@ impl Spill {
     }
 
     /// Stops scheduling the spilled batches of a failed log. They stay in the file.
-    pub fn set_aside(&mut self, log: &Log<Admitted>, number: LogNumber) {
+    pub(crate) fn set_aside(&mut self, log: &Log<Admitted>, number: LogNumber) {
         self.forget(log, number);
         self.failed_logs.extend(log.backlog.spilled().map(|spilled| (spilled.start().lsn, number)));
     }
 
     /// Whether no log has batches in the file.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.logs.is_empty() && self.failed_logs.is_empty()
     }
 
     /// Removes the file if nothing needs it.
-    pub fn retire<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
+    pub(crate) fn retire<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
         let is_unused = self.is_empty() && !self.is_running;
         if let Some(ring) = self.ring.take_if(|_| is_unused) {
             let (env, name) = (cx.env(), ring.name());
@@ -233,7 +233,7 @@ impl WriteBack {
         });
     }
 
-    pub fn complete_spill<D: Disk>(&mut self, core: &mut Core<D>, done: SpillDone) {
+    pub(crate) fn complete_spill<D: Disk>(&mut self, core: &mut Core<D>, done: SpillDone) {
         let spill = &mut self.spill;
         spill.hurry();
         (spill.is_running, spill.ticket, spill.writing) = Default::default();

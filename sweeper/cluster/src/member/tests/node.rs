@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// The test exchanges fetches while a leader waits, so only a replica that cannot confirm takes this long.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(40);
 
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     pub process: u64,
     pub is_isolated: bool,
@@ -26,7 +26,7 @@ pub struct Node {
     directory: TempDir,
 }
 
-pub struct Running {
+pub(crate) struct Running {
     pub store: Strandline,
     /// Each placement group has one topic of the same name, with one partition.
     pub logs: BTreeMap<String, Log>,
@@ -37,20 +37,20 @@ pub struct Running {
 }
 
 impl Node {
-    pub fn new(id: u64, image: Option<TempDir>) -> Node {
+    pub(crate) fn new(id: u64, image: Option<TempDir>) -> Node {
         let directory = image.unwrap_or_else(|| tempfile::tempdir().expect("a directory"));
         Node { id, process: 0, is_isolated: false, position: 0, corrupt: BTreeSet::new(), running: None, directory }
     }
 
     /// Call it while the node is stopped.
-    pub fn image(&self) -> TempDir {
+    pub(crate) fn image(&self) -> TempDir {
         let image = tempfile::tempdir().expect("a directory");
         let copied = Process::new("cp").arg("-a").arg(self.directory.path().join("data")).arg(image.path()).status();
         assert!(copied.expect("it starts").success());
         image
     }
 
-    pub async fn start(&mut self, metadata: &Metadata, process: u64) {
+    pub(crate) async fn start(&mut self, metadata: &Metadata, process: u64) {
         let builder = Strandline::builder(self.directory.path().join("data")).copies_min(2).configure(|config| {
             config.shards = 1;
             config.segment_bytes = 2 << 20;
@@ -67,24 +67,24 @@ impl Node {
         self.running = Some(Running { store, logs, report, pongs: BTreeMap::new(), placements: BTreeMap::new() });
     }
 
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         if let Some(running) = self.running.take() {
             running.store.close_async().await.expect("closed");
         }
     }
 
     /// `None` if the others cannot reach it.
-    pub fn reachable(&self) -> Option<&Running> {
+    pub(crate) fn reachable(&self) -> Option<&Running> {
         self.running.as_ref().filter(|_| !self.is_isolated)
     }
 
-    pub fn pong(&self) -> Option<Arc<Pong>> {
+    pub(crate) fn pong(&self) -> Option<Arc<Pong>> {
         let report = self.reachable()?.report.clone();
         Some(Arc::new(Pong { node: self.id, is_new: false, is_healthy: true, verdict: Verdict::Accepted, report }))
     }
 
     /// One step of the controller. Returns its proposals.
-    pub async fn step(&mut self, metadata: &Metadata) -> Vec<Command> {
+    pub(crate) async fn step(&mut self, metadata: &Metadata) -> Vec<Command> {
         let Some(Running { store, logs, report, pongs, placements }) = &mut self.running else { return Vec::new() };
         let mut alive = pongs.clone();
         alive.retain(|node, _| metadata.nodes.contains_key(node));

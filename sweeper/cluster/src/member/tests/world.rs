@@ -14,7 +14,7 @@ use strandline_embed::{Log, Role, Strandline};
 use strandline_testkit::Random;
 use tempfile::TempDir;
 
-pub const GROUPS: [&str; 3] = ["p", "q", "r"];
+pub(crate) const GROUPS: [&str; 3] = ["p", "q", "r"];
 const FETCH_BYTES: usize = 1 << 20;
 const STEPS_MAX: usize = 6_000;
 
@@ -27,7 +27,7 @@ struct Write {
     value: u64,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub random: Random,
     nodes: BTreeMap<String, Node>,
     history: Vec<Arc<Metadata>>,
@@ -46,7 +46,7 @@ async fn exchange(replica: &(u64, Strandline), leader: &(u64, Strandline), bytes
 }
 
 impl World {
-    pub async fn new(random: Random) -> World {
+    pub(crate) async fn new(random: Random) -> World {
         let mut world = World {
             random,
             nodes: BTreeMap::new(),
@@ -77,11 +77,11 @@ impl World {
         self.counter
     }
 
-    pub fn node(&mut self, name: &str) -> &mut Node {
+    pub(crate) fn node(&mut self, name: &str) -> &mut Node {
         self.nodes.get_mut(name).expect("a member")
     }
 
-    pub fn metadata(&self) -> Arc<Metadata> {
+    pub(crate) fn metadata(&self) -> Arc<Metadata> {
         self.history.last().expect("it is never empty").clone()
     }
 
@@ -93,7 +93,7 @@ impl World {
         result
     }
 
-    pub fn commit(&mut self, command: Command) -> bool {
+    pub(crate) fn commit(&mut self, command: Command) -> bool {
         self.change(|metadata| metadata.apply(command).is_ok())
     }
 
@@ -110,14 +110,14 @@ impl World {
     }
 
     /// A member that is not leaving: half of the time the leader of `group`.
-    pub fn pick_member(&mut self, group: &str) -> String {
+    pub(crate) fn pick_member(&mut self, group: &str) -> String {
         let metadata = self.metadata();
         let staying = Vec::from_iter(metadata.roster.staying());
         let leader = metadata.nodes.get(&metadata.placements[group].leader).filter(|name| staying.contains(name));
         leader.filter(|_| self.random.one_in(2)).unwrap_or(self.random.pick(&staying)).clone()
     }
 
-    pub async fn start(&mut self, name: &str) {
+    pub(crate) async fn start(&mut self, name: &str) {
         let id = self.node(name).id;
         self.commit(Command::Started(id));
         let metadata = self.metadata();
@@ -126,25 +126,25 @@ impl World {
         self.node(name).start(&metadata, process).await;
     }
 
-    pub async fn stop(&mut self, name: &str) {
+    pub(crate) async fn stop(&mut self, name: &str) {
         self.node(name).stop().await;
         self.note_acknowledgements();
     }
 
-    pub async fn replace_disk(&mut self, name: &str, image: Option<TempDir>) {
+    pub(crate) async fn replace_disk(&mut self, name: &str, image: Option<TempDir>) {
         self.stop(name).await;
         self.admit(name, image);
         self.start(name).await;
     }
 
     /// At most one copy of a group is corrupt at a time.
-    pub fn corrupt(&mut self, name: &str, group: &str) -> bool {
+    pub(crate) fn corrupt(&mut self, name: &str, group: &str) -> bool {
         let is_possible = self.metadata().in_sync(group).contains(name)
             && self.nodes.values().all(|node| !node.corrupt.contains(group));
         is_possible && self.node(name).corrupt.insert(group.to_owned())
     }
 
-    pub async fn add_or_remove(&mut self, name: &str) -> bool {
+    pub(crate) async fn add_or_remove(&mut self, name: &str) -> bool {
         if self.nodes.len() > 4 {
             return self.commit(Command::RemoveMember(name.to_owned()));
         }
@@ -155,13 +155,13 @@ impl World {
         true
     }
 
-    pub async fn run(&mut self, steps: usize) {
+    pub(crate) async fn run(&mut self, steps: usize) {
         for _ in 0..steps {
             self.step(true).await;
         }
     }
 
-    pub async fn run_until(&mut self, is_done: impl Fn(&World) -> bool) -> bool {
+    pub(crate) async fn run_until(&mut self, is_done: impl Fn(&World) -> bool) -> bool {
         for _ in 0..STEPS_MAX / 10 {
             if is_done(self) {
                 return true;
@@ -172,7 +172,7 @@ impl World {
     }
 
     /// Runs without writes until the cluster is whole and balanced.
-    pub async fn settle(&mut self) {
+    pub(crate) async fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             let status = self.status();
             let has_repaired = self.nodes.values().all(|node| node.corrupt.is_empty());
@@ -206,7 +206,7 @@ impl World {
     }
 
     /// Each node acts on the latest metadata, and its proposals stay in flight.
-    pub async fn let_all_step(&mut self) {
+    pub(crate) async fn let_all_step(&mut self) {
         for name in Vec::from_iter(self.nodes.keys().cloned()) {
             self.node(&name).position = self.history.len() - 1;
             self.control(&name).await;
@@ -330,7 +330,7 @@ impl World {
     }
 
     /// Checks that the holders have every acknowledged record, and the others none. Returns the number of those records.
-    pub async fn check_copies(&mut self) -> usize {
+    pub(crate) async fn check_copies(&mut self) -> usize {
         for _ in 0..4 {
             self.let_all_step().await;
             for name in Vec::from_iter(self.nodes.keys().cloned()) {
@@ -369,7 +369,7 @@ impl World {
         self.acknowledged.values().map(BTreeMap::len).sum()
     }
 
-    pub fn status(&self) -> ClusterStatus {
+    pub(crate) fn status(&self) -> ClusterStatus {
         let metadata = self.metadata();
         let mut running = BTreeMap::new();
         for (name, node) in &self.nodes {
@@ -386,7 +386,7 @@ impl World {
             .status()
     }
 
-    pub async fn inventories(&self) -> Vec<Inventory> {
+    pub(crate) async fn inventories(&self) -> Vec<Inventory> {
         let mut all = Vec::new();
         for (name, node) in &self.nodes {
             let Some(running) = node.reachable() else { continue };
@@ -405,7 +405,7 @@ impl World {
     }
 
     /// Forgets the records that the report of a loss gives up. No running member may have had more of them.
-    pub fn give_up(&mut self, group: &str, loss: &GroupLoss, inventories: &[Inventory]) {
+    pub(crate) fn give_up(&mut self, group: &str, loss: &GroupLoss, inventories: &[Inventory]) {
         let stored = stored_name(group, self.metadata().topics[group].id);
         let end = loss.partitions[0].end;
         for extent in inventories.iter().filter_map(|own| own.topics.get(&stored)?.partitions.get(&0)) {

@@ -23,7 +23,7 @@ use strandline_disk::real::RealDisk;
 
 /// Arguments of `doctor`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Doctor {}
+pub(crate) struct Doctor {}
 
 /// The process whose capabilities and limits are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

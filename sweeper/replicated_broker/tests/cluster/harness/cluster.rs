@@ -12,9 +12,9 @@ use strandline_cluster::{Address, Assignments, ClusterStatus, Health, Tls, gener
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_replicated_broker");
-pub const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-pub const WAIT_MAX: Duration = Duration::from_secs(120);
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_replicated_broker");
+pub(crate) const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(120);
 const SETTINGS: &str = r#"
 shards = 1
 journal_bytes = "16MiB"
@@ -23,7 +23,7 @@ segment_bytes = "4MiB"
 retention.interval = "1s"
 "#;
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// Each as `NAME=HOST:PORT`, including those that were removed.
     pub members: Vec<String>,
     /// Those that were not removed.
@@ -38,17 +38,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn on_loopback(count: usize) -> Cluster {
+    pub(crate) fn on_loopback(count: usize) -> Cluster {
         Cluster::stopped(count).started()
     }
 
     /// A cluster on the loopback interface whose members have not been started.
-    pub fn stopped(count: usize) -> Cluster {
+    pub(crate) fn stopped(count: usize) -> Cluster {
         Cluster::new(tempfile::tempdir().expect("a directory"), count, false)
     }
 
     /// `place` is from [`hosts::enter`].
-    pub fn on_hosts(place: TempDir, count: usize) -> Cluster {
+    pub(crate) fn on_hosts(place: TempDir, count: usize) -> Cluster {
         Cluster::new(place, count, true).started()
     }
 
@@ -72,7 +72,7 @@ impl Cluster {
         cluster
     }
 
-    pub fn started(mut self) -> Cluster {
+    pub(crate) fn started(mut self) -> Cluster {
         for index in self.active.clone() {
             self.start(index);
         }
@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// An address on the loopback interface that no other test gets.
-    pub fn reserve_port(&mut self) -> String {
+    pub(crate) fn reserve_port(&mut self) -> String {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("bound");
         let address = socket.local_addr().expect("bound").to_string();
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     /// Returns once the new member is started.
-    pub async fn add(&mut self) -> usize {
+    pub(crate) async fn add(&mut self) -> usize {
         let mut client = self.client(None, WAIT_MAX);
         let index = self.prepare_member();
         client.cluster().add_member(&self.members[index].parse().expect("valid")).await.expect("added");
@@ -115,26 +115,26 @@ impl Cluster {
     }
 
     /// Returns once the removal has begun. The member keeps running until it ends.
-    pub async fn remove(&mut self, index: usize) {
+    pub(crate) async fn remove(&mut self, index: usize) {
         self.client(None, WAIT_MAX).cluster().remove_member(NAMES[index]).await.expect("it is leaving");
         self.active.remove(&index);
     }
 
-    pub fn directory(&self, index: usize) -> PathBuf {
+    pub(crate) fn directory(&self, index: usize) -> PathBuf {
         self.place.path().join(NAMES[index])
     }
 
     /// What a member has logged in all its runs.
-    pub fn log(&self, index: usize) -> String {
+    pub(crate) fn log(&self, index: usize) -> String {
         std::fs::read_to_string(self.directory(index).with_extension("log")).unwrap_or_default()
     }
 
     /// The value of `--members`.
-    pub fn list(&self) -> String {
+    pub(crate) fn list(&self) -> String {
         Vec::from_iter(self.active.iter().map(|index| &self.members[*index][..])).join(",")
     }
 
-    pub fn serve_command(&self, index: usize, list: &str) -> Command {
+    pub(crate) fn serve_command(&self, index: usize, list: &str) -> Command {
         let name = NAMES[index];
         let (program, flags) = &self.commands[index];
         let mut command = Command::new(if self.has_hosts { "ip".as_ref() } else { program.as_os_str() });
@@ -147,44 +147,44 @@ impl Cluster {
         command
     }
 
-    pub fn start(&mut self, index: usize) {
+    pub(crate) fn start(&mut self, index: usize) {
         let mut command = self.serve_command(index, &self.list());
         let log = File::options().append(true).create(true).open(self.directory(index).with_extension("log"));
         command.stderr(log.expect("opened"));
         assert!(self.processes[index].replace(command.spawn().expect("it starts")).is_none(), "it runs once");
     }
 
-    pub fn kill(&mut self, index: usize) {
+    pub(crate) fn kill(&mut self, index: usize) {
         if let Some(mut process) = self.processes[index].take() {
             process.kill().and_then(|()| process.wait()).expect("it is ours");
         }
     }
 
     /// Waits until a member's process has ended.
-    pub fn wait(&mut self, index: usize) -> ExitStatus {
+    pub(crate) fn wait(&mut self, index: usize) -> ExitStatus {
         self.processes[index].take().expect("it runs").wait().expect("it is ours")
     }
 
-    pub fn signal(&self, index: usize, signal: Signal) {
+    pub(crate) fn signal(&self, index: usize, signal: Signal) {
         kill_process(Pid::from_child(self.processes[index].as_ref().expect("it runs")), signal).expect("it is ours");
     }
 
     /// A client of all members, or of one.
-    pub fn client(&self, only: Option<usize>, patience: Duration) -> Client {
+    pub(crate) fn client(&self, only: Option<usize>, patience: Duration) -> Client {
         let list = only.map_or_else(|| self.list(), |index| self.members[index].clone());
         let addresses = Vec::from_iter(list.split(',').map(|member| member.parse::<Address>().expect("valid")));
         Client::new(&addresses, &Tls::load(&self.place.path().join("tls"), "client").expect("loaded"), patience)
     }
 
     /// Runs a command of the program's client.
-    pub fn command(&self, line: &str) -> Output {
+    pub(crate) fn command(&self, line: &str) -> Output {
         let mut command = Command::new(PROGRAM);
         command.args(["client", "--name", "client", "--certificates", "tls", "--members", &self.list()]);
         command.args(line.split(' ')).current_dir(self.place.path()).output().expect("it starts")
     }
 
     /// Meanwhile, it starts the members again that have exited, as a service manager would.
-    pub async fn until(&mut self, what: &str, mut is_done: impl AsyncFnMut(&Cluster) -> bool) {
+    pub(crate) async fn until(&mut self, what: &str, mut is_done: impl AsyncFnMut(&Cluster) -> bool) {
         let started = Instant::now();
         while !is_done(self).await {
             if started.elapsed() >= WAIT_MAX {
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster is whole, and all members agree.
-    pub async fn settle(&mut self) -> Assignments {
+    pub(crate) async fn settle(&mut self) -> Assignments {
         let mut settled = None;
         self.until("all members are in sync", async |cluster| {
             let state = cluster.client(None, Duration::ZERO).cluster().status().await;
@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster is whole, and nothing has yet to move.
-    pub async fn balance(&mut self) -> ClusterStatus {
+    pub(crate) async fn balance(&mut self) -> ClusterStatus {
         let mut last = None;
         self.until("the cluster is balanced", async |cluster| {
             last = cluster.client(None, Duration::ZERO).cluster().status().await.ok();
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     /// The member that leads a placement group, once all are in sync.
-    pub async fn leader(&mut self, placement: &str) -> usize {
+    pub(crate) async fn leader(&mut self, placement: &str) -> usize {
         let status = self.settle().await;
         let leader = status.placements[placement].leader;
         NAMES.iter().position(|name| status.members.get(*name) == Some(&leader)).expect("a member")

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub(crate) enum Fault {
     Kill,
     Pause,
     /// It starts again at once, with an empty disk.
@@ -25,7 +25,7 @@ pub enum Fault {
     FullDisk,
 }
 
-pub const FAULTS: [Fault; 8] = [
+pub(crate) const FAULTS: [Fault; 8] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Wipe,
@@ -36,13 +36,13 @@ pub const FAULTS: [Fault; 8] = [
     Fault::FullDisk,
 ];
 
-pub fn clear(directory: &Path) {
+pub(crate) fn clear(directory: &Path) {
     for entry in std::fs::read_dir(directory).expect("listed").map(|entry| entry.expect("an entry").path()) {
         if entry.is_dir() { std::fs::remove_dir_all(entry) } else { std::fs::remove_file(entry) }.expect("removed");
     }
 }
 
-pub fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to).status();
     assert!(copied.expect("it starts").success());
 }
@@ -59,7 +59,7 @@ fn fill(directory: &Path) {
 
 /// Returns the longest pause of the writes from the fault until all members are in sync again. The fault lasts until
 /// writes resume, and at least for `duration`.
-pub async fn inject(
+pub(crate) async fn inject(
     cluster: &mut Cluster,
     workload: &Workload,
     fault: Fault,

@@ -8,14 +8,14 @@ use tempfile::TempDir;
 const INSIDE: &str = "REPLICATED_BROKER_PLACE";
 const UNSHARE: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-pub fn run(line: &str) {
+pub(crate) fn run(line: &str) {
     let mut words = line.split(' ');
     let output = Command::new(words.next().expect("a program")).args(words).output().expect("it starts");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Why this machine cannot make the hosts.
-pub fn obstacle() -> Option<String> {
+pub(crate) fn obstacle() -> Option<String> {
     let works = |program: &str, arguments: &[&str]| {
         Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
     };
@@ -28,7 +28,7 @@ pub fn obstacle() -> Option<String> {
 
 /// Runs this program again in new namespaces, with whose end all its links, mounts and processes go. Returns a directory
 /// to that process, and `None` to this one once that has succeeded.
-pub fn enter(arguments: &[String]) -> Option<TempDir> {
+pub(crate) fn enter(arguments: &[String]) -> Option<TempDir> {
     if let Ok(place) = std::env::var(INSIDE) {
         run("mount -t tmpfs tmpfs /run");
         run(&format!("mount -t tmpfs -o size=6g tmpfs {place}"));
@@ -44,12 +44,12 @@ pub fn enter(arguments: &[String]) -> Option<TempDir> {
     None
 }
 
-pub fn address(index: usize) -> String {
+pub(crate) fn address(index: usize) -> String {
     format!("10.77.0.{}", index + 1)
 }
 
 /// Connects a new namespace to the bridge, and mounts 1 GiB of XFS in memory.
-pub fn create(index: usize, name: &str, directory: &Path) {
+pub(crate) fn create(index: usize, name: &str, directory: &Path) {
     run(&format!("ip netns add {name}"));
     run(&format!("ip link add to-{name} type veth peer name eth0 netns {name}"));
     run(&format!("ip link set to-{name} master hub up"));
@@ -62,12 +62,12 @@ pub fn create(index: usize, name: &str, directory: &Path) {
 }
 
 /// Silently drops all packets of a host, or lets them pass again.
-pub fn isolate(name: &str, is_isolated: bool) {
+pub(crate) fn isolate(name: &str, is_isolated: bool) {
     run(&format!("ip link set to-{name} {}", if is_isolated { "nomaster" } else { "master hub" }));
 }
 
 /// Silently drops the packets from a host to one other, by sending them to a link address that does not exist.
-pub fn cut(name: &str, other: usize, is_cut: bool) {
+pub(crate) fn cut(name: &str, other: usize, is_cut: bool) {
     if is_cut {
         run(&format!("ip -n {name} neighbour replace {} lladdr 02:00:00:00:00:01 dev eth0", address(other)));
     } else {

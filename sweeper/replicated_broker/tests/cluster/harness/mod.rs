@@ -1,7 +1,7 @@
 //! Runs clusters of real processes under load and faults. The tests and the benchmark share it.
 
-pub mod cluster;
-pub mod faults;
-pub mod hosts;
+pub(crate) mod cluster;
+pub(crate) mod faults;
+pub(crate) mod hosts;
 mod slots;
-pub mod workload;
+pub(crate) mod workload;

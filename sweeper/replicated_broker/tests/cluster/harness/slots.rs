@@ -28,7 +28,7 @@ impl Drop for Slot {
 }
 
 /// Waits for a slot, which the test's thread keeps until it ends. So one test can have several clusters.
-pub fn reserve() {
+pub(crate) fn reserve() {
     thread_local!(static SLOT: OnceCell<Slot> = const { OnceCell::new() });
     SLOT.with(|slot| _ = slot.get_or_init(Slot::take));
 }

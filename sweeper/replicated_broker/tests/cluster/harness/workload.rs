@@ -11,14 +11,14 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// The placement groups. Each has one queue of jobs and one of results, in up to three copies.
-pub const PLACEMENTS: [&str; 5] = ["east", "west", "north", "south", "middle"];
+pub(crate) const PLACEMENTS: [&str; 5] = ["east", "west", "north", "south", "middle"];
 const GROUP: &str = "readers";
 const JOB_BYTES: usize = 100;
 const IDLE_DELAY: Duration = Duration::from_millis(10);
 
 /// How a producer appends.
 #[derive(Clone, Copy)]
-pub struct Pace {
+pub(crate) struct Pace {
     pub batch: u64,
     pub pause: Duration,
 }
@@ -125,7 +125,7 @@ async fn next(client: &mut Client, partition: &Partition) -> (Records, Commit) {
     }
 }
 
-pub struct Workload {
+pub(crate) struct Workload {
     queues: Vec<Arc<Queue>>,
     producers: Vec<JoinHandle<()>>,
     consumers: Vec<JoinHandle<()>>,
@@ -133,7 +133,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub async fn start(cluster: &mut Cluster, placements: &[&str], pace: Pace) -> Workload {
+    pub(crate) async fn start(cluster: &mut Cluster, placements: &[&str], pace: Pace) -> Workload {
         let mut workload = Workload { queues: Vec::new(), producers: Vec::new(), consumers: Vec::new(), pace };
         for &placement in placements {
             let [jobs, results] = ["jobs", "results"].map(|kind| Partition(format!("{placement}-{kind}"), 0));
@@ -167,14 +167,14 @@ impl Workload {
     }
 
     /// Waits until each producer and worker has had more writes acknowledged than can have been in flight.
-    pub async fn await_progress(&self, cluster: &mut Cluster) {
+    pub(crate) async fn await_progress(&self, cluster: &mut Cluster) {
         let before = self.counts();
         let has_resumed = async |_: &Cluster| self.counts().iter().zip(&before).all(|(now, then)| *now > then + 5);
         cluster.until("writes resume", has_resumed).await;
     }
 
     /// The longest time between two acknowledged writes of one client, since the last call.
-    pub fn take_longest_gap(&self) -> Duration {
+    pub(crate) fn take_longest_gap(&self) -> Duration {
         let mut longest = Duration::ZERO;
         for queue in &self.queues {
             for own in &mut queue.ledger().writes {
@@ -185,12 +185,12 @@ impl Workload {
     }
 
     /// The jobs whose results were checked.
-    pub fn done(&self) -> usize {
+    pub(crate) fn done(&self) -> usize {
         self.queues.iter().map(|queue| queue.ledger().results.len()).sum()
     }
 
     /// Checks that every job was stored once and has its result, and that all copies have the same offsets.
-    pub async fn finish(mut self, cluster: &mut Cluster) -> usize {
+    pub(crate) async fn finish(mut self, cluster: &mut Cluster) -> usize {
         for (queue, producer) in self.queues.iter().zip(self.producers.drain(..)) {
             queue.is_over.store(true, SeqCst);
             producer.await.expect("every append was acknowledged");

@@ -28,18 +28,18 @@ impl Default for Feed {
 }
 
 impl Feed {
-    pub fn note(&mut self, group: &str, groups: usize) {
+    pub(crate) fn note(&mut self, group: &str, groups: usize) {
         self.end.count += 1;
         self.groups.push_back(group.to_owned());
         self.groups.drain(..self.groups.len().saturating_sub(groups + SPARE_CHANGES));
     }
 
-    pub fn cursor(&self) -> GroupCursor {
+    pub(crate) fn cursor(&self) -> GroupCursor {
         self.end
     }
 
     /// `None` if the changes since then are no longer known.
-    pub fn since(&self, cursor: GroupCursor) -> Option<HashSet<&String>> {
+    pub(crate) fn since(&self, cursor: GroupCursor) -> Option<HashSet<&String>> {
         if cursor.feed != self.end.feed {
             return None;
         }

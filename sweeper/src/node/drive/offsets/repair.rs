@@ -133,7 +133,7 @@ impl Exclusive<'_> {
 
     /// Whether a replica still has rows from before it deleted their topic. They must stay void until its leader deletes
     /// them, or it becomes the leader.
-    pub fn awaits_tombstones(&self, topic: &Topic) -> Result<bool> {
+    pub(crate) fn awaits_tombstones(&self, topic: &Topic) -> Result<bool> {
         let may_follow = self.state.offsets.state.lock().may_follow();
         let Some(table) = self.offsets_table().filter(|_| may_follow) else { return Ok(false) };
         block_on(table.catch_up())?;
@@ -159,7 +159,7 @@ impl Exclusive<'_> {
         Ok(())
     }
 
-    pub fn load_offsets(&self) -> Result<()> {
+    pub(crate) fn load_offsets(&self) -> Result<()> {
         if self.has_offsets() && self.offsets_table().is_some_and(|table| table.log.is_open()) {
             return Ok(());
         }
@@ -214,7 +214,7 @@ impl Exclusive<'_> {
     }
 
     /// Writes the corrections, and tombstones for the rows of deleted logs.
-    pub fn purge_offsets(&self, scope: Purge) -> Result<()> {
+    pub(crate) fn purge_offsets(&self, scope: Purge) -> Result<()> {
         let policies = self.store.policies().stored();
         let (gone, mut rows) = {
             let mut state = self.state.offsets.state.lock();

@@ -5,7 +5,7 @@ use strandline::format::provenance::{PartitionId, Provenance};
 
 /// What a leader sends about its log with each update.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct LeaderState {
+pub(crate) struct LeaderState {
     pub end: u64,
     pub watermark: u64,
     /// The epoch of the record before the update's first.
@@ -17,7 +17,7 @@ pub struct LeaderState {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ReplicaState {
+pub(crate) struct ReplicaState {
     pub start: u64,
     pub end: u64,
     pub watermark: u64,
@@ -30,7 +30,7 @@ pub struct ReplicaState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Apply,
     /// The leader lacks acknowledged records, or has another partition of this name.
     Conflict,
@@ -52,7 +52,7 @@ fn is_other_partition(own: PartitionId, leader: PartitionId) -> bool {
     own.number != leader.number && (began_later || own.epoch == leader.epoch)
 }
 
-pub fn verdict(own: &ReplicaState, leader_start: u64, leader: &LeaderState) -> Verdict {
+pub(crate) fn verdict(own: &ReplicaState, leader_start: u64, leader: &LeaderState) -> Verdict {
     let verdict = decide(own, leader_start, leader);
     let acknowledged = own.start.max(leader_start)..own.watermark.min(own.end);
     let keeps_them = match verdict {

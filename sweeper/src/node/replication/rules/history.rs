@@ -31,14 +31,14 @@ impl From<Version> for (u64, u32) {
 
 /// The last version of each of the latest terms, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History(Vec<Version>);
+pub(crate) struct History(Vec<Version>);
 
 impl History {
-    pub fn latest(&self) -> Option<Version> {
+    pub(crate) fn latest(&self) -> Option<Version> {
         self.0.last().copied()
     }
 
-    pub fn advance(&mut self, term: u32) {
+    pub(crate) fn advance(&mut self, term: u32) {
         let count = self.latest().map_or(0, |last| last.count).saturating_add(1);
         self.0.pop_if(|last| last.term == term);
         self.0.push(Version { count, term });
@@ -46,7 +46,7 @@ impl History {
     }
 
     /// A version from before the terms that it covers counts as included.
-    pub fn includes(&self, version: Version) -> bool {
+    pub(crate) fn includes(&self, version: Version) -> bool {
         let is_earlier = self.0.len() >= TERMS_MAX && version.count < self.0[0].count;
         is_earlier || self.0.iter().any(|own| own.term == version.term && own.count >= version.count)
     }

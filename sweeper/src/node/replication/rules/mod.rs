@@ -1,8 +1,8 @@
 //! The decisions of replication, as pure functions.
 
-pub mod ages;
-pub mod copy;
-pub mod history;
+pub(crate) mod ages;
+pub(crate) mod copy;
+pub(crate) mod history;
 #[cfg(test)]
 mod tests;
-pub mod writes;
+pub(crate) mod writes;

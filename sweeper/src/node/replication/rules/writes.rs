@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-pub type WriteId = u64;
+pub(crate) type WriteId = u64;
 
 /// One partition's share of a write. Its fields are part of the format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub(crate) struct Link {
     pub write: WriteId,
     /// Orders the links of a partition.
     pub sequence: u64,
@@ -35,21 +35,21 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn appends(&self) -> bool {
+    pub(crate) fn appends(&self) -> bool {
         self.first < self.end
     }
 
-    pub fn commits(&self) -> impl DoubleEndedIterator<Item = (&String, i64)> {
+    pub(crate) fn commits(&self) -> impl DoubleEndedIterator<Item = (&String, i64)> {
         self.groups.iter().filter_map(|(group, offset)| Some((group, (*offset)?)))
     }
 
-    pub fn commit_of(&self, group: &str) -> Option<i64> {
+    pub(crate) fn commit_of(&self, group: &str) -> Option<i64> {
         self.commits().rfind(|(other, _)| *other == group).map(|(_, offset)| offset)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Its round is running.
     Writing,
     /// Its round has failed, and recovery may yet store it.
@@ -61,14 +61,14 @@ pub enum Stage {
 }
 
 impl Stage {
-    pub fn is_unstored(self) -> bool {
+    pub(crate) fn is_unstored(self) -> bool {
         matches!(self, Stage::Writing | Stage::InDoubt)
     }
 }
 
 /// A link as a partition's leader sees it.
 #[derive(Clone, Debug)]
-pub struct Share {
+pub(crate) struct Share {
     pub link: Arc<Link>,
     pub stage: Stage,
     /// Whether the log has the records that it names.
@@ -79,7 +79,7 @@ pub struct Share {
 
 /// Why a link is not at hand. Of several reasons, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Gap {
+pub(crate) enum Gap {
     /// This node may be about to lead its partition.
     Undetermined,
     /// Another node leads the partition, or it is deleted, or the link may have been released.
@@ -89,7 +89,7 @@ pub enum Gap {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Wait,
     Decide,
     Remove,
@@ -143,7 +143,7 @@ fn add_followers(partitions: &[Vec<Share>], writes: &mut HashSet<WriteId>, throu
 }
 
 /// The next step for each write, given the shares of the partitions that this node leads, each in order.
-pub fn plan(partitions: &[Vec<Share>], gaps: &HashMap<WriteId, Gap>) -> HashMap<WriteId, Action> {
+pub(crate) fn plan(partitions: &[Vec<Share>], gaps: &HashMap<WriteId, Gap>) -> HashMap<WriteId, Action> {
     let mut by_write = HashMap::<WriteId, Vec<&Share>>::new();
     for share in partitions.iter().flatten() {
         by_write.entry(share.link.write).or_default().push(share);
@@ -174,7 +174,7 @@ pub fn plan(partitions: &[Vec<Share>], gaps: &HashMap<WriteId, Gap>) -> HashMap<
 }
 
 /// The writes to roll back when these partitions are promoted together: those that are incomplete, and their followers.
-pub fn rolled_back(partitions: &[Vec<Share>], gaps: &HashMap<WriteId, Gap>) -> HashSet<WriteId> {
+pub(crate) fn rolled_back(partitions: &[Vec<Share>], gaps: &HashMap<WriteId, Gap>) -> HashSet<WriteId> {
     let mut writes = HashSet::new();
     let mut decided = HashSet::new();
     for Share { link, stage, is_present, .. } in partitions.iter().flatten() {

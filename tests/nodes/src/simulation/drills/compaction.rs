@@ -228,7 +228,7 @@ fn pin(rig: &mut Rig, model: &mut Model, random: &mut Random) {
     rig.call(move |store| store.with_drive_of(NAME.0, NAME.1, |_, sweeper| sweeper.pins().hold(&id, pin)));
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let mut rig = Rig::draw(random);
     let mut rules = draw_rules(random);
     let keys = random.pick(&[4, 4, 10, 60]);

@@ -46,7 +46,7 @@ fn check_topic(rig: &Rig, records: u64) -> bool {
 }
 
 /// Creates and deletes a topic, and crashes in the middle.
-pub fn run_topics(random: &mut Random) {
+pub(crate) fn run_topics(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
     let mut exists = false;
@@ -85,7 +85,7 @@ pub fn run_topics(random: &mut Random) {
 }
 
 /// The other drives keep serving beside a failed one, which then returns without a restart.
-pub fn run_drives(random: &mut Random) {
+pub(crate) fn run_drives(random: &mut Random) {
     let mut rig = Rig::new(3, random);
     rig.open();
     rig.call(|store| store.create_topic("spread", PARTITIONS, &Policy::default()).map(drop));
@@ -140,7 +140,7 @@ pub fn run_drives(random: &mut Random) {
 }
 
 /// A read reports a corrupt batch. The rest stays readable, and no deleted key can return from it.
-pub fn run_corruption(random: &mut Random) {
+pub(crate) fn run_corruption(random: &mut Random) {
     const NAME: Name = Name("damaged", 0);
     let mut rig = Rig::draw(random);
     rig.open();

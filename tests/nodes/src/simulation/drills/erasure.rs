@@ -55,7 +55,7 @@ fn readable(rig: &Rig, logs: &mut [Watched]) -> BTreeSet<Id> {
     ids
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let mut rig = Rig::new(1, random);
     // The promise holds for a store that keeps running.
     rig.is_steady = true;

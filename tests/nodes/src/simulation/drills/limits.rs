@@ -13,7 +13,7 @@ use strandline_testkit::Random;
 const NAME: Name = Name("limited", 0);
 
 /// A growing log keeps at least half of its limit, and needs no regular pass to stay below twice of it.
-pub fn run_growth(random: &mut Random) {
+pub(crate) fn run_growth(random: &mut Random) {
     let mut rig = Rig::draw(random);
     let limit = random.pick(&[40 << 10, 64 << 10, 100 << 10]);
     let mut policy = Policy::default();
@@ -55,7 +55,7 @@ fn check_start(rig: &mut Rig, log: &mut Watched, start: u64, why: &str) {
 }
 
 /// A clock that jumps, creeps or is set back deletes nothing, until it is trusted again.
-pub fn run_clock(random: &mut Random) {
+pub(crate) fn run_clock(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.is_steady = true;
     let right = DAY * 10;

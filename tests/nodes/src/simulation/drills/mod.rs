@@ -44,14 +44,14 @@ const DRILLS: [(&str, Drill, u64); 15] = [
     ("new-backlog", queues::run_new_backlog, 10),
 ];
 
-pub fn parse_name(name: &str) -> Result<&'static str, String> {
+pub(crate) fn parse_name(name: &str) -> Result<&'static str, String> {
     let mut names = DRILLS.map(|(name, ..)| name).to_vec();
     names.extend(scripts::SERIES.map(|(name, _)| name));
     names.iter().copied().find(|own| *own == name).ok_or_else(|| format!("use one of {names:?}"))
 }
 
 /// Runs the drills that the seed draws, or `only` one.
-pub fn run(seed: u64, only: Option<&str>) {
+pub(crate) fn run(seed: u64, only: Option<&str>) {
     // Records get timestamps in the past.
     leap(DAY);
     for (salt, (name, drill, one_in)) in (100..).zip(DRILLS) {

@@ -120,7 +120,7 @@ impl Model {
     }
 }
 
-pub fn put(path: &Path, bytes: &[u8]) {
+pub(crate) fn put(path: &Path, bytes: &[u8]) {
     std::fs::create_dir_all(path.parent().expect("a directory")).expect("the drive works");
     std::fs::write(path, bytes).expect("the drive works");
 }
@@ -258,7 +258,7 @@ fn disturb_registry(rig: &mut Rig, model: &mut Model, random: &mut Random) {
     registry.lock().segments.extend(lost.unwrap_or_default());
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let mut rig = Rig::new(1, random);
     rig.registry = random.one_in(3).then(Arc::default);
     let (count, others, is_mass) = if random.one_in(8) { random.pick(&CROWDS) } else { random.pick(&FEW) };

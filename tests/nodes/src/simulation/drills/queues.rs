@@ -194,7 +194,7 @@ fn take_step(rig: &mut Rig, queues: &mut [Queue; 2], random: &mut Random) {
     }
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
     let mut queues = [Queue::create(&rig, "jobs", true, random), Queue::create(&rig, "mail", random.one_in(2), random)];
@@ -262,7 +262,7 @@ fn fill(rig: &Rig, log: &mut Watched, committed: u64, jobs_max: u64) {
 }
 
 /// A limit that is set, changed or removed applies to the next append.
-pub fn run_new_backlog(random: &mut Random) {
+pub(crate) fn run_new_backlog(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
     rig.call(|store| store.create_queue("jobs", 1, &Policy::default(), &["workers"]).map(drop));
@@ -283,7 +283,7 @@ pub fn run_new_backlog(random: &mut Random) {
 }
 
 /// Commits free a full partition, which does not hold up the others.
-pub fn run_backlog(random: &mut Random) {
+pub(crate) fn run_backlog(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
     let jobs_max = random.pick(&[4, 10, 24]);

@@ -8,7 +8,7 @@ use strandline::id::SegmentId;
 use strandline::pending::Answer;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Outage {
+pub(crate) enum Outage {
     LookupFails,
     LookupIsDropped,
     LookupOmits,
@@ -22,7 +22,7 @@ pub enum Outage {
 }
 
 /// Those that stop the orphan sweep as well as retention.
-pub const LOOKUP_OUTAGES: [Outage; 6] = [
+pub(crate) const LOOKUP_OUTAGES: [Outage; 6] = [
     Outage::LookupFails,
     Outage::LookupIsDropped,
     Outage::LookupOmits,
@@ -30,11 +30,11 @@ pub const LOOKUP_OUTAGES: [Outage; 6] = [
     Outage::Undecided(Standing::Migrating),
     Outage::Undecided(Standing::Misplaced),
 ];
-pub const FORGET_OUTAGES: [Outage; 5] =
+pub(crate) const FORGET_OUTAGES: [Outage; 5] =
     [Outage::ForgetFails, Outage::ForgetOmits, Outage::ForgetMigrating, Outage::ForgetActive, Outage::ForgetOther];
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     pub segments: BTreeSet<SegmentId>,
     pub outage: Option<Outage>,
     /// Whether listed segments stay known during [`Outage::Undecided`].
@@ -46,15 +46,15 @@ pub struct State {
 }
 
 #[derive(Default)]
-pub struct Registry(Mutex<State>);
+pub(crate) struct Registry(Mutex<State>);
 
 impl Registry {
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no panic")
     }
 
     /// Ends a pause, and returns the number of lookups that have waited.
-    pub fn resume(&self) -> usize {
+    pub(crate) fn resume(&self) -> usize {
         let waiting = self.lock().paused.take().unwrap_or_default();
         let count = waiting.len();
         for (segments, reply) in waiting {

@@ -213,7 +213,7 @@ fn queue(mut trio: Trio, random: &mut Random) {
     trio.check(trio.leader, end..end, end, "after a group was removed");
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let scripts = [queue, lagging_replica, only_the_leader_deletes, compaction, failover, failover, roles, conflict];
     let number = random.below(scripts.len());
     let script: fn(Trio, &mut Random) = scripts[number];

@@ -403,7 +403,7 @@ fn jump_clock(rig: &mut Rig, subjects: &mut [Subject], random: &mut Random) {
     set_clock_ahead(Duration::ZERO);
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let has_registry = random.one_in(3);
     let mut rig = if has_registry { Rig::new(1, random) } else { Rig::draw(random) };
     rig.registry = has_registry.then(Arc::default);

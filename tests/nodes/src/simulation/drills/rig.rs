@@ -20,12 +20,12 @@ use strandline_sweeper::decide::Pin;
 use strandline_sweeper::pins::PinBoard;
 use strandline_testkit::Random;
 
-pub const MINUTE: Duration = Duration::from_secs(60);
-pub const DAY: Duration = HOUR.saturating_mul(24);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const DAY: Duration = HOUR.saturating_mul(24);
 /// Long enough for a pass and for the work that it starts.
 const WORK_TIME: Duration = Duration::from_millis(400);
 
-pub struct Rig {
+pub(crate) struct Rig {
     pub drives: Vec<usize>,
     pub bucket: Option<Arc<SimBucket>>,
     pub registry: Option<Arc<Registry>>,
@@ -44,7 +44,7 @@ pub struct Rig {
 
 impl Rig {
     /// A node that is not open yet.
-    pub fn new(drives: usize, random: &mut Random) -> Rig {
+    pub(crate) fn new(drives: usize, random: &mut Random) -> Rig {
         let latency = Duration::from_micros(random.pick(&[20, 100, 500]));
         let pairs = SETTINGS.lines().filter_map(|line| line.split_once(" = "));
         let mut rig = Rig {
@@ -67,7 +67,7 @@ impl Rig {
     }
 
     /// With one or three drives, and sometimes encrypted.
-    pub fn draw(random: &mut Random) -> Rig {
+    pub(crate) fn draw(random: &mut Random) -> Rig {
         let mut rig = Rig::new(random.pick(&[1, 1, 1, 1, 3]), random);
         if random.one_in(4) {
             rig.set("encryption.key_file", KEY_FILE);
@@ -75,23 +75,23 @@ impl Rig {
         rig
     }
 
-    pub fn set(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn set(&mut self, name: &str, value: impl Display) {
         self.settings.insert(name.to_owned(), value.to_string());
     }
 
-    pub fn set_time(&mut self, name: &str, time: Duration) {
+    pub(crate) fn set_time(&mut self, name: &str, time: Duration) {
         self.set(name, format!("{}ms", time.as_millis()));
     }
 
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.settings.contains_key("encryption.key_file")
     }
 
-    pub fn roots(&self) -> Vec<PathBuf> {
+    pub(crate) fn roots(&self) -> Vec<PathBuf> {
         self.drives.iter().map(|drive| PathBuf::from(format!("/{drive}/store"))).collect()
     }
 
-    pub fn open(&mut self) {
+    pub(crate) fn open(&mut self) {
         let file = format!("/0/drill{}.toml", self.drives[0]);
         let text = String::from_iter(self.settings.iter().map(|(name, value)| format!("{name} = {value:?}\n")));
         trace!("the node of drive /{} opens with {:?}", self.drives[0], self.settings);
@@ -121,13 +121,16 @@ impl Rig {
         }
     }
 
-    pub fn spawn<T: 'static>(&self, call: impl FnOnce(&'static Strandline) -> T + 'static) -> Task<T> {
+    pub(crate) fn spawn<T: 'static>(&self, call: impl FnOnce(&'static Strandline) -> T + 'static) -> Task<T> {
         let (process, store) = self.running.expect("it is open");
         process.spawn(move || call(store))
     }
 
     #[track_caller]
-    pub fn try_call<T: 'static>(&self, call: impl FnOnce(&'static Strandline) -> Result<T> + 'static) -> Result<T> {
+    pub(crate) fn try_call<T: 'static>(
+        &self,
+        call: impl FnOnce(&'static Strandline) -> Result<T> + 'static,
+    ) -> Result<T> {
         let (process, store) = self.running.expect("it is open");
         let result = finish(process, move || call(store));
         if let Err(error) = &result {
@@ -138,20 +141,20 @@ impl Rig {
 
     /// Runs a call that has no reason to fail.
     #[track_caller]
-    pub fn call<T: 'static>(&self, call: impl FnOnce(&'static Strandline) -> Result<T> + 'static) -> T {
+    pub(crate) fn call<T: 'static>(&self, call: impl FnOnce(&'static Strandline) -> Result<T> + 'static) -> T {
         match self.try_call(call) {
             Ok(value) => value,
             Err(error) => Rule::UnexpectedError.fail(format!("the call at {} fails: {error}", Location::caller())),
         }
     }
 
-    pub fn change_policy(&self, change: PolicyChange) {
+    pub(crate) fn change_policy(&self, change: PolicyChange) {
         trace!("  {change:?}");
         self.call(move |store| Ok(store.node()?.change_policy(change, "operator").map(drop)?));
     }
 
     /// Puts retention on hold, or ends that.
-    pub fn hold(&self, hold: Option<Policy>) {
+    pub(crate) fn hold(&self, hold: Option<Policy>) {
         let name = RETENTION_HOLD.to_owned();
         self.change_policy(match hold {
             Some(policy) => PolicyChange::Define { name, fields: policy.into() },
@@ -159,13 +162,13 @@ impl Rig {
         });
     }
 
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some((process, _)) = self.running.take() {
             process.kill();
         }
     }
 
-    pub fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         trace!("the node of drive /{} loses power", self.drives[0]);
         self.kill();
         self.power_cuts += 1;
@@ -174,13 +177,13 @@ impl Rig {
         }
     }
 
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.call(|store| store.clone().close());
         self.kill();
     }
 
     /// Ends the node in one of three ways, and opens it again.
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         match self.random.below(4) {
             0 => self.close(),
             1 => self.kill(),
@@ -191,7 +194,7 @@ impl Rig {
     }
 
     /// Leaps ahead and lets the work run that is due, sometimes with an interruption in the middle.
-    pub fn advance(&mut self, time: Duration) {
+    pub(crate) fn advance(&mut self, time: Duration) {
         trace!("{time:?} pass");
         // After a longer gap, a store that is interrupted would distrust its clock.
         for _ in 0..(time.as_secs() / (DAY / 2).as_secs()) {
@@ -208,7 +211,7 @@ impl Rig {
     }
 
     /// Lets a few passes run, which finishes all that was due before.
-    pub fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         self.advance(MINUTE + WORK_TIME);
         for _ in 0..3 {
             leap(MINUTE + WORK_TIME);
@@ -217,7 +220,7 @@ impl Rig {
     }
 
     /// Restarts on a first drive that has this much free space, with thresholds of 32 and 16 MiB.
-    pub fn leave_free(&mut self, mebibytes: usize) {
+    pub(crate) fn leave_free(&mut self, mebibytes: usize) {
         self.close();
         self.set("free_soft_bytes", "32MiB");
         self.set("free_hard_bytes", "16MiB");
@@ -229,7 +232,7 @@ impl Rig {
     }
 
     /// The names in this directory of each store.
-    pub fn list(&self, directory: &str) -> Vec<String> {
+    pub(crate) fn list(&self, directory: &str) -> Vec<String> {
         let mut names = Vec::new();
         for root in self.roots() {
             for entry in std::fs::read_dir(root.join(directory)).into_iter().flatten().flatten() {

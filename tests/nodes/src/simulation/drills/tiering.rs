@@ -86,7 +86,7 @@ impl Rules {
     }
 }
 
-pub fn open(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>) {
+pub(crate) fn open(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>) {
     let mut rig = Rig::new(1, random);
     let bucket = Arc::new(SimBucket::new(random.bits(), BTreeMap::new()));
     rig.bucket = Some(bucket.clone());
@@ -106,7 +106,7 @@ fn add_segment(rig: &Rig, log: &mut Watched, random: &mut Random) {
 }
 
 /// The segments that have objects.
-pub fn uploaded(bucket: &SimBucket) -> BTreeSet<String> {
+pub(crate) fn uploaded(bucket: &SimBucket) -> BTreeSet<String> {
     bucket.keys("segments/").iter().filter_map(|key| Some(key.rsplit_once('/')?.0.to_owned())).collect()
 }
 
@@ -120,11 +120,11 @@ fn check_uploaded(bucket: &SimBucket, log: &Watched, kind: Kind) {
 }
 
 /// Opens another node on what this bucket has.
-pub fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) -> Rig {
+pub(crate) fn restore(bucket: Arc<SimBucket>, is_encrypted: bool, random: &mut Random) -> Rig {
     restore_to(Rig::new(1, random), bucket, is_encrypted, RestoreMode::TakeOver)
 }
 
-pub fn restore_to(mut rig: Rig, bucket: Arc<SimBucket>, is_encrypted: bool, mode: RestoreMode) -> Rig {
+pub(crate) fn restore_to(mut rig: Rig, bucket: Arc<SimBucket>, is_encrypted: bool, mode: RestoreMode) -> Rig {
     let config = Config { manifest_bytes: 256 << 10, logs_max: 64, ..Config::new(&rig.roots()[0]) };
     let mut options = config.remote(bucket.clone());
     if is_encrypted {
@@ -140,7 +140,7 @@ pub fn restore_to(mut rig: Rig, bucket: Arc<SimBucket>, is_encrypted: bool, mode
 }
 
 /// Checks that a restored node has every record from the log's start to `end`.
-pub fn check_restored(restored: &Rig, log: &Watched, end: u64) {
+pub(crate) fn check_restored(restored: &Rig, log: &Watched, end: u64) {
     Check::Restore.note();
     let name = log.name;
     let start = restored.call(move |store| Ok(name.log(store)?.offsets().start));
@@ -258,7 +258,7 @@ fn check_last_is_local(rig: &mut Rig, log: &mut Watched, why: &str) {
     }
 }
 
-pub fn run(random: &mut Random) {
+pub(crate) fn run(random: &mut Random) {
     let kind = random.pick(&[&[Kind::Tiered; 6][..], &[Kind::Disabled, Kind::Compacted, Kind::Undefined]].concat());
     let mut rules = Rules { kind, local_age: None, local_bytes: None };
     let (mut rig, bucket) = open(random, |rig| rig.set("remote.local_max_bytes", 0));
@@ -331,7 +331,7 @@ fn finish_run(rig: &mut Rig, bucket: Arc<SimBucket>, log: &mut Watched, kind: Ki
 }
 
 /// Objects that the manifest does not list get the safeguards of orphans.
-pub fn run_leftovers(random: &mut Random) {
+pub(crate) fn run_leftovers(random: &mut Random) {
     let deletes = !random.one_in(4);
     let count = random.pick(&[1, 3, 3, 12]);
     let cap = random.pick(&[1, 50]);

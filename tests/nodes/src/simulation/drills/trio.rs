@@ -12,12 +12,12 @@ use std::time::Duration;
 use strandline_embed::{Error, ErrorKind, Policy, Record, Result, Strandline};
 use strandline_testkit::Random;
 
-pub const NAME: Name = Name("copied", 0);
-pub const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const NAME: Name = Name("copied", 0);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough for the leader to read from its drive.
 const FETCH_WAIT: Duration = Duration::from_millis(30);
 
-pub struct Trio {
+pub(crate) struct Trio {
     pub nodes: [Rig; 3],
     pub leader: usize,
     pub epoch: u64,
@@ -27,7 +27,7 @@ pub struct Trio {
     pub fetch_bytes: usize,
 }
 
-pub fn expect_refusal<T: std::fmt::Debug>(what: &str, kind: Option<ErrorKind>, result: Result<T>) {
+pub(crate) fn expect_refusal<T: std::fmt::Debug>(what: &str, kind: Option<ErrorKind>, result: Result<T>) {
     Check::Role.note();
     if !result.as_ref().is_err_and(|error| kind.is_none_or(|kind| error.kind() == kind)) {
         Rule::WrongRole.fail(format!("{what} gets {result:?}, instead of {kind:?}"));
@@ -35,7 +35,7 @@ pub fn expect_refusal<T: std::fmt::Debug>(what: &str, kind: Option<ErrorKind>, r
 }
 
 impl Trio {
-    pub fn open(is_queue: bool, random: &mut Random) -> Trio {
+    pub(crate) fn open(is_queue: bool, random: &mut Random) -> Trio {
         let nodes = [(); 3].map(|()| {
             let mut rig = Rig::new(1, random);
             rig.is_steady = true;
@@ -58,23 +58,23 @@ impl Trio {
         trio
     }
 
-    pub fn replicas(&self) -> [usize; 2] {
+    pub(crate) fn replicas(&self) -> [usize; 2] {
         [(self.leader + 1) % 3, (self.leader + 2) % 3]
     }
 
-    pub fn lead(&self, in_sync: &[usize]) {
+    pub(crate) fn lead(&self, in_sync: &[usize]) {
         let epoch = self.epoch;
         let in_sync = Vec::from_iter(in_sync.iter().map(|node| *node as u64));
         self.nodes[self.leader].call(move |store| NAME.log(store)?.become_leader(epoch, &in_sync));
     }
 
-    pub fn follow(&self, node: usize) {
+    pub(crate) fn follow(&self, node: usize) {
         let epoch = self.epoch;
         let leader = self.leader as u64;
         self.nodes[node].call(move |store| NAME.log(store)?.become_replica(epoch, leader));
     }
 
-    pub fn elect(&mut self, node: usize) {
+    pub(crate) fn elect(&mut self, node: usize) {
         trace!("node {node} is elected");
         self.leader = node;
         self.epoch += 1;
@@ -85,7 +85,7 @@ impl Trio {
     }
 
     /// Carries one exchange, and returns the error of the partition.
-    pub fn fetch(&self, node: usize) -> Option<Error> {
+    pub(crate) fn fetch(&self, node: usize) -> Option<Error> {
         let leader = self.leader as u64;
         let request = self.nodes[node].call(move |store| store.fetch_request(node as u64, leader));
         let bytes = self.fetch_bytes;
@@ -95,7 +95,7 @@ impl Trio {
         error
     }
 
-    pub fn fetch_by(&self, nodes: &[usize]) {
+    pub(crate) fn fetch_by(&self, nodes: &[usize]) {
         for _ in 0..8 {
             for node in nodes {
                 self.fetch(*node);
@@ -104,7 +104,7 @@ impl Trio {
     }
 
     /// Until all replicas have everything, and know that.
-    pub fn fetch_all(&self) {
+    pub(crate) fn fetch_all(&self) {
         self.fetch_by(&self.replicas());
         let confirm = |store: &Strandline| NAME.log(store).and_then(|log| log.append_replicated(log.batch(), TIMEOUT));
         succeed(self.call(&self.replicas(), confirm));
@@ -112,7 +112,7 @@ impl Trio {
     }
 
     /// Runs a call on the leader while these replicas fetch.
-    pub fn call<T: 'static>(
+    pub(crate) fn call<T: 'static>(
         &self,
         nodes: &[usize],
         call: impl FnOnce(&Strandline) -> Result<T> + 'static,
@@ -126,7 +126,7 @@ impl Trio {
         task.join(PATIENCE).unwrap_or_else(|| Rule::NoProgress.fail("a call of the leader does not end"))
     }
 
-    pub fn append_replicated(&mut self, nodes: &[usize]) -> Result<Range<u64>> {
+    pub(crate) fn append_replicated(&mut self, nodes: &[usize]) -> Result<Range<u64>> {
         let value = value_of(self.log.id_at(self.log.end()), 400);
         let result = self.call(nodes, move |store| {
             let log = NAME.log(store)?;
@@ -140,12 +140,12 @@ impl Trio {
         result
     }
 
-    pub fn commit(&self, nodes: &[usize], group: &'static str, offset: u64) -> Result<()> {
+    pub(crate) fn commit(&self, nodes: &[usize], group: &'static str, offset: u64) -> Result<()> {
         self.call(nodes, move |store| store.commit(group, &NAME.log(store)?, offset))
     }
 
     /// Lets passes run while these replicas keep fetching.
-    pub fn rest(&self, nodes: &[usize]) {
+    pub(crate) fn rest(&self, nodes: &[usize]) {
         for _ in 0..3 {
             leap(MINUTE);
             self.fetch_by(nodes);
@@ -158,7 +158,7 @@ impl Trio {
     }
 
     /// Lets one pass run on each node, so soon that no replica counts as silent.
-    pub fn run_passes(&self) {
+    pub(crate) fn run_passes(&self) {
         for rig in &self.nodes {
             rig.call(|store| store.with(|_, sweeper| sweeper.nudge()));
         }
@@ -166,12 +166,12 @@ impl Trio {
     }
 
     /// The end of a node's copy, including what is not readable.
-    pub fn end_of(&self, node: usize) -> u64 {
+    pub(crate) fn end_of(&self, node: usize) -> u64 {
         self.nodes[node].call(|store| Ok(NAME.log(store)?.engine().bounds().end.0))
     }
 
     /// Checks where a node's copy starts, and that it has all records up to `end`.
-    pub fn check(&self, node: usize, starts: Range<u64>, end: u64, why: &str) {
+    pub(crate) fn check(&self, node: usize, starts: Range<u64>, end: u64, why: &str) {
         let start = self.nodes[node].call(|store| Ok(NAME.log(store)?.offsets().start));
         if start < starts.start || start > starts.end {
             let rule = if start > starts.end { Rule::EarlyDeletion } else { Rule::LateDeletion };
@@ -183,11 +183,11 @@ impl Trio {
         }
     }
 
-    pub fn set_policy(&self, node: usize, policy: Policy) {
+    pub(crate) fn set_policy(&self, node: usize, policy: Policy) {
         self.nodes[node].call(move |store| store.set_policy(NAME.0, &policy));
     }
 
-    pub fn check_committed(&self, node: usize, group: &'static str, expected: u64) {
+    pub(crate) fn check_committed(&self, node: usize, group: &'static str, expected: u64) {
         let found = self.nodes[node].call(move |store| store.committed(group, &NAME.log(store)?));
         if found != Some(expected) {
             Rule::LostCommit.fail(format!("{group} has {found:?} on node {node}, after {expected}"));
@@ -195,6 +195,6 @@ impl Trio {
     }
 }
 
-pub fn succeed<T>(result: Result<T>) -> T {
+pub(crate) fn succeed<T>(result: Result<T>) -> T {
     result.unwrap_or_else(|error| Rule::UnexpectedError.fail(format!("a call with all replicas fails: {error}")))
 }

@@ -17,21 +17,21 @@ use strandline::{LogId, Offset};
 use strandline_embed::{Log, Record, Result, Strandline};
 
 /// An upper bound of the markers that idleness and recovery add to an active segment.
-pub const MARKER_BYTES: u64 = 512;
+pub(crate) const MARKER_BYTES: u64 = 512;
 
 /// A topic and a partition.
 #[derive(Clone, Copy, Debug)]
-pub struct Name(pub &'static str, pub u32);
+pub(crate) struct Name(pub &'static str, pub u32);
 
 impl Name {
-    pub fn log(self, store: &Strandline) -> Result<Log> {
+    pub(crate) fn log(self, store: &Strandline) -> Result<Log> {
         store.existing_log(self.0, self.1)
     }
 }
 
 /// A record to append.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Draft {
+pub(crate) struct Draft {
     pub key: Option<u16>,
     /// Without any, it is a tombstone.
     pub bytes: usize,
@@ -40,13 +40,13 @@ pub struct Draft {
 }
 
 impl Draft {
-    pub fn of(bytes: usize) -> Draft {
+    pub(crate) fn of(bytes: usize) -> Draft {
         Draft { bytes, ..Draft::default() }
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Written {
+pub(crate) struct Written {
     pub draft: Draft,
     pub at: Duration,
     /// Its segment was sealed at some time in this range.
@@ -55,7 +55,7 @@ pub struct Written {
 
 /// A segment with records, as the store reports it.
 #[derive(Clone, Debug)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub offsets: Range<u64>,
     pub bytes: u64,
     pub is_sealed: bool,
@@ -65,7 +65,7 @@ pub struct Segment {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct View {
+pub(crate) struct View {
     pub start: u64,
     pub end: u64,
     /// Where the dirty part begins.
@@ -73,7 +73,7 @@ pub struct View {
     pub segments: Vec<Segment>,
 }
 
-pub struct Watched {
+pub(crate) struct Watched {
     pub name: Name,
     /// By offset.
     pub records: Vec<Written>,
@@ -82,32 +82,32 @@ pub struct Watched {
 }
 
 impl Watched {
-    pub fn new(name: Name) -> Watched {
+    pub(crate) fn new(name: Name) -> Watched {
         Watched { name, records: Vec::new(), view: View::default(), seen_at: now() }
     }
 
-    pub fn id(&self, rig: &Rig) -> LogId {
+    pub(crate) fn id(&self, rig: &Rig) -> LogId {
         let name = self.name;
         rig.call(move |store| Ok(name.log(store)?.engine().id().clone()))
     }
 
     /// Takes one of the engine's pins, which lasts until the node ends.
-    pub fn pin(&self, rig: &Rig, from: u64) {
+    pub(crate) fn pin(&self, rig: &Rig, from: u64) {
         let name = self.name;
         rig.call(move |store| Ok(name.log(store)?.engine().pin(Offset(from)).map(std::mem::forget)?));
     }
 
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.records.len() as u64
     }
 
     /// What the record at this offset repeats as its value.
-    pub fn id_at(&self, offset: u64) -> Id {
+    pub(crate) fn id_at(&self, offset: u64) -> Id {
         u64::from(self.name.0.as_bytes()[0]) << 24 | u64::from(self.name.1) << 20 | offset
     }
 
     /// Appends one batch.
-    pub fn try_append(&mut self, rig: &Rig, drafts: &[Draft]) -> Result<()> {
+    pub(crate) fn try_append(&mut self, rig: &Rig, drafts: &[Draft]) -> Result<()> {
         let name = self.name;
         let first = self.id_at(self.end());
         let records = drafts.to_vec();
@@ -136,13 +136,13 @@ impl Watched {
         Ok(())
     }
 
-    pub fn append(&mut self, rig: &Rig, drafts: &[Draft]) {
+    pub(crate) fn append(&mut self, rig: &Rig, drafts: &[Draft]) {
         if let Err(error) = self.try_append(rig, drafts) {
             Rule::UnexpectedError.fail(format!("an append to {:?} fails: {error}", self.name));
         }
     }
 
-    pub fn seal(&mut self, rig: &Rig) {
+    pub(crate) fn seal(&mut self, rig: &Rig) {
         let name = self.name;
         self.observe(rig);
         rig.call(move |store| Ok(name.log(store)?.engine().seal().wait().map(drop)?));
@@ -150,7 +150,7 @@ impl Watched {
     }
 
     /// Updates the view.
-    pub fn observe(&mut self, rig: &Rig) {
+    pub(crate) fn observe(&mut self, rig: &Rig) {
         let name = self.name;
         let since = std::mem::replace(&mut self.seen_at, now());
         let info = rig.call(move |store| Ok(name.log(store)?.engine().stats().wait()?));
@@ -179,12 +179,12 @@ impl Watched {
     }
 
     /// When a segment was sealed.
-    pub fn sealed(&self, segment: &Segment) -> Option<Range<Duration>> {
+    pub(crate) fn sealed(&self, segment: &Segment) -> Option<Range<Duration>> {
         self.records[segment.offsets.end as usize - 1].sealed.clone()
     }
 
     /// Reads up to `count` records, checks them, and returns their offsets.
-    pub fn try_read(&self, rig: &Rig, from: u64, count: usize) -> Result<BTreeSet<u64>> {
+    pub(crate) fn try_read(&self, rig: &Rig, from: u64, count: usize) -> Result<BTreeSet<u64>> {
         let name = self.name;
         let found = rig.try_call(move |store| {
             let mut found = Vec::new();
@@ -207,13 +207,13 @@ impl Watched {
     }
 
     /// The offsets of all readable records.
-    pub fn read(&self, rig: &Rig) -> BTreeSet<u64> {
+    pub(crate) fn read(&self, rig: &Rig) -> BTreeSet<u64> {
         self.try_read(rig, self.view.start, usize::MAX)
             .unwrap_or_else(|error| Rule::LostRecord.fail(format!("{:?} cannot be read: {error}", self.name)))
     }
 
     /// Checks that every record from the start on is readable, and that the files are those of the view.
-    pub fn check_whole(&self, rig: &Rig) {
+    pub(crate) fn check_whole(&self, rig: &Rig) {
         let found = self.read(rig);
         Check::Durable.note_if(rig.restarts > 0 && !found.is_empty());
         if let Some(offset) = (self.view.start..self.end()).find(|offset| !found.contains(offset)) {
@@ -222,12 +222,12 @@ impl Watched {
         self.check_files(rig);
     }
 
-    pub fn path_of(&self, rig: &Rig, segment: &Segment) -> Option<PathBuf> {
+    pub(crate) fn path_of(&self, rig: &Rig, segment: &Segment) -> Option<PathBuf> {
         rig.roots().iter().map(|root| root.join(&segment.file)).find(|path| path.exists())
     }
 
     /// Each sealed file has its footer. Only two further directories may exist: the active one and the next.
-    pub fn check_files(&self, rig: &Rig) {
+    pub(crate) fn check_files(&self, rig: &Rig) {
         let local = Vec::from_iter(self.view.segments.iter().filter(|segment| segment.is_local && segment.is_sealed));
         for segment in &local {
             let mut block = [0; 4_096];
@@ -248,7 +248,7 @@ impl Watched {
     }
 
     /// Checks that the log starts within these bounds.
-    pub fn check_start(&self, least: u64, most: u64, why: impl std::fmt::Debug) {
+    pub(crate) fn check_start(&self, least: u64, most: u64, why: impl std::fmt::Debug) {
         let start = self.view.start;
         if start > most {
             Rule::EarlyDeletion.fail(format!("{:?} starts at {start}, after {most}, under {why:?}", self.name));

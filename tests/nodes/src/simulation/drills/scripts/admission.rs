@@ -12,7 +12,7 @@ use crate::simulation::oracle::Rule;
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Policy, Record, Result, Strandline};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     pipelined_appends,
     concurrent_appends,
     concurrent_writes,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use strandline_embed::{AtomicWrite, Cleanup, Error, ErrorKind, Policy, Record, RetentionRules};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[compacting_fields, deleting_fields, three_copies, unconfirmed_condition];
+pub(crate) const SCRIPTS: &[Drill] = &[compacting_fields, deleting_fields, three_copies, unconfirmed_condition];
 
 fn check_reported(trio: &Trio, is_expected: bool, policy: &Policy) {
     trio.fetch_by(&[1]);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use strandline_embed::{Cleanup, Policy};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     |random| lone_orphan(false, random),
     |random| lone_orphan(true, random),
     nine_orphans,

@@ -20,7 +20,8 @@ use strandline_harness::bucket::Failure;
 use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[local_age, sources, switch_off, fresh_object, other_owner, compacted_copy, exceptions];
+pub(crate) const SCRIPTS: &[Drill] =
+    &[local_age, sources, switch_off, fresh_object, other_owner, compacted_copy, exceptions];
 
 /// The local age counts from the seal, by a trusted clock. The active segment is sealed at that age, and no sooner.
 fn local_age(random: &mut Random) {
@@ -46,9 +47,9 @@ fn local_age(random: &mut Random) {
 }
 
 /// Whether uploads, the size limit and the age limit are on. `None` inherits.
-pub type Layer = [Option<bool>; 3];
+pub(crate) type Layer = [Option<bool>; 3];
 
-pub fn policy_of([uploads, by_size, by_age]: Layer) -> Policy {
+pub(crate) fn policy_of([uploads, by_size, by_age]: Layer) -> Policy {
     let mut policy = Policy::default();
     if let Some(is_on) = uploads {
         policy = policy.with_remote(is_on);

@@ -18,15 +18,15 @@ use strandline_embed::{AtomicWrite, Cleanup, ErrorKind, Policy, Record};
 use strandline_sweeper::node::OFFSETS_TOPIC;
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[sources, holders, prompt_release, full_queue, full_disk, lost_offsets];
-pub const JOB_BYTES: usize = 8_000;
+pub(crate) const SCRIPTS: &[Drill] = &[sources, holders, prompt_release, full_queue, full_disk, lost_offsets];
+pub(crate) const JOB_BYTES: usize = 8_000;
 
 fn commit(rig: &Rig, group: &'static str, name: Name, offset: u64) {
     rig.call(move |store| store.commit(group, &name.log(store)?, offset));
 }
 
 /// A queue of `audit` and `workers`, with this many jobs and a limit in jobs.
-pub fn fill(rig: &Rig, jobs: usize, jobs_max: usize) -> Watched {
+pub(crate) fn fill(rig: &Rig, jobs: usize, jobs_max: usize) -> Watched {
     let policy = Policy::default().with_backlog_max_bytes((jobs_max * JOB_BYTES) as u64);
     rig.call(move |store| store.create_queue(NAME.0, 1, &policy, &["audit", "workers"]).map(drop));
     let mut log = Watched::new(NAME);

@@ -19,7 +19,7 @@ use strandline::{Offset, PolicyChange};
 use strandline_embed::{Bound, Cleanup, Policy};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] =
+pub(crate) const SCRIPTS: &[Drill] =
     &[copied_directory, ignored_conditions, eviction_hold, full_replica, wrong_clock, undefined_policy];
 
 fn configure_sweep(rig: &mut Rig) {

@@ -17,7 +17,7 @@ use strandline::{PolicyChange, Topic};
 use strandline_embed::{Bound, Cleanup, Policy, RetentionRules};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     minimum_lag,
     maximum_lag,
     tombstone_retention,

@@ -25,7 +25,7 @@ use super::Drill;
 use strandline_testkit::Random;
 
 /// The scripts, by the name that selects them as a drill.
-pub const SERIES: [(&str, &[Drill]); 17] = [
+pub(crate) const SERIES: [(&str, &[Drill]); 17] = [
     ("triggers", triggers::SCRIPTS),
     ("space", space::SCRIPTS),
     ("rounds", rounds::SCRIPTS),
@@ -48,7 +48,7 @@ pub const SERIES: [(&str, &[Drill]); 17] = [
 const PERIOD: u64 = 32;
 
 /// Runs the scripts whose turn it is, or one script of `only` one series.
-pub fn run(seed: u64, only: Option<&str>) {
+pub(crate) fn run(seed: u64, only: Option<&str>) {
     let mut turn = 0;
     for (name, scripts) in SERIES {
         for (index, script) in (0..).zip(scripts) {

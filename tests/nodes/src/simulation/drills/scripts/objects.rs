@@ -20,7 +20,7 @@ use strandline_harness::bucket::{Failure, SimBucket};
 use strandline_sweeper::tiering::RestoreMode;
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     lost_objects,
     scrub,
     lost_catalog,
@@ -31,10 +31,10 @@ pub const SCRIPTS: &[Drill] = &[
     rewritten_segment,
 ];
 /// Each has one listing of the bucket.
-pub const LISTING: Duration = HOUR.saturating_add(MINUTE);
+pub(crate) const LISTING: Duration = HOUR.saturating_add(MINUTE);
 
 /// A steady node with three segments that have both copies.
-pub fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>, Watched) {
+pub(crate) fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Arc<SimBucket>, Watched) {
     let (mut rig, bucket) = open(random, configure);
     rig.is_steady = true;
     let mut log = create(&rig, Policy::default());
@@ -44,7 +44,7 @@ pub fn upload(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> (Rig, Ar
     (rig, bucket, log)
 }
 
-pub fn expect_objects(bucket: &SimBucket, count: usize, why: &str) {
+pub(crate) fn expect_objects(bucket: &SimBucket, count: usize, why: &str) {
     let found = uploaded(bucket);
     if found.len() != count {
         Rule::WrongObjects.fail(format!("the bucket has {found:?}, instead of {count} segments, {why}"));
@@ -172,7 +172,7 @@ fn failing_deletions(random: &mut Random) {
     expect_objects(&bucket, 0, "of a deleted topic");
 }
 
-pub fn put_leftover(bucket: &SimBucket, uid: usize, part: usize) {
+pub(crate) fn put_leftover(bucket: &SimBucket, uid: usize, part: usize) {
     bucket.lock().objects.insert(format!("segments/{uid:032x}.0.0/{part:04}"), (Arc::from([7; 64]), 1));
 }
 

@@ -11,7 +11,7 @@ use crate::simulation::oracle::Rule;
 use strandline_embed::{DriveStatus, Policy};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[known_members, hidden_group, earlier_group];
+pub(crate) const SCRIPTS: &[Drill] = &[known_members, hidden_group, earlier_group];
 
 struct Spread {
     rig: Rig,

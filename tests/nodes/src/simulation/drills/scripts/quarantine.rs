@@ -15,7 +15,7 @@ use strandline::id::{SegmentId, Seq};
 use strandline_embed::Policy;
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     breaker_share,
     breaker_count,
     confirmation,
@@ -25,7 +25,7 @@ pub const SCRIPTS: &[Drill] = &[
     changing_registry,
     failing_deletion,
 ];
-pub fn configure(sightings: u32, cap: usize, random: &mut Random) -> Rig {
+pub(crate) fn configure(sightings: u32, cap: usize, random: &mut Random) -> Rig {
     let mut rig = Rig::new(1, random);
     rig.is_steady = true;
     rig.set("orphans.age_min", "2m");
@@ -36,7 +36,7 @@ pub fn configure(sightings: u32, cap: usize, random: &mut Random) -> Rig {
 }
 
 /// Opens a node with three live segments.
-pub fn start(rig: &mut Rig) -> Watched {
+pub(crate) fn start(rig: &mut Rig) -> Watched {
     rig.open();
     let mut log = create(rig, Policy::default());
     write_segments(rig, &mut log, 3);
@@ -44,7 +44,7 @@ pub fn start(rig: &mut Rig) -> Watched {
     log
 }
 
-pub fn plant(rig: &Rig, count: usize) {
+pub(crate) fn plant(rig: &Rig, count: usize) {
     for number in 0..count {
         std::fs::create_dir(rig.roots()[0].join(format!("gone-r0-s{number}"))).expect("the drive works");
     }
@@ -76,7 +76,7 @@ fn run_pass(rig: &mut Rig) {
 }
 
 /// Lets regular passes run, and checks how many orphans they leave.
-pub fn expect_left(rig: &mut Rig, passes: u32, count: usize, why: &str) {
+pub(crate) fn expect_left(rig: &mut Rig, passes: u32, count: usize, why: &str) {
     for _ in 0..passes {
         run_pass(rig);
     }

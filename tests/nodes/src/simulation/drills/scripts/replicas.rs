@@ -18,7 +18,7 @@ use strandline_embed::{AtomicWrite, Cleanup, Error, ErrorKind, Policy, Record, R
 use strandline_harness::bucket::SimBucket;
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     changing_set,
     removed_group,
     too_few_copies,

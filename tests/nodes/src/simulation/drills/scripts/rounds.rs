@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_embed::{Policy, Result, Strandline};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[new_pin, new_policy, new_group];
+pub(crate) const SCRIPTS: &[Drill] = &[new_pin, new_policy, new_group];
 const SEGMENTS: u64 = 5;
 
 /// A round whose first pass waits for the metadata service.

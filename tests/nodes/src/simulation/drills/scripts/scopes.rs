@@ -11,7 +11,7 @@ use strandline::{PolicyChange, Topic};
 use strandline_embed::{Cleanup, Policy};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[size_limit, early_rolls, hold, raft_log];
+pub(crate) const SCRIPTS: &[Drill] = &[size_limit, early_rolls, hold, raft_log];
 const MODES: [(&str, Cleanup); 3] =
     [("delete", Cleanup::Delete), ("compact", Cleanup::Compact), ("both", Cleanup::CompactDelete)];
 

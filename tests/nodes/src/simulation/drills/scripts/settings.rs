@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline_embed::{Cleanup, Policy};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     |random| deletion_delay("160s", "1m", 20, random),
     |random| deletion_delay("off", "20s", 20, random),
     |random| deletion_delay("1d", "10m", 60, random),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use strandline_embed::{Policy, RetentionRules};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] =
+pub(crate) const SCRIPTS: &[Drill] =
     &[moving_pins, prompt_passes, short_of_space, trimmed_space, missing_timestamp, consumed_space];
 
 /// A pin that moves or ends releases its records, and the engine's pins have a byte limit too.

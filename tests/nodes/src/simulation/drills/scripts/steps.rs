@@ -10,21 +10,21 @@ use strandline_embed::Policy;
 use strandline_sweeper::decide::Pin;
 use strandline_testkit::Random;
 
-pub const NAME: Name = Name("subject", 0);
+pub(crate) const NAME: Name = Name("subject", 0);
 const HOLDER: &str = "export";
 
 #[track_caller]
-pub fn require(holds: bool, rule: Rule, what: &str) {
+pub(crate) fn require(holds: bool, rule: Rule, what: &str) {
     if !holds {
         rule.fail(format!("it is not true that {what}, at {}", Location::caller()));
     }
 }
 
-pub fn open(random: &mut Random) -> Rig {
+pub(crate) fn open(random: &mut Random) -> Rig {
     open_with(random, |_| ())
 }
 
-pub fn open_with(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> Rig {
+pub(crate) fn open_with(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> Rig {
     let mut rig = Rig::draw(random);
     configure(&mut rig);
     rig.open();
@@ -32,7 +32,7 @@ pub fn open_with(random: &mut Random, configure: impl FnOnce(&mut Rig)) -> Rig {
 }
 
 /// Flips bits in one copy of a closed node's manifest.
-pub fn damage_manifest(rig: &Rig, random: &mut Random) {
+pub(crate) fn damage_manifest(rig: &Rig, random: &mut Random) {
     let copy = rig.roots()[0].join(random.pick(&["manifest/a", "manifest/b"]));
     let mut bytes = std::fs::read(&copy).expect("the drive works");
     // The first frame of each region.
@@ -42,25 +42,25 @@ pub fn damage_manifest(rig: &Rig, random: &mut Random) {
     std::fs::write(copy, bytes).expect("the drive works");
 }
 
-pub fn create(rig: &Rig, policy: Policy) -> Watched {
+pub(crate) fn create(rig: &Rig, policy: Policy) -> Watched {
     create_named(rig, NAME.0, policy)
 }
 
-pub fn create_named(rig: &Rig, topic: &'static str, policy: Policy) -> Watched {
+pub(crate) fn create_named(rig: &Rig, topic: &'static str, policy: Policy) -> Watched {
     rig.call(move |store| store.create_topic(topic, 1, &policy).map(drop));
     Watched::new(Name(topic, 0))
 }
 
-pub fn set_policy(rig: &Rig, policy: Policy) {
+pub(crate) fn set_policy(rig: &Rig, policy: Policy) {
     rig.call(move |store| store.set_policy(NAME.0, &policy));
 }
 
-pub fn set_global(rig: &Rig, policy: &Policy) {
+pub(crate) fn set_global(rig: &Rig, policy: &Policy) {
     rig.change_policy(PolicyChange::SetGlobal { fields: policy.into() });
 }
 
 /// Writes a segment with one record for each key and size. A size of 0 is a tombstone.
-pub fn write(rig: &Rig, log: &mut Watched, records: &[(u16, usize)]) {
+pub(crate) fn write(rig: &Rig, log: &mut Watched, records: &[(u16, usize)]) {
     for &(key, bytes) in records {
         log.append(rig, &[Draft { key: Some(key), ..Draft::of(bytes) }]);
     }
@@ -68,19 +68,19 @@ pub fn write(rig: &Rig, log: &mut Watched, records: &[(u16, usize)]) {
 }
 
 /// Writes segments of one record, each with a new key.
-pub fn write_segments(rig: &Rig, log: &mut Watched, count: usize) {
+pub(crate) fn write_segments(rig: &Rig, log: &mut Watched, count: usize) {
     for _ in 0..count {
         let key = log.end() as u16;
         write(rig, log, &[(key, 400)]);
     }
 }
 
-pub fn trim(rig: &Rig, start: u64) {
+pub(crate) fn trim(rig: &Rig, start: u64) {
     rig.call(move |store| NAME.log(store)?.trim(start));
 }
 
 /// Sets or moves the one named pin, also for later starts.
-pub fn pin(rig: &mut Rig, log: &Watched, from: u64, bytes_max: u64) {
+pub(crate) fn pin(rig: &mut Rig, log: &Watched, from: u64, bytes_max: u64) {
     let name = log.name;
     let id = log.id(rig);
     let pin = Pin { holder: HOLDER.to_owned(), from: Offset(from), bytes_max };
@@ -88,7 +88,7 @@ pub fn pin(rig: &mut Rig, log: &Watched, from: u64, bytes_max: u64) {
     rig.call(move |store| store.with_drive_of(name.0, name.1, |_, sweeper| sweeper.pins().hold(&id, pin)));
 }
 
-pub fn unpin(rig: &mut Rig, log: &Watched) {
+pub(crate) fn unpin(rig: &mut Rig, log: &Watched) {
     let name = log.name;
     let id = log.id(rig);
     rig.pins.clear();
@@ -96,7 +96,7 @@ pub fn unpin(rig: &mut Rig, log: &Watched) {
 }
 
 /// Flips a bit in the log's first record, while the node is closed.
-pub fn damage_file(rig: &mut Rig, log: &Watched) {
+pub(crate) fn damage_file(rig: &mut Rig, log: &Watched) {
     rig.close();
     let path = log.path_of(rig, &log.view.segments[0]).expect("it is local");
     let mut bytes = std::fs::read(&path).expect("the drive works");
@@ -109,19 +109,19 @@ pub fn damage_file(rig: &mut Rig, log: &Watched) {
 }
 
 /// Lets the passes run, which takes four minutes, and checks where the log starts.
-pub fn expect_start(rig: &mut Rig, log: &mut Watched, start: u64, why: &str) {
+pub(crate) fn expect_start(rig: &mut Rig, log: &mut Watched, start: u64, why: &str) {
     rig.rest();
     log.observe(rig);
     log.check_start(start, start, why);
 }
 
 /// The same for the offsets that are left.
-pub fn expect_offsets(rig: &mut Rig, log: &mut Watched, offsets: &[u64], why: &str) {
+pub(crate) fn expect_offsets(rig: &mut Rig, log: &mut Watched, offsets: &[u64], why: &str) {
     rig.rest();
     check_offsets(rig, log, offsets, why);
 }
 
-pub fn check_offsets(rig: &Rig, log: &mut Watched, offsets: &[u64], why: &str) {
+pub(crate) fn check_offsets(rig: &Rig, log: &mut Watched, offsets: &[u64], why: &str) {
     log.observe(rig);
     let found = log.read(rig);
     if offsets.iter().any(|offset| !found.contains(offset)) {
@@ -133,12 +133,12 @@ pub fn check_offsets(rig: &Rig, log: &mut Watched, offsets: &[u64], why: &str) {
 }
 
 /// The same for the number of evicted segments.
-pub fn expect_evicted(rig: &mut Rig, log: &mut Watched, count: usize, why: &str) {
+pub(crate) fn expect_evicted(rig: &mut Rig, log: &mut Watched, count: usize, why: &str) {
     rig.rest();
     check_evicted(rig, log, count, why);
 }
 
-pub fn check_evicted(rig: &Rig, log: &mut Watched, count: usize, why: &str) {
+pub(crate) fn check_evicted(rig: &Rig, log: &mut Watched, count: usize, why: &str) {
     log.observe(rig);
     let found = log.view.segments.iter().filter(|segment| !segment.is_local).count();
     if found != count {

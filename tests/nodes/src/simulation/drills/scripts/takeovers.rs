@@ -12,7 +12,7 @@ use strandline::id::{SegmentId, Seq};
 use strandline_embed::{AtomicWrite, Bound, Cleanup, ErrorKind, Policy, Record};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] =
+pub(crate) const SCRIPTS: &[Drill] =
     &[emptied_copy, lost_commit, recreated_topic, missed_tombstone, own_member, dropped_commit, last_copy];
 
 #[track_caller]

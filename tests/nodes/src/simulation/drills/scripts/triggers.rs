@@ -14,7 +14,7 @@ use std::sync::Arc;
 use strandline_embed::{Bound, Cleanup, Policy, RetentionRules};
 use strandline_testkit::Random;
 
-pub const SCRIPTS: &[Drill] = &[
+pub(crate) const SCRIPTS: &[Drill] = &[
     maximum_lag,
     lone_tombstone,
     minimum_lag,
