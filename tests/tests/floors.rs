@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The layers of the engine, lowest first.
-const ENGINE: [&[&str]; 10] = [
+const ENGINE: [&[&str]; 11] = [
     &["claimant", "id", "layout", "outlined", "pending", "policy", "remote", "role", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
@@ -15,6 +15,7 @@ const ENGINE: [&[&str]; 10] = [
     &["removal"],
     &["shard"],
     &["store", "view"],
+    &["simulation"],
 ];
 
 /// The layers of the admin crate, lowest first.
@@ -136,7 +137,7 @@ const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// This function has no logic. It is one struct literal, with a line for each setting.
-const DEFAULTS: (&str, &str) = ("engine/src/config/mod.rs", "from");
+const DEFAULTS: (&str, &str) = ("engine/src/config/mod.rs", "fn from(root: P) -> Config {");
 
 /// A source file of this repository.
 struct Source {
@@ -319,7 +320,7 @@ fn front_ends_get_logs_and_settings_from_the_node() {
     for source in ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src"].into_iter().flat_map(sources) {
         let code = source.code().replace("store()", "store");
         // `policy show` also reads the files of a stopped store, which has no node.
-        let is_exempt = |call: &str| call == "sweeper::in_force" && source.path.ends_with("desk/policies.rs");
+        let is_exempt = |call: &str| call == "sweeper::in_force" && source.path.ends_with("service/policies.rs");
         assert_eq!(bypasses.iter().find(|call| code.contains(**call) && !is_exempt(call)), None, "{}", source.path);
     }
 }

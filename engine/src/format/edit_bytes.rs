@@ -626,7 +626,7 @@ pub(super) mod tests {
             (&released, reason, 0, EditError::Field("reason")),
             (&released, reason, 4, EditError::Field("reason")),
             (&live, 0, 0, EditError::Kind(0)),
-            (&live, 0, 30, EditError::Kind(30)),
+            (&live, 0, 200, EditError::Kind(200)),
             (&cleaned, EDIT_HEADER_BYTES + 8 + 8, 2, EditError::Field("map from")),
             (&scrubbed, EDIT_HEADER_BYTES + 8, 3, EditError::Field("at")),
             (&prepared, prepared.len() - 1, 2, EditError::Field("written")),

@@ -111,7 +111,7 @@ mod tests {
     fn without_a_limit_or_with_enough_memory_there_is_no_change_or_warning() {
         for limit in [None, Some(1 << 30)] {
             let (config, warning) = within_memory(checked(Config::new("store")), limit).expect("enough");
-            assert_eq!((&*config, warning), (&Config::new("store"), None));
+            assert_eq!((&*config, warning), (&*checked(Config::new("store")), None));
         }
     }
 

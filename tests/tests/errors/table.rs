@@ -101,7 +101,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ),
     ("SnapshotError::Name", OPERATIONS, "a_snapshot_name_must_be_valid_and_unique"),
     ("SnapshotError::Taken", OPERATIONS, "a_snapshot_name_must_be_valid_and_unique"),
-    ("SnapshotError::Verb", SNAPSHOTS, "a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use"),
+    ("SnapshotError::Operation", SNAPSHOTS, "a_snapshot_that_fails_at_any_step_is_invalid_and_its_name_stays_in_use"),
     ("OrphanError::Known", ORPHANS, "os_02_an_orphan_is_compared_with_its_scan_before_removal"),
     ("OrphanError::Changed", ORPHANS, "os_02_an_orphan_is_compared_with_its_scan_before_removal"),
     ("OrphanError::Foreign", ORPHANS, "os_02_an_orphan_is_compared_with_its_scan_before_removal"),
@@ -114,7 +114,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ),
     ("OrphanError::Taken", ORPHANS, "os_05_a_quarantined_orphan_can_be_restored_and_is_deleted_when_its_hold_expires"),
     ("OrphanError::Pinned", HOSTS, "a_segment_that_is_pinned_or_not_the_oldest_is_kept"),
-    ("OrphanError::Verb", HOSTS, "a_segment_that_is_pinned_or_not_the_oldest_is_kept"),
+    ("OrphanError::Operation", HOSTS, "a_segment_that_is_pinned_or_not_the_oldest_is_kept"),
     ("LookupFailed", HOSTS, "a_failed_late_or_incomplete_host_response_stops_the_pass"),
     ("ForgetFailed", HOSTS, "the_host_deregisters_expired_segments_first_and_those_it_keeps_are_retained"),
     ("Overloaded", BACKPRESSURE, "too_many_appends_are_refused_at_once_and_the_batch_comes_back"),
@@ -171,7 +171,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("AppendError::Host", OPERATIONS, "a_segment_that_the_host_rejects_is_not_created"),
     ("Refusal", OPERATIONS, "a_segment_that_the_host_rejects_is_not_created"),
     (
-        "AppendError::Rouse",
+        "AppendError::Reopen",
         OPERATIONS_SIMULATED,
         "a_failed_reopen_of_an_idle_log_is_reported_and_retried_by_the_next_append",
     ),
@@ -182,7 +182,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ),
     ("ReadError::Deleted", OPERATIONS, "handles_of_a_deleted_log_report_the_deletion"),
     ("LogError::Options", OPERATIONS, "options_that_cannot_work_are_refused_and_name_the_field"),
-    ("LogError::TooManyRanges", OPERATIONS, "options_that_cannot_work_are_refused_and_name_the_field"),
+    ("LogError::TooManyPartitions", OPERATIONS, "options_that_cannot_work_are_refused_and_name_the_field"),
     ("OperationError::NoSuchLog", OPERATIONS, "handles_of_a_deleted_log_report_the_deletion"),
     (
         "OperationError::NoSuchSegment",
@@ -209,7 +209,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("OperationError::OutOfRange", OPERATIONS, "every_operation_rejects_an_offset_outside_the_log"),
     ("OperationError::Host", OPERATIONS, "a_sealed_segment_that_the_host_has_dropped_is_not_rewritten"),
     (
-        "OperationError::SievePanicked",
+        "OperationError::FilterPanicked",
         COMPACTION,
         "a_panicking_compaction_filter_changes_nothing_and_removal_continues",
     ),
@@ -223,7 +223,7 @@ const REACHED: &[(&str, &str, &str)] = &[
     ),
     ("OperationError::Overloaded", OPERATIONS, "a_closed_or_overloaded_store_rejects_operations"),
     ("OperationError::Closed", OPERATIONS, "a_closed_or_overloaded_store_rejects_operations"),
-    ("OperationError::Latched", OPERATIONS_SIMULATED, "a_failed_log_rejects_every_change_but_deletion"),
+    ("OperationError::LogFailed", OPERATIONS_SIMULATED, "a_failed_log_rejects_every_change_but_deletion"),
     (
         "OperationError::Disk",
         OPERATIONS_SIMULATED,

@@ -8,11 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Words of the pages that only look like names of this project.
-const FOREIGN: [&str; 15] = [
+const FOREIGN: [&str; 16] = [
     // Other crates and the examples' own types
     "Bytes::from_owner",
     "Client::write",
     "None",
+    "anyhow::Error",
     "Raft::new",
     "Stream::settle",
     "Stream::write",

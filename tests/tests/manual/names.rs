@@ -183,6 +183,7 @@ fn errors(error: &strandline_embed::Error) {
     let _ = matches!(error, Error::NotFound { .. });
     let _ = matches!(error, Error::Closed);
     let _ = ErrorKind::BacklogFull;
+    let _ = Error::new(ErrorKind::Invalid, "a message");
     let _ = ErrorKind::Closed;
     let _ = ErrorKind::Conflict;
     let _ = ErrorKind::Corrupt;
@@ -244,6 +245,7 @@ fn engine<H: strandline::Host>(config: &strandline::Config) {
     use strandline::{Config, Follower, ForeignBatch, Log, MultiAppend, ReplicaUpdate, Store, StoredBatch};
     let _ = |options: strandline::Options| Store::open_with(options);
     let _ = |options: strandline::Options| Store::open_driven(options, drop);
+    let _ = |config: Config| Store::open(config);
     let _ = Store::log;
     let _ = Store::shard_of;
     let _ = Store::close;
@@ -277,6 +279,7 @@ fn engine<H: strandline::Host>(config: &strandline::Config) {
 
 fn engine_errors(error: &strandline::AppendError) {
     use strandline::{AppendError, OpenError, ReadError, ReplicationError};
+    let _ = matches!(error, AppendError::BacklogFull { .. });
     let _ = matches!(error, AppendError::DiskAlmostFull { .. });
     let _ = matches!(error, AppendError::DiskFull { .. });
     let _ = matches!(error, AppendError::Failed { .. });

@@ -150,7 +150,10 @@ fn a_full_manifest_is_reported() {
     setrlimit(Resource::Fsize, Rlimit { current: limit, maximum: limit }).expect("a lower limit");
     let config = Config {
         manifest_bytes: 64 << 10,
-        segment_bytes: 96 << 10,
+        segment_bytes: 64 << 10,
+        batch_bytes_max: 16 << 10,
+        commit_bytes_max: 32 << 10,
+        flush_bytes: 16 << 10,
         reserve_bytes: 0,
         audit_bytes: 64 << 10,
         sync: SyncMode::Dsync,
@@ -165,8 +168,8 @@ fn a_full_manifest_is_reported() {
     let log = log_of(&store, name(0));
     append(&log, b"what there is goes on");
     // Appends work until the log needs another segment, which the manifest cannot record.
-    let value = bytes_of(1, 30 << 10);
-    let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("capacity").wait().err());
+    let value = bytes_of(1, 15 << 10);
+    let full = (0..20).find_map(|_| log.append(one(&log, &value)).expect("capacity").wait().err());
     assert!(matches!(&full, Some(AppendError::DiskFull { .. })), "{full:?}");
     assert!(full.is_some_and(|error| error.to_string().contains("so that the manifest can grow")));
     let kept = values(&log);

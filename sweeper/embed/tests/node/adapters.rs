@@ -140,10 +140,6 @@ fn each_reason_has_one_kind() {
         };
         let error = strandline_embed::Error::from(NodeError::Refused(reason, message.to_owned()));
         assert_eq!(error.kind(), kind, "{reason:?}");
-        // Programs written for release 0.1.6 match this variant.
-        if matches!(kind, ErrorKind::Invalid | ErrorKind::Deleted | ErrorKind::Limit) {
-            assert!(matches!(error, strandline_embed::Error::Invalid(_)), "{error:?}");
-        }
     }
 }
 

@@ -68,20 +68,8 @@ pub(super) fn all() -> Router<HttpApi> {
     let pass = |build: fn(bool) -> AdminRequest| {
         move |session: Session, Params(DryRun { dry_run })| session.execute(build(dry_run))
     };
-    let read_each =
-        |request: AdminRequest| get(|session: Session| session.execute(AdminRequest::OnEachDrive(Box::new(request))));
-    let pass_each = |build: fn(bool) -> AdminRequest| {
-        post(move |session: Session, Params(DryRun { dry_run })| {
-            session.execute(AdminRequest::OnEachDrive(Box::new(build(dry_run))))
-        })
-    };
     let replication = async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await;
-    Router::new()
-        .route("/drives", get(drives))
-        .route("/drives/capabilities", read_each(AdminRequest::Capabilities {}))
-        .route("/drives/orphans", read_each(AdminRequest::Orphans {}))
-        .route("/drives/sweep", pass_each(|dry_run| AdminRequest::Sweep { dry_run }))
-        .route("/drives/compact", pass_each(|dry_run| AdminRequest::Compact { dry_run }))
+    drive_routes()
         .route("/overview", get(overview))
         .route("/overview/topic", get(topic_page))
         .route("/overview/group", get(group_page))
@@ -129,6 +117,23 @@ pub(super) fn all() -> Router<HttpApi> {
         .route("/clock/confirm", post(change(AdminRequest::ConfirmClock {})))
         .route("/upgrade/finalize", post(change(AdminRequest::Finalize {})))
         .method_not_allowed_fallback(method_not_allowed)
+}
+
+/// The routes that cover each drive of a node.
+fn drive_routes() -> Router<HttpApi> {
+    let read_each =
+        |request: AdminRequest| get(|session: Session| session.execute(AdminRequest::OnEachDrive(Box::new(request))));
+    let pass_each = |build: fn(bool) -> AdminRequest| {
+        post(move |session: Session, Params(DryRun { dry_run })| {
+            session.execute(AdminRequest::OnEachDrive(Box::new(build(dry_run))))
+        })
+    };
+    Router::new()
+        .route("/drives", get(drives))
+        .route("/drives/capabilities", read_each(AdminRequest::Capabilities {}))
+        .route("/drives/orphans", read_each(AdminRequest::Orphans {}))
+        .route("/drives/sweep", pass_each(|dry_run| AdminRequest::Sweep { dry_run }))
+        .route("/drives/compact", pass_each(|dry_run| AdminRequest::Compact { dry_run }))
 }
 
 /// The CLI's route, served only on the admin socket.

@@ -122,14 +122,19 @@ impl Old {
     fn topic(&self) -> String {
         let listed = self.leaves_unchanged("--json ls", &[0]).json();
         let mut names = listed["topics"].as_array().expect("a list").iter().filter_map(|topic| topic["topic"].as_str());
-        names.find(|name| name.chars().all(|letter| letter.is_ascii_lowercase())).expect("a topic").to_owned()
+        names
+            .find(|name| name.starts_with(char::is_alphabetic) && !name.contains(':') && *name != "cluster.metadata")
+            .expect("a topic")
+            .to_owned()
     }
 
     /// The batches of each partition on the drive at `root`, other than those of internal topics.
     fn batches(&self, root: &Path) -> Vec<(String, u64, u64)> {
         let logs = View::open(root).and_then(|view| view.read()).expect("a store").logs;
         let mut batches = Vec::new();
-        for log in logs.iter().filter(|log| !log.id.topic.as_bytes().starts_with(b"__")) {
+        for log in logs.iter().filter(|log| {
+            !log.id.topic.as_bytes().starts_with(b"__") && !log.id.topic.as_bytes().starts_with(b"strandline:")
+        }) {
             let topic = strandline_sweeper::topic_text::show(&log.id.topic);
             let output = self.run_at(root, &format!("--json dump {topic} --range {}", log.id.partition.get()));
             assert_eq!(output.code, 0, "{}: {}: {}", self.archive, log.id, output.err);

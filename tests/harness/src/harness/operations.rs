@@ -141,9 +141,7 @@ impl Machine {
             OperationResponse::Verify(pending) => {
                 let Some(reply) = pending.try_take() else { return Ok(false) };
                 let Some(verified) = self.apply_result(request, reply)? else { return Ok(true) };
-                ensure(verified.corruption.is_empty(), "verification finds no corruption", || {
-                    format!("{:?}", verified.corruption)
-                })?;
+                check_verified(&verified)?;
             }
         }
         Ok(true)
@@ -519,4 +517,8 @@ impl Running {
     pub fn has_pending_operation(&self, log: usize) -> bool {
         self.operations.iter().any(|request| request.log == log)
     }
+}
+
+fn check_verified(verified: &strandline::Verified) -> Checked<()> {
+    ensure(verified.corruption.is_empty(), "verification finds no corruption", || format!("{:?}", verified.corruption))
 }

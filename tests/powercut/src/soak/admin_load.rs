@@ -118,7 +118,7 @@ impl AdminLoad {
             10 => {
                 let info = reporter.report_unless_removed("statistics", log.stats().wait());
                 let sealed = info.into_iter().flat_map(|info| info.segments);
-                let sealed = sealed.filter(|segment| segment.state == SegmentState::Sealed).next_back();
+                let sealed = sealed.rev().find(|segment| segment.state == SegmentState::Sealed);
                 if let Some(segment) = sealed {
                     reporter.report_unless_removed("an index", log.rebuild_index(segment.seq).wait());
                 }
