@@ -86,7 +86,8 @@ pub(crate) struct ReadBack {
 
 /// The store's default configuration.
 pub(crate) fn config(root: &Path) -> Config {
-    Config::new(root)
+    // Its records are thrown away. The report warns of a file system that ignores syncs.
+    Config { accept_volatile: true, ..Config::new(root) }
 }
 
 /// A configuration for many logs, with small segments and a sufficient `logs_max`.

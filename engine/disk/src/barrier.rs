@@ -6,8 +6,8 @@ use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 /// Decides whether barriers are safe. Anything unknown counts as unsafe: a wrong barrier loses acknowledged data, while
 /// per-file syncs are only slower.
 #[must_use]
-pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrier {
-    match why_unsafe(filesystem, direct) {
+pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct, block_bytes: usize) -> Barrier {
+    match why_unsafe(filesystem, direct, block_bytes) {
         Some(reason) => Barrier { allowed: false, reason },
         None => {
             let drive = drive.name.as_deref().unwrap_or("the drive");
@@ -17,22 +17,20 @@ pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrie
     }
 }
 
-/// Whether a sync that commits one file's metadata also commits all earlier metadata, and flushes the drive. Extents
-/// that an overwrite has moved are such metadata, so reflinks matter only with large blocks.
+/// Whether a sync that commits one file's metadata also commits all earlier metadata, and flushes the drive.
 pub(crate) fn commits_in_order(filesystem: &Filesystem, direct: &Direct, block_bytes: usize) -> bool {
-    // XFS sends a direct write to part of a cloned file's block through the page cache, where no commit reaches it.
-    if block_bytes > crate::BLOCK && filesystem.reflink != Some(false) {
-        return false;
-    }
-    let without_reflink = Filesystem { reflink: Some(false), ..filesystem.clone() };
-    !filesystem.is_ext4_without_journal() && why_unsafe(&without_reflink, direct).is_none()
+    !filesystem.is_ext4_without_journal() && why_unsafe(filesystem, direct, block_bytes).is_none()
 }
 
 /// Why barriers are unsafe here, if they are.
-fn why_unsafe(filesystem: &Filesystem, direct: &Direct) -> Option<String> {
+fn why_unsafe(filesystem: &Filesystem, direct: &Direct, block_bytes: usize) -> Option<String> {
     if !direct.effective {
         let why = &direct.reason;
         return Some(format!("Writes wait in the page cache until their own file is synced ({why})."));
+    }
+    // XFS sends a direct write to part of a cloned file's block through the page cache, where no flush reaches it.
+    if block_bytes > crate::BLOCK && filesystem.reflink != Some(false) {
+        return Some(format!("Blocks of {block_bytes} bytes can be cloned: a write may go through the page cache."));
     }
     match filesystem.kind.as_str() {
         "ext4" => why_unsafe_on_ext4(filesystem),
@@ -64,10 +62,7 @@ fn why_unsafe_on_ext4(filesystem: &Filesystem) -> Option<String> {
     match filesystem.fast_commit {
         Some(false) => None,
         Some(true) => Some("ext4 has `fast_commit` on: a sync may be served by a flush that began before it.".into()),
-        None => {
-            let reason = "It is not known whether ext4 has `fast_commit` on: checking needs read access to the device.";
-            Some(reason.into())
-        }
+        None => Some("It is not known whether ext4 has `fast_commit` on.".into()),
     }
 }
 
@@ -78,14 +73,6 @@ fn why_unsafe_on_xfs(filesystem: &Filesystem) -> Option<String> {
     let another = |option: &&String| option.starts_with("logdev=") || option.starts_with("rtdev=");
     if let Some(option) = filesystem.options.iter().find(another) {
         return Some(format!("xfs uses several devices ({option}): a sync may flush the wrong one."));
-    }
-    match filesystem.reflink {
-        Some(false) => {}
-        Some(true) => {
-            let reason = "xfs has reflink on: an overwrite may move extents, which only its own file's sync commits.";
-            return Some(reason.into());
-        }
-        None => return Some("It is not known whether xfs has reflink on.".into()),
     }
     match filesystem.zoned {
         Some(false) => None,
@@ -129,20 +116,20 @@ mod tests {
     }
 
     fn verdict(filesystem: &Filesystem) -> Barrier {
-        decide(filesystem, &Drive::default(), &Direct { effective: true, ..Direct::default() })
+        decide(filesystem, &Drive::default(), &Direct { effective: true, ..Direct::default() }, 4096)
     }
 
     #[test]
     fn a_barrier_is_allowed_where_it_is_proven() {
         let without = Filesystem { journal: Some(Journal::Absent), ..ext4() };
-        let shared_elsewhere = Filesystem { reflink: Some(true), ..ext4() };
-        for filesystem in [ext4(), without, shared_elsewhere, xfs()] {
+        let cloning = Filesystem { reflink: Some(true), ..xfs() };
+        for filesystem in [ext4(), without, cloning, xfs()] {
             let Barrier { allowed, reason } = verdict(&filesystem);
             assert!(allowed && reason.contains(&filesystem.kind), "{filesystem:?}: {reason}");
         }
         let drive = Drive { name: Some("vda".into()), ..Drive::default() };
         let direct = Direct { effective: true, ..Direct::default() };
-        assert!(decide(&ext4(), &drive, &direct).reason.contains("vda"));
+        assert!(decide(&ext4(), &drive, &direct, 4096).reason.contains("vda"));
     }
 
     #[test]
@@ -165,8 +152,6 @@ mod tests {
             (Filesystem { options: options(&["nobarrier"]), ..xfs() }, "without barriers"),
             (Filesystem { options: options(&["logdev=/dev/sdb"]), ..xfs() }, "logdev=/dev/sdb"),
             (Filesystem { options: options(&["rtdev=/dev/sdb"]), ..xfs() }, "rtdev=/dev/sdb"),
-            (Filesystem { reflink: Some(true), ..xfs() }, "has reflink on"),
-            (Filesystem { reflink: None, ..xfs() }, "not known whether xfs has reflink"),
             (Filesystem { zoned: Some(true), ..xfs() }, "zoned"),
             (Filesystem { zoned: None, ..xfs() }, "not known whether xfs is zoned"),
             (Filesystem { kind: "btrfs".into(), ..ext4() }, "btrfs"),
@@ -197,13 +182,14 @@ mod tests {
         }
         assert!(commits_in_order(&xfs(), &direct, 65_536));
         assert!(!commits_in_order(&Filesystem { reflink: Some(true), ..xfs() }, &direct, 65_536));
+        assert!(!decide(&Filesystem { reflink: None, ..xfs() }, &Drive::default(), &direct, 65_536).allowed);
     }
 
     #[test]
     fn barriers_require_direct_io() {
         let direct = Direct { reason: "switched off by the options".into(), ..Direct::default() };
         for filesystem in [ext4(), xfs()] {
-            let Barrier { allowed, reason } = decide(&filesystem, &Drive::default(), &direct);
+            let Barrier { allowed, reason } = decide(&filesystem, &Drive::default(), &direct, 4096);
             assert!(!allowed && reason.contains("switched off by the options"), "{reason}");
         }
     }

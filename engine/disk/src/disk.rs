@@ -7,6 +7,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
+use crate::placement::{Extents, SyncGap};
 use crate::position::Position;
 use crate::slot::InFlight;
 use std::ffi::OsString;
@@ -69,7 +70,7 @@ pub enum Operation {
     /// A `Sync` of this file that, if [`crate::capabilities::Barrier`] allows, also covers some writes to other files
     /// under the root. Such a write must be direct, have completed before the barrier started, and overwrite blocks
     /// already made durable by a sync or durable write of its own file. That file must have no pending change of length
-    /// or allocation.
+    /// or allocation, and its blocks must not have [moved](crate::placement).
     Barrier {
         /// The file that is synced.
         file: File,
@@ -359,19 +360,24 @@ pub trait Disk: Clone + 'static {
         None
     }
 
-    /// Whether a file is known to have no holes and no unwritten or shared extents. Blocks briefly.
-    fn is_fully_written(&self, file: &File) -> bool {
-        self.is_written_below(file, Position(u64::MAX))
+    /// Maps a range of a file. Blocks briefly. The result is empty where that is not possible.
+    fn written_extents(&self, _file: &File, _range: Range<u64>) -> Extents {
+        Extents::default()
+    }
+
+    /// Whether the part of a file before `end` is known to have no holes and no unwritten or shared extents.
+    fn is_written_below(&self, file: &File, end: Position) -> bool {
+        self.written_extents(file, 0..end.0).is_whole
+    }
+
+    /// Which metadata an [`Operation::Sync`] may leave uncommitted. [`transfer`](crate::transfer) makes up for it.
+    fn sync_gap(&self) -> SyncGap {
+        SyncGap::None
     }
 
     /// Whether a [barrier](Operation::Barrier) on a file whose size has changed makes everything before that change
     /// durable: all direct writes, sizes, extents and names.
     fn commits_in_order(&self) -> bool {
-        false
-    }
-
-    /// As [`Disk::is_fully_written`], for the part of the file before `end`.
-    fn is_written_below(&self, _file: &File, _end: Position) -> bool {
         false
     }
 

@@ -4,7 +4,7 @@
 //! separately. After a power failure, e2fsck drops a written extent that ends past the inode's size, and deletes a file
 //! whose extent block a stale inode also claims.
 
-use crate::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
+use crate::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, placement, transfer};
 use std::time::Duration;
 
 /// Shrinking frees this much at a time and then pauses, since a discard stalls the device's other writes.
@@ -44,11 +44,15 @@ pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(),
 }
 
 /// Lets barriers on other files cover the writes to this one, if it is fully written and the drive has a cache to flush.
-/// The file must be synced, and must not be written past its end. Allocating or truncating through the handle undoes it.
+/// They do from its next sync on, for as long as its blocks [stay in place](placement). The file must not be written past
+/// its end. Allocating or truncating through the handle undoes it.
 pub fn use_barriers<D: Disk>(disk: &D, file: &File) {
     let capabilities = disk.capabilities();
-    let is_useful = capabilities.barrier.allowed && capabilities.drive.has_volatile_cache() && file.is_direct();
-    file.set_covered_by_barriers(is_useful && disk.is_fully_written(file));
+    if capabilities.barrier.allowed && capabilities.drive.has_volatile_cache() && file.is_direct() {
+        file.placement().forget();
+        file.placement().uses_barriers.set(true);
+        placement::map(disk, file);
+    }
 }
 
 /// Extends the allocation of a file from [`create`] that holds live data.

@@ -2,6 +2,7 @@
 //!
 //! In-flight operations hold a clone, so a descriptor is never closed before its last completion is reaped.
 
+use crate::placement::Placement;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
@@ -17,6 +18,7 @@ pub struct Handles(Rc<HandleCounts>);
 struct HandleCounts {
     released: RefCell<Vec<u32>>,
     open: Cell<usize>,
+    ignores_moves: Cell<bool>,
     shortages: Cell<u64>,
 }
 
@@ -39,6 +41,11 @@ impl Handles {
         self.0.shortages.get()
     }
 
+    /// Injects a defect for negative controls: writes no longer notice that their blocks have moved.
+    pub fn ignore_moves(&self) {
+        self.0.ignores_moves.set(true);
+    }
+
     /// Counts an open that failed for lack of a descriptor.
     pub fn note_shortage(&self) {
         self.0.shortages.set(self.0.shortages.get() + 1);
@@ -50,13 +57,13 @@ struct OpenHandle {
     number: u32,
     path: Arc<str>,
     handles: Handles,
-    is_covered_by_barriers: Cell<bool>,
+    placement: Placement,
 }
 
 impl OpenHandle {
     fn new(number: u32, path: Arc<str>, handles: &Handles) -> Rc<OpenHandle> {
         handles.0.open.set(handles.0.open.get() + 1);
-        Rc::new(OpenHandle { number, path, handles: handles.clone(), is_covered_by_barriers: Cell::new(false) })
+        Rc::new(OpenHandle { number, path, handles: handles.clone(), placement: Placement::default() })
     }
 }
 
@@ -75,6 +82,7 @@ pub struct File {
     length: u64,
     direct: bool,
     read_only: bool,
+    syncs_fully: bool,
     allocated: u64,
 }
 
@@ -82,7 +90,14 @@ impl File {
     /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, length: u64, direct: bool, handles: &Handles) -> File {
-        File { inner: OpenHandle::new(number, path, handles), length, direct, read_only: false, allocated: 0 }
+        File {
+            inner: OpenHandle::new(number, path, handles),
+            length,
+            direct,
+            read_only: false,
+            syncs_fully: false,
+            allocated: 0,
+        }
     }
 
     /// Marks the handle read-only.
@@ -133,15 +148,35 @@ impl File {
         self.read_only
     }
 
-    /// Whether a [barrier](crate::Operation::Barrier) on another file makes the writes through this handle durable. See
-    /// [`files::use_barriers`](crate::files::use_barriers).
+    /// Whether a [barrier](crate::Operation::Barrier) on another file is likely to cover the next writes through this
+    /// handle. See [`files::use_barriers`](crate::files::use_barriers).
     #[must_use]
-    pub fn is_covered_by_barriers(&self) -> bool {
-        self.inner.is_covered_by_barriers.get()
+    pub fn uses_barriers(&self) -> bool {
+        self.placement().uses_barriers.get()
     }
 
-    pub(crate) fn set_covered_by_barriers(&self, is_covered: bool) {
-        self.inner.is_covered_by_barriers.set(is_covered);
+    /// Whether a barrier on another file makes the completed writes through this handle durable.
+    #[must_use]
+    pub fn is_covered_by_barriers(&self) -> bool {
+        self.uses_barriers() && self.placement().is_durable()
+    }
+
+    pub(crate) fn placement(&self) -> &Placement {
+        &self.inner.placement
+    }
+
+    pub(crate) fn ignores_moves(&self) -> bool {
+        self.inner.handles.0.ignores_moves.get()
+    }
+
+    /// A handle whose syncs and durable writes commit all of the file's metadata, as `fsync` does, or only what
+    /// `fdatasync` does.
+    pub(crate) fn syncing_fully(&self, syncs_fully: bool) -> File {
+        File { syncs_fully, ..self.clone() }
+    }
+
+    pub(crate) fn syncs_fully(&self) -> bool {
+        self.syncs_fully
     }
 
     /// True when it was opened for direct I/O.

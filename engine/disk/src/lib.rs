@@ -21,6 +21,7 @@ pub mod host;
 mod host_clock;
 mod memory;
 pub mod name;
+pub mod placement;
 pub mod position;
 mod posix;
 pub mod reader;

@@ -5,6 +5,7 @@ use crate::disk::{Access, Disk, OpenFile, Operation, Success};
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File};
 use crate::name::Name;
+use crate::placement::{self, Confirmation, SyncGap};
 use crate::position::Position;
 use rustix::io::Errno;
 use std::ops::Range;
@@ -21,6 +22,37 @@ const SHORTAGE_PAUSE_MAX: Duration = Duration::from_millis(64);
 /// Writes the whole buffer at `position`. With `durable`, all of it is on stable storage on return, even after a short
 /// write.
 pub async fn write<D: Disk>(
+    disk: &D,
+    file: &File,
+    buffer: Buffer,
+    position: Position,
+    durable: bool,
+) -> (Buffer, Result<(), DiskError>) {
+    let range = position.0..position.0.saturating_add(buffer.len() as u64);
+    placement::check(disk, file, range.clone());
+    let gap = placement::gap(disk, file);
+    let syncs_itself = durable && gap != SyncGap::Extents;
+    let confirmation = syncs_itself.then(|| Confirmation::begin(disk, file));
+    let handle = file.syncing_fully(gap == SyncGap::Moves);
+    let (buffer, mut result) = write_all(disk, &handle, buffer, position, syncs_itself).await;
+    placement::check(disk, file, range);
+    if result.is_ok() {
+        if let Some(confirmation) = confirmation {
+            confirmation.finish();
+        }
+        // The blocks may have moved between the first check and the write.
+        let has_missed_move = gap == SyncGap::None && placement::gap(disk, file) != SyncGap::None;
+        if durable && (!syncs_itself || has_missed_move) {
+            result = Box::pin(sync(disk, file)).await;
+        }
+    }
+    if let Err(error) = &mut result {
+        error.kind = OperationKind::of_write(durable);
+    }
+    (buffer, result)
+}
+
+async fn write_all<D: Disk>(
     disk: &D,
     file: &File,
     mut buffer: Buffer,
@@ -182,12 +214,28 @@ async fn retry_open<D: Disk>(disk: &D, operation: impl Fn() -> Operation) -> Res
 
 /// Makes all completed writes to `file` durable. Retries if interrupted; any other failure is final.
 pub async fn sync<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
-    retry_transient(disk, || Operation::Sync { file: file.clone() }).await.map(drop)
+    commit(disk, file, |file| Operation::Sync { file }).await
 }
 
 /// Runs an [`Operation::Barrier`] on `file`. A failure is final and affects every write it might have covered.
 pub async fn barrier<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
-    retry_transient(disk, || Operation::Barrier { file: file.clone() }).await.map(drop)
+    commit(disk, file, |file| Operation::Barrier { file }).await
+}
+
+/// Runs a sync of `file`, and commits whatever metadata the file system would leave out of it.
+async fn commit<D: Disk>(disk: &D, file: &File, operation: fn(File) -> Operation) -> Result<(), DiskError> {
+    let confirmation = Confirmation::begin(disk, file);
+    let gap = placement::gap(disk, file);
+    if gap == SyncGap::Extents {
+        // This forces a full commit. It flushes nothing if no transaction is running, so the file is synced as well.
+        Box::pin(sync_directory(disk, &disk.root())).await.map_err(|mut error| {
+            error.kind = operation(file.clone()).kind();
+            error
+        })?;
+    }
+    retry_transient(disk, || operation(file.syncing_fully(gap == SyncGap::Moves))).await?;
+    confirmation.finish();
+    Ok(())
 }
 
 /// Makes the entries of `directory` durable.
@@ -197,19 +245,19 @@ pub async fn sync_directory<D: Disk>(disk: &D, directory: &Directory) -> Result<
 
 /// Preallocates the file up to `length` and sets its length.
 pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    file.set_covered_by_barriers(false);
+    file.placement().forget();
     retry_transient(disk, || Operation::Allocate { file: file.clone(), length }).await.map(drop)
 }
 
 /// Runs [`Operation::WriteZeroes`], which requires `write_zeroes` in the capability report.
 pub async fn write_zeroes<D: Disk>(disk: &D, file: &File, from: Position, length: u64) -> Result<(), DiskError> {
-    file.set_covered_by_barriers(false);
+    file.placement().forget();
     retry_transient(disk, || Operation::WriteZeroes { file: file.clone(), from, length }).await.map(drop)
 }
 
 /// Sets the file's length.
 pub async fn truncate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    file.set_covered_by_barriers(false);
+    file.placement().forget();
     retry_transient(disk, || Operation::Truncate { file: file.clone(), length }).await.map(drop)
 }
 

@@ -258,6 +258,9 @@ pub struct Config {
     /// Open even if the root has segment directories and the manifest lists none of them; they are left in place.
     /// Default false, because this suggests a lost manifest or the wrong directory.
     pub adopt_unknown: bool,
+    /// Opens even on a file system that ignores syncs, such as an overlay that is mounted `volatile`. A power cut can then
+    /// lose acknowledged records. Default: false.
+    pub accept_volatile: bool,
     /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. By default it grows with the
     /// number of busy logs, up to four times `write_back_bytes`, but all journals together take at most 1/32 of the
     /// disk and an eighth of its free space.
@@ -381,6 +384,7 @@ impl<P: Into<PathBuf>> From<P> for Config {
             host: None,
             layout: None,
             adopt_unknown: false,
+            accept_volatile: false,
             journal_bytes: None,
             write_back_bytes: None,
             block_cache_bytes: None,

@@ -53,6 +53,8 @@ pub enum Sabotage {
     ExpireWithoutLeading,
     /// Seal a rolled segment while some of its batches are only in the journal.
     SealBeforeWriteBack,
+    /// Take every overwrite for a plain one, although its blocks may have moved.
+    IgnoreMovedBlocks,
 }
 
 /// True when the named deliberate defect is switched on; always false, at no cost, outside tests.

@@ -1,6 +1,5 @@
 //! The errors of reads.
 
-use super::{LogFailure, Overloaded};
 use crate::encryption::KeyError;
 use crate::id::{LogId, Offset, SegmentId};
 use strandline_disk::{DiskError, Position};

@@ -114,11 +114,10 @@ impl Copies {
         frames: &(Position, Vec<u8>),
     ) -> Result<(), DiskError> {
         self.write_frames(disk, watch, sequence, frames).await?;
-        // Nothing that a killed process left unsynced in a copy may be lost after the header below is durable.
-        transfer::sync(disk, &self.files[0]).await?;
-        transfer::sync(disk, &self.files[1]).await?;
         for file in &self.files {
             strandline_disk::files::use_barriers(disk, file);
+            // Nothing that a killed process left unsynced in a copy may be lost after the header below is durable.
+            transfer::sync(disk, file).await?;
         }
         let header = RegionHeader { store, sequence, region_bytes: self.region_bytes };
         self.write_frames(disk, watch, sequence, &(Position(0), header.encode().to_vec())).await

@@ -1,8 +1,11 @@
 //! Fits a configuration to the process's limits on memory and file size.
 
 use super::removing;
+use crate::config::WriteCache;
 use crate::config::{CheckedConfig, grade};
 use crate::error::OpenError;
+use std::sync::Arc;
+use strandline_disk::host::{RootLock, SetupError};
 
 /// The lowest memory limit under which a store opens. Threads, rings, log metadata and the program use most of it.
 const MEMORY_BYTES_MIN: u64 = 48 << 20;
@@ -85,6 +88,17 @@ pub(super) fn within_memory(
     });
     let grown = capped(config.write_back_bytes_for(usize::MAX), eighth / 2 / shards);
     Ok((config.with_memory(arena, tail, outstanding, write_back).with_write_back_bytes_max(grown), warning))
+}
+
+/// Locks the root, unless its file system cannot keep what the store would acknowledge.
+pub(super) fn lock_root(config: &CheckedConfig) -> Result<Arc<RootLock>, SetupError> {
+    let lock = RootLock::acquire(&config.root, config.lock_wait)?;
+    // The workspace's tests also run in containers whose only file system is volatile.
+    let is_test = cfg!(feature = "simulation") && std::env::var_os("TESTS_ACCEPT_VOLATILE").is_some();
+    if !config.accept_volatile && !config.is_dry_run() && !is_test {
+        lock.require_durability(config.write_cache() == WriteCache::Off)?;
+    }
+    Ok(lock)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::descriptors::{self, DescriptorBudget, DescriptorReservation};
 use super::fit;
+use super::fit::lock_root;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
 use super::memory::MemoryBounds;
@@ -25,7 +26,7 @@ use antidote::{Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
-use strandline_disk::host::{Backend, RootLock, RootReader, check_file_size, memory_limit};
+use strandline_disk::host::{Backend, RootReader, check_file_size, memory_limit};
 use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, OperationKind};
 
 /// Below these limits, one background thread does the work of two.
@@ -224,8 +225,7 @@ impl Store {
     /// Locks the directory, recovers the store and starts its threads. It accepts no appends until [`Store::resume`].
     pub(super) fn start(&self, assign: serve::Assign<'_>) -> Result<(), OpenError> {
         let config = self.config.clone();
-        let lock =
-            RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+        let lock = lock_root(&config).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         if !config.is_restoring() && config.root.join(crate::layout::RESTORING_FILE).exists() {
             let reason = "it is part of an unfinished restore, so empty it first".to_owned();
             return Err(OpenError::Identity { file: "the directory", reason });

@@ -10,6 +10,7 @@ pub mod kafka;
 pub mod memory;
 pub mod minio;
 pub mod mounted;
+pub mod moves;
 pub mod mutation;
 pub mod oracle;
 pub mod process;

@@ -27,7 +27,7 @@ fn histories_are_clean_and_every_feature_meets_every_fault() {
 #[test]
 fn every_defect_is_found() {
     let Some(text) = simulate("controls") else { return };
-    assert_eq!(text.matches(" is found by seed ").count(), 10, "{text}");
+    assert_eq!(text.matches(" is found by seed ").count(), 12, "{text}");
 }
 
 #[test]

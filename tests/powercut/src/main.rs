@@ -27,6 +27,7 @@ mod hostile;
 mod image;
 mod job;
 mod mounted;
+mod mover;
 mod operation;
 mod options;
 mod report;
@@ -133,6 +134,18 @@ fn keep_record(path: Option<&Path>, run: &record::Run) {
     }
 }
 
+/// Call it while the process has one thread.
+fn drop_root() -> rustix::io::Result<()> {
+    use rustix::process::{DumpableBehavior, Gid, Signal, Uid};
+    use strandline_testkit::child::NOBODY;
+    rustix::thread::set_thread_groups(&[])?;
+    rustix::thread::set_thread_gid(Gid::from_raw(NOBODY))?;
+    rustix::thread::set_thread_uid(Uid::from_raw(NOBODY))?;
+    // A change of user resets both.
+    rustix::process::set_dumpable_behavior(DumpableBehavior::Dumpable)?;
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
+}
+
 /// The entry point of a child process.
 fn run_job(file: &Path, other: Option<&TestCommand>) -> Result<(), RunError> {
     // The parent serves this process's disk, so the child must not outlive it.
@@ -143,6 +156,7 @@ fn run_job(file: &Path, other: Option<&TestCommand>) -> Result<(), RunError> {
         Some(TestCommand::Controls(_) | TestCommand::Drives(_) | TestCommand::Hostile(_)) | None => {}
     }
     let job: job::Job = job::load(file).map_err(system("reading a job"))?;
+    drop_root().map_err(|errno| system("becoming an ordinary user")(errno.into()))?;
     let saved = match job.task {
         job::Task::Work { .. } => job::save(&job.result_path, &work::work(&job)),
         job::Task::Check { .. } => job::save(&job.result_path, &check::check(&job)),

@@ -15,11 +15,13 @@ use strandline_testkit::mounted::e2fsck;
 pub(crate) enum FileSystem {
     /// ext4 with default options.
     Ext4,
+    /// ext4 with `fast_commit`.
+    Ext4FastCommit,
     /// ext4 without a journal, repaired by e2fsck after each cut.
     Ext4NoJournal,
     /// XFS with default options.
     Xfs,
-    /// XFS without reflinks, where commits share flushes.
+    /// XFS without reflinks.
     XfsNoReflink,
     /// Btrfs with default options.
     Btrfs,
@@ -29,7 +31,7 @@ impl FileSystem {
     /// The disk size in bytes: roughly the smallest that mkfs accepts and the workload fits.
     pub(crate) fn disk_bytes(self) -> u64 {
         match self {
-            FileSystem::Ext4 | FileSystem::Ext4NoJournal => 32 << 20,
+            FileSystem::Ext4 | FileSystem::Ext4FastCommit | FileSystem::Ext4NoJournal => 32 << 20,
             FileSystem::Xfs | FileSystem::XfsNoReflink => 320 << 20,
             FileSystem::Btrfs => 256 << 20,
         }
@@ -39,6 +41,7 @@ impl FileSystem {
     pub(crate) fn name(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "ext4",
+            FileSystem::Ext4FastCommit => "ext4-fast-commit",
             FileSystem::Ext4NoJournal => "ext4-no-journal",
             FileSystem::Xfs => "xfs",
             FileSystem::XfsNoReflink => "xfs-no-reflink",
@@ -50,6 +53,19 @@ impl FileSystem {
     fn mkfs(self) -> (&'static str, &'static [&'static str]) {
         match self {
             FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-F", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0"]),
+            FileSystem::Ext4FastCommit => (
+                "mkfs.ext4",
+                &[
+                    "-q",
+                    "-F",
+                    "-b",
+                    "4096",
+                    "-O",
+                    "fast_commit",
+                    "-E",
+                    "nodiscard,lazy_itable_init=0,lazy_journal_init=0",
+                ],
+            ),
             FileSystem::Ext4NoJournal => {
                 ("mkfs.ext4", &["-q", "-F", "-O", "^has_journal", "-E", "nodiscard,lazy_itable_init=0"])
             }
@@ -102,6 +118,9 @@ impl Device {
     pub(crate) fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, RunError> {
         if kind == FileSystem::Ext4NoJournal {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
+            kind = FileSystem::Ext4;
+        }
+        if kind == FileSystem::Ext4FastCommit {
             kind = FileSystem::Ext4;
         }
         if kind == FileSystem::XfsNoReflink {

@@ -52,6 +52,8 @@ pub(crate) struct Report {
     pub operations: BTreeMap<Operation, Exercised>,
     /// Journal frames with several entries.
     pub barriers: u64,
+    /// How often another program cloned or defragmented a file.
+    pub moves: u64,
     /// How often a journal wrapped.
     pub laps: u64,
     /// Cuts during the recovery from an earlier cut.
@@ -79,8 +81,8 @@ pub(crate) struct Exercised {
 /// The number of cuts that CI runs on this file system. A run of this size must interrupt every operation.
 fn ci_cuts(file_system: FileSystem) -> u64 {
     match file_system {
-        FileSystem::Ext4 | FileSystem::Ext4NoJournal | FileSystem::Xfs | FileSystem::XfsNoReflink => 400,
         FileSystem::Btrfs => 80,
+        _ => 400,
     }
 }
 
@@ -119,6 +121,7 @@ impl Report {
             barrier_refused: 0,
             operations: OPERATIONS.into_iter().map(|operation| (operation, Exercised::default())).collect(),
             barriers: 0,
+            moves: 0,
             laps: 0,
             again: 0,
             took_ms: 0,
@@ -208,11 +211,11 @@ impl fmt::Display for Report {
         if !missed.is_empty() {
             writeln!(f, "NO CUT MET THESE IN FLIGHT: {missed:?}")?;
         }
-        let Report { file_system, seed, kernel, commit, workloads, barriers, again, took_ms, .. } = self;
+        let Report { file_system, seed, kernel, commit, workloads, barriers, moves, again, took_ms, .. } = self;
         let name = file_system.name();
         write!(
             f,
-            "{name}, seed {seed}, kernel {kernel}, commit {commit}: {workloads} workloads, {barriers} shared frames, "
+            "{name}, seed {seed}, kernel {kernel}, commit {commit}: {workloads} workloads, {barriers} shared frames, {moves} moved files, "
         )?;
         writeln!(f, "{again} of the cuts during a recovery; {:.1} s", *took_ms as f64 / 1e3)
     }

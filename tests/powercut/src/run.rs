@@ -11,6 +11,7 @@ use crate::history::allowed_states;
 use crate::image::Image;
 use crate::job::{CheckResult, Job, SecondCut, Task, WorkResult, format_violations, save};
 use crate::mounted::{Device, FileSystem};
+use crate::mover;
 use crate::operation::{OPERATIONS, Operation, Span};
 use crate::options::Options;
 use crate::report::{Counts, Report};
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline_measure::Interrupt;
 use strandline_testkit::Random;
+use strandline_testkit::child::NOBODY;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
 
@@ -132,6 +134,8 @@ impl<'a> Run<'a> {
 
     fn send<T: for<'b> Deserialize<'b>>(&self, job: &Job) -> Result<Outcome<T>, RunError> {
         let (result_path, temp_dir) = (job.result_path.as_path(), self.temp_dir.path());
+        give_to_nobody(temp_dir)?;
+        give_to_nobody(&job.clock)?;
         let spec = ChildSpec { arguments: &[], result_path, temp_dir, limit: HANG_TIMEOUT, release: &|| {} };
         child::run(job, &spec, &self.interrupt)
     }
@@ -143,11 +147,16 @@ impl<'a> Run<'a> {
         let device = Device::attach(&file)?;
         device.format(self.options.fs)?;
         let mounted = device.mount(self.options.fs, &self.path("mounted"))?;
+        give_to_nobody(&self.path("mounted"))?;
         crate::mounted::run("sync", &["--file-system", &self.path("mounted").to_string_lossy()])?;
         lock(&disk).begin(Clock::create(&self.path("clock")).map_err(system("the clock"))?);
         self.server.delay_one_in(if shape.seed.is_multiple_of(3) { 0 } else { 6 });
         let task = Task::Work { bytes_max: self.options.write_mb << 20, time_ms: WORKLOAD_MS_MAX };
-        let outcome = self.send::<Result<WorkResult, String>>(&self.job(shape, task));
+        let job = self.job(shape, task);
+        let work = || self.send::<Result<WorkResult, String>>(&job);
+        let (outcome, moves) =
+            if shape.has_mover() { mover::beside(self.options.fs, &job.root, shape.seed, work) } else { (work(), 0) };
+        self.report.moves += moves;
         let recorded = lock(&disk).end();
         self.server.delay_one_in(0);
         drop(mounted);
@@ -265,7 +274,7 @@ impl<'a> Run<'a> {
             FileSystem::Ext4NoJournal => {
                 Clock::open(&self.path("clock")).and_then(|clock| clock.read()).map_err(system("the clock"))?.events
             }
-            FileSystem::Ext4 | FileSystem::Xfs | FileSystem::XfsNoReflink | FileSystem::Btrfs => 0,
+            _ => 0,
         };
         let allowed_states =
             (0..ALL).map(|log| allowed_states(&work.worked.steps, log, planned.position as u64)).collect();
@@ -306,6 +315,11 @@ impl<'a> Run<'a> {
         self.report.broken.extend(checked.violations.iter().map(|broken| broken.promise));
         Ok(())
     }
+}
+
+/// The store runs as an ordinary user.
+fn give_to_nobody(path: &Path) -> Result<(), RunError> {
+    std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).map_err(system("changing an owner"))
 }
 
 /// The configuration of workload `number`. Modes that the command line does not fix are rotated.

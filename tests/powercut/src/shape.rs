@@ -24,7 +24,6 @@ pub(crate) enum Io {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Sync {
     /// Through the journal, unless the store bypasses it.
-    #[value(alias = "barrier")]
     Auto,
     /// One synchronous write per log.
     Dsync,
@@ -61,6 +60,8 @@ pub(crate) enum Defect {
     TailBeforeSync,
     /// Replay journal entries that a truncation has made obsolete.
     ReplayIgnoresTruncation,
+    /// Do not notice that another program has moved a file's blocks.
+    IgnoreMovedBlocks,
 }
 
 impl Defect {
@@ -79,6 +80,7 @@ impl Defect {
             Defect::ReleaseBeforeSwap => Sabotage::ReleaseBeforeSwap,
             Defect::TailBeforeSync => Sabotage::TailBeforeSync,
             Defect::ReplayIgnoresTruncation => Sabotage::ReplayIgnoresTruncation,
+            Defect::IgnoreMovedBlocks => Sabotage::IgnoreMovedBlocks,
         }
     }
 
@@ -107,6 +109,11 @@ pub(crate) struct Shape {
 pub(crate) const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 impl Shape {
+    /// Whether another program [moves](crate::mover) the store's files. Its commits could hide other defects.
+    pub(crate) fn has_mover(&self) -> bool {
+        self.defect.map_or(self.seed % 4 < 2, |defect| defect == Defect::IgnoreMovedBlocks)
+    }
+
     /// Adds the defect to `config`, and a journal so small that it wraps many times.
     pub(crate) fn options(&self, config: Config) -> Config {
         let mut random = Random::salted(self.seed, 12);

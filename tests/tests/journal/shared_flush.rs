@@ -80,6 +80,24 @@ fn a_barrier_that_flushes_nothing_is_detected() {
 }
 
 #[test]
+fn writes_to_files_whose_blocks_have_moved_are_durable_and_then_share_flushes_again() {
+    let mut sim = recycled(world());
+    for path in paths(&sim.world, "").iter().filter(|path| sim.world.read_file(path).is_some()) {
+        sim.world.relocate(path);
+    }
+    for syncs_own_files in [true, false] {
+        sim.world.keep_trace(true);
+        let before = traced(&sim.world, &["land", "Sync"]);
+        for append in send_all(&mut sim) {
+            sim.finish(append).expect("an append");
+        }
+        assert_eq!(traced(&sim.world, &["land", "Sync"]) > before, syncs_own_files, "{:#?}", sim.world.trace());
+        sim.reopen(sim.power_cut()).check().expect("nothing is lost");
+    }
+    commit_together(&mut sim).expect("nothing is lost");
+}
+
+#[test]
 fn a_write_to_a_new_file_relies_on_no_barrier() {
     let mut sim = recycled(world());
     for _ in 0..12 {

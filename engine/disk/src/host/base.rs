@@ -12,6 +12,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::host_clock::HostClock;
+use crate::placement::SyncGap;
 use crate::slot::{InFlight, Slots, Token};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
@@ -56,6 +57,7 @@ pub struct Base {
     /// Whether each flush must be followed by a syncfs, because fsync may not flush the drive on this host.
     pub(super) needs_syncfs: bool,
     pub(super) commits_in_order: bool,
+    pub(super) sync_gap: SyncGap,
     /// The backend's fatal error. Once it is set, no operation completes.
     pub(crate) failed: Cell<Option<Errno>>,
     /// Declared last, so that everything else is closed before the lock is released.
@@ -81,6 +83,7 @@ impl Base {
         Ok(Base {
             needs_syncfs: super::flush::fsync_skips_flush(kernel, filesystem, drive),
             commits_in_order: crate::barrier::commits_in_order(filesystem, direct, lock.host().block_bytes),
+            sync_gap: super::flush::sync_gap(filesystem),
             diverter: lock.overlay().map(|overlay| Diverter::new(overlay, lock.clone(), handles.clone())),
             slots: Slots::default(),
             pool,

@@ -9,8 +9,8 @@ use rustix::fs::{AtFlags, FallocateFlags, IFlags, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
 
 /// The temporary files. Any that a killed probe left behind are removed first.
-const PROBE_NAME: &str = "strandline.probe";
-const CLONE_NAME: &str = "strandline.probe.clone";
+pub(super) const PROBE_NAME: &str = "strandline.probe";
+pub(super) const CLONE_NAME: &str = "strandline.probe.clone";
 
 /// The maximum size of the probe file, in bytes.
 pub(crate) const PROBE_BYTES: u64 = 4 * BLOCK as u64;

@@ -1,7 +1,9 @@
 //! Reads a file's extents with `FS_IOC_FIEMAP`. `SEEK_HOLE` would take cached unwritten extents for data.
 
+use crate::placement::Extents;
 use rustix::fd::BorrowedFd;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+use std::ops::Range;
 
 const EXTENTS_AT_ONCE: usize = 64;
 /// A file with more requests' worth of extents is not worth blocking for.
@@ -40,30 +42,33 @@ struct Request {
     extents: [Extent; EXTENTS_AT_ONCE],
 }
 
-/// Whether the part of the file before `end` is known to lie in written extents that it shares with no other.
-pub(super) fn is_written_below(file: BorrowedFd<'_>, end: u64) -> rustix::io::Result<bool> {
-    let length = end.min(rustix::fs::fstat(file)?.st_size as u64);
-    let mut checked = 0;
+/// The written extents in `range` that the file shares with no other.
+pub(super) fn written(file: BorrowedFd<'_>, range: Range<u64>) -> rustix::io::Result<Extents> {
+    let end = range.end.min(rustix::fs::fstat(file)?.st_size as u64);
+    let mut found = Extents::default();
+    let mut mapped = range.start;
     for _ in 0..REQUESTS_MAX {
-        let header = Header {
-            start: checked,
-            length: length - checked,
-            extent_count: EXTENTS_AT_ONCE as u32,
-            ..Header::default()
-        };
+        if mapped >= end {
+            break;
+        }
+        let header =
+            Header { start: mapped, length: end - mapped, extent_count: EXTENTS_AT_ONCE as u32, ..Header::default() };
         let mut request = Request { header, extents: [Extent::default(); EXTENTS_AT_ONCE] };
         // SAFETY: `Request` has the layout of `struct fiemap`, with space for the `extent_count` extents that the kernel
         // writes at most. Any bytes are valid for it.
         unsafe { ioctl(file, Updater::<FIEMAP, Request>::new(&mut request)) }?;
-        for extent in request.extents.iter().take(request.header.mapped_extents as usize) {
-            if extent.logical > checked || extent.flags & !EXTENT_LAST != 0 {
-                return Ok(false);
+        let count = request.header.mapped_extents as usize;
+        for extent in request.extents.iter().take(count) {
+            let start = extent.logical.max(mapped);
+            mapped = (extent.logical + extent.length).min(end);
+            if extent.flags & !EXTENT_LAST == 0 {
+                found.push(start..mapped, extent.physical + (start - extent.logical));
             }
-            checked = extent.logical + extent.length;
         }
-        if checked >= length || request.header.mapped_extents == 0 {
+        if count < EXTENTS_AT_ONCE {
             break;
         }
     }
-    Ok(checked >= length)
+    found.is_whole = end > range.start && found.covered_from(range.start) >= end;
+    Ok(found)
 }

@@ -10,11 +10,6 @@ use std::path::Path;
 /// A block device's number.
 pub(super) type Device = (u32, u32);
 
-/// The offsets of the ext4 superblock and its compatible features, and the `fast_commit` feature bit.
-const EXT4_SUPERBLOCK: u64 = 1024;
-const EXT4_FEATURE_COMPAT: u64 = EXT4_SUPERBLOCK + 0x5c;
-const EXT4_FAST_COMMIT: u32 = 0x400;
-
 /// The `statfs` types whose `f_bsize` is their allocation block. Others, such as NFS, FUSE and ZFS, report a preferred
 /// I/O size, in `f_frsize` too.
 const REPORT_THEIR_BLOCK: [u32; 5] = [XFS, EXT4, BTRFS, F2FS, BCACHEFS];
@@ -45,7 +40,7 @@ pub(super) fn inspect(root: BorrowedFd<'_>) -> (Filesystem, Option<Device>) {
     let device = block_device(&mount, device);
     match (mount.kind.as_str(), device) {
         ("ext4", Some(device)) => describe_ext4(&mut filesystem, device, root),
-        ("overlay", _) => filesystem.fast_commit = upper_has_fast_commit(&mount, root).then_some(true),
+        ("overlay", _) => filesystem.fast_commit = upper_has_fast_commit(&mount, root),
         ("xfs", Some(device)) => filesystem.zoned = is_zoned_xfs(Path::new(SYS_XFS), device_name(device)),
         _ => {}
     }
@@ -79,23 +74,18 @@ fn is_zoned_xfs(described: &Path, device: Option<String>) -> Option<bool> {
     described.is_dir().then(|| described.join("zoned").exists())
 }
 
-/// Whether an overlay's upper directory is on ext4 with fast commits. False if it is inaccessible, as in a container.
-fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> bool {
-    let path = overlay.options.iter().find_map(|option| option.strip_prefix("upperdir="));
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let upper = path.and_then(|path| rustix::fs::open(path, flags, Mode::empty()).ok());
+/// Whether an overlay's upper directory is on ext4 with fast commits. `None` if it is inaccessible, as in a container.
+fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> Option<bool> {
+    let path = overlay.options.iter().find_map(|option| option.strip_prefix("upperdir="))?;
+    let upper = rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let (mount, device) = mount_of(upper.as_fd())?;
     let mut filesystem = Filesystem::default();
-    if let Some((_, device)) = upper.and_then(|upper| mount_of(upper.as_fd())).filter(|(mount, _)| mount.kind == "ext4")
-    {
-        describe_ext4(&mut filesystem, device, root);
+    match mount.kind.as_str() {
+        "ext4" => describe_ext4(&mut filesystem, device, root),
+        "overlay" => {} // A container has a directory of its own at that path.
+        _ => return Some(false),
     }
-    filesystem.fast_commit == Some(true)
-}
-
-/// Syncs an unnamed file twice. If fast commits are enabled, the second sync is a fast commit, and ext4 counts it.
-fn provoke_fast_commit(root: BorrowedFd<'_>) -> rustix::io::Result<()> {
-    let file = rustix::fs::openat(root, ".", OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR)?;
-    (0..2).try_for_each(|_| rustix::io::write(&file, &[0]).and_then(|_| rustix::fs::fsync(&file)))
+    filesystem.fast_commit
 }
 
 fn describe_ext4(filesystem: &mut Filesystem, device: Device, root: BorrowedFd<'_>) {
@@ -105,15 +95,7 @@ fn describe_ext4(filesystem: &mut Filesystem, device: Device, root: BorrowedFd<'
         journals.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect::<Vec<String>>()
     });
     filesystem.journal = journal(&options, journals.as_deref(), &name);
-    filesystem.fast_commit = fast_commit(&options, || {
-        let counted = || {
-            let info = std::fs::read_to_string(format!("/proc/fs/ext4/{name}/fc_info")).unwrap_or_default();
-            has_fast_commits(&info).then_some(true)
-        };
-        counted()
-            .or_else(|| fast_commit_of_superblock(device))
-            .or_else(|| provoke_fast_commit(root).ok().and(counted()))
-    });
+    filesystem.fast_commit = fast_commit(&options, || super::fast_commit::is_on(root, &name));
     // mountinfo omits the file system's defaults, which matter just as much.
     for option in options.lines().skip(1).filter(|option| *option == "barrier" || *option == "nobarrier") {
         filesystem.options.push(option.to_owned());
@@ -164,23 +146,6 @@ fn fast_commit(options: &str, otherwise: impl FnOnce() -> Option<bool>) -> Optio
     if listed { Some(true) } else { otherwise() }
 }
 
-/// Whether ext4's `fc_info` counts any fast commits.
-fn has_fast_commits(info: &str) -> bool {
-    let count = |line: &str| line.strip_suffix(" commits")?.trim().parse::<u64>().ok();
-    info.lines().find_map(count).is_some_and(|commits| commits > 0)
-}
-
-/// Reads the `fast_commit` bit from the superblock. Needs read access to the device, as root or the group `disk` has.
-fn fast_commit_of_superblock((major, minor): Device) -> Option<bool> {
-    use std::os::unix::fs::FileExt;
-    let by_number = format!("/dev/block/{major}:{minor}");
-    let by_name = device_name((major, minor)).map(|name| format!("/dev/{}", name.replace('!', "/")));
-    let device = std::fs::File::open(by_number).or_else(|_| std::fs::File::open(by_name.unwrap_or_default())).ok()?;
-    let mut word = [0; 4];
-    device.read_exact_at(&mut word, EXT4_FEATURE_COMPAT).ok()?;
-    Some(u32::from_le_bytes(word) & EXT4_FAST_COMMIT != 0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -216,8 +181,6 @@ mod tests {
         assert_eq!(fast_commit("rw\nbarrier\n", || None), Some(false), "there is no journal");
         assert_eq!(fast_commit("", || Some(false)), None);
         assert_eq!(fast_commit("rw\n", || Some(false)), None, "the list is cut short");
-        assert!(has_fast_commits("fc stats:\n12 commits\n0 ineligible\n"));
-        assert!(!has_fast_commits("fc stats:\n0 commits\n7 ineligible\n"));
     }
 
     #[test]

@@ -3,9 +3,17 @@
 use super::inspect;
 use super::root::LOCK_NAME;
 use crate::capabilities::{Drive, Filesystem, Journal};
+use crate::handle::File;
+use crate::placement::SyncGap;
 use rustix::fd::BorrowedFd;
 use rustix::io::ReadWriteFlags;
+use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 use std::sync::LazyLock;
+
+/// The flags of a durable write through this handle.
+pub(crate) fn durable_flags(file: &File) -> ReadWriteFlags {
+    if file.syncs_fully() { ReadWriteFlags::DSYNC | ReadWriteFlags::SYNC } else { *DURABLE_WRITE }
+}
 
 /// The flags of a durable write on the running kernel.
 pub(crate) static DURABLE_WRITE: LazyLock<ReadWriteFlags> =
@@ -34,6 +42,33 @@ pub(super) fn fsync_skips_flush(kernel: &str, filesystem: &Filesystem, drive: &D
         && drive.has_volatile_cache()
 }
 
+/// Anything unknown counts as affected, such as the file system under a container's overlay.
+pub(super) fn sync_gap(filesystem: &Filesystem) -> SyncGap {
+    let may_be_ext4 = matches!(filesystem.kind.as_str(), "ext4" | "ext3" | "overlay" | "");
+    if !may_be_ext4 || filesystem.is_ext4_without_journal() {
+        return SyncGap::None;
+    }
+    if filesystem.fast_commit == Some(false) { SyncGap::Moves } else { SyncGap::Extents }
+}
+
+/// Keeps `xfs_fsr` away from the files that are created under the root from now on. A power cut just after it has moved
+/// a file can leave XFS unmountable.
+pub(super) fn forbid_defragmentation(root: BorrowedFd<'_>) -> rustix::io::Result<()> {
+    /// `struct fsxattr`, as words. The first holds the flags.
+    type Attributes = [u32; 7];
+    const GET: Opcode = opcode::read::<Attributes>(b'X', 31);
+    const SET: Opcode = opcode::write::<Attributes>(b'X', 32);
+    const NODEFRAG: u32 = 0x2000;
+    // SAFETY: the opcode has the size of `Attributes`, which the kernel fills. Any bytes are valid for it.
+    let mut attributes = unsafe { ioctl(root, Getter::<GET, Attributes>::new()) }?;
+    if attributes[0] & NODEFRAG != 0 {
+        return Ok(());
+    }
+    attributes[0] |= NODEFRAG;
+    // SAFETY: the opcode has the size of `Attributes`, which the kernel only reads.
+    unsafe { ioctl(root, Setter::<SET, Attributes>::new(attributes)) }
+}
+
 /// Makes existing contents of the root durable: a store that was just copied may be in the page cache only.
 pub(super) fn sync_existing(root: BorrowedFd<'_>) {
     let is_new = inspect::list(root).is_ok_and(|entries| entries.iter().all(|entry| entry.name == LOCK_NAME));
@@ -55,6 +90,17 @@ mod tests {
         for kernel in ["5.15.0-91-generic", "6.1.150", "6.14.11", "6.16.4-arch1-1", "6.17.0-arch1", "7.15.0"] {
             assert_eq!(durable_write_flags(kernel), ReadWriteFlags::DSYNC, "{kernel}");
         }
+    }
+
+    #[test]
+    fn what_may_be_ext4_with_fast_commit_gets_full_commits() {
+        let gap =
+            |kind: &str, fast_commit| sync_gap(&Filesystem { kind: kind.into(), fast_commit, ..Filesystem::default() });
+        for kind in ["ext4", "overlay", ""] {
+            let gaps = [Some(false), Some(true), None].map(|fast_commit| gap(kind, fast_commit));
+            assert_eq!(gaps, [SyncGap::Moves, SyncGap::Extents, SyncGap::Extents], "{kind}");
+        }
+        assert_eq!(gap("xfs", None), SyncGap::None);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod directory;
 mod drive;
 mod extent_map;
 mod extents;
+mod fast_commit;
 pub(crate) mod file_rules;
 mod file_size;
 mod filesystem;

@@ -12,11 +12,13 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
+use crate::placement::{Extents, SyncGap};
 use crate::slot::InFlight;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -79,7 +81,7 @@ impl<T: OnHost> Disk for T {
         self.base().slots.take_failed_flush()
     }
 
-    fn pending_flushes(&self) -> std::ops::Range<u64> {
+    fn pending_flushes(&self) -> Range<u64> {
         self.base().slots.pending_flushes()
     }
 
@@ -103,8 +105,12 @@ impl<T: OnHost> Disk for T {
         self.base().commits_in_order
     }
 
-    fn is_written_below(&self, file: &File, end: Position) -> bool {
-        self.with_descriptor(file.number(), |file| super::extent_map::is_written_below(file, end.0)).unwrap_or(false)
+    fn written_extents(&self, file: &File, range: Range<u64>) -> Extents {
+        self.with_descriptor(file.number(), |file| super::extent_map::written(file, range)).unwrap_or_default()
+    }
+
+    fn sync_gap(&self) -> SyncGap {
+        self.base().sync_gap
     }
 
     fn unshare(&self, file: &File) -> Result<(), DiskError> {

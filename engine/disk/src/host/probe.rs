@@ -1,7 +1,7 @@
 //! Probes the host once per root, for the part of the capability report that is independent of the backend.
 
 use super::options::DirectMode;
-use super::{Backend, direct, drive, filesystem, limits};
+use super::{Backend, SetupError, direct, drive, filesystem, limits};
 use crate::barrier;
 use crate::capabilities::{Capabilities, Direct, Drive, Filesystem, Limits};
 use rustix::fd::BorrowedFd;
@@ -30,6 +30,11 @@ impl Host {
     pub(crate) fn probe(root: BorrowedFd<'_>) -> Host {
         super::flush::sync_existing(root);
         let (mut filesystem, device) = filesystem::inspect(root);
+        if filesystem.kind == "xfs"
+            && let Err(error) = super::flush::forbid_defragmentation(root)
+        {
+            tracing::warn!(%error, "cannot exclude the store's files from xfs_fsr");
+        }
         let results = direct::run(root);
         filesystem.reflink = results.reflink;
         filesystem.copies_on_write = results.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
@@ -51,6 +56,14 @@ impl Host {
             direct: results.direct,
             fallocate: results.fallocate,
             limits: limits::read(),
+        }
+    }
+
+    /// Fails if a successful sync would not make data durable.
+    pub(super) fn require_durability(&self, is_cache_protected: bool) -> Result<(), SetupError> {
+        match ignored_syncs(&self.filesystem, self.drive.has_volatile_cache() && !is_cache_protected) {
+            Some((cause, remedy)) => Err(SetupError::NotDurable { cause, remedy }),
+            None => Ok(()),
         }
     }
 
@@ -76,7 +89,7 @@ impl Host {
             kernel: self.kernel.clone(),
             filesystem: self.filesystem.clone(),
             drive: self.drive.clone(),
-            barrier: barrier::decide(&self.filesystem, &self.drive, &direct),
+            barrier: barrier::decide(&self.filesystem, &self.drive, &direct, self.block_bytes),
             direct,
             fallocate: self.fallocate.clone(),
             limits: self.limits.clone(),
@@ -91,28 +104,23 @@ pub(crate) fn kernel_release() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-/// Features with which a sync can succeed although the data is not durable.
-fn data_loss_warnings(filesystem: &Filesystem) -> Vec<String> {
+/// Why a sync can succeed although the data is not durable, and the remedy.
+fn ignored_syncs(filesystem: &Filesystem, has_volatile_cache: bool) -> Option<(&'static str, &'static str)> {
     let has = |wanted: &str| filesystem.options.iter().any(|option| option == wanted);
-    let causes = [
-        (
-            filesystem.fast_commit == Some(true),
-            "ext4 has `fast_commit` enabled",
-            "Unmount it and run `tune2fs -O ^fast_commit DEVICE`",
-        ),
-        (
-            filesystem.kind == "overlay" && (has("volatile") || has("fsync=volatile")),
-            "The overlay file system is mounted `volatile` and ignores syncs",
-            "Put the store on a volume, or mount without that option",
-        ),
-        (
-            has("nobarrier") || has("barrier=0"),
-            "The file system is mounted with `nobarrier` and never flushes the drive",
-            "Remove that option unless the drive's cache is protected",
-        ),
-    ];
-    let found = causes.into_iter().filter(|(applies, ..)| *applies);
-    found.map(|(_, cause, remedy)| format!("{cause}: a power cut can lose acknowledged records. {remedy}.")).collect()
+    if filesystem.kind == "overlay" && (has("volatile") || has("fsync=volatile")) {
+        let cause = "The overlay file system is mounted `volatile` and ignores syncs";
+        return Some((cause, "Put the store on a volume, or mount without that option"));
+    }
+    if has_volatile_cache && (has("nobarrier") || has("barrier=0")) {
+        let cause = "The file system is mounted with `nobarrier` and never flushes the drive";
+        return Some((cause, "Remove that option, or set `write_cache = \"off\"` if the drive's cache is protected"));
+    }
+    None
+}
+
+fn data_loss_warnings(filesystem: &Filesystem) -> Vec<String> {
+    let warning = |(cause, remedy)| format!("{cause}: a power cut can lose acknowledged records. {remedy}.");
+    Vec::from_iter(ignored_syncs(filesystem, true).map(warning))
 }
 
 fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> {

@@ -85,6 +85,14 @@ impl RootLock {
         self.lock.as_fd()
     }
 
+    /// Checks that syncs make data durable here. `is_cache_protected` says that the drive's cache survives a power cut.
+    ///
+    /// # Errors
+    /// [`SetupError::NotDurable`].
+    pub fn require_durability(&self, is_cache_protected: bool) -> Result<(), SetupError> {
+        self.host().require_durability(is_cache_protected)
+    }
+
     /// Probes the host only once, since the probe file has a fixed name and concurrent probes would collide.
     pub(crate) fn host(&self) -> &Host {
         self.host.get_or_init(|| Host::probe(self.directory()))

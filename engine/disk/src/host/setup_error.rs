@@ -124,6 +124,17 @@ pub enum SetupError {
         /// The root.
         path: PathBuf,
     },
+    /// The file system reports data as durable that a power cut would lose.
+    #[error(
+        "{cause}, so a power cut would lose acknowledged records. {remedy}. If the data may be lost, set \
+         `accept_volatile = true`"
+    )]
+    NotDurable {
+        /// The mount option and its effect.
+        cause: &'static str,
+        /// What to change.
+        remedy: &'static str,
+    },
     /// Any other I/O error.
     #[error("{0}; {remedy}", remedy = .0.remedy())]
     Disk(#[from] DiskError),

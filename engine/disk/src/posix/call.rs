@@ -5,11 +5,10 @@ use super::loan::Loan;
 use crate::disk::OpenFile;
 use crate::host::beneath::open_beneath;
 use crate::host::file_rules;
-use crate::host::flush::DURABLE_WRITE;
 use crate::name::Name;
 use rustix::fd::OwnedFd;
 use rustix::fs::{AtFlags, FallocateFlags, Mode};
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags};
 use std::io::IoSlice;
 use std::sync::Arc;
 
@@ -23,7 +22,8 @@ pub(super) enum Call {
         file: SharedFd,
         part: Loan,
         position: u64,
-        durable: bool,
+        /// The flags that make it durable, if it is to be.
+        durable: Option<ReadWriteFlags>,
     },
     Read {
         file: SharedFd,
@@ -34,9 +34,9 @@ pub(super) enum Call {
     SyncData {
         file: SharedFd,
     },
-    /// fsync, since fdatasync may skip some of a directory's entries.
+    /// fsync, since fdatasync may skip some of a directory's entries, or the move of a file's blocks.
     SyncAll {
-        directory: SharedFd,
+        file: SharedFd,
     },
     Allocate {
         file: SharedFd,
@@ -108,18 +108,18 @@ impl Call {
     /// Executes the call. Its buffer loan and descriptors are released before this returns.
     pub(super) fn execute(self) -> Result<Reply, Errno> {
         match self {
-            Call::Write { file, part, position, durable: true } => {
+            Call::Write { file, part, position, durable: Some(flags) } => {
                 let parts = [IoSlice::new(part.bytes())];
-                rustix::io::pwritev2(&file, &parts, position, *DURABLE_WRITE).map(Reply::Moved)
+                rustix::io::pwritev2(&file, &parts, position, flags).map(Reply::Moved)
             }
-            Call::Write { file, part, position, durable: false } => {
+            Call::Write { file, part, position, durable: None } => {
                 rustix::io::pwrite(&file, part.bytes(), position).map(Reply::Moved)
             }
             Call::Read { file, mut part, position } => {
                 rustix::io::pread(&file, part.bytes_mut(), position).map(Reply::Moved)
             }
             Call::SyncData { file } => done(rustix::fs::fdatasync(&file)),
-            Call::SyncAll { directory } => done(rustix::fs::fsync(&directory)),
+            Call::SyncAll { file } => done(rustix::fs::fsync(&file)),
             Call::Allocate { file, mode, from, length } => done(rustix::fs::fallocate(&file, mode, from, length)),
             Call::Truncate { file, length } => done(rustix::fs::ftruncate(&file, length)),
             Call::Open { directory, name, how, direct } => open(&directory, &name, how, direct),

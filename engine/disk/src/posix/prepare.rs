@@ -5,6 +5,7 @@ use super::loan::Loan;
 use crate::disk::{Access, Operation};
 use crate::handle::{Directory, File};
 use crate::host::direct::WRITE_ZEROES;
+use crate::host::flush::durable_flags;
 use crate::host::numbers::HandleTable;
 use crate::host_clock::boot_ns;
 use rustix::fs::{AtFlags, FallocateFlags};
@@ -29,11 +30,19 @@ pub(super) fn prepare(
     Ok(Prepared::Call(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
             let part = Loan::of_source(buffer, span, *position)?;
-            Call::Write { file: of_file(file)?, part, position: position.0, durable: *durable }
+            Call::Write {
+                file: of_file(file)?,
+                part,
+                position: position.0,
+                durable: durable.then(|| durable_flags(file)),
+            }
         }
         Operation::Read { file, buffer, span, position } => {
             let part = Loan::of(buffer, span, *position)?;
             Call::Read { file: of_file(file)?, part, position: position.0 }
+        }
+        Operation::Sync { file } | Operation::Barrier { file } if file.syncs_fully() => {
+            Call::SyncAll { file: of_file(file)? }
         }
         // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => Call::SyncData { file: of_file(file)? },
@@ -56,7 +65,7 @@ pub(super) fn prepare(
         Operation::CreateDirectory { directory, name } => {
             Call::CreateDirectory { directory: of(directory)?, name: name.clone() }
         }
-        Operation::SyncDirectory { directory } => Call::SyncAll { directory: of(directory)? },
+        Operation::SyncDirectory { directory } => Call::SyncAll { file: of(directory)? },
         Operation::Rename { from, from_name, to, to_name } => {
             let (from_name, to_name) = (from_name.clone(), to_name.clone());
             Call::Rename { from: of(from)?, from_name, to: of(to)?, to_name }

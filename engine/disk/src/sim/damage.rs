@@ -27,6 +27,12 @@ impl SimWorld {
         self.with_file(path, |file| file.damage(position, former.len(), copy));
     }
 
+    /// Moves the file's blocks, as a defragmenter does. Barriers on other files do not cover it until it is synced.
+    pub fn relocate(&self, path: &str) {
+        let sequence = self.0.borrow_mut().tick();
+        self.with_file(path, |file| file.relocate(sequence));
+    }
+
     /// Zeroes a range.
     pub fn zero(&self, path: &str, range: Range<u64>) {
         let length = range.end.saturating_sub(range.start) as usize;

@@ -2,6 +2,7 @@
 
 use super::block::{Block, SECTORS, mask_of};
 use crate::buffer::BLOCK;
+use crate::placement::Extents;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -26,6 +27,8 @@ pub(super) struct File {
     unreadable: BTreeSet<usize>,
     length: u64,
     durable_length: u64,
+    /// Where its first block is on the drive.
+    address: u64,
     /// The unsynced lengths, each with the sequence number of its change.
     lengths: Vec<(u64, u64)>,
 }
@@ -136,9 +139,23 @@ impl File {
         }
     }
 
-    pub(super) fn is_written_below(&self, end: u64) -> bool {
-        (0..self.length.min(end).div_ceil(BLOCK as u64) as usize)
-            .all(|block| self.blocks.get(block).is_some_and(Block::is_written))
+    pub(super) fn written_extents(&self, range: Range<u64>) -> Extents {
+        let end = range.end.min(self.length);
+        let mut found = Extents::default();
+        for Piece { block, span, .. } in pieces(range.start, end.saturating_sub(range.start) as usize) {
+            if self.blocks.get(block).is_some_and(Block::is_written) {
+                let start = range.start + span.start as u64;
+                found.push(start..start + span.len() as u64, self.address + start);
+            }
+        }
+        found.is_whole = end > range.start && found.covered_from(range.start) >= end;
+        found
+    }
+
+    /// Moves all blocks. Like a new length, that is metadata which another file's barrier does not commit.
+    pub(super) fn relocate(&mut self, sequence: u64) {
+        self.address += FILE_BYTES_MAX;
+        self.lengths.push((sequence, self.length));
     }
 
     /// Blocks that a write or an allocation of this span would have to allocate.

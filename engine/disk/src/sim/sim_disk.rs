@@ -16,6 +16,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
+use crate::placement::Extents;
 use crate::slot::{InFlight, Slots, Token};
 use rustix::io::Errno;
 use std::cell::RefCell;
@@ -227,10 +228,10 @@ impl Disk for SimDisk {
         self.0.world.0.borrow().options.commits_in_order()
     }
 
-    fn is_written_below(&self, file: &File, end: crate::Position) -> bool {
-        let Some(world) = self.is_alive().then(|| self.0.world.0.borrow()) else { return false };
+    fn written_extents(&self, file: &File, range: std::ops::Range<u64>) -> Extents {
+        let Some(world) = self.is_alive().then(|| self.0.world.0.borrow()) else { return Extents::default() };
         let inode = inode_of(&world, self.0.disk, file.number(), file.path());
-        world.files.get(&inode).is_some_and(|file| file.is_written_below(end.0))
+        world.files.get(&inode).map(|file| file.written_extents(range)).unwrap_or_default()
     }
 
     fn handles(&self) -> Handles {

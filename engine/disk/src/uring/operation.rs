@@ -7,7 +7,7 @@ use crate::handle::{Directory, File};
 use crate::host::beneath::BENEATH;
 use crate::host::direct::WRITE_ZEROES;
 use crate::host::file_rules::{self, DIRECTORY_MODE, FILE_MODE};
-use crate::host::flush::DURABLE_WRITE;
+use crate::host::flush::durable_flags;
 use crate::name::Name;
 use crate::position::Position;
 use crate::slot::Token;
@@ -76,7 +76,7 @@ fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> 
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
             let part = transfer(file_rules::source(buffer, span, *position)?.into(), *position, context.arena);
-            let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
+            let flags = if *durable { durable_flags(file).bits() as i32 } else { 0 };
             on_file(at, file, |fd| part.write(fd, flags))?.flags(submission_flags(buffer, context.offloads))
         }
         Operation::Read { file, buffer, span, position } => {
@@ -85,7 +85,8 @@ fn entry(operation: &mut Operation, token: Token, context: EntryContext<'_>) -> 
         }
         // A barrier is an fdatasync. The capability report says whether the file system makes it cover other files.
         Operation::Sync { file } | Operation::Barrier { file } => {
-            on_file(at, file, |fd| opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build())?
+            let flags = if file.syncs_fully() { FsyncFlags::empty() } else { FsyncFlags::DATASYNC };
+            on_file(at, file, |fd| opcode::Fsync::new(fd).flags(flags).build())?
         }
         Operation::Allocate { file, length } => {
             let from = file.allocation_start(*length);

@@ -5,6 +5,7 @@ use rustix::io::Errno;
 use std::fs;
 use strandline_disk::capabilities::{Capabilities, Journal};
 use strandline_disk::host::{Backend, DirectMode, DiskOptions};
+use strandline_disk::placement::SyncGap;
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, DiskError, File, OperationKind, Position, files, transfer};
 use strandline_testkit::mounted::Mounted;
@@ -55,16 +56,16 @@ fn only_a_file_without_holes_and_unwritten_extents_is_fully_written() {
     };
     put(0);
     put(2);
-    assert!(!disk.is_fully_written(&file), "a hole");
+    assert!(!disk.is_written_below(&file, Position(u64::MAX)), "a hole");
     put(1);
     // Other file systems may not list extents.
-    assert!(disk.is_fully_written(&file) || !disk.capabilities().barrier.allowed);
+    assert!(disk.is_written_below(&file, Position(u64::MAX)) || !disk.capabilities().barrier.allowed);
     files::use_barriers(&disk, &file);
     if run(&disk, transfer::allocate(&disk, &file, 4 * disk.block_bytes() as u64)).is_ok() {
         fs::read(dir.path().join("file")).expect("cached");
-        assert!(!disk.is_fully_written(&file), "an unwritten extent");
+        assert!(!disk.is_written_below(&file, Position(u64::MAX)), "an unwritten extent");
     }
-    assert!(!file.is_covered_by_barriers());
+    assert!(!file.uses_barriers());
 }
 
 #[test]
@@ -90,6 +91,9 @@ fn the_posix_backend_uses_the_right_sync_calls() {
             let disk = open_at(dir.path(), &DiskOptions { backend: Backend::Posix, ..options() });
             if uses_io_uring(&disk) {
                 return; // The environment overrules the options.
+            }
+            if disk.sync_gap() != SyncGap::None {
+                return; // A new file needs more than these calls here. `moves.rs` covers that.
             }
             let file = create_file(&disk, &disk.root(), "x").expect("created");
             let write =
@@ -149,10 +153,12 @@ fn ext4_barrier_support_follows_its_options() {
 }
 
 #[test]
-fn xfs_allows_a_barrier_exactly_without_reflink() {
+fn xfs_allows_a_barrier_with_and_without_reflinks() {
     with_mounted(320, &["mkfs.xfs", "-q", "-m", "reflink=0"], &[], "rw", |report| {
         assert_eq!((report.filesystem.reflink, report.filesystem.zoned), (Some(false), Some(false)));
         assert!(report.barrier.allowed, "{:?}", report.barrier);
     });
-    with_mounted(320, &["mkfs.xfs", "-q", "-m", "reflink=1"], &[], "rw", refused("reflink on"));
+    with_mounted(320, &["mkfs.xfs", "-q", "-m", "reflink=1"], &[], "rw", |report| {
+        assert!(report.barrier.allowed, "{:?}", report.barrier);
+    });
 }

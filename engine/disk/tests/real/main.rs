@@ -8,6 +8,7 @@ mod flushes;
 mod killed;
 mod limits;
 mod load;
+mod moves;
 mod names;
 mod polled;
 mod root;

@@ -53,6 +53,26 @@ fn a_write_into_an_unwritten_extent_is_not_covered() {
 }
 
 #[test]
+fn a_file_whose_blocks_have_moved_is_not_covered_until_it_is_synced() {
+    let (world, disk, file, other) = two_files(1);
+    strandline_disk::files::use_barriers(&disk, &other);
+    sync(&disk, &other);
+    write(&disk, &other, b'a', 0, BLOCK, false);
+    assert!(other.is_covered_by_barriers());
+    barrier(&disk, &file).expect("flushed");
+    world.relocate("g");
+    write(&disk, &other, b'b', 0, BLOCK, false);
+    assert!(!other.is_covered_by_barriers());
+    barrier(&disk, &file).expect("flushed");
+    assert_eq!(after_power_failure(&world, "g"), *b"ao");
+    sync(&disk, &other);
+    write(&disk, &other, b'c', 0, BLOCK, false);
+    assert!(other.is_covered_by_barriers());
+    barrier(&disk, &file).expect("flushed");
+    assert_eq!(after_power_failure(&world, "g"), *b"co");
+}
+
+#[test]
 fn a_buffered_overwrite_is_not_covered() {
     let (world, disk, file, _) = two_files(1);
     write(&disk, &open_g(&disk, Access::Buffered), b'n', 0, BLOCK, false);

@@ -122,12 +122,14 @@ impl<D: Disk> Env<D> {
 
     /// Whether the writes to this file may share a flush with those to others.
     pub fn may_share_flush(&self, file: &File) -> bool {
-        file.is_covered_by_barriers() && self.config.sync == SyncMode::Auto && self.has_volatile_cache()
+        file.uses_barriers() && self.config.sync == SyncMode::Auto && self.has_volatile_cache()
     }
 
     /// Whether a background write to this file can leave its flush to the next commit.
     pub fn rides_on_commit(&self, file: &File) -> bool {
-        self.may_share_flush(file) && self.shared_flush.expects_commit(self.disk.now().boot_ns)
+        file.is_covered_by_barriers()
+            && self.may_share_flush(file)
+            && self.shared_flush.expects_commit(self.disk.now().boot_ns)
     }
 
     /// Makes background writes durable: with the flush of the next commit if that covers them, or else with the next
@@ -136,7 +138,7 @@ impl<D: Disk> Env<D> {
         if self.rides_on_commit(file) {
             self.shared_flush.sync(&self.disk, file, false).await
         } else {
-            self.checkpoint.sync(&self.disk, file, turn).await
+            strandline_disk::placement::synced_by(&self.disk, file, self.checkpoint.sync(&self.disk, file, turn)).await
         }
     }
 

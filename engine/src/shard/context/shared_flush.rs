@@ -105,7 +105,7 @@ impl SharedFlush {
         let mut state = self.0.borrow_mut();
         state.ended_writes += 1;
         state.write_ended_ns = now_ns;
-        if file.is_covered_by_barriers() {
+        if file.uses_barriers() {
             state.direct_ns = Some(now_ns);
         }
     }

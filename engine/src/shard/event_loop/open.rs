@@ -152,6 +152,9 @@ fn context<D: Disk>(
     (store, store_incarnation, edits, common): (StoreId, StoreIncarnation, Edits, Arc<CommonState>),
     entries_max: usize,
 ) -> Context<D> {
+    if crate::config::sabotaged!(config, IgnoreMovedBlocks) {
+        disk.handles().ignore_moves();
+    }
     let descriptors = Descriptors::new(disk.handles(), config.descriptors_of_a_shard());
     let (flushes, index_entries_max) = (common.flushes.join_as_shard(), entries_max.into());
     let cache = BlockCache::new(config.block_cache_bytes() / config.shards, common.services.scheduler.clone());

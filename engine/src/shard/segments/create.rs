@@ -206,7 +206,13 @@ impl<D: Disk> Creator<D> {
         files::use_barriers(&self.env.disk, file);
         // Otherwise a power failure could move the directory back into the pool, along with acknowledged records. The
         // pool would not recognize it with the new header either.
-        self.sync_names(pool).await?;
+        let names = boxed(self.sync_names(pool));
+        // Barriers cover the file only once the addresses of its blocks are durable.
+        let addresses = boxed(async {
+            if file.uses_barriers() { self.env.sync_in_background(file, Turn::Full).await } else { Ok(()) }
+        });
+        let (names, addresses) = join(names, addresses).await;
+        names.and(addresses)?;
         self.env.write_in_background(file, Turn::Any, async || self.write_header(file, header).await).await
     }
 

@@ -80,7 +80,7 @@ impl Router {
         let is_unwritten = active.is_none_or(|active| !active.prewritten);
         let flush = match self.own_flush {
             Flush::None => Flush::None,
-            _ if log.active_file().is_some_and(File::is_covered_by_barriers) => Flush::Shared,
+            _ if log.active_file().is_some_and(File::uses_barriers) => Flush::Shared,
             _ if self.has_fua && !is_unwritten => Flush::None,
             own => own,
         };

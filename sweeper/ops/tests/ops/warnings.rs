@@ -14,19 +14,6 @@ use strandline_sweeper::schedule::Schedule;
 use strandline_testkit::child::NOBODY;
 use strandline_testkit::mounted::Mounted;
 
-/// Checks the warning in `doctor`, and in the log of a server that opens the store.
-fn assert_warns(root: &Path, cause: &str) {
-    let doctor = cli(root, &["doctor"]);
-    assert!(doctor.code == 1 && doctor.out.lines().any(|line| is_loss_warning(line, cause)), "{}", doctor.out);
-    let mut serve = strandline();
-    serve.arg("--root").arg(root).args(["serve", "--listen", "127.0.0.1:0"]);
-    let mut server = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
-    let _has_opened = server.stdout.as_mut().expect("a pipe").read(&mut [0]);
-    server.kill().expect("killed");
-    let log = String::from_utf8(server.wait_with_output().expect("ended").stderr).expect("text");
-    assert!(log.lines().any(|line| is_loss_warning(line, cause)), "{log}");
-}
-
 fn is_loss_warning(line: &str, cause: &str) -> bool {
     line.contains(cause) && line.contains("lose acknowledged records")
 }
@@ -35,29 +22,45 @@ const EXT4: [&str; 3] = ["mkfs.ext4", "-q", "-F"];
 const FAST_COMMIT: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-O", "fast_commit"];
 
 #[test]
-fn file_systems_that_lose_synced_writes_are_reported_at_open_and_by_doctor() {
-    let Some(fast) = Mounted::new(128, &FAST_COMMIT, &[], "rw") else { return };
-    assert_warns(&fast.root(), "fast_commit");
-    if let Some(overlay) = fast.overlay() {
-        assert_warns(&overlay.root(), "fast_commit");
-    }
+fn a_file_system_that_ignores_syncs_is_refused_unless_a_setting_accepts_it() {
     let Some(plain) = Mounted::new(128, &EXT4, &[], "rw") else { return };
     assert!(!cli(&plain.root(), &["doctor"]).out.lines().any(|line| is_loss_warning(line, "`")));
-    if let Some(overlay) = plain.overlay_with(",volatile") {
-        assert_warns(&overlay.root(), "volatile");
+    let unflushed = Mounted::new(128, &EXT4, &[], "nobarrier");
+    for (mounted, cause) in [(plain.overlay_with(",volatile"), "volatile"), (unflushed, "nobarrier")] {
+        let Some(mounted) = mounted else { continue };
+        let doctor = cli(&mounted.root(), &["doctor"]);
+        assert!(doctor.code == 1 && doctor.out.lines().any(|line| is_loss_warning(line, cause)), "{}", doctor.out);
+        let (has_opened, log) = try_to_serve(&mounted.root(), "false");
+        assert!(!has_opened && log.contains(cause) && log.contains("accept_volatile"), "{log}");
+        assert!(!mounted.root().join("manifest").exists());
+        let (has_opened, log) = try_to_serve(&mounted.root(), "true");
+        assert!(has_opened && log.lines().any(|line| is_loss_warning(line, cause)), "{log}");
     }
 }
 
+/// Whether a server starts, and its log.
+fn try_to_serve(root: &Path, accepts_volatile: &str) -> (bool, String) {
+    let mut serve = strandline();
+    serve.env_remove("TESTS_ACCEPT_VOLATILE").env("STRANDLINE_ACCEPT_VOLATILE", accepts_volatile);
+    serve.arg("--root").arg(root).args(["serve", "--listen", "127.0.0.1:0"]);
+    let mut server = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    let has_opened = server.stdout.as_mut().expect("a pipe").read(&mut [0]).expect("read") == 1;
+    server.kill().expect("killed");
+    (has_opened, String::from_utf8(server.wait_with_output().expect("ended").stderr).expect("text"))
+}
+
 #[test]
-fn fast_commit_is_detected_without_access_to_the_device() {
-    let Some(fast) = Mounted::new(128, &FAST_COMMIT, &[], "rw") else { return };
-    chown(fast.at(""), Some(NOBODY), Some(NOBODY)).expect("changed");
-    // The build directory may be unreadable for other users.
-    let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
-    let mut doctor = std::process::Command::new("/proc/self/fd/0");
-    let output = doctor.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(fast.root()).arg("doctor").output();
-    let out = String::from_utf8(output.expect("run").stdout).expect("text");
-    assert!(out.lines().any(|line| is_loss_warning(line, "fast_commit")), "{out}");
+fn an_ordinary_user_finds_out_whether_flushes_can_be_shared_on_ext4() {
+    for (mkfs, expected) in [(&EXT4[..], "a sync of any file flushes"), (&FAST_COMMIT, "has `fast_commit` on")] {
+        let Some(mounted) = Mounted::new(128, mkfs, &[], "rw") else { return };
+        chown(mounted.at(""), Some(NOBODY), Some(NOBODY)).expect("changed");
+        // The build directory may be unreadable for other users.
+        let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
+        let mut doctor = std::process::Command::new("/proc/self/fd/0");
+        doctor.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(mounted.root()).args(["doctor", "--json"]);
+        let out = String::from_utf8(doctor.output().expect("run").stdout).expect("text");
+        assert!(out.contains(expected) && !out.contains("lose acknowledged records"), "{out}");
+    }
 }
 
 #[test]

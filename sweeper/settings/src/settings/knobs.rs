@@ -90,6 +90,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("host_fields", Names, config.host_fields, "policy fields defined by the application"),
     knob!("spread_by", Text, spread_by, "global value of the policy field spread_by"),
     knob!("adopt_unknown", Switch, config.adopt_unknown, "open even if the manifest knows none of the data"),
+    knob!("accept_volatile", Switch, config.accept_volatile, "open even on a file system that ignores syncs"),
     knob!("retention.max_age_ms", AgeOrOff, retention.max_age_ms, "default retention time"),
     knob!("retention.max_bytes", BytesOrOff, retention.max_bytes, "default retention size per log"),
     knob!("retention.rules", Keyword, retention.rules, "how age and size limits are applied by default"),

@@ -160,7 +160,6 @@ pub(crate) fn simulate(number: i64, args: [Argument; 6]) -> Result {
             return Err(libc::ENOSYS);
         }
         libc::SYS_socket => return Err(libc::ENOENT),
-        libc::SYS_ioctl => return Err(libc::ENOTTY),
         _ => return file_calls::simulate(number, args),
     }
     Ok(0)

@@ -66,6 +66,8 @@ pub(crate) struct Drive {
     pub foreign_bytes: usize,
     /// The usual time of a request.
     pub latency: Duration,
+    /// Whether it makes the [further promises](super::xfs) of XFS.
+    pub(super) is_xfs: bool,
     mount: usize,
     inodes: BTreeMap<usize, Inode>,
     last_inode: usize,
@@ -265,6 +267,14 @@ impl Drive {
         self.unsynced.reverse();
         needed.extend(self.names.keys().map(|(directory, _)| Some(*directory)));
         self.inodes.retain(|number, inode| inode.links + inode.opens > 0 || needed.contains(&Some(*number)));
+    }
+
+    pub(super) fn files(&mut self) -> impl Iterator<Item = &mut File> {
+        self.inodes.values_mut().map(|inode| &mut inode.file)
+    }
+
+    pub(super) fn sync_names(&mut self) {
+        self.make_durable(|_| true);
     }
 
     /// Makes everything durable, like `syncfs`.

@@ -1,7 +1,7 @@
 //! The bytes of a file, and what a power cut leaves of them.
 
 use super::scheduler::random;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -34,6 +34,12 @@ pub(crate) struct File {
     durable_length: usize,
     /// The durable versions of the blocks that have changed since.
     unsynced: BTreeMap<usize, Block>,
+    /// The blocks that were ever written, as opposed to only allocated.
+    written: BTreeSet<usize>,
+    /// The unsynced blocks that were written for the first time, and those that wait in the page cache.
+    converted: BTreeSet<usize>,
+    cached: BTreeSet<usize>,
+    is_resized: bool,
 }
 
 impl File {
@@ -71,7 +77,15 @@ impl File {
     }
 
     /// Writes to an allocated range.
-    pub(crate) fn write(&mut self, mut position: usize, mut bytes: &[u8]) {
+    pub(crate) fn write(&mut self, mut position: usize, mut bytes: &[u8], is_direct: bool) {
+        for index in blocks_of(&(position..position + bytes.len())) {
+            if self.written.insert(index) {
+                self.converted.insert(index);
+            }
+            if !is_direct {
+                self.cached.insert(index);
+            }
+        }
         while !bytes.is_empty() {
             let start = position % BLOCK;
             let (part, rest) = bytes.split_at(bytes.len().min(BLOCK - start));
@@ -91,6 +105,8 @@ impl File {
         self.allocated_blocks -= self.is_allocated.iter().skip(self.blocks.len()).filter(|is_set| **is_set).count();
         self.is_allocated.resize(self.blocks.len(), false);
         self.unsynced.split_off(&self.blocks.len());
+        self.written.split_off(&self.blocks.len());
+        self.is_resized |= length != self.length;
         if length < self.length && !length.is_multiple_of(BLOCK) {
             bytes_mut(&mut self.blocks[length / BLOCK])[length % BLOCK..].fill(0);
         }
@@ -101,9 +117,41 @@ impl File {
     /// Makes a range durable, with the length that it needs.
     pub(crate) fn sync(&mut self, range: Range<usize>) {
         self.unsynced.retain(|index, _| !blocks_of(&range).contains(index));
+        self.converted.retain(|index| !blocks_of(&range).contains(index));
+        self.cached.retain(|index| !blocks_of(&range).contains(index));
         if range.end > self.durable_length {
             self.durable_length = self.length;
+            self.is_resized = false;
         }
+    }
+
+    /// Whether its length has changed since its last sync.
+    pub(super) fn is_resized(&self) -> bool {
+        self.is_resized
+    }
+
+    /// Makes its length durable, and which of its blocks are written.
+    pub(super) fn commit_extents(&mut self) {
+        self.converted.clear();
+        self.durable_length = self.length;
+        self.is_resized = false;
+    }
+
+    /// Makes the direct writes durable that need no metadata.
+    pub(super) fn flush_overwrites(&mut self) {
+        self.unsynced.retain(|index, _| self.converted.contains(index) || self.cached.contains(index));
+    }
+
+    /// The runs of written blocks in a range of bytes.
+    pub(super) fn written_runs(&self, range: Range<usize>) -> Vec<Range<usize>> {
+        let mut runs: Vec<Range<usize>> = Vec::new();
+        for &index in self.written.range(blocks_of(&range)) {
+            match runs.last_mut() {
+                Some(run) if run.end == index => run.end += 1,
+                _ => runs.push(index..index + 1),
+            }
+        }
+        runs
     }
 
     /// Loses none, some or all of the sectors that are not durable.
@@ -119,6 +167,7 @@ impl File {
         if random(2) == 0 {
             self.resize(self.durable_length);
         }
-        self.durable_length = self.length;
+        self.cached.clear();
+        self.commit_extents();
     }
 }

@@ -4,7 +4,7 @@ use super::calls::{Argument, USER};
 use super::descriptors::{self, Object, Open};
 use super::drive::{self, Drive, Place};
 use super::file::BLOCK;
-use super::{Process, Result};
+use super::{Process, Result, xfs};
 use libc::AT_FDCWD;
 use std::ops::Range;
 use std::rc::Rc;
@@ -24,7 +24,10 @@ fn at<'a>(directory: i32, path: Argument) -> Result<Path<'a>> {
     }
     let path = path.trim_matches('/');
     let (drive, rest) = path.split_once('/').unwrap_or((path, ""));
-    Ok((drive::root(drive)?, rest))
+    match xfs::system_drive(drive) {
+        Some(system) => Ok((drive::root(system)?, path)),
+        None => Ok((drive::root(drive)?, rest)),
+    }
 }
 
 pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result {
@@ -33,8 +36,8 @@ pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result
         libc::SYS_openat => return open(at(a.int(), b)?, c.int()),
         libc::SYS_openat2 => return open(at(a.int(), b)?, c.read().ok_or(libc::EFAULT)?),
         libc::SYS_pread64 => return read(place(a)?, b.items_mut(c.size()), d.size()),
-        libc::SYS_pwrite64 => return write(place(a)?, b.bytes(c.size()), d.size(), false),
-        libc::SYS_pwritev2 => return write(place(a)?, b.first_buffer(), d.size(), f.int() & libc::RWF_DSYNC != 0),
+        libc::SYS_pwrite64 => return write(a, b.bytes(c.size()), d.size(), false),
+        libc::SYS_pwritev2 => return write(a, b.first_buffer(), d.size(), f.int() & libc::RWF_DSYNC != 0),
         libc::SYS_read => {
             let count = read(place(a)?, b.items_mut(c.size()), seek(a, 0, libc::SEEK_CUR)? as usize)?;
             return seek(a, count, libc::SEEK_CUR).and(Ok(count));
@@ -42,7 +45,7 @@ pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result
         libc::SYS_write => {
             let appends = descriptors::file(a.int())?.flags & libc::O_APPEND != 0;
             let position = seek(a, 0, if appends { libc::SEEK_END } else { libc::SEEK_CUR })?;
-            let count = write(place(a)?, b.bytes(c.size()), position as usize, false)?;
+            let count = write(a, b.bytes(c.size()), position as usize, false)?;
             return seek(a, count, libc::SEEK_CUR).and(Ok(count));
         }
         libc::SYS_lseek => return seek(a, b.size() as i64, c.int()),
@@ -67,6 +70,11 @@ pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result
         libc::SYS_fstatfs => space(place(a)?, b.output())?,
         libc::SYS_access | libc::SYS_chmod => _ = inspect(at(AT_FDCWD, a)?)?,
         libc::SYS_faccessat | libc::SYS_faccessat2 => _ = inspect(at(a.int(), b)?)?,
+        libc::SYS_ioctl => xfs::ioctl(place(a).or(Err(libc::ENOTTY))?, b.int() as u32, c)?,
+        libc::SYS_readlink if a.path()?.starts_with("/sys/dev/block/") => {
+            b.items_mut(xfs::DEVICE.len()).copy_from_slice(xfs::DEVICE.as_bytes());
+            return Ok(xfs::DEVICE.len() as i64);
+        }
         libc::SYS_readlink => return inspect(at(AT_FDCWD, a)?).and(Err(libc::EINVAL)),
         libc::SYS_readlinkat => return inspect(at(a.int(), b)?).and(Err(libc::EINVAL)),
         libc::SYS_getxattr => return Err(libc::ENODATA),
@@ -106,10 +114,12 @@ fn read(file: Place, buffer: &mut [u8], position: usize) -> Result {
     file.access(|drive| Ok(drive.inode(file.inode).file.read(position, buffer) as i64))
 }
 
-fn write(file: Place, bytes: &[u8], position: usize, is_durable: bool) -> Result {
+fn write(descriptor: Argument, bytes: &[u8], position: usize, is_durable: bool) -> Result {
+    let file = place(descriptor)?;
+    let is_direct = descriptors::file(descriptor.int())?.flags & libc::O_DIRECT != 0;
     file.change(|drive| {
         drive.allocate(file.inode, position..position + bytes.len())?;
-        drive.inode(file.inode).file.write(position, bytes);
+        drive.inode(file.inode).file.write(position, bytes, is_direct);
         Ok(())
     })?;
     if is_durable {
@@ -163,6 +173,9 @@ fn sync(place: Place, is_whole_drive: bool) -> Result<()> {
         } else if drive.inode(place.inode).is_directory {
             drive.sync_directory(place.inode);
         } else {
+            if drive.is_xfs {
+                xfs::sync_others(drive, place.inode);
+            }
             drive.inode(place.inode).file.sync(0..usize::MAX);
         }
         Ok(())
@@ -232,6 +245,7 @@ fn space(place: Place, output: &mut libc::statfs) -> Result<()> {
 }
 
 struct Status {
+    is_xfs: bool,
     device: u32,
     inode: usize,
     mode: u32,
@@ -244,8 +258,10 @@ struct Status {
 fn inspect((from, path): Path) -> Result<Status> {
     from.access(|drive| {
         let inode = drive.find(from.inode, path)?;
+        let is_xfs = drive.is_xfs;
         let found = drive.inode(inode);
         Ok(Status {
+            is_xfs,
             // The processes share their statics, in which a killed one may have left its files' identities.
             device: (Process::current().0 << 8 | from.drive) as u32,
             inode,
@@ -276,6 +292,10 @@ impl Status {
 
     fn fill_statx(&self, output: &mut libc::statx) {
         output.stx_mask = libc::STATX_BASIC_STATS;
+        if self.is_xfs {
+            output.stx_mask |= libc::STATX_MNT_ID;
+            output.stx_mnt_id = xfs::MOUNT_ID;
+        }
         output.stx_dev_minor = self.device;
         output.stx_ino = self.inode as u64;
         output.stx_mode = self.mode as u16;

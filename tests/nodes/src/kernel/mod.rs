@@ -15,6 +15,7 @@ mod file_calls;
 mod heap;
 mod scheduler;
 mod thread_locals;
+pub(crate) mod xfs;
 
 pub(crate) use calls::set_clock_ahead;
 pub(crate) use drive::{Drive, Health, mount, with_drive};

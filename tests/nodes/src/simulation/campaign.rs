@@ -4,6 +4,7 @@ use super::Case;
 use super::coverage::CHECKS;
 use super::oracle::Rule;
 use super::plan::{self, FAULTS, FEATURES, STEPS};
+use crate::kernel::xfs::Lie;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -41,6 +42,9 @@ impl Case {
         let mut all = vec!["replay".to_owned(), self.seed.to_string()];
         if let Some(defect) = self.defect {
             all.push(format!("--defect={defect:?}"));
+        }
+        if let Some(lie) = self.lie {
+            all.push(format!("--lie={lie:?}").to_lowercase());
         }
         if let Some(drill) = self.drill {
             all.push(format!("--drill={drill}"));
@@ -140,20 +144,21 @@ pub(crate) fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static st
     let count = seeds.end - seeds.start;
     let mut failures = 0;
     let mut counts = BTreeMap::<String, u64>::new();
-    let failed = find(seeds.map(|seed| Case { seed, steps: None, defect: None, drill }), |case, outcome| {
-        match outcome {
-            Ok(text) => {
-                for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
-                    *counts.entry(name.to_owned()).or_default() += count.parse().unwrap_or(0);
+    let failed =
+        find(seeds.map(|seed| Case { seed, steps: None, defect: None, lie: None, drill }), |case, outcome| {
+            match outcome {
+                Ok(text) => {
+                    for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
+                        *counts.entry(name.to_owned()).or_default() += count.parse().unwrap_or(0);
+                    }
+                }
+                Err(violation) => {
+                    println!("seed {}: {violation}", case.seed);
+                    failures += 1;
                 }
             }
-            Err(violation) => {
-                println!("seed {}: {violation}", case.seed);
-                failures += 1;
-            }
-        }
-        failures > 0 && !keep_going
-    })?;
+            failures > 0 && !keep_going
+        })?;
     if let Some(case) = failed {
         return shrink(case).and(Ok(false));
     }
@@ -195,6 +200,7 @@ pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
             seed,
             steps: None,
             defect: Some(defect),
+            lie: None,
             drill: None,
         });
         let found = find(cases, |case, outcome| {
@@ -208,6 +214,17 @@ pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
             println!("{defect:?} is NOT found in {histories} histories");
             has_found_all = false;
         }
+    }
+    for lie in [Lie::Flush, Lie::Commit] {
+        let cases =
+            (0..histories as u64).map(|seed| Case { seed, steps: None, defect: None, lie: Some(lie), drill: None });
+        let found =
+            find(cases, |_, outcome| broken_rule(&outcome).is_some_and(|rule| !["Crash", "Panic"].contains(&rule)))?;
+        match &found {
+            Some(case) => println!("A drive's false {lie:?} is found by seed {}", case.seed),
+            None => println!("A drive's false {lie:?} was MISSED"),
+        }
+        has_found_all &= found.is_some();
     }
     Ok(has_found_all)
 }

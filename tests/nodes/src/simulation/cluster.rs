@@ -72,7 +72,14 @@ impl Cluster {
     pub(crate) fn new(configuration: Configuration, random: &mut Random) -> &'static Cluster {
         let machine = |_| Machine {
             drives: (0..configuration.drives)
-                .map(|_| mount(DRIVE_BYTES, Duration::from_micros(random.pick(&[20, 100, 500]))))
+                .map(|_| {
+                    let drive = mount(DRIVE_BYTES, Duration::from_micros(random.pick(&[20, 100, 500])));
+                    // The others promise less, and so show a missing sync that a commit of the log would hide.
+                    if random.one_in(2) {
+                        crate::kernel::xfs::format(drive);
+                    }
+                    drive
+                })
                 .collect(),
             bucket: Arc::new(SimBucket::new(random.bits(), BTreeMap::new())),
             application: Cell::default(),

@@ -23,6 +23,9 @@ pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     if let Some(defect) = case.defect {
         defect.inject();
     }
+    if let Some(lie) = case.lie {
+        crate::kernel::xfs::inject(lie);
+    }
     if case.defect == Some(Defect::ExpireWithoutLeading) {
         ENGINE_DEFECT.get_or_init(|| strandline::config::Sabotage::ExpireWithoutLeading);
     }
@@ -32,7 +35,7 @@ pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         let key = format!("{:016x}", Random::salted(case.seed, 3).bits()).repeat(4);
         std::fs::write(KEY_FILE, key).expect("the drive works");
         // A defect's control is about the cluster.
-        if case.defect.is_none() {
+        if case.defect.is_none() && case.lie.is_none() {
             drills::run(case.seed, case.drill);
         }
         if case.drill.is_some() {

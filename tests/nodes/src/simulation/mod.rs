@@ -85,6 +85,9 @@ struct Case {
     /// Inject this defect.
     #[arg(long, value_parser = campaign::parse_defect)]
     defect: Option<Defect>,
+    /// Make the drives that are XFS break this guarantee.
+    #[arg(long, value_enum)]
+    lie: Option<crate::kernel::xfs::Lie>,
     /// Run only this drill.
     #[arg(long, value_parser = drills::parse_name)]
     drill: Option<&'static str>,
