@@ -26,6 +26,7 @@ def deployed(sh: Terminal, page: str) -> None:
     token = sh.block("useradd").partition("(shown only once):")[2].split()[0]
     sh.run(f"TOKEN={token}")
     sh.block("alias")
+    sh.block("KCAT_CONFIG")
     await_broker(sh)
     sh.page = page
 
