@@ -21,7 +21,6 @@ use strandline_ops::error::OpsError;
 use strandline_ops::http::AdminServer;
 use strandline_ops::http::{Access, Budget, Token};
 use strandline_ops::print::{log_to_stderr, print_text};
-use strandline_ops::request::Role;
 use strandline_ops::service::AdminService;
 use strandline_ops::settings::Settings;
 use strandline_ops::startup;
@@ -50,7 +49,7 @@ struct Options {
     #[arg(long, value_name = "ADDRESS")]
     http_listen: Option<SocketAddr>,
     /// Admin token file with `NAME ROLE HASH` lines, from `strandline serve --new-token NAME`. By default a token is
-    /// generated for this run and printed.
+    /// generated for this run and printed. It is read-only unless the output is a terminal.
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
     /// Require SASL/PLAIN, with users from this file of `NAME PASSWORD` lines (mode 0600).
@@ -223,7 +222,7 @@ impl Options {
     fn access(&self, generated: &Token) -> Outcome<Access> {
         Ok(match &self.tokens {
             Some(file) => startup::read_tokens(file)?,
-            None => Access::parse(&generated.line("console", Role::Administrator), Budget::default())?,
+            None => Access::parse(&generated.line("console", startup::role_of_printed_token()), Budget::default())?,
         })
     }
 

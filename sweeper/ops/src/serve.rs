@@ -23,7 +23,8 @@ pub(crate) struct Serve {
     /// HTTP listen address. Traffic is unencrypted: use a TLS proxy for remote access.
     #[arg(long, env = "STRANDLINE_LISTEN", default_value = "127.0.0.1:9470", value_name = "ADDRESS")]
     pub listen: SocketAddr,
-    /// Token file with `NAME ROLE HASH` lines. Without it, a temporary token is generated and printed.
+    /// Token file with `NAME ROLE HASH` lines. Without it, a temporary token is generated and printed. It is read-only
+    /// unless the output is a terminal.
     #[arg(long, env = "STRANDLINE_TOKENS", value_name = "FILE")]
     pub tokens: Option<PathBuf>,
     /// Generate a token and exit. Prints the token to stderr and its token file line to stdout.
@@ -104,12 +105,13 @@ impl Serve {
         node.close().map(|()| Exit::Well).map_err(|error| failed("close", error.to_string()))
     }
 
-    /// Loads the accepted tokens. Without a token file, generates an administrator token and returns it too.
+    /// Loads the accepted tokens. Without a token file, generates a token and returns it too.
     fn access(&self) -> Result<(Access, Option<Token>), OpsError> {
         let usage = |message: String| OpsError::new(Exit::Usage, "bad_tokens", message);
         let Some(file) = &self.tokens else {
             let token = Token::random().map_err(|error| failed("random", error.to_string()))?;
-            let access = Access::parse(&token.line("console", Role::Administrator), Budget::default());
+            let access =
+                Access::parse(&token.line("console", crate::startup::role_of_printed_token()), Budget::default());
             return Ok((access.map_err(|error| usage(error.to_string()))?, Some(token)));
         };
         Ok((read_protected_tokens(file)?, None))

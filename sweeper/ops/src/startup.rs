@@ -2,12 +2,21 @@
 
 use crate::error::{Exit, OpsError};
 use crate::http::{Access, Budget};
+use crate::request::Role;
+use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 #[doc(inline)]
 pub use strandline_settings::files::{decode_text, read_small, read_text};
 
 const WRITABLE: &str = "the file is writable by other users, who could add tokens: run chmod go-w on it";
+
+/// The role of a generated token that is printed to standard output. Anything but a terminal may be a log that others
+/// can read, so a token in it can neither read records nor change anything.
+#[must_use]
+pub fn role_of_printed_token() -> Role {
+    if std::io::stdout().is_terminal() { Role::Administrator } else { Role::Reader }
+}
 
 /// Reads a token file.
 ///

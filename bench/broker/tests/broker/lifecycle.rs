@@ -62,7 +62,7 @@ fn begin(surface: Surface, dir: &Path, action: &str) -> (Process, Option<std::ne
         command.env_clear().env("LIFECYCLE", format!("{surface:?} {action}")).current_dir(dir).stdout(Stdio::null());
         command.env("STRANDLINE_OUTSTANDING_MAX", OUTSTANDING_MAX);
         let child = command.args(["--ignored", "--exact", "lifecycle::child"]).spawn().expect("started");
-        return (Process { child, addresses: Vec::new() }, None);
+        return (Process { child, addresses: Vec::new(), token: String::new() }, None);
     }
     let broker = Process::start_with(dir, "127.0.0.1:0", &format!("outstanding_max = {OUTSTANDING_MAX}"));
     let mut client = broker.client();

@@ -18,6 +18,7 @@ use strandline_testkit::kafka::Client;
 pub(crate) struct Process {
     pub child: Child,
     pub addresses: Vec<String>,
+    pub token: String,
 }
 
 impl Process {
@@ -27,15 +28,18 @@ impl Process {
 
     pub(crate) fn start_with(dir: &Path, listen: &str, settings: &str) -> Process {
         std::fs::write(dir.join("store.toml"), settings).expect("written");
+        let token = strandline_ops::http::Token::random().expect("random");
+        std::fs::write(dir.join("tokens"), token.line("test", strandline_ops::request::Role::Administrator))
+            .expect("written");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
-        command.env_clear().current_dir(dir).args(["--config", "store.toml", "--listen", listen]);
+        command.env_clear().current_dir(dir).args(["--config", "store.toml", "--tokens", "tokens", "--listen", listen]);
         let mut child = command
             .args(["--admin-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"])
             .stdout(Stdio::piped())
             .spawn()
             .expect("started");
         let addresses = BufReader::new(child.stdout.take().expect("a pipe")).lines().take(3).flatten().collect();
-        Process { child, addresses }
+        Process { child, addresses, token: token.reveal().to_owned() }
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -53,7 +57,8 @@ impl Process {
     }
 
     pub(crate) fn send(&self, method: &str, path: &str) -> std::net::TcpStream {
-        let (address, token) = self.addresses[2].trim_start_matches("http://").split_once("/#token=").expect("a URL");
+        let address = self.addresses[2].trim_start_matches("http://").trim_end_matches('/');
+        let token = &self.token;
         let mut stream = std::net::TcpStream::connect(address).expect("connected");
         write!(stream, "{method} {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n").expect("sent");
         stream
