@@ -97,8 +97,8 @@ pub enum AdminRequest {
     Trim {
         /// Topic name.
         topic: String,
-        /// Partition number.
-        range: u32,
+        /// Partition number. Required if the topic has several.
+        range: Option<u32>,
         /// First offset to keep.
         before: u64,
     },

@@ -30,24 +30,11 @@ pub(crate) struct Trim {
 impl Trim {
     pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         let Trim { topic, range, before, yes } = self.clone();
-        let range = range.map_or_else(|| check_single_partition(globals, &topic).map(|()| 0), Ok)?;
         if !yes && stdin().is_terminal() && is_compact_only(globals, &topic)? {
             prompt::confirm("This topic is compacted, so its oldest records may hold the latest value of their keys.")?;
         }
         run_request::<Done>(globals, AdminRequest::Trim { topic, range, before }).map(|_| Exit::Well)
     }
-}
-
-/// Fails if the topic has several partitions, because an offset is meaningful in only one.
-fn check_single_partition(globals: &Globals, name: &str) -> Result<(), OpsError> {
-    let topic = service::topic(name)?;
-    let partitions = View::open(globals.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();
-    let partitions = super::scope::layout(globals).map_or(partitions, |found| found.paths_of(&topic).len());
-    if partitions > 1 {
-        let message = format!("topic {name} has {partitions} partitions: choose one with --partition");
-        return Err(OpsError::new(Exit::Usage, "bad_range", message));
-    }
-    Ok(())
 }
 
 fn is_compact_only(globals: &Globals, topic: &str) -> Result<bool, OpsError> {

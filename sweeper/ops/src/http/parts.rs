@@ -136,7 +136,6 @@ pub(super) struct PartitionParam {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TrimParams {
-    #[serde(default)]
-    pub(super) range: u32,
+    pub(super) range: Option<u32>,
     pub(super) before: u64,
 }

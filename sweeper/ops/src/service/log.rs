@@ -26,8 +26,15 @@ impl AdminService {
             .ok_or_else(|| AdminService::no_such_log(&id))
     }
 
-    pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
-        let log = self.log(topic, range)?;
+    pub(super) fn trim(&self, topic: &str, range: Option<u32>, before: u64, actor: &str) -> Result<Done, OpsError> {
+        let partitions = self.node().catalog()?.get(&super::topic(topic)?).map_or(0, |entry| entry.partitions.len());
+        // An offset is meaningful in only one partition.
+        if range.is_none() && partitions > 1 {
+            let message =
+                format!("topic {topic} has {partitions} partitions: choose one with --partition, or `range` over HTTP");
+            return Err(OpsError::new(Exit::Usage, "bad_range", message));
+        }
+        let log = self.log(topic, range.unwrap_or(0))?;
         let Audited { done: start, unaudited } = self.node().trim(&log, Offset(before), false, actor)?;
         Ok(done(format!("log {} now starts at offset {start}", log.id()), unaudited))
     }
