@@ -107,7 +107,7 @@ pub use store::{
     EncodedUpdates, Follower, Inventory, ListedSegments, Log, LogWatch, MemoryBounds, MultiAppend, PendingOperation,
     Pin, PolicyAdmin, ReadOptions, Reading, ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows,
     Seeking, ShardDriver, ShardStarter, Snapshot, SnapshotDraft, Stamp, Store, Subscription, Table, Tiers,
-    TombstoneHold, WaitingOrphan, WriteStatus, check_master_keys, create_from_state,
+    TombstoneHold, WaitingOrphan, WriteStatus, check_master_keys, create_from_state, replace_manifest,
 };
 pub use strandline_disk::cooperate;
 pub use strandline_disk::host::{Backend, set_io_threads_max, since_thread_shortage};

@@ -121,6 +121,8 @@ pub enum WriteCache {
     Off,
 }
 
+pub(crate) const SEGMENT_MAX_AGE_DEFAULT: Duration = Duration::from_hours(7 * 24);
+
 /// Another name for [`Config`], which the manual uses where it chains the setters.
 pub type Options = Config;
 
@@ -261,6 +263,9 @@ pub struct Config {
     /// Opens even on a file system that ignores syncs, such as an overlay that is mounted `volatile`. A power cut can then
     /// lose acknowledged records. Default: false.
     pub accept_volatile: bool,
+    /// Opens even if a journal with acknowledged records is gone or damaged, and assigns their offsets again. Only
+    /// `strandline repair` sets it, for one open.
+    pub accepts_journal_loss: bool,
     /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. By default it grows with the
     /// number of busy logs, up to four times `write_back_bytes`, but all journals together take at most 1/32 of the
     /// disk and an eighth of its free space.
@@ -360,7 +365,7 @@ impl<P: Into<PathBuf>> From<P> for Config {
             flush_bytes: 1 << 20,
             spin: Duration::from_micros(20),
             tail_cache_bytes: 32 << 20,
-            segment_max_age: Some(Duration::from_secs(7 * 24 * 3600)),
+            segment_max_age: Some(SEGMENT_MAX_AGE_DEFAULT),
             idle_mark_after: Duration::from_millis(100),
             spare_bytes_max: 1 << 30,
             free_soft_bytes: None,
@@ -385,6 +390,7 @@ impl<P: Into<PathBuf>> From<P> for Config {
             layout: None,
             adopt_unknown: false,
             accept_volatile: false,
+            accepts_journal_loss: false,
             journal_bytes: None,
             write_back_bytes: None,
             block_cache_bytes: None,

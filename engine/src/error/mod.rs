@@ -44,6 +44,29 @@ pub enum OpenError {
         /// The first unexpected entry.
         entry: String,
     },
+    /// The store was not closed cleanly, and a journal that may hold its latest records is gone or damaged.
+    #[error(
+        "{} was not closed cleanly, and {what}, so its latest records may be lost: put the file back, or run \
+         `strandline repair --apply --accept-journal-loss`, after which their offsets are assigned again; nothing was \
+         changed",
+        root.display()
+    )]
+    JournalLost {
+        /// The store's directory.
+        root: PathBuf,
+        /// The file and its damage.
+        what: String,
+    },
+    /// There is no store yet, and its bucket is not known to be unused.
+    #[error("{} has no store, and none is created, because {url} {reason}", root.display())]
+    BucketInUse {
+        /// The directory.
+        root: PathBuf,
+        /// The bucket.
+        url: String,
+        /// What was found there, and what to do.
+        reason: String,
+    },
     /// Segment directories exist but the manifest lists none of them: it is new, or belongs to another store.
     #[error(
         "{} contains {directory:?} from store {of}, but the manifest of store {store} lists none of the directories there: restore the matching manifest/ and strandline.id, or set adopt_unknown to open anyway and leave them untouched; nothing was changed", root.display()

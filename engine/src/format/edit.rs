@@ -257,6 +257,13 @@ pub enum Edit {
         /// Its provenance from now on.
         provenance: Provenance,
     },
+    /// A journal or spill file came into use or went out of use.
+    Journal {
+        /// The file.
+        uid: Uid,
+        /// Whether it may hold the only copy of a record from now on.
+        is_listed: bool,
+    },
 }
 
 /// The progress of a scrub round, which visits segments in id order.

@@ -47,6 +47,8 @@ impl Edit {
             Edit::Key(_) => 36,
             Edit::Incarnation { .. } => 37,
             Edit::Provenance { .. } => 38,
+            Edit::Journal { is_listed: true, .. } => 39,
+            Edit::Journal { is_listed: false, .. } => 40,
         }
     }
 
@@ -65,7 +67,7 @@ impl Edit {
             Edit::Fenced { segment: of, .. } => segment(of) + 8 + 8,
             Edit::StartOffset { log: of, .. } => log(of) + 8 + 8,
             Edit::Released { segment: of, .. } => segment(of) + 16 + 4 + 1 + 8,
-            Edit::Gone { .. } => 16,
+            Edit::Gone { .. } | Edit::Journal { .. } => 16,
             Edit::Truncated { log: of, .. } | Edit::LeaderEpoch { log: of, .. } => log(of) + 8 + 8,
             Edit::Replaced { segment: of, .. } => segment(of) + FILE_BYTES + 7 * 8,
             Edit::Shrunk { segment: of, .. } | Edit::SealRestamped { segment: of, .. } => segment(of) + 8,
@@ -121,7 +123,7 @@ impl Edit {
                 writer.u8(reason.number());
                 writer.u64(*hold_until_ms);
             }
-            Edit::Gone { uid } => writer.u128(uid.0),
+            Edit::Gone { uid } | Edit::Journal { uid, .. } => writer.u128(uid.0),
             Edit::Replaced { .. } => self.write_replaced(writer),
             Edit::Shrunk { segment, size: number } | Edit::SealRestamped { segment, sealed_at_ms: number } => {
                 write_segment(writer, segment);
@@ -290,6 +292,7 @@ fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
             id: NonZeroU64::new(read_u64(fields)?).ok_or(EditError::Field("incarnation"))?,
         },
         38 => Edit::Provenance { log: read_log(fields)?, provenance: Provenance::read(fields)? },
+        39 | 40 => Edit::Journal { uid: read_uid(fields)?, is_listed: kind == 39 },
         unknown => return Err(EditError::Kind(unknown)),
     };
     Ok(edit)
@@ -514,6 +517,8 @@ pub(super) mod tests {
             (Edit::Dirty { log }, edit(16, &[&log_bytes])),
             (Edit::SeqUsed { segment: segment.clone() }, edit(17, &[&segment_bytes])),
             (Edit::ClockSure { wall_ms: number(1) }, edit(24, &[&[1; 8]])),
+            (Edit::Journal { uid: Uid(u128::MAX), is_listed: true }, edit(39, &[&[255; 16]])),
+            (Edit::Journal { uid: Uid(u128::MAX), is_listed: false }, edit(40, &[&[255; 16]])),
             (Edit::Scrubbed(scrubbed(number(1), ScrubAt::Start)), edit(26, &[&[1; 8], &[0]])),
             (Edit::Scrubbed(scrubbed(number(1), ScrubAt::End)), edit(26, &[&[1; 8], &[1]])),
             (

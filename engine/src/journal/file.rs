@@ -66,6 +66,10 @@ impl JournalFile {
     }
 }
 
+pub(super) fn uid_of(name: &str) -> Option<Uid> {
+    layout::uid_of_directory(name.split_once('.')?.1)
+}
+
 fn directory_name() -> Name {
     Name::new(layout::JOURNAL_DIRECTORY).expect("a plain name")
 }
@@ -81,7 +85,7 @@ pub(crate) async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskErr
         opened => disk.list(&opened?)?,
     };
     let parse = |text: &str| {
-        let uid = layout::uid_of_directory(text.split_once('.')?.1)?;
+        let uid = uid_of(text)?;
         [Kind::Ring, Kind::Rescue, Kind::New]
             .into_iter()
             .map(|kind| (kind, kind.name(uid)))

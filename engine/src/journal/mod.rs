@@ -10,4 +10,5 @@ pub(crate) mod patch;
 pub(crate) mod replay;
 pub(crate) mod rescue;
 pub(crate) mod retained;
+pub(crate) mod roster;
 pub(crate) mod scan;

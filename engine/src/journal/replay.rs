@@ -29,6 +29,8 @@ pub(crate) struct Replayed {
     pub indexes: HashMap<Uid, Saved>,
     /// Journals that the shards can reuse.
     pub reusable: Vec<Name>,
+    /// Files that can be removed once the manifest no longer lists them.
+    pub unused: Vec<Name>,
     /// Journals that were not fully replayed.
     pub kept: Vec<Name>,
     pub damage: Vec<String>,
@@ -94,7 +96,7 @@ pub(crate) async fn replay<D: Disk>(
         } else if kind == Kind::Ring && config.wants_journal() && outcome.reusable.len() < config.shards {
             outcome.reusable.push(name);
         } else {
-            file::remove(disk, &name).await;
+            outcome.unused.push(name);
         }
     }
     outcome.damage.dedup();

@@ -83,6 +83,7 @@ impl LogRecord {
 impl State {
     /// The checkpoint's edits of replication and tiered storage. Unlike the others, they take space only once they exist.
     pub(super) fn optional_edits(&self) -> impl Iterator<Item = Edit> {
-        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_edits())
+        let journals = self.journals.iter().map(|uid| Edit::Journal { uid: *uid, is_listed: true });
+        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_edits()).chain(journals)
     }
 }

@@ -56,6 +56,7 @@ impl State {
             | Edit::HighWatermark { .. }
             | Edit::Provenance { .. }
             | Edit::Incarnation { .. }
+            | Edit::Journal { is_listed: true, .. }
             | Edit::Remote(_)
             | Edit::Key(_) => edit.encoded_bytes(),
             _ => 0,

@@ -19,6 +19,8 @@ pub struct State {
     pub logs: BTreeMap<LogId, Arc<LogRecord>>,
     /// Files that are pending removal.
     pub released: BTreeMap<Uid, ReleasedRecord>,
+    /// The journals and spill files that may hold the only copy of a record.
+    pub journals: std::collections::BTreeSet<Uid>,
     /// The policies and bindings.
     pub policies: Arc<Policies>,
     /// The latest trusted wall time in Unix milliseconds, if one was recorded.
@@ -226,6 +228,8 @@ impl State {
             Edit::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
             Edit::Incarnation { log, id } => self.log(log)?.incarnation = Some(*id),
             Edit::Provenance { log, provenance } => self.log(log)?.replica.set_provenance(*provenance),
+            Edit::Journal { uid, is_listed: true } => _ = self.journals.insert(*uid),
+            Edit::Journal { uid, is_listed: false } => _ = self.journals.remove(uid),
             Edit::Remote(edit) => self.apply_remote(edit),
             Edit::Key(record) => self.keys.push((**record).clone()),
         }

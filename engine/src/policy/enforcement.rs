@@ -73,6 +73,13 @@ impl Policies {
         bytes.filter(|_| self.cleanup(topic) != Cleanup::Compact)
     }
 
+    /// Whether the topic's policy or the global one sets the age at which segments roll, or turns that off.
+    #[must_use]
+    pub fn has_roll_age(&self, topic: &Topic) -> bool {
+        let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));
+        own.into_iter().chain([&self.global]).any(|policy| policy.segment_max_age_ms != Bound::Inherit)
+    }
+
     /// The roll age of a log before a retention pass has set it: `configured`, unless its policy rolls later or never.
     pub(crate) fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
         let own = match self.bindings.get(topic) {

@@ -65,6 +65,6 @@ pub use stamp::Stamp;
 pub use store::{Counters, Store};
 pub use subscription::Subscription;
 pub use table::{Applied, Rows, Table};
-pub use tiers::{Tiers, check_master_keys, create_from_state};
+pub use tiers::{Tiers, check_master_keys, create_from_state, replace_manifest};
 pub use topic::Inventory;
 pub use writes::WriteStatus;

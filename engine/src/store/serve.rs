@@ -60,6 +60,8 @@ pub(super) struct Start {
     pub queues: Arc<[Arc<Queue>]>,
     pub reopen_state: ReopenState,
     pub jobs: &'static [Job],
+    /// Whether the shards run on the application's threads.
+    pub is_driven: bool,
 }
 
 /// What a store holds from an open to the next release of its directory.
@@ -317,7 +319,8 @@ fn recover(
 }
 
 fn open_disk(start: &Start, ready_tx: &ReadySender) -> Option<RealDisk> {
-    let disk = RealDisk::open_for_shard(start.lock.clone(), &options(&start.config));
+    let options = DiskOptions { shares_thread: start.is_driven, ..options(&start.config) };
+    let disk = RealDisk::open_for_shard(start.lock.clone(), &options);
     disk.map_err(|error| drop(ready_tx.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 

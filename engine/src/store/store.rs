@@ -178,6 +178,7 @@ impl Store {
     fn open_on(config: Config, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
         let mut store = Store::new(config)?;
         store.is_driven = assign.is_some();
+        super::tiers::refuse_used_bucket(&store.config)?;
         store.start(assign)?;
         store.resume();
         Ok(store)
@@ -235,7 +236,14 @@ impl Store {
         let jobs: &[Job] = if has_few_resources { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
         let overlay =
             config.is_dry_run().then(|| lock.divert_changes(crate::layout::SNAPSHOTS_DIRECTORY, DRY_RUN_BYTES_MAX));
-        let start = Start { config, lock, queues: self.queues.clone(), reopen_state: self.reopen_state.clone(), jobs };
+        let start = Start {
+            config,
+            lock,
+            queues: self.queues.clone(),
+            reopen_state: self.reopen_state.clone(),
+            jobs,
+            is_driven: self.is_driven,
+        };
         let started = serve::start(start, assign);
         let has_overflowed = overlay.is_some_and(|overlay| overlay.has_overflowed());
         let needs_upgrade = || OpenError::NeedsUpgrade { root: self.config.root.clone() };

@@ -38,13 +38,15 @@ use strandline_disk::real::RealDisk;
 pub struct Tiers {
     queues: Vec<Arc<Queue>>,
     common: Arc<CommonState>,
+    is_roll_age_configured: bool,
 }
 
 impl Store {
     /// The operations of tiered storage, for the sweeper.
     #[must_use]
     pub fn tiers(&self) -> Tiers {
-        Tiers::new(self.queues().cloned().collect(), self.common())
+        let is_roll_age_configured = self.config().segment_max_age != Some(crate::config::SEGMENT_MAX_AGE_DEFAULT);
+        Tiers { is_roll_age_configured, ..Tiers::new(self.queues().cloned().collect(), self.common()) }
     }
 }
 
@@ -60,7 +62,13 @@ impl Tiers {
     /// For simulations.
     #[must_use]
     pub fn new(queues: Vec<Arc<Queue>>, common: Arc<CommonState>) -> Tiers {
-        Tiers { queues, common }
+        Tiers { queues, common, is_roll_age_configured: false }
+    }
+
+    /// Whether the store's settings have another `segment_max_age` than the default.
+    #[must_use]
+    pub fn is_roll_age_configured(&self) -> bool {
+        self.is_roll_age_configured
     }
 
     /// For reporting the upload backlog.
@@ -280,6 +288,25 @@ pub fn create_from_state<E: From<OpenError>>(
     Ok(write_state(&disk, config, store, &state)?)
 }
 
+/// Replaces the manifest of the unfinished copy of a snapshot at `root`. It is not atomic.
+///
+/// # Errors
+/// Any I/O error.
+pub fn replace_manifest(root: &std::path::Path, store: StoreId, state: &State) -> Result<(), OpenError> {
+    let config = crate::Config { backend: crate::Backend::Posix, ..crate::Config::new(root) }.check()?;
+    let disk = RealDisk::open(root, &options(&config)).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+    let replace = async {
+        let name = layout::plain(layout::MANIFEST_DIRECTORY);
+        let directory = strandline_disk::transfer::open_directory(&disk, &disk.root(), &name).await?;
+        crate::manifest::load::create(&disk, &directory, store, (state, manifest_bytes(&config, state))).await
+    };
+    Ok(drive(&disk, replace)??)
+}
+
+fn manifest_bytes(config: &CheckedConfig, state: &State) -> u64 {
+    (2 * page::bytes_at_most(state.reserved_bytes())).next_power_of_two().max(config.manifest_bytes)
+}
+
 fn prepare_root(config: &CheckedConfig) -> Result<RealDisk, OpenError> {
     let disk = RealDisk::open(&config.root, &options(config)).map_err(|error| OpenError::Setup(Arc::new(error)))?;
     drive(&disk, identity::prepare_root(&disk, config))??;
@@ -287,7 +314,7 @@ fn prepare_root(config: &CheckedConfig) -> Result<RealDisk, OpenError> {
 }
 
 fn write_state(disk: &RealDisk, config: &CheckedConfig, store: StoreId, state: &State) -> Result<(), OpenError> {
-    let bytes = (2 * page::bytes_at_most(state.reserved_bytes())).next_power_of_two().max(config.manifest_bytes);
+    let bytes = manifest_bytes(config, state);
     Ok(drive(disk, identity::make(disk, &disk.root(), layout::FORMAT_FILE, store, (state, bytes)))??)
 }
 
@@ -302,4 +329,21 @@ pub fn check_master_keys(config: &CheckedConfig, state: State) -> Result<(), Ope
     }
     let checked = config.key_provider().map(|provider| keyring.set_masters(provider.master_keys()?)).transpose();
     checked.map(drop).map_err(OpenError::Key)
+}
+
+/// Fails if this would create a store whose bucket already has an owner. The root is then most likely the mount point of a
+/// missing drive, and the new store would assign the owner's offsets again.
+pub(super) fn refuse_used_bucket(config: &crate::config::CheckedConfig) -> Result<(), OpenError> {
+    let Some(bucket) = config.bucket() else { return Ok(()) };
+    // Opening reports a root that cannot be read.
+    if config.root.join(crate::layout::FORMAT_FILE).try_exists().unwrap_or(true) {
+        return Ok(());
+    }
+    let reason = match crate::pending::block_on(bucket.get(crate::format::object::OWNER_KEY, None)) {
+        Err(error) if error.kind == crate::remote::RemoteErrorKind::NotFound => return Ok(()),
+        Err(error) => format!("cannot be checked for another store ({error}): try again once it can be read"),
+        Ok(_) => "belongs to another store: mount that store's drive, run `strandline restore`, or use an empty prefix"
+            .to_owned(),
+    };
+    Err(OpenError::BucketInUse { root: config.root.clone(), url: bucket.url().to_owned(), reason })
 }

@@ -6,7 +6,7 @@ use crate::error::OpenError;
 use crate::format::segment::{DATA_START, SegmentState as FileState};
 use crate::id::{Generation, Uid};
 use crate::id::{SegmentId, StoreId};
-use crate::journal::patch;
+use crate::journal::{patch, roster};
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
@@ -166,6 +166,13 @@ impl View {
         let journals =
             JournalIndex::build(&self.disk, self.store, Rc::new(patch::targets(&state)), &mut damage).await?;
         self.journals.replace(Some(Rc::new(journals)));
+        let mut missing = roster::missing(&self.disk, &state).await?;
+        if !missing.is_empty() {
+            // A running store may have unlisted and removed them meanwhile.
+            let listed = load::read(&self.disk, &directory, self.store).await?.state.journals;
+            missing.retain(|uid| listed.contains(uid));
+        }
+        damage.extend(missing.into_iter().map(roster::describe_missing));
         self.apply_unrecorded_rolls(&mut state).await;
         // A file that is not sealed grows with its data.
         let allocated = |id: &SegmentId, generation| {

@@ -117,24 +117,23 @@ impl StoreHandle {
         StoreHandle::open_stopped(root, &sized_for(globals, offline_settings(globals)?, root), mode)
     }
 
+    /// Recovers the stopped or offline drive at `--root` without the journals that it has lost.
+    pub(crate) fn accept_journal_loss(globals: &Globals) -> Result<(), OpsError> {
+        let root = globals.root()?;
+        let mut settings = offline(root, sized_for(globals, offline_settings(globals)?, root));
+        settings.config.accepts_journal_loss = true;
+        let store = Store::open(with_kafka_layout(&settings)).map_err(|error| open_error(root, error, ""))?;
+        store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
+    }
+
     /// Opens a store that this process is restoring.
     pub(crate) fn open_restoring(root: &Path, settings: &Settings) -> Result<StoreHandle, OpsError> {
         StoreHandle::open_stopped(root, settings, Mode::Restore)
     }
 
     fn open_stopped(root: &Path, settings: &Settings, mode: Mode) -> Result<StoreHandle, OpsError> {
-        let (logs_max, mut settings) = (settings.config.logs_max, settings.clone());
-        settings.config = Config {
-            root: root.to_owned(),
-            lock_wait: settings.config.lock_wait.min(LOCK_WAIT),
-            tail_cache_bytes: 0,
-            shards: settings.origin_of("shards").map_or(1, |_| settings.config.shards),
-            logs_max: LOGS_MAX,
-            batch_bytes_max: 1,
-            commit_bytes_max: COMMIT_BYTES,
-            flush_bytes: FLUSH_BYTES,
-            ..settings.config
-        };
+        let logs_max = settings.config.logs_max;
+        let settings = offline(root, settings.clone());
         let advice = format!(
             " that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work"
         );
@@ -238,6 +237,22 @@ impl StoreHandle {
         let Some(store) = Arc::into_inner(store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }
+}
+
+/// The settings with which this process opens the stopped store at `root`.
+fn offline(root: &Path, mut settings: Settings) -> Settings {
+    settings.config = Config {
+        root: root.to_owned(),
+        lock_wait: settings.config.lock_wait.min(LOCK_WAIT),
+        tail_cache_bytes: 0,
+        shards: settings.origin_of("shards").map_or(1, |_| settings.config.shards),
+        logs_max: LOGS_MAX,
+        batch_bytes_max: 1,
+        commit_bytes_max: COMMIT_BYTES,
+        flush_bytes: FLUSH_BYTES,
+        ..settings.config
+    };
+    settings
 }
 
 /// Whether the store at `root`, or another drive of its node, has an older format.

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The files whose errors callers see.
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "engine/src/error/mod.rs",
     "engine/src/error/orphan.rs",
     "engine/src/error/policy.rs",
+    "engine/src/error/read.rs",
     "engine/src/error/snapshot.rs",
     "engine/src/error/operation.rs",
     "engine/src/host.rs",
@@ -98,6 +99,16 @@ const REACHED: &[(&str, &str, &str)] = &[
         "OpenError::UnknownData",
         ORPHANS,
         "os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_another_store_is_removed",
+    ),
+    (
+        "OpenError::JournalLost",
+        "sweeper/ops/tests/ops/journal.rs",
+        "a_store_that_lost_its_journal_opens_only_once_the_loss_is_accepted",
+    ),
+    (
+        "OpenError::BucketInUse",
+        "sweeper/ops/tests/ops/evicted.rs",
+        "no_store_is_created_beside_a_bucket_that_has_an_owner",
     ),
     ("SnapshotError::Name", OPERATIONS, "a_snapshot_name_must_be_valid_and_unique"),
     ("SnapshotError::Taken", OPERATIONS, "a_snapshot_name_must_be_valid_and_unique"),
@@ -336,6 +347,10 @@ const NOT_REACHED: &[(&str, &str)] = &[
     ("AppendError::Replication", "an append must be queued behind a change of the epoch at the moment that it fails"),
     ("ReadError::Internal", "it needs a node with several drives whose offsets are copied without roles"),
     ("OperationError::Read", "a read must fail while a lost key file is restored from the bucket"),
+    (
+        "SetupError::NotDurable",
+        "test builds accept such file systems; the CLI's tests of warnings reach it in a child process",
+    ),
     ("OpenError::NeedsUpgrade", "the journals must hold over 1 GiB; the disk's tests reach a lower limit"),
     ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
 ];

@@ -336,6 +336,8 @@ fn history() -> Vec<Edit> {
         Edit::released(&segment(9), Uid(77), Generation(1), ReleaseReason::Orphan),
         Edit::LogFenced { log, until: Some(Offset(30)) },
         Edit::ClockSure { wall_ms: 9 },
+        Edit::Journal { uid: Uid(9), is_listed: true },
+        Edit::Journal { uid: Uid(9), is_listed: false },
     ]
 }
 

@@ -29,6 +29,9 @@ pub struct DiskOptions {
     pub lock_wait: Duration,
     /// Maximum kernel workers (io_uring) or threads (POSIX) for blocking operations such as sync, open and unlink.
     pub workers: u32,
+    /// Whether the application may have rings of its own on this thread. The kernel limits workers per thread, so the disk
+    /// then only ever raises those limits.
+    pub shares_thread: bool,
     /// Read and write threads of the POSIX backend.
     pub transfer_threads: u32,
     /// Submission entries of a ring; the completion queue gets four times as many.
@@ -48,6 +51,7 @@ impl Default for DiskOptions {
             access: DirectMode::Auto,
             lock_wait: Duration::from_secs(30),
             workers: 2,
+            shares_thread: false,
             transfer_threads: 4,
             entries: 256,
             files_max: 4096,

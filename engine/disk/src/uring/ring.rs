@@ -40,6 +40,7 @@ pub(super) struct Ring {
     arena: Arena,
     files: u32,
     truncates: bool,
+    shares_thread: bool,
     counters: Arc<DiskCounters>,
     readiness: Option<Readiness>,
     /// Completions that were reaped but not yet handled.
@@ -68,7 +69,12 @@ impl Ring {
         let supported = setup::supported_opcodes(&io, options.entries)?;
         let (pool, arena) = Arena::register(&io, arena_bytes, options, &mut report)?;
         let files = setup::register_files(&io, options.files_max, lock, &mut report);
-        setup::limit_workers(&io, setup::WorkerLimits { bounded: options.workers, unbounded: 1 }, &mut report);
+        setup::limit_workers(
+            &io,
+            setup::WorkerLimits { bounded: options.workers, unbounded: 1 },
+            options.shares_thread,
+            &mut report,
+        );
         setup::restrict(&io, &supported, &mut report);
         let enabled = io.submitter().register_enable_rings();
         let refused = |call, errno| SetupError::from_ring_call(call, errno, setup::ring_bytes(options.entries));
@@ -80,7 +86,16 @@ impl Ring {
                 .push("The kernel lacks io_uring FTRUNCATE (6.9): files are resized by a blocking call.".into());
         }
         let counters = Arc::new(DiskCounters::default());
-        let mut ring = Ring { io, arena, files, truncates, counters, readiness: None, reaped: Vec::new() };
+        let mut ring = Ring {
+            io,
+            arena,
+            files,
+            truncates,
+            shares_thread: options.shares_thread,
+            counters,
+            readiness: None,
+            reaped: Vec::new(),
+        };
         // An empty call detects a policy against io_uring_enter now, rather than at the first write.
         if let Err(errno @ (Errno::PERM | Errno::ACCESS | Errno::NOSYS)) = ring.enter(false, None) {
             return Err(refused("io_uring_enter", errno));
@@ -198,7 +213,7 @@ impl Ring {
 
     /// A kernel without this call has no limit, which the capability report has said since the ring was opened.
     pub(super) fn limit_workers(&self, workers: setup::WorkerLimits) {
-        setup::limit_workers(&self.io, workers, &mut capabilities::Ring::default());
+        setup::limit_workers(&self.io, workers, self.shares_thread, &mut capabilities::Ring::default());
     }
 
     #[cfg(test)]

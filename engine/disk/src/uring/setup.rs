@@ -125,9 +125,13 @@ pub(super) struct WorkerLimits {
     pub(super) unbounded: u32,
 }
 
-pub(super) fn limit_workers(io: &IoUring, workers: WorkerLimits, report: &mut capabilities::Ring) {
+pub(super) fn limit_workers(io: &IoUring, workers: WorkerLimits, only_raises: bool, report: &mut capabilities::Ring) {
     // A limit of 0 would leave the kernel's own in place.
     let mut limits = [workers.bounded.max(1), workers.unbounded.max(1)];
+    let mut current = [0; 2];
+    if only_raises && io.submitter().register_iowq_max_workers(&mut current).is_ok() {
+        limits = [limits[0].max(current[0]), limits[1].max(current[1])];
+    }
     if let Err(error) = io.submitter().register_iowq_max_workers(&mut limits) {
         report.reasons.push(format!("The number of kernel workers could not be limited: {error}."));
     }

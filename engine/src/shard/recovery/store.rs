@@ -7,7 +7,8 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
 use crate::id::{LogId, SegmentId, StoreId, StoreIncarnation, Uid};
-use crate::journal::replay::replay;
+use crate::journal::replay::{Replayed, replay};
+use crate::journal::{file, roster};
 use crate::manifest::state::{self, LogRecord};
 use crate::manifest::{Edits, Manifest, ManifestError};
 use crate::outlined::{self, boxed};
@@ -110,6 +111,11 @@ async fn try_open_manifest<D: Disk>(
     if known == 0 && !config.adopt_unknown {
         refuse_unknown_data(disk, config, store, &strays).await?;
     }
+    if !config.accepts_journal_loss
+        && let Some(what) = roster::find_loss(disk, store, manifest.state()).await?
+    {
+        return Err(OpenError::JournalLost { root: config.root.clone(), what });
+    }
     let pooled = recycle::find(disk, store).await?;
     strays.extend(pooled.foreign);
     let degraded = !loaded.damage.is_empty();
@@ -136,8 +142,7 @@ async fn try_open_manifest<D: Disk>(
         .submit([Edit::Opened { store_incarnation }].into_iter().chain(migration).chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     // After the commit above, so that what decides which entries apply is durable.
-    let mut replayed =
-        replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
+    let mut replayed = replay_and_unlist(disk, config, store, &mut manifest).await?;
     replayed
         .warnings
         .extend(super::keys::recover(disk, (&reopen_state.keyring, key_files), (store, manifest.state())).await?);
@@ -157,6 +162,23 @@ async fn try_open_manifest<D: Disk>(
     common.services.retained.set(std::mem::take(&mut replayed.kept), replayed.failed.keys().copied(), manifest.state());
     *common.replayed() = replayed;
     Ok(Opened { manifest, store, store_incarnation, logs, released, common, report })
+}
+
+/// Replays the journals. The shards list those again that they reuse.
+async fn replay_and_unlist<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    store: StoreId,
+    manifest: &mut Manifest<D>,
+) -> Result<Replayed, OpenError> {
+    let mut replayed =
+        replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
+    let unlisted = manifest.edits().submit(roster::unlist_all(manifest.state()));
+    with_manifest_commits(Some(manifest), unlisted).await.map_err(refused)?;
+    for name in std::mem::take(&mut replayed.unused) {
+        file::remove(disk, &name).await;
+    }
+    Ok(replayed)
 }
 
 /// The released files whose names have since been reused by files in the manifest.

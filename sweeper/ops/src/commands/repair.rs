@@ -32,6 +32,9 @@ pub(crate) struct Repair {
     /// Take damaged segments from this backup if it has them intact. With --apply, the store must be stopped.
     #[arg(long, value_name = "BACKUP")]
     from: Option<std::path::PathBuf>,
+    /// Let the store open although its journal is missing or damaged. The offsets of lost records are assigned again.
+    #[arg(long, requires = "apply")]
+    accept_journal_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -107,6 +110,9 @@ impl Repair {
             planned.refused = Some(OpsError::new(Exit::Refused, "no_snapshot", why).refusal());
         }
         if self.mode.apply && !plan.is_empty() {
+            if self.accept_journal_loss && !plan.journal.is_empty() {
+                StoreHandle::accept_journal_loss(globals)?;
+            }
             plan.apply(globals, lost_keys.is_some())?;
             plan.keys = key_usage::problems(globals, globals.root()?, &self.topics)?;
         }

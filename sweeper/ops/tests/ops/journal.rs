@@ -120,15 +120,39 @@ fn a_corrupt_frame_is_reported_and_repair_keeps_the_other_records() {
 }
 
 #[test]
-fn repair_does_not_claim_to_fix_a_journal_without_headers() {
-    let dir = crashed();
-    let journal = &journals(&dir.root())[0];
-    [20, 4096 + 20].into_iter().for_each(|position| corrupt(journal, position));
-    for args in [&["verify"][..], &["repair", "--apply"]] {
-        let output = dir.run(args);
-        assert!(output.code == 1 && output.out.contains("both headers"), "{}{}", output.out, output.err);
+fn a_store_that_lost_its_journal_opens_only_once_the_loss_is_accepted() {
+    type Damage = fn(&Path);
+    let damages: [(&str, Damage); 4] = [
+        ("is missing", |journal| fs::remove_dir_all(journal.parent().expect("a directory")).expect("removed")),
+        ("is missing", |journal| fs::remove_file(journal).expect("removed")),
+        ("is truncated", |journal| fs::write(journal, &fs::read(journal).expect("read")[..8192]).expect("written")),
+        ("both headers", |journal| [20, 4096 + 20].into_iter().for_each(|position| corrupt(journal, position))),
+    ];
+    for (cause, damage) in damages {
+        let dir = crashed();
+        damage(&journals(&dir.root())[0]);
+        for args in [&["verify"][..], &["repair", "--plan"], &["repair", "--apply"], &["seal", "a"]] {
+            let output = dir.run(args);
+            let text = output.out + &output.err;
+            assert!(output.code != 0 && text.contains(cause), "{args:?}: {text}");
+        }
+        let error = Store::open(Config::new(dir.root())).expect_err("records may be lost");
+        assert!(matches!(error, strandline::OpenError::JournalLost { .. }), "{error}");
+
+        dir.run(&["repair", "--apply", "--accept-journal-loss"]);
+        append(&dir.open(), "a", b"again");
     }
-    assert!(journal.exists());
+}
+
+#[test]
+fn a_store_that_was_closed_needs_no_journal() {
+    let dir = StoreDir::new();
+    let store = journalled(&dir.root());
+    log(&store, "empty");
+    store.close().expect("closed");
+    fs::remove_dir_all(dir.root().join("journal")).expect("removed");
+    assert_all_visible(&dir);
+    dir.open().close().expect("closed");
 }
 
 #[test]

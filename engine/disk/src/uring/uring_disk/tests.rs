@@ -35,6 +35,23 @@ fn finish_all(disk: &UringDisk) {
 }
 
 #[test]
+fn the_worker_limits_of_a_thread_that_the_application_shares_are_never_lowered() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    if open(&dir).is_none() {
+        return;
+    }
+    let theirs = io_uring::IoUring::new(1).expect("a ring");
+    theirs.submitter().register_iowq_max_workers(&mut [500, 400]).expect("set");
+    let lock = RootLock::acquire(&dir.path().join("shared"), std::time::Duration::ZERO).expect("locked");
+    let options = DiskOptions { arena_bytes: 1 << 20, shares_thread: true, ..DiskOptions::default() };
+    let disk = UringDisk::open_locked(lock, &options, Workers::PerLane).expect("a disk");
+    disk.turn(Wait::No).expect("a turn");
+    let mut limits = [0, 0];
+    theirs.submitter().register_iowq_max_workers(&mut limits).expect("read");
+    assert_eq!(limits, [500, 400]);
+}
+
+#[test]
 fn a_write_overtakes_background_work_and_has_a_worker_left() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = open(&dir) else { return };

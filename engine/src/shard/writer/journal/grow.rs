@@ -5,6 +5,7 @@
 
 use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::journal::file::{self, JournalFile};
+use crate::journal::roster;
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Mailbox};
 use strandline_disk::Disk;
@@ -40,7 +41,7 @@ impl Journal {
             let (env, name) = (cx.env(), previous.name());
             self.spawn(cx, mailbox, async move {
                 let _permit = env.descriptors.reserve(2).await;
-                file::remove(&env.disk, &name).await;
+                roster::retire(&env.disk, &env.edits, &name).await;
                 JournalCompletion::Grown(Ok(None))
             });
             return true;
@@ -64,7 +65,10 @@ impl Journal {
                 let (_permit, seen) = (env.descriptors.reserve(2).await, env.common.failures.count());
                 let created = file::successor(&env.disk, &env.config, header, (head, wanted)).await;
                 // A failed flush may have dropped its header.
-                JournalCompletion::Grown(env.confirm_flushes_since(seen).await.and(created))
+                JournalCompletion::Grown(match env.confirm_flushes_since(seen).await.and(created) {
+                    Ok(Some(ring)) => roster::enlist(&env.disk, &env.edits, ring).await.map(Some),
+                    other => other,
+                })
             });
         }
         is_due

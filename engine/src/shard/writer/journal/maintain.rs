@@ -4,6 +4,7 @@
 use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
 use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
+use crate::journal::roster;
 use crate::removal::space::pressure::Stage;
 use crate::route::Destination;
 use crate::shard::context::{Context, Env, Mailbox};
@@ -81,6 +82,9 @@ impl Journal {
             }
             if let (Ok(_), Some((_, source))) = (&started, env.common.failures.since(seen)) {
                 started = Err(source);
+            }
+            if let Ok(ring) = started {
+                started = roster::enlist(&env.disk, &env.edits, ring).await;
             }
             JournalCompletion::Started(started)
         })
@@ -249,16 +253,20 @@ impl Journal {
 
     /// One runs at a time, so the tail only advances.
     fn checkpoint<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>, tail: u64, closed: bool) {
-        let (Some(JournalFile { file, header }), env) = (self.ring.clone(), cx.env()) else { return };
+        let (Some(ring), env) = (self.ring.clone(), cx.env()) else { return };
         let header = JournalHeader {
             tail,
             closed,
-            filled: (self.maintenance.filled.max(self.head) - self.growth.base).min(header.capacity),
-            ..header
+            filled: (self.maintenance.filled.max(self.head) - self.growth.base).min(ring.header.capacity),
+            ..ring.header
         };
         self.spawn(cx, mailbox, async move {
             // Durable before the freed space is reused, or replay would start at an overwritten frame.
-            let result = env.write_durably(&file, file::header_buffer(&env.disk, &header).await, Position(0)).await;
+            let result =
+                env.write_durably(&ring.file, file::header_buffer(&env.disk, &header).await, Position(0)).await;
+            if closed && result.is_ok() {
+                roster::unlist(&env.edits, &ring.name()).await;
+            }
             JournalCompletion::Checkpointed(result.map(|()| header))
         });
     }

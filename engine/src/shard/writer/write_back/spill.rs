@@ -7,6 +7,7 @@ use super::{Key, WriteBack, job};
 use crate::config::SPILL_BELOW_BYTES;
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, JournalHeader};
 use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
+use crate::journal::roster;
 use crate::log::Log;
 use crate::log::backlog::Image;
 use crate::removal::space::pressure::Stage;
@@ -119,7 +120,7 @@ impl Spill {
             (self.head, self.has_failed) = (0, false);
             self.spawn(cx, mailbox, async move {
                 let _permit = env.descriptors.reserve(2).await;
-                file::remove(&env.disk, &name).await;
+                roster::retire(&env.disk, &env.edits, &name).await;
                 SpillDone::Removed
             });
         }
@@ -177,7 +178,9 @@ impl WriteBack {
                     let ring =
                         file::create_spill(&env.disk, &env.config, (env.store, env.store_incarnation), logs).await?;
                     // A failed flush may have dropped its header.
-                    let Err(error) = env.confirm_flushes_since(seen).await else { return Ok(ring) };
+                    let Err(error) = env.confirm_flushes_since(seen).await else {
+                        return roster::enlist(&env.disk, &env.edits, ring).await;
+                    };
                     file::remove(&env.disk, &ring.name()).await;
                     Err(error)
                 };
