@@ -25,6 +25,8 @@ pub(crate) struct TieredSegment {
 const COPY_AGE_STEP_MS: u64 = 1_000;
 const COPY_AGE_MIN_MS: u64 = 10_000;
 const COPY_AGE_MAX_MS: u64 = 600_000;
+/// Any other active segment is sealed at this age, so that its records are in the bucket within an hour.
+const UPLOAD_AGE_MS: u64 = 45 * 60_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct TieredLog {
@@ -37,6 +39,8 @@ pub(crate) struct TieredLog {
     pub skips_rewrites: bool,
     /// It is compacted, and uploaded without being evicted.
     pub is_copied: bool,
+    /// The user has chosen the age at which its segments roll, or that they never do.
+    pub has_roll_age: bool,
 }
 
 impl TieredLog {
@@ -86,8 +90,11 @@ impl TieredLog {
         let max_ms = if self.is_copied {
             // Small segments pile up until the log is next compacted, so each makes the next one wait longer.
             (self.segments.len() as u64).saturating_mul(COPY_AGE_STEP_MS).clamp(COPY_AGE_MIN_MS, COPY_AGE_MAX_MS)
+        } else if self.tiering.is_enabled {
+            let local_ms = self.tiering.local_max_age_ms.map(|age_ms| age_ms.max(SEGMENT_MAX_AGE_FLOOR_MS));
+            local_ms.into_iter().chain((!self.has_roll_age).then_some(UPLOAD_AGE_MS)).min()?
         } else {
-            self.tiering.local_max_age_ms.filter(|_| self.tiering.is_enabled)?.max(SEGMENT_MAX_AGE_FLOOR_MS)
+            return None;
         };
         Some(max_ms.saturating_add(1).saturating_sub(now.age_ms(self.active_since_ms?)?))
     }
@@ -163,7 +170,23 @@ mod tests {
         };
         let (segments, mut tiering) = ((0..).zip(locations).map(segment).collect(), Tiering::default());
         change(&mut tiering);
-        TieredLog { segments, active_since_ms: Some(5_000), tiering, skips_rewrites: false, is_copied: false }
+        TieredLog {
+            segments,
+            active_since_ms: Some(5_000),
+            tiering,
+            skips_rewrites: false,
+            is_copied: false,
+            has_roll_age: false,
+        }
+    }
+
+    #[test]
+    fn a_quiet_log_is_sealed_within_an_hour_unless_the_user_has_set_a_roll_age() {
+        let later = Now::trusted(5_000 + 50 * 60_000);
+        assert!(log(&[], |_| {}).needs_seal(&later) && !log(&[], |_| {}).needs_seal(&Now::trusted(5_000 + 60_000)));
+        assert!(log(&[], |tiering| tiering.local_max_age_ms = Some(86_400_000)).needs_seal(&later));
+        assert!(!log(&[], |tiering| tiering.is_enabled = false).needs_seal(&later));
+        assert!(!TieredLog { has_roll_age: true, ..log(&[], |_| {}) }.needs_seal(&later));
     }
 
     #[test]

@@ -66,8 +66,10 @@ impl PassInput<'_> {
     /// Leaves a topic to the next pass if its policy is later than this pass's, as that of a new topic can be.
     pub(super) fn logs<'a>(&'a self, state: &'a State, catalog: &'a State) -> impl Iterator<Item = ListedLog<'a>> {
         let is_unchanged = *state.policies == *self.stored_policies;
-        logs::list(state, catalog, self.policies, self.defaults).filter(move |listed| {
-            is_unchanged || state.policies.get(&listed.id.topic) == self.stored_policies.get(&listed.id.topic)
-        })
+        logs::list(state, catalog, self.policies, self.defaults, self.tiers.is_roll_age_configured()).filter(
+            move |listed| {
+                is_unchanged || state.policies.get(&listed.id.topic) == self.stored_policies.get(&listed.id.topic)
+            },
+        )
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn list<'a>(
     catalog: &'a State,
     policies: &'a Policies,
     defaults: DefaultRetention,
+    is_roll_age_configured: bool,
 ) -> impl Iterator<Item = ListedLog<'a>> {
     state.logs.iter().map(move |(id, record)| {
         let cataloged = catalog.logs.get(id);
@@ -47,7 +48,8 @@ pub(super) fn list<'a>(
         let tiering = policies.tiering(&id.topic, defaults);
         let skips_rewrites = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
         let is_copied = policies.is_copied(&id.topic, defaults);
-        let log = TieredLog { segments: tiered, active_since_ms, tiering, skips_rewrites, is_copied };
+        let has_roll_age = is_roll_age_configured || policies.has_roll_age(&id.topic);
+        let log = TieredLog { segments: tiered, active_since_ms, tiering, skips_rewrites, is_copied, has_roll_age };
         ListedLog { id, record, log, segments }
     })
 }
@@ -103,7 +105,7 @@ impl TierStatus {
         let pending_deletions = state.remote.deletions.len() as u64;
         let mut status =
             TierStatus { url: claim.url, is_read_only: claim.is_read_only, pending_deletions, ..TierStatus::default() };
-        for listed in list(state, state, policies, defaults) {
+        for listed in list(state, state, policies, defaults, false) {
             let mut usage = listed.usage();
             if claim.is_read_only {
                 usage = TierUsage { backlog_bytes: 0, backlog_since_ms: None, ..usage };
