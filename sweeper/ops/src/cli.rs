@@ -48,9 +48,12 @@ pub(crate) struct Globals {
     /// Print results and errors as JSON.
     #[arg(long, global = true)]
     pub json: bool,
-    /// Cover all drives of the node, with a command that covers only that of --root.
+    /// Report by drive even if the node has only one, and extend one drive of a backup to the whole backup.
     #[arg(long, global = true)]
     pub all_drives: bool,
+    /// Cover only the drive at --root, with a command that runs on each drive of the node.
+    #[arg(long, global = true, conflicts_with = "all_drives")]
+    pub this_drive: bool,
 }
 
 /// Top-level subcommands.

@@ -1,6 +1,6 @@
 //! Copies a snapshot at a limited rate. Segments that are already in an earlier backup are hard-linked instead.
 
-use super::{SegmentFile, remove};
+use super::{SegmentFile, evicted, remove};
 use crate::restoring::sync;
 use crate::text::bytes;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -12,7 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline::layout::{KEYS_DIRECTORY, SNAPSHOT_FILE, candidate_ids, directory_name};
-use strandline::view::ListedSegment;
+use strandline::remote::{Bucket, Location};
+use strandline::view::{ListedSegment, StoreListing};
 
 /// A snapshot, with its topic keys. Deleting a topic destroys its key in every snapshot, so they are read first.
 pub(crate) struct Source {
@@ -43,6 +44,10 @@ pub(crate) struct Copier<'a> {
     pub shared_bytes: u64,
     /// The directories of the segments that an earlier backup has and that could not be shared.
     pub unshared: BTreeSet<String>,
+    /// Where to get evicted segments. Without it, the backup only refers to them.
+    pub bucket: Option<&'a dyn Bucket>,
+    /// The evicted segments that could not be downloaded, and why.
+    pub problems: Vec<String>,
     source: &'a Source,
     to: &'a Path,
     /// The free space to leave, if a store is on the same file system.
@@ -66,13 +71,31 @@ impl<'a> Copier<'a> {
             progress.set_style(style);
         }
         let (unshared, started) = (BTreeSet::new(), Instant::now());
-        Copier { copied_bytes: 0, shared_bytes: 0, unshared, source, to, reserve, rate, started, progress }
+        Copier {
+            copied_bytes: 0,
+            shared_bytes: 0,
+            unshared,
+            bucket: None,
+            problems: Vec::new(),
+            source,
+            to,
+            reserve,
+            rate,
+            started,
+            progress,
+        }
     }
 
-    /// Durably copies the snapshot, which lists `segments`. Those that an interrupted run has copied are kept.
-    pub(crate) fn mirror(&mut self, segments: &[ListedSegment], earlier: Option<&Path>) -> io::Result<()> {
+    /// Durably copies the snapshot, whose manifest is `listing`. Segments that an interrupted run has copied are kept.
+    pub(crate) fn mirror(&mut self, listing: &StoreListing, earlier: Option<&Path>) -> io::Result<()> {
         make_directory(self.to)?;
-        let own = BTreeSet::from_iter(segments.iter().map(|segment| SegmentFile::path(self.to, segment)));
+        let all = listing.logs.iter().flat_map(|log| &log.segments);
+        let (mut evicted, segments): (Vec<_>, Vec<_>) = all.partition(|segment| segment.location == Location::Remote);
+        if self.bucket.is_none() {
+            evicted.clear();
+        }
+        let own =
+            BTreeSet::from_iter(segments.iter().chain(&evicted).map(|segment| SegmentFile::path(self.to, segment)));
         // The marker declares the copy complete, so it is removed first and written last.
         remove(&self.to.join(SNAPSHOT_FILE))?;
         remove_others(self.to, &own)?;
@@ -90,7 +113,16 @@ impl<'a> Copier<'a> {
         self.check_space(missing_bytes)?;
         self.progress.set_length(missing_bytes);
         missing.into_iter().try_for_each(|segment| self.copy_segment(segment).map(drop))?;
+        let mut fetched = Vec::new();
+        for segment in evicted {
+            if self.fetch(listing, segment, earlier)? {
+                fetched.push(segment);
+            }
+        }
         self.copy_metadata(&self.source.path, self.to)?;
+        if !fetched.is_empty() {
+            evicted::record(self.to, listing, &fetched)?;
+        }
         if let Some(keys) = &self.source.keys {
             let directory = self.to.join(KEYS_DIRECTORY);
             make_directory(&directory)?;
@@ -103,8 +135,44 @@ impl<'a> Copier<'a> {
         sync(self.to)
     }
 
-    /// Replaces the copy of a segment with one that shares nothing.
-    pub(crate) fn copy_again(&mut self, segment: &ListedSegment) -> io::Result<()> {
+    /// Gets an evicted segment from an earlier backup or from the bucket. Returns whether the copy has it now.
+    fn fetch(&mut self, listing: &StoreListing, segment: &ListedSegment, earlier: Option<&Path>) -> io::Result<bool> {
+        let objects = listing.state.record(&segment.id).and_then(|record| record.objects());
+        let (Some(bucket), Some(objects)) = (self.bucket, objects) else { return Ok(false) };
+        let name = directory_name(&segment.id);
+        let directory = self.to.join(name.as_str());
+        make_directory(&directory)?;
+        if !self.unshared.contains(name.as_str()) && evicted::share(self.to, segment, earlier)? {
+            self.shared_bytes += objects.size();
+            return sync(&directory).map(|()| true);
+        }
+        self.progress.inc_length(objects.size());
+        let path = SegmentFile::path(self.to, segment);
+        if let Err(error) = evicted::download(bucket, objects, &path, |bytes| self.admit(bytes))? {
+            self.problems.push(format!("{name} is only in the bucket, and cannot be downloaded: {error}"));
+            return remove(&directory).map(|()| false);
+        }
+        sync(&directory).map(|()| true)
+    }
+
+    /// Replaces the copies of these segments with ones that share nothing.
+    pub(crate) fn copy_again(&mut self, listing: &StoreListing, is_damaged: impl Fn(&str) -> bool) -> io::Result<()> {
+        let all = listing.logs.iter().flat_map(|log| &log.segments);
+        let mut has_evicted = false;
+        for segment in all.filter(|segment| is_damaged(directory_name(&segment.id).as_str())) {
+            has_evicted |= segment.location == Location::Remote;
+            self.copy_one_again(segment)?;
+        }
+        if !has_evicted {
+            return Ok(());
+        }
+        // The manifest has the sizes of those files. This run keeps all the others.
+        self.shared_bytes = 0;
+        self.problems.clear();
+        self.mirror(listing, None)
+    }
+
+    fn copy_one_again(&mut self, segment: &ListedSegment) -> io::Result<()> {
         self.unshared.insert(directory_name(&segment.id).to_string());
         let size = if_exists(self.copy_segment(segment))?.unwrap_or(0);
         self.shared_bytes = self.shared_bytes.saturating_sub(size);

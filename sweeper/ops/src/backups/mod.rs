@@ -2,6 +2,7 @@
 
 mod copier;
 mod destination;
+mod evicted;
 mod interrupt;
 mod node;
 mod segment_file;

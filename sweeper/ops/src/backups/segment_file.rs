@@ -47,6 +47,11 @@ impl SegmentFile {
         })
     }
 
+    /// Whether it has its segment's footer, which is written last.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.footer.is_some()
+    }
+
     /// Whether both are whole copies of one sealed segment. The footer has the file's random ID, and is written last.
     pub(crate) fn is_same(&self, other: &SegmentFile) -> bool {
         self.footer.is_some() && (self.size, self.footer) == (other.size, other.footer)

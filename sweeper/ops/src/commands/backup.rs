@@ -26,8 +26,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY, directory_name};
-use strandline::remote::Location;
+use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline_sweeper::node::SavedLayout;
 use strandline_sweeper::{backups, clock};
 
@@ -48,6 +47,9 @@ pub(crate) struct Backup {
     /// How long to wait for a store that is locked without an admin socket, as while its broker starts.
     #[arg(long, default_value = "1min", value_name = "TIME", value_parser = read_duration)]
     wait: u64,
+    /// Do not copy the segments that are only in the bucket. The backup loses them once retention deletes them there.
+    #[arg(long)]
+    leave_in_bucket: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -141,7 +143,7 @@ impl Backup {
             globals.all_drives.then(|| scope::layout(globals)).flatten().and_then(|node| node.layout.first_store());
         if let Some(keep) = self.keep.filter(|_| self.prune_only) {
             if !globals.all_drives {
-                scope::note_one_drive(target, scope::USE_ALL_DRIVES);
+                scope::note_one_drive(target, scope::HAS_FURTHER_DRIVES);
             }
             return self.prune(globals, node, keep.get());
         }
@@ -152,7 +154,7 @@ impl Backup {
         if node.is_some() {
             return self.run_on_all(globals, target, &drives);
         }
-        self.run_on_one(globals).inspect(|_| scope::note_one_drive(target, scope::USE_ALL_DRIVES))
+        self.run_on_one(globals).inspect(|_| scope::note_one_drive(target, scope::HAS_FURTHER_DRIVES))
     }
 
     /// Deletes old backups of the `node` with this ID, or else of the store at `--root`.
@@ -374,17 +376,25 @@ impl Run<'_> {
     ) -> Result<BackupReport, OpsError> {
         let failed = |error| self.options.failed(error);
         let path: PathBuf = self.destination.partial().join(part).components().collect();
-        let listed = crate::metadata::read(&source.path)?.logs.into_iter().flat_map(|log| log.segments);
-        let listed = Vec::from_iter(listed.filter(|segment| segment.location != Location::Remote));
+        let listing = crate::metadata::read(&source.path)?;
+        let settings = globals.settings()?;
         let mut copier = Copier::new(source, &path, self.reserve, self.options.rate, !globals.json);
-        copier.mirror(&listed, self.destination.latest(part).map_err(failed)?.as_deref()).map_err(failed)?;
+        copier.bucket = settings.bucket().filter(|_| !self.options.leave_in_bucket).map(|bucket| &**bucket);
+        if copier.bucket.is_none()
+            && !self.options.leave_in_bucket
+            && let Some(evicted) = RequiredSegments::of(&listing)
+        {
+            let segments = count(evicted.segments, "segment");
+            copier.problems.push(format!(
+                "cannot copy {segments} from the bucket: set remote.url with --config, or add --leave-in-bucket"
+            ));
+        }
+        copier.mirror(&listing, self.destination.latest(part).map_err(failed)?.as_deref()).map_err(failed)?;
         let mut found = verify_segments(globals, &path, &[], None, None)?;
         // The damage may be in a file of an earlier run.
         if !found.damage.is_empty() && copier.shared_bytes > 0 {
             let is_damaged = |name: &str| found.damage.iter().any(|damage| damage.segment == name);
-            for segment in listed.iter().filter(|segment| is_damaged(directory_name(&segment.id).as_str())) {
-                copier.copy_again(segment).map_err(failed)?;
-            }
+            copier.copy_again(&listing, is_damaged).map_err(failed)?;
             found = verify_segments(globals, &path, &[], None, None)?;
         }
         let corrupt = self.destination.find_corrupt(part, &copier.unshared).map_err(failed)?;
@@ -392,6 +402,7 @@ impl Run<'_> {
         problems.retain(|problem| !found.keys.contains(problem));
         let ScanReport { segments, damage, manifest, keys, .. } = &found;
         problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
+        problems.append(&mut copier.problems);
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
         // An index is rebuilt from the records.
         let is_complete = problems.len() == damage.iter().filter(|damage| damage.kind == DamageKind::Index).count();

@@ -27,7 +27,7 @@ pub(super) fn note_one_drive(target: &Target, remedy: &str) {
     }
 }
 
-pub(super) const USE_ALL_DRIVES: &str = "Add --all-drives to cover the node.";
+pub(super) const HAS_FURTHER_DRIVES: &str = "Its node has further drives.";
 
 /// Runs a command on the drives that it is about, by pointing `--root` at each.
 pub(super) fn dispatch(
@@ -36,6 +36,15 @@ pub(super) fn dispatch(
     run: impl Fn(&Globals) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
     use Command::*;
+    let is_per_drive = match command {
+        Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) => true,
+        Snapshot(SnapshotCommand::Take { .. }) => globals.json,
+        _ => false,
+    };
+    let is_extended = is_per_drive
+        && !globals.this_drive
+        && matches!(Target::resolve(globals)?, Target::Drive { .. } | Target::Node(_));
+    let globals = &Globals { all_drives: globals.all_drives || is_extended, ..globals.clone() };
     match command {
         // These need no store, or find its drives themselves.
         Config(_) | Completions(_) | Man(_) | Serve(_) | Restore(_) | Backup(_) | Audit(_) | Key(_) => run(globals),
@@ -74,7 +83,7 @@ pub(super) fn dispatch(
             if globals.all_drives {
                 return on_all(globals, &target, run);
             }
-            run(globals).inspect(|_| note_one_drive(&target, USE_ALL_DRIVES))
+            run(globals).inspect(|_| note_one_drive(&target, HAS_FURTHER_DRIVES))
         }
         Reattach(_) => {
             let exit = run(globals)?;
@@ -91,11 +100,10 @@ pub(super) fn dispatch(
 fn on_each_by_default(globals: &Globals, run: impl Fn(&Globals) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
     match Target::covering(globals)? {
         target if globals.all_drives => on_all(globals, &target, run),
-        // Without `--all-drives`, JSON output has the form for one drive.
-        Target::Drive { node, .. } | Target::Node(node) if !globals.json => on_each(globals, &node.drives, run),
+        Target::Drive { node, .. } | Target::Node(node) if !globals.this_drive => on_each(globals, &node.drives, run),
         backup @ Target::NodeBackup(_) => on_all(globals, &backup, run),
         target => {
-            note_one_drive(&target, USE_ALL_DRIVES);
+            note_one_drive(&target, HAS_FURTHER_DRIVES);
             run(globals)
         }
     }

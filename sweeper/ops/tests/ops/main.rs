@@ -19,6 +19,7 @@ mod derived_roll;
 mod drive_backups;
 mod encryption;
 
+mod evicted;
 mod full_disk;
 mod http;
 mod journal;

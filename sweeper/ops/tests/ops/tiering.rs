@@ -14,15 +14,15 @@ use strandline_sweeper::schedule::Sweeper;
 use strandline_sweeper::series::{Publisher, Pulse, SERIES};
 use strandline_sweeper::tiering::{TierLimits, TierSweep};
 
-struct Tiered {
-    dir: StoreDir,
+pub(crate) struct Tiered {
+    pub dir: StoreDir,
     bucket: tempfile::TempDir,
-    url: String,
+    pub url: String,
 }
 
 impl Tiered {
     /// Topic `t` has three remote segments and an active one, of ten records each.
-    fn new() -> Tiered {
+    pub(crate) fn new() -> Tiered {
         let bucket = tempfile::tempdir().expect("a directory");
         let tiered = Tiered { dir: StoreDir::new(), url: format!("file://{}", bucket.path().display()), bucket };
         let store = tiered.dir.open();
@@ -53,11 +53,11 @@ impl Tiered {
         report.error.map(|error| error.to_string())
     }
 
-    fn run(&self, root: &Path, args: &[&str]) -> CliOutput {
+    pub(crate) fn run(&self, root: &Path, args: &[&str]) -> CliOutput {
         run(&[&["--root", root.to_str().expect("text")], args].concat(), &[("STRANDLINE_REMOTE_URL", &self.url)])
     }
 
-    fn records(&self, root: &Path) -> usize {
+    pub(crate) fn records(&self, root: &Path) -> usize {
         let output = self.run(root, &["--json", "dump", "t"]);
         assert_eq!(output.code, 0, "{}{}", output.out, output.err);
         output
@@ -67,7 +67,7 @@ impl Tiered {
             .sum()
     }
 
-    fn objects(&self) -> Vec<std::path::PathBuf> {
+    pub(crate) fn objects(&self) -> Vec<std::path::PathBuf> {
         let segments = std::fs::read_dir(self.bucket.path().join("segments")).into_iter().flatten();
         segments.map(|entry| entry.expect("an entry").path().join("0000")).collect()
     }
