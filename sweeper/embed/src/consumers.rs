@@ -212,7 +212,12 @@ impl Strandline {
 
     /// The current lag behind each committed or reported offset, ordered by group, topic and partition. A member of a
     /// queue is also listed at the start of each partition in which it has not committed. This waits for no disk.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) while a drive is offline, since its offsets and ends are unknown.
     pub fn consumer_lag(&self) -> Result<Vec<Lag>> {
+        self.node()?.require_all_drives()?;
         let lag = |of: GroupOffset| {
             let log = Log::from(of.log.clone());
             Lag { lag: of.lag(), group: of.group, topic: log.topic(), partition: log.partition(), offset: of.offset }

@@ -278,9 +278,13 @@ impl Log {
 
     /// The readable offsets.
     ///
-    /// They are `0..0` while a drive that was missing at the start is not [available](strandline::Log::is_available).
+    /// While the partition's drive has been missing since the start, they are unknown, and this returns `0..u64::MAX`. Any
+    /// call that is given that end fails.
     #[must_use]
     pub fn offsets(&self) -> Range<u64> {
+        if self.inner.latest().0 == 0 && self.inner.is_open() && !self.inner.is_available() {
+            return 0..u64::MAX;
+        }
         self.inner.earliest().0..self.inner.high_watermark().unwrap_or(self.inner.latest()).0
     }
 

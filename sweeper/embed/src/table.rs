@@ -253,6 +253,13 @@ impl Table {
     }
 
     async fn await_readable(&self) -> Result<()> {
+        if self.inner.log().provenance().recopy_end.is_some() {
+            let message = format!(
+                "this copy of {} lacks rows until it has caught up: read from the leader",
+                self.inner.log().id()
+            );
+            return Err(Error::NotLeader(message.into()));
+        }
         let Some(readable) = self.store.until_readable(self.inner.log())? else { return Ok(()) };
         readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log()).into()))
     }

@@ -18,6 +18,7 @@ mod health;
 mod holds;
 mod many_topics;
 mod migration;
+mod missing;
 mod node;
 mod node_model;
 mod offsets_and_tables;

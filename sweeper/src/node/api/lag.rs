@@ -198,10 +198,19 @@ impl Node {
         all
     }
 
+    /// Fails while a drive is offline, when the lag of its partitions is unknown.
+    pub fn require_all_drives(&self) -> crate::node::error::Result<()> {
+        let offline =
+            self.controller.drives().iter().find(|drive| !drive.store.is_available()).map(|drive| drive.offline());
+        offline.map_or(Ok(()), Err)
+    }
+
     /// Sends the lag of every group to the current recorder.
     pub fn publish_lag(&self) {
         let mut offsets = self.group_offsets();
         offsets.extend(self.uncommitted(&offsets));
+        // An unknown lag must not show as 0.
+        offsets.retain(|of| of.log.is_available());
         let row = |of: &GroupOffset| {
             (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().partition.get(), of.lag())
         };
