@@ -1,7 +1,7 @@
 //! What a node lacks is an error, and a command covers all of its drives.
 
 use crate::common::{assert_output, until};
-use crate::host::{ALL, Host, fill};
+use crate::host::{ALL, Host, fill, has_problem};
 use strandline_embed::{ErrorKind, Policy};
 
 #[test]
@@ -40,4 +40,54 @@ fn backup_and_verify_cover_every_drive() {
     assert_eq!(host.cli("a", &["--json", "verify"]).code, 1);
     assert_eq!(host.cli("a", &["--json", "verify", "--this-drive"]).code, 0);
     assert_output(host.cli("a", &["trim", "t", "--before", "1"]), 2, "4 partitions");
+}
+
+#[test]
+fn appends_to_a_topic_that_was_recreated_in_the_drives_absence_are_kept() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default());
+    fill(&node, "untouched", 3, &Policy::default());
+    node.close().expect("closed");
+    host.unmount("b");
+    let node = host.open(ALL);
+    for topic in ["t", "untouched"] {
+        node.delete_topic(topic).expect("deleted");
+    }
+    node.create_topic("t", 3, &Policy::default()).expect("created");
+    node.close().expect("closed");
+
+    host.mount("b");
+    host.unmount("a");
+    host.unmount("c");
+    let node = host.open(ALL);
+    node.log("t", 1).and_then(|log| log.append("acknowledged alone")).expect("it cannot know of the deletion");
+    node.close().expect("closed");
+
+    host.mount("a");
+    host.mount("c");
+    let topics = || Vec::from_iter(host.state("b").logs.keys().map(|log| log.topic.as_bytes().to_vec()));
+    for _ in 0..2 {
+        let node = host.open(ALL);
+        until(|| has_problem(&node, "partition_deleted"));
+        assert_eq!(node.log("t", 1).expect("the new partition").offsets(), 0..0);
+        node.close().expect("closed");
+        assert_output(host.cli("b", &["dump", "t-r1-s0"]), 0, "acknowledged alone");
+        assert!(!topics().contains(&b"untouched".to_vec()));
+    }
+    host.succeed("a", &["drive", "recreate", "1", "--yes"]);
+    assert!(!topics().contains(&b"t".to_vec()));
+}
+
+#[test]
+fn a_table_on_an_emptied_replica_has_no_missing_rows() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = strandline_embed::Strandline::builder(directory.path().join("store")).open().expect("opened");
+    let table = node.table("t").expect("created");
+    table.put("key", "value").expect("stored");
+    let log = node.log("t", 0).expect("its log");
+    log.become_replica(1, 0).expect("demoted");
+    log.reset_replica().expect("reset");
+    assert_eq!(table.get("key").map_err(|error| error.kind()), Err(ErrorKind::NotLeader));
+    assert!(table.rows().is_err());
 }

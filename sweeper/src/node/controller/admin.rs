@@ -323,7 +323,8 @@ impl Session<'_> {
     /// Creates the partitions that a restored drive lacks, and deletes its logs of deleted ones.
     pub(crate) fn recreate(&mut self, drive: &Drive) -> Result<usize> {
         let mut change = self.begin()?;
-        drive.call(|_| Ok(()))?;
+        // The operator gives up the records that the drive took without a majority.
+        drive.call(|drive| Ok(super::minority::Ends::remove(&drive.store.config().root)?))?;
         let (view, number) = (self.view(), drive.number);
         for log in view.anomalies(Anomaly::Deleted, number) {
             let pending = &mut change.drives[number].pending;

@@ -1,9 +1,10 @@
 //! Applies the drive layout to one drive's store, on that drive's thread. Every step can be repeated.
 
 use super::Sweeping;
+use super::minority::Ends;
 use crate::node::catalog::Catalog;
 use crate::node::drive::{Drive, EDITS_PER_COMMIT, Exclusive, Purge, is_unused, may_be_queue, record_lost_offsets};
-use crate::node::error::Result;
+use crate::node::error::{Reason, Result};
 use crate::node::layout::policies::{self, Key};
 use crate::node::layout::{Layout, Name, Partition, Role};
 use crate::node::members;
@@ -75,6 +76,8 @@ impl Task {
         let created = matches!(deleted, Some(Ok(()))).then(|| self.create(&exclusive));
         let log_changes = store.log_changes();
         let logs = drive.catalog()?;
+        let is_alone = !self.is_confirmed && !store.config().is_dry_run();
+        let recorded = is_alone.then(|| Ok(Ends::record(&store.config().root, &logs)?));
         let changed = self.logs.changes_to(&logs, drive.changed_since(&self.logs));
         let stored = self.is_confirmed.then(|| self.store_policies(drive, &logs, &changed));
         let followed = StoreVersions { opens, log_changes, policies: store.policies().stored() };
@@ -85,7 +88,7 @@ impl Task {
         let started = self.workers.map(|sweeping| drive.start(sweeping));
         let [has_deleted, has_created, has_policies] =
             [&deleted, &created, &stored].map(|step| matches!(step, Some(Ok(()))));
-        let result = [deleted, created, stored, tidied, started].into_iter().flatten().collect();
+        let result = [recorded, deleted, created, stored, tidied, started].into_iter().flatten().collect();
         Ok(Outcome { logs, changed, followed, opened, has_deleted, has_created, has_policies, result })
     }
 
@@ -95,7 +98,21 @@ impl Task {
 
     fn delete(&self, drive: &Exclusive<'_>) -> Result<()> {
         let pending = &self.layout.drives[drive.number].pending;
-        drive.delete(&Vec::from_iter(pending.deleted_topics.iter().map(|Name(topic)| by_node(topic))))?;
+        let kept = self.kept(drive)?;
+        let mut whole = Vec::new();
+        for Name(topic) in &pending.deleted_topics {
+            if !kept.iter().any(|log| log.id().topic == *topic) {
+                whole.push(by_node(topic));
+                continue;
+            }
+            // The topic's keys stay too.
+            for log in block_on(drive.open_partitions(topic))? {
+                if !kept.iter().any(|kept| kept.id() == log.id()) {
+                    log.delete_copy()?;
+                }
+            }
+        }
+        drive.delete(&whole)?;
         if !pending.stale.is_empty() {
             let stale = drive.find_all(pending.stale.iter().map(|Partition(id)| id.clone()))?;
             stale.iter().try_for_each(Log::delete_copy)?;
@@ -104,6 +121,20 @@ impl Task {
             drive.purge_offsets(Purge::All)?;
         }
         Ok(())
+    }
+
+    /// The logs of deleted partitions that took appends while the drive had [no majority](super::minority).
+    fn kept(&self, drive: &Drive) -> Result<Vec<Log>> {
+        let config = drive.store.config();
+        let Some(ends) = Ends::read(&config.root)? else { return Ok(Vec::new()) };
+        let catalog = drive.catalog()?;
+        let logs = catalog.topics().flat_map(|(_, entry)| entry.partitions.values());
+        let kept =
+            Vec::from_iter(logs.filter(|log| self.role(drive, log) == Role::Deleted && ends.has_moved(log)).cloned());
+        if !config.is_dry_run() {
+            ends.narrow(&config.root, &kept)?;
+        }
+        Ok(kept)
     }
 
     fn create(&self, drive: &Exclusive<'_>) -> Result<()> {
@@ -135,7 +166,15 @@ impl Task {
         let logs = if self.is_reopened { drive.catalog()? } else { self.logs.clone() };
         let Some(entry) = logs.get(&id.topic) else { return Ok(()) };
         let is_deleted = |log: &Log| log.is_open() && self.role(drive, log) == Role::Deleted;
-        if self.layout.incarnation_of(id).is_none() && entry.partitions.values().all(is_deleted) {
+        let kept = if entry.partitions.values().any(is_deleted) { self.kept(drive)? } else { Vec::new() };
+        if kept.iter().any(|log| log.id() == id) {
+            let number = drive.number;
+            return Err(Reason::BadDrive.because(format!(
+                "drive {number} keeps records of a deleted partition {id}: save them with `strandline dump`, and run `strandline drive recreate {number}`"
+            )));
+        }
+        let has_kept = kept.iter().any(|log| log.id().topic == id.topic);
+        if !has_kept && self.layout.incarnation_of(id).is_none() && entry.partitions.values().all(is_deleted) {
             return drive.delete(&[by_node(&id.topic)]);
         }
         Ok(logs.log(id).filter(|log| is_deleted(log)).map_or(Ok(()), Log::delete_copy)?)

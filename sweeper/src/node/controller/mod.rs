@@ -18,6 +18,7 @@ mod groups;
 mod locks;
 mod lookup;
 mod members;
+mod minority;
 mod open;
 mod problems;
 mod replication;
