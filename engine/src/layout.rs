@@ -46,20 +46,22 @@ pub const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
 /// How the names of index checkpoints in the manifest directory begin.
 pub const INDEX_CHECKPOINT_PREFIX: &str = "index.";
-/// The directory of the journals, from format 2 on.
+/// The directory of the journals.
 pub const JOURNAL_DIRECTORY: &str = "journal";
 
-/// The directory of the wrapped topic keys, from format 3 on.
+/// The directory of the wrapped topic keys.
 pub const KEYS_DIRECTORY: &str = "strandline.keys";
 
-/// Whether the store uses this name in its root directory, in any format.
+/// Whether the store uses this name in its root directory.
 #[must_use]
 pub fn is_reserved(name: impl AsRef<[u8]>) -> bool {
-    RESERVED.iter().chain(&[JOURNAL_DIRECTORY, KEYS_DIRECTORY]).any(|reserved| reserved.as_bytes() == name.as_ref())
+    RESERVED.iter().any(|reserved| reserved.as_bytes() == name.as_ref())
 }
 
-/// The reserved names of format 1; see [`is_reserved`]. None parses as a segment name.
-pub const RESERVED: [&str; 10] = [
+/// The names that the store uses in its root. None parses as a segment name.
+pub const RESERVED: [&str; 12] = [
+    JOURNAL_DIRECTORY,
+    KEYS_DIRECTORY,
     FORMAT_FILE,
     ID_FILE,
     PROBE_FILE,

@@ -28,7 +28,7 @@ impl StoredKey {
     /// Whether a peer's wrapping of this key should replace the stored one.
     pub(crate) fn is_superseded_by(&self, other: &WrappedKey) -> bool {
         let stored = &self.record.wrapped;
-        // All wrappings of earlier releases have generation 0.
+        // Generation 0 is unnumbered, and says nothing about the order.
         let is_newer = other.generation() > stored.generation() || stored.generation() == 0;
         self.key.is_none() && other.master() != stored.master() && is_newer
     }

@@ -52,7 +52,7 @@ pub struct LogRecord {
     /// Its segments.
     pub segments: SegmentMap,
     pub replica: super::replica::ReplicaRecord,
-    /// `None` if it was created before format 4.
+    /// `None` if the manifest has no such edit for it.
     pub incarnation: Option<std::num::NonZeroU64>,
 }
 

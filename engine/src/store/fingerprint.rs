@@ -27,7 +27,7 @@ pub(super) struct Fingerprint {
     /// If some are encrypted: a checksum of what encryption leaves visible.
     pub outline: Option<u16>,
     /// The key of the last encrypted batch. Its salt is a MAC of the plaintext's checksum under that key, so only a
-    /// replica with the master key learns anything. Earlier releases take it for an ordinary wrapping.
+    /// replica with the master key learns anything.
     pub proof: Option<WrappedKey>,
 }
 

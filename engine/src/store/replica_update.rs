@@ -18,7 +18,7 @@ const HAS_EPOCH: u64 = 1;
 const HAS_WATERMARK: u64 = 2;
 const HAS_DIVERGED: u64 = 4;
 const HAS_KEYS: u64 = 8;
-// The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
+// The fingerprint is in the remaining bits of the flags. Without one, its offset count is 0.
 /// The fingerprint has an `outline`: a checksum of what encryption leaves visible.
 const HAS_OUTLINE: u64 = 16;
 /// The first of the keys is the fingerprint's `proof`, which authenticates the checksum of the plaintext.
