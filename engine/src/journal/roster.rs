@@ -1,4 +1,4 @@
-//! The manifest lists the journals and spill files that may hold the only copy of a record, so that an open notices if
+//! The manifest lists the journals, spill files and rescue files that may hold the only copy of a record, so that an open notices if
 //! one is gone. Otherwise its records would vanish, and their offsets would be assigned again.
 //!
 //! A file is listed before its first frame, and unlisted before its removal.
@@ -13,10 +13,15 @@ use crate::manifest::Edits;
 use crate::manifest::state::State;
 use strandline_disk::{Disk, DiskError, Errno, Name, OpenFile, OperationKind};
 
-/// Lists a new file durably, and returns it.
+/// Lists a file durably.
+pub(crate) async fn list(edits: &Edits, name: &Name) -> Result<(), ManifestError> {
+    edits.submit(vec![edit(name, true)]).await
+}
+
+/// Lists a new file and returns it, or else gives it up.
 pub(crate) async fn enlist<D: Disk>(disk: &D, edits: &Edits, journal: JournalFile) -> Result<JournalFile, DiskError> {
     let name = journal.name();
-    let Err(error) = edits.submit(vec![edit(&name, true)]).await else { return Ok(journal) };
+    let Err(error) = list(edits, &name).await else { return Ok(journal) };
     drop(journal);
     // After the other errors, the edit may be durable. The next open removes the file.
     if matches!(error, ManifestError::Full { .. } | ManifestError::ReadOnly(_)) {

@@ -125,7 +125,8 @@ mod tests {
     fn without_a_limit_or_with_enough_memory_there_is_no_change_or_warning() {
         for limit in [None, Some(1 << 30)] {
             let (config, warning) = within_memory(checked(Config::new("store")), limit).expect("enough");
-            assert_eq!((&*config, warning), (&*checked(Config::new("store")), None));
+            // The block cache is always sized for the memory.
+            assert_eq!((Config { block_cache_bytes: None, ..config.into() }, warning), (Config::new("store"), None));
         }
     }
 

@@ -2,7 +2,6 @@
 
 use super::descriptors::{self, DescriptorBudget, DescriptorReservation};
 use super::fit;
-use super::fit::lock_root;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
 use super::memory::MemoryBounds;
@@ -226,7 +225,7 @@ impl Store {
     /// Locks the directory, recovers the store and starts its threads. It accepts no appends until [`Store::resume`].
     pub(super) fn start(&self, assign: serve::Assign<'_>) -> Result<(), OpenError> {
         let config = self.config.clone();
-        let lock = lock_root(&config).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+        let lock = fit::lock_root(&config).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         if !config.is_restoring() && config.root.join(crate::layout::RESTORING_FILE).exists() {
             let reason = "it is part of an unfinished restore, so empty it first".to_owned();
             return Err(OpenError::Identity { file: "the directory", reason });

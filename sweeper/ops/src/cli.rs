@@ -51,7 +51,7 @@ pub(crate) struct Globals {
     /// Report by drive even if the node has only one, and extend one drive of a backup to the whole backup.
     #[arg(long, global = true)]
     pub all_drives: bool,
-    /// Cover only the drive at --root, with a command that runs on each drive of the node.
+    /// Cover only the drive at --root, with `dump` or a command that runs on each drive of the node.
     #[arg(long, global = true, conflicts_with = "all_drives")]
     pub this_drive: bool,
 }

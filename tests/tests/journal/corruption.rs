@@ -86,7 +86,8 @@ fn a_journal_without_headers_or_cut_short_is_reported() {
     headless.zero(&ring, 0..2 * BLOCK as u64);
     short.truncate_file(&ring, frame);
     for (world, words) in [(headless, "both headers"), (short, "is truncated")] {
-        let damage = sim.reopen(world).damage();
+        assert!(sim.refusal(world.snapshot()).contains(words));
+        let damage = sim.reopen_with_loss(world).damage();
         assert!(damage.contains(words) && damage.contains(&ring), "{damage}");
     }
 }
@@ -126,7 +127,7 @@ fn reopen_with_zeroed_tail(mut sim: Sim) -> Sim {
     let from = sim.read(0, Offset(5), 1).expect("a read")[0].position().0;
     let world = sim.killed();
     world.zero(SEGMENT, from..world.read_file(SEGMENT).expect("a segment").len() as u64);
-    let mut control = sim.reopen(without(world.snapshot(), RING));
+    let mut control = sim.reopen_with_loss(without(world.snapshot(), RING));
     assert!(control.logs[0].latest() <= Offset(5) && !control.damage().contains("t0-r0"), "only the journal knows");
     sim.reopen(world)
 }

@@ -64,7 +64,8 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
         sim.machine.tolerant = true;
         sim.machine.close().expect("the close ends");
         assert_eq!(["DurableWrite ", "Sync "].map(|kind| traced(&sim.world, &["start", kind, SEGMENT])), [1, 0]);
-        sim.reopen(without(sim.power_cut(), RESCUE)).check_log(0).expect_err("the rescue file is needed");
+        assert!(sim.refusal(without(sim.power_cut(), RESCUE)).contains("is missing"));
+        sim.reopen_with_loss(without(sim.power_cut(), RESCUE)).check_log(0).expect_err("the rescue file is needed");
 
         let mut next = sim.reopen(sim.power_cut());
         assert!(paths(&next.world, RESCUE).is_empty());

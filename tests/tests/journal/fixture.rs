@@ -123,6 +123,17 @@ impl Sim {
         Sim::open(world, self.options(), self.histories.clone())
     }
 
+    /// Like [`Sim::reopen`], for a disk that has lost a journal file. Only the operator's consent opens that.
+    pub(crate) fn reopen_with_loss(&self, world: SimWorld) -> Sim {
+        Sim::open(world, Config { accepts_journal_loss: true, ..self.options() }, self.histories.clone())
+    }
+
+    /// Why a store does not open on this disk.
+    pub(crate) fn refusal(&self, world: SimWorld) -> String {
+        let mut machine = Machine::on(world, self.machine.config.clone(), Model::default());
+        machine.start(None).expect_err("the store must not open").to_string()
+    }
+
     /// Keeps an idle shard from jumping to its next timer.
     fn limit_sleep(&mut self, shard: usize) {
         drop(transfer::begin(transfer::sleep(&self.machine.running().disks[shard], Duration::from_micros(50))));

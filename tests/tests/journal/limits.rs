@@ -50,7 +50,7 @@ fn an_idle_log_is_written_back_by_age() {
     sim.advance_secs(1);
     assert_eq!(in_segments(&sim.world, 0), 0);
     sim.advance_secs(60);
-    sim.reopen(without(sim.power_cut(), RING)).check().expect("the segment has everything");
+    sim.reopen_with_loss(without(sim.power_cut(), RING)).check().expect("the segment has everything");
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn records_that_are_only_in_the_journal_survive_a_crash() {
         sim.commit(&[0, 1, 2], 10);
         assert_eq!([0, 1, 2].map(|log| in_segments(&sim.world, log)), [0; 3]);
         sim.assert_durable();
-        sim.reopen(without(sim.killed(), RING)).check().expect_err("the journal is needed");
+        sim.reopen_with_loss(without(sim.killed(), RING)).check().expect_err("the journal is needed");
 
         sim.world.sabotage(Lie::SkipSyncOf(RING.into()));
         sim.commit(&[0], 1);
@@ -167,7 +167,7 @@ fn a_clean_close_leaves_nothing_to_replay() {
     sim.machine.close().expect("a clean close");
     let world = sim.power_cut();
     assert!(header(&world).closed && frames(&world).is_empty());
-    sim.reopen(without(world.snapshot(), RING)).check().expect("the segments have everything");
+    sim.reopen_with_loss(without(world.snapshot(), RING)).check().expect("the segments have everything");
     let mut next = sim.reopen(world);
     assert_eq!(next.machine.running().report.scanned_bytes, 0);
     next.commit(&[0, 2], 1);

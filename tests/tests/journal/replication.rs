@@ -149,7 +149,7 @@ fn epochs_and_the_high_watermark_are_lowered_to_the_end_of_a_log_that_lost_recor
     let sim = sim.reopen(sim.killed());
     let world = without(sim.killed(), RING);
     world.zero(SEGMENT, from..world.read_file(SEGMENT).expect("a segment").len() as u64);
-    let mut sim = sim.reopen(world);
+    let mut sim = sim.reopen_with_loss(world);
     assert_eq!((log(&sim).latest(), log(&sim).high_watermark()), (Offset(8), Some(Offset(8))));
     sim.wait(send(&sim, 5, 8..20)).expect("an append");
     assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 8), (5, 20)]);

@@ -63,7 +63,8 @@ fn position_of(sim: &Sim, log: usize, offset: usize) -> u64 {
 fn spilled_records_survive_a_crash_and_need_the_file_and_its_flush() {
     let mut sim = spilled();
     sim.assert_durable();
-    sim.reopen(without(sim.killed(), RESCUE)).check().expect_err("the spill file is needed");
+    assert!(sim.refusal(without(sim.killed(), RESCUE)).contains("is missing"));
+    sim.reopen_with_loss(without(sim.killed(), RESCUE)).check().expect_err("the spill file is needed");
     assert!(paths(&sim.reopen(sim.killed()).world, RESCUE).is_empty());
     let sim = spilled_with(options().sabotage(Some(Sabotage::TailBeforeSpill)));
     sim.reopen(sim.power_cut()).check().expect_err("the defect shows");

@@ -70,10 +70,12 @@ fn held_batches_of_direct_writes_outlive_their_eviction() {
 #[test]
 fn the_batches_of_a_failed_write_are_never_read() {
     let mut sim = read_once(2);
+    sim.world.keep_trace(true);
     let full = FaultEffect::Errno(strandline_disk::Errno::NOSPC);
     inject(&sim.world, OperationKind::DurableWrite, RING, full, Times::Once);
     let failed = [sim.send(0, 900), sim.send(0, 900)];
-    assert!(failed.map(|append| sim.finish(append)).iter().all(Result::is_err));
+    let results = failed.map(|append| sim.finish(append));
+    assert!(results.iter().all(Result::is_err), "{results:?} {:#?}", sim.world.trace());
     assert!(sim.wait(sim.logs[0].read(Offset(1), 1)).expect("the end").batches.is_empty());
     sim.until("appends resume", |sim| {
         sim.advance_secs(1);

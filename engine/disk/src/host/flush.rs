@@ -7,7 +7,6 @@ use crate::handle::File;
 use crate::placement::SyncGap;
 use rustix::fd::BorrowedFd;
 use rustix::io::ReadWriteFlags;
-use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 use std::sync::LazyLock;
 
 /// The flags of a durable write through this handle.
@@ -49,24 +48,6 @@ pub(super) fn sync_gap(filesystem: &Filesystem) -> SyncGap {
         return SyncGap::None;
     }
     if filesystem.fast_commit == Some(false) { SyncGap::Moves } else { SyncGap::Extents }
-}
-
-/// Keeps `xfs_fsr` away from the files that are created under the root from now on. A power cut just after it has moved
-/// a file can leave XFS unmountable.
-pub(super) fn forbid_defragmentation(root: BorrowedFd<'_>) -> rustix::io::Result<()> {
-    /// `struct fsxattr`, as words. The first holds the flags.
-    type Attributes = [u32; 7];
-    const GET: Opcode = opcode::read::<Attributes>(b'X', 31);
-    const SET: Opcode = opcode::write::<Attributes>(b'X', 32);
-    const NODEFRAG: u32 = 0x2000;
-    // SAFETY: the opcode has the size of `Attributes`, which the kernel fills. Any bytes are valid for it.
-    let mut attributes = unsafe { ioctl(root, Getter::<GET, Attributes>::new()) }?;
-    if attributes[0] & NODEFRAG != 0 {
-        return Ok(());
-    }
-    attributes[0] |= NODEFRAG;
-    // SAFETY: the opcode has the size of `Attributes`, which the kernel only reads.
-    unsafe { ioctl(root, Setter::<SET, Attributes>::new(attributes)) }
 }
 
 /// Makes existing contents of the root durable: a store that was just copied may be in the page cache only.

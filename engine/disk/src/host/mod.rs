@@ -20,6 +20,7 @@ pub(crate) mod lane;
 pub(crate) mod limits;
 pub(crate) mod locked_memory;
 mod mounts;
+mod no_defrag;
 pub(crate) mod numbers;
 mod on_host;
 mod options;

@@ -31,7 +31,7 @@ impl Host {
         super::flush::sync_existing(root);
         let (mut filesystem, device) = filesystem::inspect(root);
         if filesystem.kind == "xfs"
-            && let Err(error) = super::flush::forbid_defragmentation(root)
+            && let Err(error) = super::no_defrag::mark(root)
         {
             tracing::warn!(%error, "cannot exclude the store's files from xfs_fsr");
         }

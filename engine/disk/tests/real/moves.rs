@@ -62,8 +62,12 @@ fn a_write_to_a_cloned_file_is_not_covered_by_barriers_even_if_the_clone_is_gone
 #[test]
 fn files_on_xfs_are_marked_so_that_xfs_fsr_skips_them() {
     let Some(mounted) = Mounted::new(320, &["mkfs.xfs", "-q"], &[], "rw") else { return };
+    std::fs::create_dir_all(mounted.root().join("segment")).expect("created");
+    std::fs::write(mounted.root().join("segment/old"), "from before the mark").expect("written");
     durable_file(&open_at(&mounted.root(), &options()));
-    let mut list = std::process::Command::new("xfs_io");
-    let listed = list.args(["-r", "-c", "lsattr -v"]).arg(mounted.root().join("file")).output().expect("xfs_io");
-    assert!(String::from_utf8_lossy(&listed.stdout).contains("no-defrag"), "{listed:?}");
+    for name in ["file", "segment/old"] {
+        let mut list = std::process::Command::new("xfs_io");
+        let listed = list.args(["-r", "-c", "lsattr -v"]).arg(mounted.root().join(name)).output().expect("xfs_io");
+        assert!(String::from_utf8_lossy(&listed.stdout).contains("no-defrag"), "{listed:?}");
+    }
 }

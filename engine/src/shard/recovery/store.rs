@@ -111,11 +111,7 @@ async fn try_open_manifest<D: Disk>(
     if known == 0 && !config.adopt_unknown {
         refuse_unknown_data(disk, config, store, &strays).await?;
     }
-    if !config.accepts_journal_loss
-        && let Some(what) = roster::find_loss(disk, store, manifest.state()).await?
-    {
-        return Err(OpenError::JournalLost { root: config.root.clone(), what });
-    }
+    refuse_journal_loss(disk, config, store, manifest.state()).await?;
     let pooled = recycle::find(disk, store).await?;
     strays.extend(pooled.foreign);
     let degraded = !loaded.damage.is_empty();
@@ -162,6 +158,20 @@ async fn try_open_manifest<D: Disk>(
     common.services.retained.set(std::mem::take(&mut replayed.kept), replayed.failed.keys().copied(), manifest.state());
     *common.replayed() = replayed;
     Ok(Opened { manifest, store, store_incarnation, logs, released, common, report })
+}
+
+async fn refuse_journal_loss<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    store: StoreId,
+    state: &state::State,
+) -> Result<(), OpenError> {
+    if !config.accepts_journal_loss
+        && let Some(what) = roster::find_loss(disk, store, state).await?
+    {
+        return Err(OpenError::JournalLost { root: config.root.clone(), what });
+    }
+    Ok(())
 }
 
 /// Replays the journals. The shards list those again that they reuse.

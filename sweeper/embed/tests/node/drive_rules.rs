@@ -173,7 +173,7 @@ fn a_store_that_was_opened_through_a_link_gets_a_drive_and_starts_again() {
     fill(&node, "t", 2, &Policy::default());
     node.close().expect("closed");
     assert_whole(&host.open(&["link/a"]), "t", 2);
-    assert!(host.cli("link/a", &["backup", &host.text("backups")]).err.contains("only drive 0"));
+    assert!(host.cli("link/a", &["backup", "--this-drive", &host.text("backups")]).err.contains("only drive 0"));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn commands_with_all_drives_report_each_drive() {
         );
         assert!(output.code == 0 && drives.iter().all(|drive| !drive["result"].is_null()), "{args:?}: {}", output.out);
     }
-    assert!(host.cli("b", &["--json", "du"]).err.contains("only drive 1"));
+    assert!(host.cli("b", &["--json", "du", "--this-drive"]).err.contains("only drive 1"));
     assert!(host.succeed("a", &["dump", "t-r2-s0"]).contains("first of 2"));
     host.unmount("c");
     let output = host.cli("b", &["--json", "--all-drives", "verify"]);

@@ -72,7 +72,7 @@ fn appends_to_a_topic_that_was_recreated_in_the_drives_absence_are_kept() {
         until(|| has_problem(&node, "partition_deleted"));
         assert_eq!(node.log("t", 1).expect("the new partition").offsets(), 0..0);
         node.close().expect("closed");
-        assert_output(host.cli("b", &["dump", "t-r1-s0"]), 0, "acknowledged alone");
+        assert_output(host.cli("b", &["dump", "t", "--partition", "1", "--this-drive"]), 0, "acknowledged alone");
         assert!(!topics().contains(&b"untouched".to_vec()));
     }
     host.succeed("a", &["drive", "recreate", "1", "--yes"]);
@@ -90,4 +90,13 @@ fn a_table_on_an_emptied_replica_has_no_missing_rows() {
     log.reset_replica().expect("reset");
     assert_eq!(table.get("key").map_err(|error| error.kind()), Err(ErrorKind::NotLeader));
     assert!(table.rows().is_err());
+}
+
+#[test]
+fn groups_are_not_listed_without_an_offline_drives_partitions() {
+    let host = Host::new();
+    fill(&host.open(ALL), "t", 3, &Policy::default());
+    host.unmount("c");
+    let _node = host.open(ALL);
+    assert_output(host.cli("a", &["group", "list"]), 5, "is offline");
 }

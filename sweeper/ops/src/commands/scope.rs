@@ -36,11 +36,10 @@ pub(super) fn dispatch(
     run: impl Fn(&Globals) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
     use Command::*;
-    let is_per_drive = match command {
-        Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) => true,
-        Snapshot(SnapshotCommand::Take { .. }) => globals.json,
-        _ => false,
-    };
+    let is_per_drive = matches!(
+        command,
+        Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) | Snapshot(SnapshotCommand::Take { .. })
+    );
     let is_extended = is_per_drive
         && !globals.this_drive
         && matches!(Target::resolve(globals)?, Target::Drive { .. } | Target::Node(_));
@@ -129,6 +128,9 @@ fn for_listing(globals: &Globals) -> Result<Globals, OpsError> {
 fn for_dump(globals: &Globals, dump: &super::dump::Dump) -> Result<Globals, OpsError> {
     let target = Target::resolve(globals)?;
     target.refuse_node_backup(globals)?;
+    if globals.this_drive {
+        return Ok(globals.clone());
+    }
     if let Ok(topic) = service::topic(&dump.what)
         && let Some(drive) = target.drive_of(&topic, dump.range.unwrap_or(0))
     {

@@ -97,10 +97,12 @@ impl HttpApi {
         let execute = move |service: &AdminService| {
             let drive =
                 Some(service.node().home()).filter(|drive| request.covers_one_drive() && drive.can_go_offline());
-            (
-                drive.map(Drive::number),
-                service.execute(request, &caller.actor).and_then(|done| crate::service::json(&done)),
-            )
+            // Only a drive's own socket selects one drive.
+            let (drive, request) = match drive {
+                Some(_) if !service.is_pinned_to_drive() => (None, AdminRequest::OnEachDrive(Box::new(request))),
+                drive => (drive.map(Drive::number), request),
+            };
+            (drive, service.execute(request, &caller.actor).and_then(|done| crate::service::json(&done)))
         };
         let (drive, result) = self.run_blocking(execute).await?;
         if changes {

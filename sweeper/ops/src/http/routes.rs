@@ -95,10 +95,10 @@ pub(super) fn all() -> Router<HttpApi> {
             get(async |session: Session| session.0.call(|service| Ok(service.running_settings().shown())).await),
         )
         .route("/replication", get(replication))
-        .route("/consumers", get(async |session: Session| session.0.call(|service| Ok(service.consumers())).await))
+        .route("/consumers", get(async |session: Session| session.0.call(|service| service.all_consumers()).await))
         .route(
             "/groups",
-            get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.consumers()))).await),
+            get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.all_consumers()?))).await),
         )
         .route("/groups/reset", post(reset_offsets))
         .route("/orphans", read(AdminRequest::Orphans {}))

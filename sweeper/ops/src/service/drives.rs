@@ -43,6 +43,10 @@ impl AdminService {
         AdminService { store: drive.store().clone(), sweeper, is_pinned_to_drive: true, node, ..self.clone() }
     }
 
+    pub(crate) fn is_pinned_to_drive(&self) -> bool {
+        self.is_pinned_to_drive
+    }
+
     pub(super) fn on_drive_of(&self, log: &LogId) -> Result<AdminService, OpsError> {
         Ok(self.on(&self.node.drive_of(log)?.call(|drive| Ok(drive.clone()))?))
     }
@@ -52,6 +56,12 @@ impl AdminService {
         let drives = self.node.all_drives();
         let others = drives.iter().filter(|drive| drive.store().is_available()).map(|drive| self.on(drive));
         [self.clone()].into_iter().chain(others).find(has).unwrap_or_else(|| self.clone())
+    }
+
+    /// The lag of every group. Fails while a drive is offline, since the list would lack its partitions.
+    pub(crate) fn all_consumers(&self) -> Result<Vec<super::ConsumerLag>, OpsError> {
+        self.node.require_all_drives()?;
+        Ok(self.consumers())
     }
 
     /// Selects a working drive, unless the caller chose this drive.

@@ -207,17 +207,14 @@ fn only_the_owner_of_a_bucket_writes_the_drive_layout_to_it() {
     node.close().expect("closed");
     let before = layout();
 
-    // A start with no drive mounted creates a new node.
-    let blank = host.open(&["m", "n"]);
-    until(|| prefixes() == 2);
-    blank.log("other", 0).expect("created");
-    blank.close().expect("closed");
-    assert!(layout() == before, "a new node has replaced it");
+    // A start with no drive mounted creates no new node.
+    let blank = host.try_open(&["m", "n"]).expect_err("the bucket has an owner");
+    assert!(blank.to_string().contains("another store") && layout() == before, "{blank}");
 
     host.succeed("a", &["restore", &backup, "--to", &host.text("x"), "--to", &host.text("y")]);
     let copy = host.open(&["x", "y"]);
     copy.add_drive(host.path("z")).expect("added");
-    until(|| prefixes() == 3);
+    until(|| prefixes() == 2);
     copy.delete_topic("t").expect("deleted");
     copy.close().expect("closed");
     assert!(layout() == before, "a read-only copy has replaced it");
@@ -308,7 +305,7 @@ fn back_up_and_retire(host: &Host, number: usize, policy: &Policy) -> String {
     if policy != &Policy::default() {
         until(|| ALL.iter().all(|drive| host.state(drive).records().any(|(_, record)| record.is_remote())));
     }
-    let backup = host.back_up("c", &["--all-drives"]);
+    let backup = host.back_up("c", &["--leave-in-bucket"]);
     let url = node.drives().expect("open")[number].remote_url.clone().expect("a URL");
     node.close().expect("closed");
     ["drain", "retire"].iter().for_each(|step| _ = host.succeed("c", &["drive", step, &number.to_string()]));

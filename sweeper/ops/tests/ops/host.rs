@@ -78,6 +78,7 @@ impl Host {
 
     /// Returns the backup's directory.
     pub(crate) fn back_up(&self, drive: &str, args: &[&str]) -> String {
+        let args = if args.is_empty() { &["--this-drive"] } else { args };
         let output = self.cli(drive, &[&["--json", "backup", &self.text("backups"), "--rate=0"], args].concat());
         assert_eq!(output.code, 0, "{}{}", output.out, output.err);
         output.json()["path"].as_str().expect("a path").to_owned()

@@ -49,7 +49,10 @@ fn serve_listens_on_the_printed_addresses_and_closes_the_store_on_sigterm() {
     // The output is no terminal, so it may be a log.
     assert_eq!(get(address, "/records?topic=orders", token).status, 403);
     let delete = std::net::TcpStream::connect(address).expect("a connection");
-    assert_eq!(request_over(delete, "DELETE", "/topics/orders", token, b"").status, 403);
+    assert_eq!(
+        request_over(delete, "DELETE", "/topics/orders", &format!("authorization: Bearer {token}\r\n"), b"").status,
+        403
+    );
     assert_eq!(get(address, "/topics", "another").status, 401);
     let socket = UnixStream::connect(addresses["socket"].as_str().expect("a path")).expect("a connection");
     assert_eq!(request_over(socket, "GET", "/topics", "", b"").status, 200);

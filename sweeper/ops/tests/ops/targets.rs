@@ -95,8 +95,8 @@ fn try_all_targets(is_running: bool) {
         }
     }
     // These are about the named drive alone.
-    check("c", "sweep --once", &["--json"], &[5]);
-    check("d", "sweep --once", &["--json"], &[2]);
+    check("c", "sweep --once", &["--this-drive"], &[5]);
+    check("d", "sweep --once", &["--this-drive"], &[2]);
     check("typo", "reattach", &[], &[2]);
     check("typo", "doctor", &["--all-drives"], &[0, 1]);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

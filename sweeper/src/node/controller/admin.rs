@@ -120,7 +120,11 @@ impl Controller {
 
     /// Opens a directory's store for one call.
     fn with_store<T>(&self, record: &DriveRecord, call: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
-        let options = self.options_for(record, self.drives().len() + 1)?;
+        let mut options = self.options_for(record, self.drives().len() + 1)?;
+        // The drive has no prefix of its own yet, and the node's belongs to another drive.
+        if Store::id_at(&record.path)?.is_none() {
+            options.remote = None;
+        }
         let store = Store::open(options.configure(|config| config.lock_wait = Default::default()))?;
         store.policies().note_enforced();
         let result = call(&store)?;

@@ -170,7 +170,7 @@ impl Task {
         if kept.iter().any(|log| log.id() == id) {
             let number = drive.number;
             return Err(Reason::BadDrive.because(format!(
-                "drive {number} keeps records of a deleted partition {id}: save them with `strandline dump`, and run `strandline drive recreate {number}`"
+                "drive {number} keeps records of a deleted partition {id}: save them with `strandline dump --this-drive`, and run `strandline drive recreate {number}`"
             )));
         }
         let has_kept = kept.iter().any(|log| log.id().topic == id.topic);

@@ -67,7 +67,7 @@ impl Controller {
                 format!("{subject}: These partitions are missing: {logs}. Restore a later backup, or run `strandline drive recreate {number}` to start them empty.")
             }));
             all.add("partition_deleted", logs(Anomaly::Deleted).map(|logs| {
-                format!("{subject}: These deleted partitions are kept but not served, since a restore has brought them back or they took appends without a majority of drives: {logs}. Save what you need with `strandline dump SEGMENT` on that drive, and run `strandline drive recreate {number}` to delete them.")
+                format!("{subject}: These deleted partitions are kept but not served, since a restore has brought them back or they took appends without a majority of drives: {logs}. Save what you need with `strandline dump --this-drive` on that drive, and run `strandline drive recreate {number}` to delete them.")
             }));
             all.add("partition_duplicate", logs(Anomaly::Duplicate).map(|logs| {
                 format!("{subject}: These logs are not served, since their partitions have other logs: {logs}. They stay until they expire, or `strandline drive recreate` replaces them. Save what you need with `strandline dump` first.")

@@ -182,7 +182,8 @@ const fn append(log: usize, batches: usize) -> Step {
 fn config(left: Shutdown, sabotage: Option<Sabotage>) -> Config {
     // Without preallocation, files hold little but written data.
     let preallocate = if left == Shutdown::Journalled { Preallocate::Allocated } else { Preallocate::Off };
-    Config { preallocate, batch_bytes_max: 2 << 10, sabotage, ..small() }
+    // The loss of a journal is refused until it is accepted. These cases are about what remains then.
+    Config { preallocate, batch_bytes_max: 2 << 10, accepts_journal_loss: true, sabotage, ..small() }
 }
 
 impl Stores {

@@ -124,7 +124,10 @@ pub fn truncation() -> Script {
 #[must_use]
 pub fn release() -> Script {
     let trim = Step::Operation { log: 0, op: LogOp::Trim(At::Back(4)) };
-    of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Respond, Step::Idle])
+    Script {
+        slow: manifest_writes(),
+        ..of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Respond, Step::Idle])
+    }
 }
 
 /// A log that goes idle and is then appended to.

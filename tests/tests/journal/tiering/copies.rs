@@ -86,7 +86,8 @@ fn a_damaged_object_is_uploaded_again_and_never_replaces_its_file() {
         assert!(store.pass().error.is_some_and(|error| error.to_string().contains("uploaded again")));
         assert!(store.sweep.status().total.backlog_bytes > 0);
         store.run_until_idle();
-        assert_eq!([store.read_back(0), store.restorable(0)], [0..4, 0..3]);
+        // The hour has also sealed the quiet log's active segment.
+        assert_eq!([store.read_back(0), store.restorable(0)], [0..4, 0..4]);
     }
 }
 

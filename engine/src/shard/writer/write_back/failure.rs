@@ -3,6 +3,7 @@
 use super::{JOBS_MAX, JobDone, Key, WriteBack, job};
 use crate::error::AppendError;
 use crate::journal::file;
+use crate::journal::roster;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::failures;
@@ -148,8 +149,11 @@ impl WriteBack {
 
     pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {
         if let (Some(Stranded::Rescued(name)), disk) = (self.stranded.remove(&number), cx.disk.clone()) {
+            let edits = cx.edits.clone();
             cx.spawn_detached(async move {
-                if let Err(error) = file::erase(&disk, &name).await {
+                if roster::unlist(&edits, &name).await
+                    && let Err(error) = file::erase(&disk, &name).await
+                {
                     tracing::warn!(%error, "cannot remove an unused rescue file");
                 }
             });

@@ -6,6 +6,7 @@ use crate::format::journal::{Entry, FrameBuilder, JournalHeader};
 use crate::journal::extents;
 use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::rescue::RescueWriter;
+use crate::journal::roster;
 use crate::log::backlog::Image;
 use crate::log::spilled::{Extent, Spilled};
 use crate::route::Destination;
@@ -161,7 +162,11 @@ pub(crate) async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, images
         writer.finish().await
     })
     .await?;
-    let Err(source) = env.confirm_flushes_since(seen).await else { return Ok(name) };
-    file::remove(disk, &name).await;
-    Err(source)
+    if let Err(source) = env.confirm_flushes_since(seen).await {
+        file::remove(disk, &name).await;
+        return Err(source);
+    }
+    // The file keeps the records even if the manifest has failed too.
+    _ = roster::list(&env.edits, &name).await;
+    Ok(name)
 }

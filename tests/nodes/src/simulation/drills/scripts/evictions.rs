@@ -161,6 +161,9 @@ fn other_owner(random: &mut Random) {
     let objects = bucket.lock().objects.clone();
     let mut stranger = Rig::new(1, random);
     configure(&mut stranger);
+    // No store is created beside this bucket, but an existing one can be pointed at it.
+    stranger.open();
+    stranger.close();
     stranger.bucket = Some(bucket.clone());
     stranger.open();
     let evicting = Policy::default().with_local_max_bytes(0);
