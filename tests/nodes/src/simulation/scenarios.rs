@@ -117,7 +117,9 @@ fn fill(kind: ErrorKind, call: impl FnMut() -> Result<()>) {
 /// Space that is freed at the first refusal is filled too.
 fn fill_disk(jobs: &Log) {
     for _ in 0..3 {
-        fill(ErrorKind::Full, || append(jobs));
+        // An append waits while space is being freed, which can take longer than its timeout.
+        let is_waiting = |error: &strandline_embed::Error| error.kind() == ErrorKind::Unconfirmed;
+        fill(ErrorKind::Full, || append(jobs).or_else(|error| if is_waiting(&error) { Ok(()) } else { Err(error) }));
         sleep(2 * SECOND);
     }
 }
