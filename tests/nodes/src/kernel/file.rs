@@ -142,6 +142,11 @@ impl File {
         self.unsynced.retain(|index, _| self.converted.contains(index) || self.cached.contains(index));
     }
 
+    /// Leaves the writes that [`File::flush_overwrites`] would make durable to the file's own sync.
+    pub(super) fn skip_overwrites(&mut self) {
+        self.cached.extend(self.unsynced.keys().filter(|index| !self.converted.contains(index)));
+    }
+
     /// The runs of written blocks in a range of bytes.
     pub(super) fn written_runs(&self, range: Range<usize>) -> Vec<Range<usize>> {
         let mut runs: Vec<Range<usize>> = Vec::new();

@@ -17,7 +17,7 @@ const SYSTEM_DRIVE: &str = "0";
 /// A guarantee that the drives break, for negative controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Lie {
-    /// A sync flushes only the overwrites of its own file.
+    /// A sync skips the overwrites of other files, and later flushes take them for durable.
     Flush,
     /// A commit of the log covers only its own file.
     Commit,
@@ -57,9 +57,9 @@ pub(super) fn sync_others(drive: &mut Drive, inode: usize) {
             file.commit_extents();
             file.flush_overwrites();
         }
-    } else if lie != Some(Lie::Flush) {
+    } else {
         for file in drive.files() {
-            file.flush_overwrites();
+            if lie == Some(Lie::Flush) { file.skip_overwrites() } else { file.flush_overwrites() }
         }
     }
 }
