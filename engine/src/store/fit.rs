@@ -125,8 +125,11 @@ mod tests {
     fn without_a_limit_or_with_enough_memory_there_is_no_change_or_warning() {
         for limit in [None, Some(1 << 30)] {
             let (config, warning) = within_memory(checked(Config::new("store")), limit).expect("enough");
-            // The block cache is always sized for the memory.
-            assert_eq!((Config { block_cache_bytes: None, ..config.into() }, warning), (Config::new("store"), None));
+            // These two are always sized for the memory.
+            assert_eq!(
+                (Config { block_cache_bytes: None, write_back_bytes: None, ..config.into() }, warning),
+                (Config::new("store"), None)
+            );
         }
     }
 

@@ -70,12 +70,13 @@ fn held_batches_of_direct_writes_outlive_their_eviction() {
 #[test]
 fn the_batches_of_a_failed_write_are_never_read() {
     let mut sim = read_once(2);
-    sim.world.keep_trace(true);
+    // Otherwise the frame would share the flush of a manifest edit.
+    sim.advance_secs(0);
     let full = FaultEffect::Errno(strandline_disk::Errno::NOSPC);
     inject(&sim.world, OperationKind::DurableWrite, RING, full, Times::Once);
     let failed = [sim.send(0, 900), sim.send(0, 900)];
     let results = failed.map(|append| sim.finish(append));
-    assert!(results.iter().all(Result::is_err), "{results:?} {:#?}", sim.world.trace());
+    assert!(results.iter().all(Result::is_err), "{results:?}");
     assert!(sim.wait(sim.logs[0].read(Offset(1), 1)).expect("the end").batches.is_empty());
     sim.until("appends resume", |sim| {
         sim.advance_secs(1);

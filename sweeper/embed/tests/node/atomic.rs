@@ -272,7 +272,7 @@ fn a_write_in_doubt_blocks_its_logs_and_backups_until_its_other_drive_returns_or
         assert!(errors.iter().all(|error| error.as_ref().is_some_and(Error::is_retryable)), "{errors:?}");
         assert!(has_problem(&node, "recovery_incomplete") && input.append("other logs go on").is_ok());
         let refused = host.cli("a", &["snapshot", "take", "early"]);
-        assert!(refused.code != 0 && refused.err.contains("atomic write"), "{}", refused.err);
+        assert!(refused.code != 0 && (refused.out.clone() + &refused.err).contains("atomic write"), "{}", refused.out);
         if retires {
             host.succeed("a", &["drive", "retire", "1", "--discard", "--yes"]);
         } else {

@@ -75,7 +75,7 @@ fn appends_to_a_topic_that_was_recreated_in_the_drives_absence_are_kept() {
         assert_output(host.cli("b", &["dump", "t", "--partition", "1", "--this-drive"]), 0, "acknowledged alone");
         assert!(!topics().contains(&b"untouched".to_vec()));
     }
-    host.succeed("a", &["drive", "recreate", "1", "--yes"]);
+    host.succeed("a", &["drive", "recreate", "1"]);
     assert!(!topics().contains(&b"t".to_vec()));
 }
 

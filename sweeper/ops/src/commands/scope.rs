@@ -36,6 +36,13 @@ pub(super) fn dispatch(
     run: impl Fn(&Globals) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
     use Command::*;
+    if matches!(command, Backup(_) | Verify(_))
+        && !globals.this_drive
+        && let Ok(Target::Detached(mut error)) = Target::resolve(globals)
+    {
+        error.message += ". To cover only the drive at --root, add --this-drive";
+        return Err(error);
+    }
     let is_per_drive = matches!(
         command,
         Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) | Snapshot(SnapshotCommand::Take { .. })

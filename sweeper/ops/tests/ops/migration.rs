@@ -154,7 +154,7 @@ fn commands_that_only_read_change_no_file() {
         let old = Old::new(&archive);
         let (topic, bundle) = (old.topic(), old.scratch("bundle.json"));
         let lines = format!(
-            "du,verify,repair --plan,audit,snapshot list,orphans list,drive list,replication list,policy list,policy global --show,\
+            "du,verify --this-drive,repair --plan,audit,snapshot list,orphans list,drive list,replication list,policy list,policy global --show,\
              policy get {topic},explain {topic},dump {topic},sweep --dry-run,compact --dry-run,debug-bundle {bundle}"
         );
         for line in lines.split(',') {
@@ -171,8 +171,10 @@ fn a_backup_changes_no_file_and_restores_whole() {
         let old = Old::new(&archive);
         let mut batches = 0;
         for (number, root) in old.drives.keys().enumerate() {
-            let output =
-                old.run_at(root, &format!("--json backup {} --rate=0", old.scratch(&format!("backups-{number}"))));
+            let output = old.run_at(
+                root,
+                &format!("--json backup {} --rate=0 --this-drive", old.scratch(&format!("backups-{number}"))),
+            );
             assert_eq!(output.code, 0, "{archive}: {}{}", output.out, output.err);
             old.assert_unchanged("backup");
 
@@ -185,6 +187,15 @@ fn a_backup_changes_no_file_and_restores_whole() {
             batches += restored.len();
         }
         assert!(batches > 0, "{archive}");
+    }
+}
+
+#[test]
+fn backup_and_verify_of_a_moved_node_do_not_pass_for_whole() {
+    let old = Old::new("node-7");
+    for line in [format!("backup {}", old.scratch("backups")), "--json verify".to_owned()] {
+        let output = old.leaves_unchanged(&line, &[3]);
+        assert!((output.out + &output.err).contains("--this-drive"), "{line}");
     }
 }
 
