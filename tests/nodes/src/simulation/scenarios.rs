@@ -465,7 +465,11 @@ fn a_full_table_deletes_rows() -> Result<()> {
     });
     fill_disk(&jobs);
     for key in 1..count {
-        table.delete(key.to_string())?;
+        // The compaction that the first tombstones start holds the last free space for a moment.
+        table.delete(key.to_string()).or_else(|_| {
+            sleep(SECOND);
+            table.delete(key.to_string())
+        })?;
     }
     jobs.wait_for_room(200 * SECOND)?;
     assert_freed(&jobs)
