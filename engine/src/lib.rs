@@ -32,19 +32,31 @@ pub mod pending;
 pub mod policy;
 pub mod remote;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
-#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
+#[cfg_attr(
+    not(feature = "simulation"),
+    allow(unreachable_pub, dead_code, unused_imports, reason = "the simulation uses more of it")
+)]
 mod removal;
 mod role;
 mod route;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
-#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
+#[cfg_attr(
+    not(feature = "simulation"),
+    allow(unreachable_pub, dead_code, unused_imports, reason = "the simulation uses more of it")
+)]
 mod scheduler;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
-#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
+#[cfg_attr(
+    not(feature = "simulation"),
+    allow(unreachable_pub, dead_code, unused_imports, reason = "the simulation uses more of it")
+)]
 mod segment;
 mod semaphore;
 #[allow(missing_docs, reason = "internal, although the sweeper and the tests reach parts of it")]
-#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, dead_code, reason = "the simulation uses more of it"))]
+#[cfg_attr(
+    not(feature = "simulation"),
+    allow(unreachable_pub, dead_code, unused_imports, reason = "the simulation uses more of it")
+)]
 mod shard;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]

@@ -9,6 +9,7 @@ use strandline_disk::{DiskError, Position};
 
 /// An active segment whose file descriptor was closed. For reads it is listed as the last closed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "the simulation uses it"))]
 pub struct IdleSegment {
     pub seq: Seq,
     /// The position after its last batch, including empty marker batches.

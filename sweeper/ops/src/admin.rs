@@ -2,7 +2,7 @@
 //!
 //! In addition to the API routes it serves `POST /ask`, which takes an
 //! [`AdminRequest`](crate::request::AdminRequest) as JSON. The response is 200 with the result of
-//! [`AdminService::reply`](crate::service::AdminService::answer), or an error status with a
+//! the [`AdminService`](crate::service::AdminService), or an error status with a
 //! [`Refusal`](crate::wire::Refusal). Anyone who can open the socket (mode 0600) is an administrator.
 
 use std::os::fd::AsRawFd;

@@ -1,6 +1,6 @@
 //! Administration for a Strandline store: the `strandline` CLI, the HTTP API and the dashboard.
 //!
-//! Every interface builds an [`request::AdminRequest`] and executes it with [`service::AdminService::reply`].
+//! Every interface builds an [`request::AdminRequest`] and executes it with a [`service::AdminService`].
 //! Response types are in [`wire`].
 #![forbid(unsafe_code)]
 
