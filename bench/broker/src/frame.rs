@@ -75,7 +75,7 @@ impl Frame {
         self.respond_in(response, self.version)
     }
 
-    /// Like [`Frame::reply`], in the given API version.
+    /// Like [`Frame::respond`], in the given API version.
     #[must_use]
     pub fn respond_in<T: Encodable>(&self, response: &T, version: i16) -> Option<BytesMut> {
         let mut frame = self.begin(response.compute_size(version).ok()?);

@@ -36,21 +36,7 @@ pub(super) fn dispatch(
     run: impl Fn(&Globals) -> Result<Exit, OpsError>,
 ) -> Result<Exit, OpsError> {
     use Command::*;
-    if matches!(command, Backup(_) | Verify(_))
-        && !globals.this_drive
-        && let Ok(Target::Detached(mut error)) = Target::resolve(globals)
-    {
-        error.message += ". To cover only the drive at --root, add --this-drive";
-        return Err(error);
-    }
-    let is_per_drive = matches!(
-        command,
-        Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) | Snapshot(SnapshotCommand::Take { .. })
-    );
-    let is_extended = is_per_drive
-        && !globals.this_drive
-        && matches!(Target::resolve(globals)?, Target::Drive { .. } | Target::Node(_));
-    let globals = &Globals { all_drives: globals.all_drives || is_extended, ..globals.clone() };
+    let globals = &with_scope(globals, command)?;
     match command {
         // These need no store, or find its drives themselves.
         Config(_) | Completions(_) | Man(_) | Serve(_) | Restore(_) | Backup(_) | Audit(_) | Key(_) => run(globals),
@@ -100,6 +86,26 @@ pub(super) fn dispatch(
             Ok(exit)
         }
     }
+}
+
+/// Extends a command to all drives where that is the default. Fails if it would silently cover only a part of the node.
+fn with_scope(globals: &Globals, command: &Command) -> Result<Globals, OpsError> {
+    use Command::*;
+    if matches!(command, Backup(_) | Verify(_))
+        && !globals.this_drive
+        && let Ok(Target::Detached(mut error)) = Target::resolve(globals)
+    {
+        error.message += ". To cover only the drive at --root, add --this-drive";
+        return Err(error);
+    }
+    let is_per_drive = matches!(
+        command,
+        Backup(_) | MoveBucket | Orphans(OrphansCommand::Confirm(_)) | Snapshot(SnapshotCommand::Take { .. })
+    );
+    let is_extended = is_per_drive
+        && !globals.this_drive
+        && matches!(Target::resolve(globals)?, Target::Drive { .. } | Target::Node(_));
+    Ok(Globals { all_drives: globals.all_drives || is_extended, ..globals.clone() })
 }
 
 /// Runs a command that is about the files of one store.
