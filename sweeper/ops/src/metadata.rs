@@ -79,6 +79,11 @@ pub(crate) fn is_about_journal(line: &str) -> bool {
     line.contains(&format!("{JOURNAL_DIRECTORY}/"))
 }
 
+/// The missing and damaged journals of a store.
+pub(crate) fn journal_damage(root: &Path) -> Result<Vec<String>, ViewError> {
+    Ok(View::open(root)?.read()?.damage.into_iter().filter(|line| is_about_journal(line)).collect())
+}
+
 /// Whether an error from [`read`] means corruption, as opposed to missing permissions or resources.
 pub(crate) fn is_damage(error: &ViewError) -> bool {
     match error {

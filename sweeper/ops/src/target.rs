@@ -7,7 +7,7 @@ use crate::error::{Exit, OpsError};
 use crate::store_handle::check_store;
 use std::path::{Path, PathBuf};
 use strandline::layout::SNAPSHOT_FILE;
-use strandline_sweeper::node::Discovery;
+use strandline_sweeper::node::{Discovery, NodeError};
 
 pub(crate) enum Target {
     /// A node with one drive.
@@ -113,7 +113,7 @@ impl Target {
                     );
                     return Err(OpsError::new(Exit::Usage, "no_store", message));
                 }
-                return Ok(Target::of_store(root.clone()));
+                return Ok(Target::of_store(globals, root.clone()));
             }
             if root.join(SNAPSHOT_FILE).exists() {
                 return Ok(Target::Backup(root.clone()));
@@ -140,8 +140,8 @@ impl Target {
         Ok(target)
     }
 
-    fn of_store(root: PathBuf) -> Target {
-        let node = match Discovery::of(&root) {
+    fn of_store(globals: &Globals, root: PathBuf) -> Target {
+        let node = match discover(globals, &root) {
             Ok(Some(node)) => node,
             Ok(None) => return Target::Store(root),
             Err(error) => return Target::Detached(error.into()),
@@ -214,6 +214,15 @@ pub(crate) fn for_node(globals: &Globals) -> Result<Globals, OpsError> {
     Ok(Target::resolve(globals)?.for_node(globals))
 }
 
+/// The node that `root` is a drive of. The drives of one that was moved are those that the settings list with `root`.
+pub(crate) fn discover(globals: &Globals, root: &Path) -> Result<Option<Discovery>, NodeError> {
+    Discovery::of(root).or_else(|error| {
+        let listed = globals.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
+        let is_listed = listed.iter().any(|drive| Discovery::resolve(drive) == Discovery::resolve(root));
+        if is_listed { Discovery::among(root, &listed) } else { Err(error) }
+    })
+}
+
 pub(crate) fn at(globals: &Globals, root: &Path) -> Globals {
     Globals { root: Some(root.to_owned()), ..globals.clone() }
 }
@@ -245,7 +254,7 @@ pub(crate) fn refuse_unlisted_root(globals: &Globals, drives: &[PathBuf]) -> Res
 fn configured_node(globals: &Globals) -> Option<FoundNode> {
     let settings = globals.settings().ok()?;
     let store = settings.drives().iter().find(|path| check_store(path).is_ok())?;
-    let node = Discovery::of(store).ok().flatten();
+    let node = discover(globals, store).ok().flatten();
     let recorded = node.iter().flat_map(|node| &node.layout.drives).map(|drive| &drive.path);
     if let Some(named) = globals.root.as_deref().map(Discovery::resolve)
         && !settings.drives().iter().chain(recorded).any(|path| Discovery::resolve(path) == named)

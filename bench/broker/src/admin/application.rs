@@ -85,6 +85,7 @@ fn refusal(error: ResponseError) -> OpsError {
     };
     let hint = match error {
         ResponseError::CoordinatorNotAvailable => "; the disk may be full or failing: run `strandline doctor`",
+        ResponseError::CoordinatorLoadInProgress => "; a drive may be offline: run `strandline drive list`",
         ResponseError::PolicyViolation => "; delete an unused group, or raise --groups",
         _ => "",
     };

@@ -100,3 +100,33 @@ fn groups_are_not_listed_without_an_offline_drives_partitions() {
     let _node = host.open(ALL);
     assert_output(host.cli("a", &["group", "list"]), 5, "is offline");
 }
+
+#[test]
+fn commands_name_a_missing_drive_before_they_change_anything() {
+    let host = Host::new();
+    fill(&host.open(ALL), "t", 3, &Policy::default());
+    host.unmount("c");
+    let node = host.open(ALL);
+    for flag in ["--dry-run", "--yes"] {
+        let reset = ["group", "reset", "group", "--topic", "t", "--to", "latest", flag];
+        assert_output(host.cli("a", &reset), 5, "is offline");
+    }
+    assert_eq!(node.committed("group", &node.log("t", 0).expect("listed")).expect("known"), Some(1));
+    assert_output(host.cli("a", &["seal", "t"]), 5, "drive of partition");
+    assert_output(host.cli("a", &["replication", "list"]), 1, "drive 2 is offline");
+}
+
+#[test]
+fn repair_does_not_pass_a_lost_journal_of_one_drive_for_replayed() {
+    let host = Host::new();
+    let node = host.open(&ALL[..2]);
+    fill(&node, "t", 4, &Policy::default());
+    // The copy is what a kill would leave.
+    host.copy("b", "killed");
+    node.close().expect("closed");
+    host.lose("b");
+    host.copy("killed", "b");
+    std::fs::remove_dir_all(host.path("b/journal")).expect("removed");
+    assert_output(host.cli("a", &["repair", "--apply"]), 1, "--accept-journal-loss");
+    assert_output(host.cli("a", &["repair", "--apply", "--accept-journal-loss"]), 0, "are lost");
+}

@@ -84,6 +84,8 @@ struct Plan {
     journal: Vec<String>,
     /// Whether `--apply` opened the store and recovery finished with every journal.
     journal_replayed: bool,
+    /// Whether the store has given up the records that it could not replay.
+    journal_loss_accepted: bool,
     /// Problems with topic keys that remain. Opening the store repairs only a file with one good copy.
     keys: Vec<String>,
     /// Topics whose key `--apply` took from the bucket.
@@ -112,6 +114,7 @@ impl Repair {
         if self.mode.apply && !plan.is_empty() {
             if self.accept_journal_loss && !plan.journal.is_empty() {
                 StoreHandle::accept_journal_loss(globals)?;
+                plan.journal_loss_accepted = true;
             }
             plan.apply(globals, lost_keys.is_some())?;
             plan.keys = key_usage::problems(globals, globals.root()?, &self.topics)?;
@@ -192,7 +195,10 @@ impl Plan {
         if let StoreHandle::Local(service) = &handle {
             self.journal_replayed = !service.store.report().warnings.iter().any(|line| is_about_journal(line));
         }
-        handle.close()
+        handle.close()?;
+        // A node also opens without a drive that has lost its journal.
+        self.journal_replayed &= crate::metadata::journal_damage(globals.root()?)?.is_empty();
+        Ok(())
     }
 }
 
@@ -239,8 +245,13 @@ impl fmt::Display for Plan {
         }
         for damage in &self.journal {
             let outcome = match (self.journal_replayed, self.manifest_rewritten) {
+                (true, _) if self.journal_loss_accepted => {
+                    "the records that it cannot supply are lost, and their offsets are assigned again"
+                }
                 (true, _) => "its valid batches have been replayed",
-                (false, true) => "replay was incomplete, so recent appends may be missing",
+                (false, true) => {
+                    "replay was incomplete, so recent appends may be missing: put the file back, or add --accept-journal-loss"
+                }
                 (false, false) => {
                     "a running store still has its batches in memory; after a crash, only valid ones survive"
                 }

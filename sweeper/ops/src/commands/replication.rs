@@ -7,7 +7,7 @@ use crate::print::{print_json, print_text, titled};
 use crate::request::AdminRequest;
 use crate::store_handle::StoreHandle;
 use crate::text::escaped;
-use strandline_sweeper::node::{ReplicaStatus, ReplicationStatus};
+use strandline_sweeper::node::{DriveInfo, DriveStatus, ReplicaStatus, ReplicationStatus};
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub(crate) enum ReplicationCommand {
@@ -57,17 +57,17 @@ impl ReplicationCommand {
 fn list(globals: &Globals) -> Result<Exit, OpsError> {
     let handle = StoreHandle::open(globals)?;
     let all: Vec<ReplicationStatus> = handle.request(AdminRequest::Replication {})?;
+    let drives: Vec<DriveInfo> = handle.request(AdminRequest::Drives {})?;
     handle.close()?;
     let mut text = titled(["TOPIC", "PARTITION", "ROLE", "EPOCH", "WATERMARK", "END", "REPLICAS"], all.iter().map(row));
     for ReplicationStatus { topic, partition, cause, .. } in &all {
         text.extend(cause.iter().map(|cause| format!("{topic}-r{partition}: {}\n", escaped(cause))));
     }
     if globals.json { print_json(&all) } else { print_text(&text) }?;
-    Ok(if all.iter().any(|status| status.in_conflict || status.stalled || status.damaged) {
-        Exit::Found
-    } else {
-        Exit::Well
-    })
+    let has_trouble = all.iter().any(|status| status.in_conflict || status.stalled || status.damaged);
+    let offline = drives.iter().filter(|drive| drive.status == DriveStatus::Offline);
+    let gaps = offline.map(|drive| format!("drive {} is offline, so its partitions may not be listed", drive.number));
+    Ok(super::scope::report_damage(&Vec::from_iter(gaps), if has_trouble { Exit::Found } else { Exit::Well }))
 }
 
 fn row(status: &ReplicationStatus) -> [String; 7] {

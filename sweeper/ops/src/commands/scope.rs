@@ -3,6 +3,7 @@
 use super::orphans::OrphansCommand;
 use super::snapshot::SnapshotCommand;
 use crate::cli::{Command, Globals};
+use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::{capture, print_json, print_text};
 use crate::service::{self, OnDrive};
@@ -15,7 +16,7 @@ use strandline_sweeper::node::Discovery;
 /// The drive layout (the assignment of partitions to drives) at `--root`. If there is one, the files under `--root` are
 /// only a part of the node.
 pub(super) fn layout(globals: &Globals) -> Option<Discovery> {
-    Discovery::of(globals.root.as_ref()?).ok()?
+    target::discover(globals, globals.root.as_ref()?).ok()?
 }
 
 /// Prints a note if the target is one of several drives.
@@ -42,12 +43,12 @@ pub(super) fn dispatch(
         Config(_) | Completions(_) | Man(_) | Serve(_) | Restore(_) | Backup(_) | Audit(_) | Key(_) => run(globals),
         Ls(_) => {
             note_partial_copy(globals)?;
-            run(&for_listing(globals)?)
+            run_on_files(&for_listing(globals)?, run)
         }
         Policy(_) => run(&for_listing(globals)?),
         Dump(dump) => {
             note_partial_copy(globals)?;
-            run(&for_dump(globals, dump)?)
+            run_on_files(&for_dump(globals, dump)?, run)
         }
         Snapshot(SnapshotCommand::Take { .. }) if globals.all_drives => run(&target::for_node(globals)?),
         Explain(_)
@@ -121,12 +122,32 @@ fn on_each_by_default(globals: &Globals, run: impl Fn(&Globals) -> Result<Exit, 
     }
 }
 
-/// Prints a note if `--all-drives` cannot extend a command to the other drives.
+/// Prints a note if a command that is about the node cannot reach its other drives.
 fn note_partial_copy(globals: &Globals) -> Result<(), OpsError> {
-    if globals.all_drives && matches!(Target::covering(globals)?, Target::NodeBackup(_) | Target::Detached(_)) {
-        eprintln!("In a backup or a copy, this command covers only the drive at --root.");
+    // A server answers for all drives, of which one may hang.
+    let is_served = globals.root.as_deref().is_some_and(|root| Client::find(root).is_some());
+    if is_served || globals.this_drive {
+        return Ok(());
+    }
+    match Target::covering(globals)? {
+        Target::NodeBackup(_) if !globals.all_drives => {}
+        Target::NodeBackup(_) | Target::Detached(_) => {
+            eprintln!("In a backup or a copy, this command covers only the drive at --root.");
+        }
+        _ => {}
     }
     Ok(())
+}
+
+/// Runs a command that shows records. A stopped store may have its latest ones only in a journal, so that is checked.
+fn run_on_files(globals: &Globals, run: impl Fn(&Globals) -> Result<Exit, OpsError>) -> Result<Exit, OpsError> {
+    let exit = run(globals)?;
+    let root = globals.root()?;
+    if Client::find(root).is_some() {
+        return Ok(exit);
+    }
+    let damage = crate::metadata::journal_damage(root)?.into_iter();
+    Ok(report_damage(&Vec::from_iter(damage.map(|line| format!("{line}, so the latest records may be absent"))), exit))
 }
 
 /// [`target::for_node`], for a command that also reads the backup of one drive.

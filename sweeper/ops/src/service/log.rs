@@ -20,10 +20,16 @@ impl AdminService {
         OpsError::new(Exit::Refused, "no_such_log", format!("no log {id}: run `strandline ls` to list topics"))
     }
 
+    /// Fails for a partition whose drive is offline, since not even its offsets are known.
     pub(super) fn log(&self, topic: &str, range: u32) -> Result<strandline::Log, OpsError> {
         let id = AdminService::log_id(topic, range)?;
-        strandline::pending::block_on(self.node().find(&id.topic, id.partition))?
-            .ok_or_else(|| AdminService::no_such_log(&id))
+        let log = strandline::pending::block_on(self.node().find(&id.topic, id.partition))?
+            .ok_or_else(|| AdminService::no_such_log(&id))?;
+        if !log.is_available() {
+            let message = format!("the drive of partition {id} is offline: run `strandline drive list`");
+            return Err(OpsError::new(Exit::Failed, "drive_offline", message));
+        }
+        Ok(log)
     }
 
     pub(super) fn trim(&self, topic: &str, range: Option<u32>, before: u64, actor: &str) -> Result<Done, OpsError> {

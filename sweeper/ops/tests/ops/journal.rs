@@ -131,7 +131,9 @@ fn a_store_that_lost_its_journal_opens_only_once_the_loss_is_accepted() {
     for (cause, damage) in damages {
         let dir = crashed();
         damage(&journals(&dir.root())[0]);
-        for args in [&["verify"][..], &["repair", "--plan"], &["repair", "--apply"], &["seal", "a"]] {
+        for args in
+            [&["verify"][..], &["ls"], &["dump", "a"], &["repair", "--plan"], &["repair", "--apply"], &["seal", "a"]]
+        {
             let output = dir.run(args);
             let text = output.out + &output.err;
             assert!(output.code != 0 && text.contains(cause), "{args:?}: {text}");

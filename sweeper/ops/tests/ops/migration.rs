@@ -191,12 +191,19 @@ fn a_backup_changes_no_file_and_restores_whole() {
 }
 
 #[test]
-fn backup_and_verify_of_a_moved_node_do_not_pass_for_whole() {
+fn backup_and_verify_of_a_moved_node_cover_the_listed_drives_or_fail() {
     let old = Old::new("node-7");
-    for line in [format!("backup {}", old.scratch("backups")), "--json verify".to_owned()] {
-        let output = old.leaves_unchanged(&line, &[3]);
+    let lines = [format!("--json backup {}", old.scratch("backups")), "--json verify".to_owned()];
+    for line in &lines {
+        let output = old.leaves_unchanged(line, &[0]).json();
+        assert_eq!(output["drives"].as_array().map(Vec::len), Some(old.drives.len()), "{line}: {output}");
+    }
+    std::fs::copy(old.scratch("store.toml"), old.scratch("node.toml")).expect("copied");
+    for line in &lines {
+        let output = old.leaves_unchanged(line, &[3]);
         assert!((output.out + &output.err).contains("--this-drive"), "{line}");
     }
+    assert!(old.leaves_unchanged("ls", &[0]).err.contains("only the drive at --root"));
 }
 
 #[test]

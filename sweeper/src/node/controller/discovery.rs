@@ -92,10 +92,15 @@ impl Discovery {
 
     /// `None` unless `root` is one of several drives.
     pub fn of(root: &Path) -> Result<Option<Discovery>> {
+        Discovery::among(root, &[])
+    }
+
+    /// Like [`Discovery::of`], with the directories of the other drives, which may have moved.
+    pub fn among(root: &Path, others: &[PathBuf]) -> Result<Option<Discovery>> {
         if !Discovery::is_drive(root) {
             return Ok(None);
         }
-        Ok(Discovery::from_directories(read_all(&[root.to_owned()]))?.ok())
+        Ok(Discovery::from_directories(read_all(&[&[root.to_owned()], others].concat()))?.ok())
     }
 
     /// The path by which a layout knows a directory.
