@@ -25,7 +25,7 @@ pub mod units;
 
 pub use count::count;
 pub use passes::compaction::{cleaning, compact};
-pub use passes::inputs::policy::{applied, applied_of, in_force, short_roll};
+pub use passes::inputs::policy::{applied, in_force, short_roll};
 pub use passes::inputs::{audit, backups};
 pub use passes::inputs::{clock, last_run, pins, reply};
 #[doc(inline)]

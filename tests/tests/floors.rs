@@ -111,10 +111,11 @@ const COMPONENTS: [(&str, Names, &[Names]); 6] = [
         "sweeper/src",
         &["node"],
         &[
-            &["clock", "members"],
+            &["clock", "markers"],
+            &["members"],
             &["background"],
             &["atomic", "catalog", "error", "layout", "problem", "root"],
-            &["materialized", "rows", "topic"],
+            &["endangering", "materialized", "rows", "topic"],
             &["drive"],
             &["replication"],
             &["controller"],
@@ -308,15 +309,7 @@ fn the_cluster_imports_downward_only_and_decides_without_io() {
 
 #[test]
 fn front_ends_get_logs_and_settings_from_the_node() {
-    let bypasses = [
-        "store.find",
-        "store.log(",
-        "store.log_",
-        "store.topics",
-        "store.inventory",
-        "applied_of",
-        "sweeper::in_force",
-    ];
+    let bypasses = ["store.find", "store.log(", "store.log_", "store.topics", "store.inventory", "sweeper::in_force"];
     for source in ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src"].into_iter().flat_map(sources) {
         let code = source.code().replace("store()", "store");
         // `policy show` also reads the files of a stopped store, which has no node.

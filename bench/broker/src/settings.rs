@@ -283,7 +283,7 @@ pub(crate) fn describe(
             let (value, source) = match effective_value(effective, field) {
                 _ if let Some((ms, source)) = short => (ms.to_string(), source),
                 Some((value, Origin::Policy)) => (value, Source::Topic),
-                Some((value, Origin::UnresolvedBackstop)) => (value, Source::Process),
+                Some((value, Origin::UnresolvedBackstop | Origin::Queue)) => (value, Source::Process),
                 Some((value, Origin::Global)) if global.is_some() => (value, Source::Store),
                 // Retention is off by default, so a limit comes from the environment or the settings file.
                 Some((value, Origin::Global)) if name.starts_with("retention.") && value != "-1" => {

@@ -59,12 +59,15 @@ pub(crate) struct Enforcement {
 }
 
 impl Policies {
-    /// A topic's size limit, unless its policy is undefined or only compacts.
+    /// A topic's size limit, unless its policy is undefined or only compacts. A queue inherits none.
     pub(crate) fn max_bytes(&self, topic: &Topic, defaults: DefaultRetention) -> Option<u64> {
         let own = match self.bindings.get(topic) {
             Some(name) => self.definitions.get(name)?.max_bytes,
             None => Bound::Inherit,
         };
+        if own == Bound::Inherit && self.is_queue(topic) {
+            return None;
+        }
         let bytes = match if own == Bound::Inherit { self.global.max_bytes } else { own } {
             Bound::Inherit => defaults.max_bytes,
             Bound::Off => None,

@@ -18,8 +18,8 @@ pub const DELETION_MARKER: &str = "strandline:deleted:";
 /// its queues.
 pub const LOST_OFFSETS: &str = "strandline:lost-offsets";
 
-/// The name prefix of the policies that store the consumer groups of topics. They configure nothing, so they count
-/// neither as changes to the policies nor towards their limit.
+/// The name prefix of the policies that store the consumer groups of topics, and what else a node knows about them.
+/// They configure nothing, so they count neither as changes to the policies nor towards their limit.
 pub const GROUP_MARKER: &str = "strandline.groups:";
 
 impl PolicyName {

@@ -148,7 +148,8 @@ impl Policies {
         }
     }
 
-    /// A topic's effective cleanup policy. A topic bound to an undefined policy is not compacted.
+    /// A topic's effective cleanup policy. A topic bound to an undefined policy is not compacted, and one whose policy
+    /// makes it a queue does not inherit compaction.
     #[must_use]
     pub fn cleanup(&self, topic: &Topic) -> Cleanup {
         let policy = match self.bindings.get(topic) {
@@ -158,7 +159,9 @@ impl Policies {
                 defined => defined,
             },
         };
-        policy.and_then(|policy| policy.cleanup).or(self.global.cleanup).unwrap_or_default()
+        let is_queue = policy.and_then(Policy::expires_consumed) == Some(true);
+        let inherited = if is_queue { None } else { self.global.cleanup };
+        policy.and_then(|policy| policy.cleanup).or(inherited).unwrap_or_default()
     }
 
     /// The topics that are bound to a policy, in order.

@@ -120,6 +120,7 @@ impl Builder {
         let listener = TcpListener::bind(endpoint).await.with_context(|| format!("cannot listen on {endpoint}"))?;
 
         node.replication().set_copies_min(COPIES_MIN.min(listed.len()));
+        node.replication().set_policies_agreed();
         let names = Vec::from_iter(listed.keys().cloned());
         let identity = unblock(move || {
             let others = names.iter().map(String::as_str).filter(|other| *other != name).collect();

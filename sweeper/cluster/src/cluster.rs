@@ -175,7 +175,8 @@ impl Cluster {
         self.decide(Command::create_topic(name, config)).await
     }
 
-    /// Replaces a topic's policy.
+    /// Replaces a topic's policy. It is refused if it omits a field whose default would endanger the topic's records,
+    /// such as the `cleanup` of a compacted topic.
     pub async fn set_policy(&self, topic: &str, policy: &Policy) -> Result<(), Error> {
         self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Policy(policy.clone()))).await
     }

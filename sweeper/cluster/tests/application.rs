@@ -197,6 +197,7 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
 
     let compacted = TopicConfig::new(1).with_policy(Policy::default().with_cleanup(Cleanup::Compact));
     a.create_topic("owners", &compacted).await.expect("created");
+    assert_eq!(kind(b.set_policy("owners", &hour).await), Some(ErrorKind::Invalid), "it omits the cleanup");
     let leader = members.leader("owners").await;
     let table = members.all[leader].table("owners").await.expect("opened");
     table.put_async("key", "value").await.expect("acknowledged");

@@ -3,6 +3,7 @@
 use crate::topics::topic_of;
 use crate::{Result, Strandline};
 use strandline::{Fields, Policy, PolicyError};
+use strandline_sweeper::node::Consent;
 
 /// Names this library in the audit log.
 pub(crate) const ACTOR: &str = "application";
@@ -11,9 +12,9 @@ impl Strandline {
     /// Durably replaces the retention and compaction of an existing topic, as the policy `topic:NAME`. A new topic gets
     /// its policy from [`Strandline::create_topic`].
     ///
-    /// Fields that `policy` leaves unset return to the store's defaults. So a policy without `cleanup` ends the topic's
-    /// compaction unless it is open as a table, and one without [`with_expires_consumed`](Policy::with_expires_consumed)
-    /// ends a queue. [`Strandline::update_policy`] changes single fields.
+    /// Fields that `policy` leaves unset return to the store's defaults, but an open table stays compacted. The call is
+    /// refused if such a default would endanger the topic's records: a tighter limit, or the end of its compaction or
+    /// of a queue. [`Strandline::update_policy`] changes single fields.
     ///
     /// ```
     /// # use strandline_embed::{Policy, Strandline};
@@ -28,15 +29,33 @@ impl Strandline {
     ///
     /// # Errors
     ///
-    /// Fails if the topic does not exist, and with [`Invalid`](crate::ErrorKind::Invalid) for an invalid field.
+    /// Fails if the topic does not exist, and with [`Invalid`](crate::ErrorKind::Invalid) for an invalid field, or for
+    /// an omitted one that endangers records. Set that field, or call [`Strandline::force_policy`].
     pub fn set_policy(&self, topic: &str, policy: &Policy) -> Result<()> {
-        Ok(self.node()?.set_policy(&topic_of(topic)?, policy.into(), ACTOR)?)
+        Ok(self.node()?.set_policy(&topic_of(topic)?, policy.into(), Consent::NamedFields, ACTOR)?)
     }
 
     /// The non-blocking form of [`Strandline::set_policy`].
     pub async fn set_policy_async(&self, topic: &str, policy: &Policy) -> Result<()> {
         let (topic, policy) = (topic.to_owned(), policy.clone());
         self.unblock(move |handle| handle.set_policy(&topic, &policy)).await
+    }
+
+    /// Like [`Strandline::set_policy`], even if **the store's defaults then delete records** that the topic keeps now.
+    /// [`Strandline::preview_policy`] shows how many.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic does not exist, and with [`Invalid`](crate::ErrorKind::Invalid) for an invalid field.
+    pub fn force_policy(&self, topic: &str, policy: &Policy) -> Result<()> {
+        Ok(self.node()?.set_policy(&topic_of(topic)?, policy.into(), Consent::Everything, ACTOR)?)
+    }
+
+    /// The non-blocking form of [`Strandline::force_policy`].
+    pub async fn force_policy_async(&self, topic: &str, policy: &Policy) -> Result<()> {
+        let topic = topic.to_owned();
+        let policy = policy.clone();
+        self.unblock(move |handle| handle.force_policy(&topic, &policy)).await
     }
 
     /// Durably changes some fields of a topic's policy, and keeps the others. A topic that shares a named policy gets a
@@ -65,7 +84,7 @@ impl Strandline {
                 is_stored = current == Fields::from(old);
                 if is_stored { new } else { current }
             };
-            self.node()?.update_policy(&topic_of(topic)?, replace, ACTOR)?;
+            self.node()?.update_policy(&topic_of(topic)?, replace, Consent::NamedFields, ACTOR)?;
         }
         Ok(())
     }

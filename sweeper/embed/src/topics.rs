@@ -75,8 +75,11 @@ impl Strandline {
     }
 
     /// Opens partitions `0..partitions` of a topic, durably creating any that are missing. The policy applies from the
-    /// first record on. A topic that has a policy already keeps it, so a program can call this at every start; use
-    /// [`Strandline::set_policy`] to change it.
+    /// first record on. A program can call this at every start.
+    ///
+    /// An existing topic keeps its policy, apart from the limits that differ from the last call's. One that keeps more
+    /// is applied. One that would delete more is reported as the problem `policy_not_applied`, and needs
+    /// [`Strandline::update_policy`].
     ///
     /// After an error, a cancellation or a crash, a new topic is whole or absent. Concurrent calls share their commits.
     ///

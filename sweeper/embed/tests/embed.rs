@@ -114,7 +114,7 @@ fn the_high_watermark_bounds_compaction_and_retention_and_a_replica_copies_the_r
         block_on(replica.engine().replicate(&update))?;
     }
     assert_eq!((offsets(&replica, 0), replica.engine().latest()), (vec![0, 2], Offset(5)));
-    store.set_policy("t", &Policy { max_bytes: Bound::Is(0), ..Policy::default() })?;
+    store.set_policy("t", &Policy::default().with_max_bytes(0).with_cleanup(Cleanup::Delete))?;
     sweep_until(&store, || log.offsets().start == 3);
     let explained = store.with(|_, sweeper| sweeper.explain_log(log.engine().id()))??.expect("a log");
     assert!(explained.segments.iter().any(|segment| segment.to_string().contains("high watermark")), "{explained:?}");

@@ -33,11 +33,17 @@ pub enum AdminRequest {
         name: String,
         /// Field values: exact numbers, or `null` for off. Duplicate fields are rejected.
         fields: Fields,
+        /// Makes the change even if a value that topics would inherit endangers their records.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Replaces all global values, which policies inherit from: `Done`.
     SetGlobal {
         /// Field values: exact numbers, or `null` for off. Duplicate fields are rejected.
         fields: Fields,
+        /// Makes the change even if a value that topics would inherit endangers their records.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Deletes a policy: `Done`.
     DeletePolicy {
@@ -52,7 +58,7 @@ pub enum AdminRequest {
         topic: String,
         /// Policy name.
         policy: String,
-        /// Do it even if that ends the topic's compaction.
+        /// Makes the change even if a value that the topic would inherit endangers its records.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
@@ -60,7 +66,7 @@ pub enum AdminRequest {
     UnbindPolicy {
         /// Topic name.
         topic: String,
-        /// Do it even if that ends the topic's compaction.
+        /// Makes the change even if a value that the topic would inherit endangers its records.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
@@ -161,6 +167,9 @@ pub enum AdminRequest {
         set: Fields,
         /// The fields that follow the global value again.
         inherit: Vec<String>,
+        /// Makes the change even if a value that topics would inherit endangers their records.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Deletes a consumer group with its offsets: `Done`.
     DeleteGroup {

@@ -67,8 +67,8 @@ pub enum Reason {
     BadGroup,
     /// There are too many topics or groups.
     Limit,
-    /// The change would end a topic's compaction.
-    EndsCompaction,
+    /// A value that a topic would newly inherit endangers its records, and the caller has not confirmed that.
+    UnconfirmedPolicy,
     /// A drive that the request needs is offline. It can be repeated. A change that the failure has interrupted may
     /// still take effect.
     DriveOffline,
@@ -105,7 +105,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::NotATable, _) => "not_a_table",
             NodeError::Refused(Reason::BadGroup, _) => "bad_group",
             NodeError::Refused(Reason::Limit, _) => "limit_reached",
-            NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
+            NodeError::Refused(Reason::UnconfirmedPolicy, _) => "unconfirmed_policy",
             NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
             NodeError::Refused(Reason::BadDrive, _) => "drive_refused",
             NodeError::Refused(Reason::NotLeader, _) => "not_leader",

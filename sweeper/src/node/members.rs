@@ -1,12 +1,10 @@
 //! The consumer groups that belong to a topic, its *members*.
 //!
-//! Each member is a marker policy, so it reaches the drives, backups and the bucket with the topic's own policy. A queue
-//! also has a *roster* marker. While that exists, a group becomes a member before its first commit is acknowledged.
+//! Each member is a [marker](super::markers). A queue also has a *roster* marker. While that exists, a group becomes a
+//! member before its first commit is acknowledged.
 
-use crate::topic_text;
-use siphasher::sip128::SipHasher24;
+use super::markers::{self, hash, marker_of, put_text, text, topic_of, with_prefix};
 use std::collections::BTreeMap;
-use std::ops::Bound::{Included, Unbounded};
 use strandline::format::manifest::PolicyEdit;
 use strandline::policy::{GROUP_MARKER, HOST_VALUE_BYTES_MAX};
 use strandline::{Log, Policies, Policy, PolicyName, Topic};
@@ -89,10 +87,6 @@ impl Roster {
     }
 }
 
-fn hash(bytes: &[u8]) -> String {
-    format!("{:032x}", SipHasher24::new().hash(bytes).as_u128())
-}
-
 fn roster_name(topic: &Topic) -> String {
     format!("{GROUP_MARKER}{}", hash(topic.as_bytes()))
 }
@@ -105,40 +99,14 @@ fn is_roster(name: &PolicyName) -> bool {
     !name.as_str()[GROUP_MARKER.len()..].contains(':')
 }
 
-fn marker_of(topic: &Topic) -> Policy {
-    let mut policy = Policy::default();
-    put_text(&mut policy, "topic", &topic_text::show(topic));
-    policy
-}
-
 fn put_flag(policy: &mut Policy, field: &str, is_set: bool) {
     if is_set {
         policy.host.insert(field.to_owned(), None);
     }
 }
 
-/// Splits a text over the fields `field.0`, `field.1` and so on.
-fn put_text(policy: &mut Policy, field: &str, mut text: &str) {
-    let mut index = 0;
-    while !text.is_empty() {
-        let (part, rest) = text.split_at(text.floor_char_boundary(HOST_VALUE_BYTES_MAX));
-        policy.host.insert(format!("{field}.{index}"), Some(part.to_owned()));
-        text = rest;
-        index += 1;
-    }
-}
-
-fn text(policy: &Policy, field: &str) -> String {
-    (0..).map_while(|index| policy.host.get(&format!("{field}.{index}"))?.as_deref()).collect()
-}
-
-fn markers(policies: &Policies, prefix: String) -> impl Iterator<Item = (&PolicyName, &Policy)> {
-    let later = policies.definitions.range::<str, _>((Included(prefix.as_str()), Unbounded));
-    later.take_while(move |(name, _)| name.as_str().starts_with(&prefix))
-}
-
 fn all_markers(policies: &Policies) -> impl Iterator<Item = (&PolicyName, &Policy)> {
-    markers(policies, GROUP_MARKER.to_owned())
+    with_prefix(policies, GROUP_MARKER.to_owned()).take_while(|(name, _)| !markers::is_note(name))
 }
 
 /// Whether a commit makes its group a member of the topic.
@@ -163,18 +131,13 @@ pub(super) fn contains(policies: &Policies, topic: &Topic, group: &str) -> bool 
 
 /// The names of a topic's members.
 pub(super) fn of(policies: &Policies, topic: &Topic) -> impl Iterator<Item = String> {
-    markers(policies, roster_name(topic) + ":").map(|(_, marker)| text(marker, "group"))
+    with_prefix(policies, roster_name(topic) + ":").map(|(_, marker)| text(marker, "group"))
 }
 
 /// The names of a topic's declared members.
 pub(super) fn declared(policies: &Policies, topic: &Topic) -> impl Iterator<Item = String> {
-    let all = markers(policies, roster_name(topic) + ":");
+    let all = with_prefix(policies, roster_name(topic) + ":");
     all.filter(|(_, marker)| marker.host.contains_key("declared")).map(|(_, marker)| text(marker, "group"))
-}
-
-/// The topic that a marker is about.
-pub(super) fn topic_of(marker: &Policy) -> Option<Topic> {
-    topic_text::read(&text(marker, "topic")).ok()
 }
 
 /// The topics that a group is a member of.
@@ -200,20 +163,33 @@ pub(super) fn removal(policies: &Policies, topic: &Topic, group: &str) -> Option
     contains(policies, topic, group).then(|| PolicyEdit::Deleted { name: member_name(topic, group) })
 }
 
-/// The edits that remove a topic's roster, and then its members.
+/// A topic's roster, then its members, and then its notes.
+fn markers_of(policies: &Policies, topic: &Topic) -> impl Iterator<Item = (PolicyName, Policy)> {
+    let members = with_prefix(policies, roster_name(topic)).map(|(name, marker)| (name.clone(), marker.clone()));
+    members.chain(markers::notes(policies, topic))
+}
+
+/// The edits that remove all markers of a topic.
 pub(super) fn removal_of_all(policies: &Policies, topic: &Topic) -> Vec<PolicyEdit> {
-    markers(policies, roster_name(topic)).map(|(name, _)| PolicyEdit::Deleted { name: name.clone() }).collect()
+    markers_of(policies, topic).map(|(name, _)| PolicyEdit::Deleted { name }).collect()
 }
 
-/// The edits that give another store a topic's members.
+/// The edits that give another store a topic's markers.
 pub(super) fn copy(policies: &Policies, topic: &Topic) -> Vec<PolicyEdit> {
-    let own = markers(policies, roster_name(topic));
-    own.map(|(name, marker)| PolicyEdit::Defined { name: name.clone(), policy: marker.clone() }).collect()
+    markers_of(policies, topic).map(|(name, policy)| PolicyEdit::Defined { name, policy }).collect()
 }
 
-/// The edits that give a new topic just these members. Deleting its predecessor without the node leaves others.
-pub(super) fn for_new_topic(policies: &Policies, topic: &Topic, groups: &[String]) -> Vec<PolicyEdit> {
+/// The edits that give a new topic just its own markers. Deleting its predecessor without the node leaves others.
+pub(super) fn for_new_topic(
+    policies: &Policies,
+    topic: &Topic,
+    groups: &[String],
+    declared: Option<&Policy>,
+) -> Vec<PolicyEdit> {
     let mut edits = removal_of_all(policies, topic);
+    if let Some(limits) = declared.filter(|limits| **limits != Policy::default()) {
+        edits.push(markers::declare(topic, limits));
+    }
     for group in groups {
         edits.push(Member::joining([], true).define(topic, group));
     }

@@ -3,7 +3,7 @@
 use super::error::{NodeError, Reason, Result};
 use crate::topic_text::show;
 use strandline::audit::{self, AuditRecord};
-use strandline::{Audited, Fields, Log, LogId, RangeNumber, Store, Topic};
+use strandline::{Audited, Fields, Log, LogId, Policy, RangeNumber, Store, Topic};
 
 /// Names the node in the audit log, for what it does by itself.
 pub(super) const ACTOR: &str = "node";
@@ -88,10 +88,16 @@ pub(super) struct NewTopic<'a> {
     pub policy: &'a NewPolicy,
     /// Its members, if nothing of it exists.
     pub groups: &'a [String],
+    /// The limits that the application passes at every start, if it is the caller.
+    pub declared: Option<&'a Policy>,
     pub actor: &'a str,
 }
 
-impl NewTopic<'_> {
+impl<'a> NewTopic<'a> {
+    pub(crate) fn new(topic: &'a Topic, partitions: u32, policy: &'a NewPolicy, actor: &'a str) -> NewTopic<'a> {
+        NewTopic { topic, partitions, existing: &[], policy, groups: &[], declared: None, actor }
+    }
+
     pub(crate) fn logs(&self) -> impl Iterator<Item = LogId> {
         (0..self.partitions)
             .filter_map(RangeNumber::new)

@@ -43,6 +43,7 @@ fn store(store: &strandline_embed::Strandline, log: &strandline_embed::Log) {
     let _ = Strandline::budget_status;
     let _ = Strandline::open_reports;
     let _ = Strandline::set_policy;
+    let _ = Strandline::force_policy;
     let _ = Strandline::policy;
     let _ = Strandline::create_queue;
     let _ = Strandline::become_leader_of;

@@ -19,6 +19,11 @@ fn bad_frame(error: &impl ToString) -> OpsError {
     OpsError::new(Exit::Usage, "bad_frame", error.to_string())
 }
 
+/// The optional last byte of a policy change.
+fn force(body: &mut Reader<'_>) -> Result<bool, BadFrame> {
+    Ok(!body.0.is_empty() && body.u8()? != 0)
+}
+
 /// Decodes an admin request from its key and body.
 ///
 /// # Errors
@@ -26,12 +31,12 @@ fn bad_frame(error: &impl ToString) -> OpsError {
 pub fn decode_request(key: u16, body: &[u8]) -> Result<AdminRequest, BadFrame> {
     let mut body = Reader(body);
     let request = match key {
-        DEFINE => AdminRequest::DefinePolicy { name: body.text()?, fields: body.fields()? },
+        DEFINE => AdminRequest::DefinePolicy { name: body.text()?, fields: body.fields()?, force: force(&mut body)? },
         DELETE => AdminRequest::DeletePolicy { name: body.text()?, force: body.u8()? != 0 },
         LIST => AdminRequest::Policies {},
         BIND => match (body.text()?, body.optional()?) {
-            (topic, Some(policy)) => AdminRequest::BindPolicy { topic, policy, force: false },
-            (topic, None) => AdminRequest::UnbindPolicy { topic, force: false },
+            (topic, Some(policy)) => AdminRequest::BindPolicy { topic, policy, force: force(&mut body)? },
+            (topic, None) => AdminRequest::UnbindPolicy { topic, force: force(&mut body)? },
         },
         GET => AdminRequest::TopicPolicy { topic: body.text()? },
         _ => return Err(BadFrame),

@@ -18,9 +18,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline::Fields;
 use strandline::policy::FieldValue;
-use strandline_sweeper::node::{NewPolicy, own_policy};
+use strandline::{Fields, PolicyChange};
+use strandline_sweeper::node::{Consent, NewPolicy, own_policy};
 
 /// The requested changes to one resource.
 struct ResourceChanges {
@@ -138,9 +138,9 @@ fn alter_one(broker: &Broker, requested: &ResourceChanges, validate_only: bool, 
     let changes = changes.iter().map(|(name, change)| (&**name, change.clone()));
     let fields = apply_changes(broker, changes, (before, &current_cleanup), (&own, actor), validate_only)?;
     if validate_only {
-        return Ok(());
+        return broker.node.check_own_policy(&topic, &fields).map_err(errors::of_node);
     }
-    broker.node.set_policy(&topic, fields, actor).map_err(errors::of_node)
+    broker.node.set_policy(&topic, fields, Consent::NamedFields, actor).map_err(errors::of_node)
 }
 
 /// Changes the global policy values that the request names. Even AlterConfigs leaves the others, since they may keep
@@ -167,7 +167,8 @@ fn alter_global(broker: &Broker, requested: &ResourceChanges, validate_only: boo
         fields = inert_configs::changed(&fields, config, None);
     }
     if validate_only {
-        policies.check(&fields).map_err(Into::into)
+        policies.check(&fields).map_err(|error| errors::of_node(error.into()))?;
+        broker.node.check_policy_change(&PolicyChange::SetGlobal { fields })
     } else {
         broker.node.set_global_policy(fields, actor)
     }

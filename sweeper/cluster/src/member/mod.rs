@@ -22,7 +22,7 @@ mod topics;
 
 use crate::address::Address;
 use crate::error::unavailable;
-use crate::metadata::{Command, Metadata, gate};
+use crate::metadata::{Command, Metadata, TopicChange, gate};
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use crate::rules::Flaw;
@@ -175,6 +175,11 @@ impl Member {
         let node = self.store.node()?;
         if let Some(policy) = command.policy() {
             node.store().policies().check(&Fields::from(policy))?;
+        }
+        if let Command::ChangeTopic(name, TopicChange::Policy(policy)) = command
+            && let Some(topic) = self.current_metadata().await?.topics.get(name)
+        {
+            topics::check_replacement(name, topic, policy)?;
         }
         if let Some(novelty) = gate::novelty(command, &node.store().config().host_fields)
             && !self.metadata().is_upgraded()

@@ -1,12 +1,15 @@
 //! Makes the store's topics, policies and groups those of the metadata.
 
 use super::Member;
+use crate::error::invalid;
 use crate::metadata::{Metadata, Topic, parse_stored_name, stored_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::policy::Policies;
+use strandline::{PolicyName, TopicPolicy};
 use strandline_embed::{Bound, Cleanup, Log, Policy, Result, RetentionRules, Table};
+use strandline_sweeper::node::endangering_field;
 use tokio::time::timeout;
 
 const RECEIPTS_SUFFIX: &str = ".producers";
@@ -70,6 +73,24 @@ fn stored_policy(topic: &Topic, is_held: bool) -> Policy {
     policy
 }
 
+/// Refuses a policy that endangers a topic's records by a field that it omits.
+pub(super) fn check_replacement(name: &str, topic: &Topic, policy: &Policy) -> Result<()> {
+    let id = strandline::Topic::new(name).map_err(|error| invalid(error.to_string()))?;
+    let with_policy = |policy: &Policy| TopicPolicy {
+        topic: id.clone(),
+        policy: PolicyName::new(name).ok(),
+        undefined: false,
+        fields: stored_policy(&Topic { policy: policy.clone(), ..topic.clone() }, false),
+        global: Policy::default(),
+    };
+    match endangering_field(&with_policy(&topic.policy), &with_policy(policy), policy, Default::default()) {
+        Some(field) => Err(invalid(format!(
+            "the policy omits {field}, whose default would endanger the records of topic {name}: set that field"
+        ))),
+        None => Ok(()),
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Topics {
     /// What the store was given, by topic ID.
@@ -118,7 +139,7 @@ impl Topics {
         // An existing queue has to be one before its groups are declared.
         let is_known = self.given.contains_key(&topic.id) || store.existing_log_async(name, 0).await.is_ok();
         if is_known && store.policy_async(name).await? != policy {
-            store.set_policy_async(name, &policy).await?;
+            store.force_policy_async(name, &policy).await?;
         }
         if self.given.get(&topic.id).is_none_or(|(given, _)| *given != topic) {
             let groups = Vec::from_iter(topic.groups.iter().map(String::as_str));

@@ -123,7 +123,7 @@ fn each_reason_has_one_kind() {
         (Reason::NotATable, ErrorKind::Invalid),
         (Reason::BadGroup, ErrorKind::Invalid),
         (Reason::Limit, ErrorKind::Limit),
-        (Reason::EndsCompaction, ErrorKind::Invalid),
+        (Reason::UnconfirmedPolicy, ErrorKind::Invalid),
         (Reason::DriveOffline, ErrorKind::Unavailable),
         (Reason::BadDrive, ErrorKind::Invalid),
         (Reason::NotLeader, ErrorKind::NotLeader),

@@ -10,6 +10,7 @@ mod program;
 
 mod adapters;
 mod atomic;
+mod chosen_limits;
 mod consumer;
 mod drive_rules;
 mod drives;

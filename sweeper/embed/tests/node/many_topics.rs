@@ -64,7 +64,7 @@ fn concurrent_topic_changes_share_commits_and_keep_their_own_outcomes() {
         assert_eq!(created, Vec::from_iter((0..206).map(|index| index <= 200)), "the limit holds");
         drop(invalid);
         assert_eq!(node.stored_policies().bindings.len(), 200);
-        assert_eq!(node.stored_policies().definitions.len(), 200);
+        assert_eq!(node.stored_policies().definitions.len(), 400, "each has its policy and its declaration");
 
         let queued = Vec::from_iter(topics.iter().map(|topic| node.queue_deletion(topic, "test")));
         assert_eq!(node.delete_queued(&queued[0]).expect("deleted").done.partitions, 2);

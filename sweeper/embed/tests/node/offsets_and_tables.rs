@@ -142,7 +142,7 @@ fn offsets_cannot_be_trimmed_and_any_group_can_be_deleted() {
 fn binding_a_policy_that_ends_compaction_needs_force() {
     let dir = StoreDir::new();
     let store = open(&dir);
-    store.table("table").expect("a table");
+    store.table("table").expect("a table").put("key", "value").expect("stored");
     dir.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
     for args in [&["policy", "bind", "table", "short"][..], &["policy", "unbind", "table"]] {
         let output = dir.run(args);
@@ -160,7 +160,7 @@ fn binding_a_policy_that_ends_compaction_needs_force() {
 #[test]
 fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreated() {
     use strandline::{Bound, Config, Topic};
-    use strandline_sweeper::node::{NewPolicy, Node};
+    use strandline_sweeper::node::{Consent, NewPolicy, Node};
     let dir = StoreDir::new();
     let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(dir.root()) }).expect("a node");
     let [a, b] = ["a", "b"].map(|name| Topic::new(name).expect("a name"));
@@ -173,7 +173,13 @@ fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreat
     assert_ne!(id, first.get(&b).expect("an entry").id);
 
     node.add_partitions(&a, 3, "test").expect("added");
-    node.set_policy(&a, (&Policy { max_age_ms: Bound::Is(120_000), ..Policy::default() }).into(), "test").expect("set");
+    node.set_policy(
+        &a,
+        (&Policy { max_age_ms: Bound::Is(120_000), ..Policy::default() }).into(),
+        Consent::NamedFields,
+        "test",
+    )
+    .expect("set");
     assert!(!first.is_current(&node));
     let second = node.catalog().expect("a catalog");
     let entry = second.get(&a).expect("an entry");

@@ -4,7 +4,6 @@ use crate::common::until;
 use crate::host::{ALL, Host, has_problem, is_online};
 use crate::queues::{fill, queue, starts};
 use crate::replication::{assign, catch_up, exchange, poll, replicating};
-use std::time::Duration;
 use strandline::pending::block_on;
 use strandline_embed::{Cleanup, ErrorKind, Log, Policy, Strandline};
 
@@ -258,12 +257,10 @@ fn a_group_that_has_only_registered_has_a_lag() {
 }
 
 #[test]
-fn an_inherited_limit_is_a_problem_and_what_it_deletes_unread_is_counted() {
+fn what_a_limit_deletes_unread_is_counted() {
     let host = Host::new();
-    let builder = Strandline::builder(host.path("a")).config_file(host.path("config.toml"));
-    let node = builder.retention_bytes(100_000).open().expect("opened");
-    let logs = create(&node, 1, &["workers"]);
-    assert!(has_problem(&node, "queue_limited"));
+    let node = host.open(&["a"]);
+    let logs = node.create_queue("t", 1, &Policy::default().with_max_bytes(100_000), &["workers"]).expect("created");
     for _ in 0..30 {
         logs[0].append([0; 10_000]).expect("stored");
     }
@@ -272,10 +269,6 @@ fn an_inherited_limit_is_a_problem_and_what_it_deletes_unread_is_counted() {
     assert!(lost > 0 && has_problem(&node, "consumers"));
     let metrics = node.metrics().expect("open");
     assert!(metrics.contains(&format!("strandline_consumer_expired_offsets_total {lost}\n")), "{metrics}");
-    node.update_policy("t", |policy| policy.without_max_bytes().without_backlog_max_bytes()).expect("set");
-    assert!(!has_problem(&node, "queue_limited"));
-    node.set_policy("t", &queue().with_max_age(Duration::from_secs(60)).with_max_bytes(1 << 30)).expect("set");
-    assert!(!has_problem(&node, "queue_limited"), "its own limits are intended");
 }
 
 #[test]

@@ -300,7 +300,7 @@ fn a_queue_is_shown_as_one_and_its_idle_groups_do_not_expire() {
         let node = strandline_sweeper::node::Node::open(options).expect("opened");
         assert!(node.holds_queue("idle"));
         let delete = strandline::PolicyChange::Delete { name: "topic:t".to_owned(), forced: true };
-        node.change_policy(delete, "test").expect("deleted");
+        node.change_policy(delete, strandline_sweeper::node::Consent::NamedFields, "test").expect("deleted");
         assert!(node.holds_queue("idle"), "an undefined policy may be that of a queue");
     }
 }

@@ -127,7 +127,7 @@ fn an_offline_pass_leaves_the_queues_of_a_kafka_broker_alone() {
         host.succeed("a", &["policy", "bind", "t", "queue"]);
         let text = host.succeed("a", &["sweep", "--once", "--all-drives"]);
         assert!(text.contains("the stopped Kafka broker"), "{text}");
-        host.succeed("a", &["policy", "unbind", "t"]);
+        host.succeed("a", &["policy", "unbind", "t", "--force"]);
         assert_eq!(host.open(drives).log("t", 0).expect("opened").offsets(), 0..6);
     }
 }

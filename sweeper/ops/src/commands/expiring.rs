@@ -7,9 +7,12 @@ use crate::topic_text::show;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
-use strandline::Fields;
-use strandline::policy::RETENTION_HOLD;
+use strandline::manifest::state::State;
+use strandline::policy::{DefaultRetention, RETENTION_HOLD};
+use strandline::{Fields, Policy, TopicPolicy};
 use strandline_sweeper::decide::Fate;
+use strandline_sweeper::node::endangering_field;
+use strandline_sweeper::node::layout::hold_of_everything;
 
 /// Data that expires within this time of the restore counts too.
 const HORIZON_MS: u64 = 3_600_000;
@@ -26,6 +29,8 @@ pub(super) struct Expiring {
     /// What is due to expire in each topic, unless retention is on hold.
     expiring: BTreeMap<String, Due>,
     retention_held: bool,
+    /// The topics whose policies have kept more since the source was taken, each with the field.
+    outdated_policies: BTreeMap<String, &'static str>,
     /// The age of the oldest segment, if the application may have limits that are unknown here.
     #[serde(skip)]
     unchecked_age_ms: Option<u64>,
@@ -41,13 +46,54 @@ pub(super) fn note_hold(globals: &crate::cli::Globals) {
     }
 }
 
+/// What became of a store after the snapshot that is being restored.
+pub(super) enum Successor {
+    /// Nothing is known.
+    Unknown,
+    /// Its manifest, or its catalog in the bucket.
+    Known(Box<State>),
+    /// The restore takes its bucket over, but cannot read its policies there.
+    Unreadable,
+}
+
+impl Successor {
+    /// The field by which a restored policy would delete what the successor's keeps.
+    fn outdated_field(&self, restored: &TopicPolicy, defaults: DefaultRetention) -> Option<&'static str> {
+        match self {
+            Successor::Known(state) if state.has_topic(&restored.topic) => {
+                endangering_field(&state.policies.get(&restored.topic), restored, &Policy::default(), defaults)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether it may have kept all of its records.
+    fn holds(&self) -> bool {
+        match self {
+            Successor::Unknown => false,
+            Successor::Known(state) => state.policies.definitions.contains_key(RETENTION_HOLD),
+            Successor::Unreadable => true,
+        }
+    }
+}
+
 impl Expiring {
-    /// Lists what is due, and then holds retention if that is wanted.
-    pub(crate) fn check(service: &AdminService, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
+    /// Lists what is due, and then holds retention if that is wanted, or if the restored policies may be outdated.
+    pub(crate) fn check(
+        service: &AdminService,
+        successor: &Successor,
+        wants_hold: bool,
+        knows_defaults: bool,
+    ) -> Result<Expiring, OpsError> {
         let now_ms = service.store.now().wall_ms;
         let policies = service.store.policies();
+        let restored = policies.stored();
         let mut found = Expiring::default();
         for (info, log) in service.explain_all()? {
+            let topic = &info.id.topic;
+            if let Some(field) = successor.outdated_field(&restored.get(topic), policies.default_retention()) {
+                found.outdated_policies.insert(show(topic), field);
+            }
             let is_soon = |at_ms: u64| at_ms <= now_ms + HORIZON_MS;
             let due = log.segments.iter().take_while(|segment| {
                 // A partition with a role is pinned only until it leads again.
@@ -64,7 +110,10 @@ impl Expiring {
             found.unchecked_age_ms = found.unchecked_age_ms.max(age_ms.filter(|_| !knows_defaults));
         }
         found.expiring.retain(|_, due| due.offsets > 0);
-        if wants_hold {
+        let may_be_outdated = successor.holds() || !found.outdated_policies.is_empty();
+        if may_be_outdated {
+            policies.define(RETENTION_HOLD, &hold_of_everything(), &actor("cli"))?;
+        } else if wants_hold {
             policies.define(RETENTION_HOLD, Fields::new(), &actor("cli"))?;
         }
         found.retention_held = policies.stored().definitions.contains_key(RETENTION_HOLD);
@@ -85,6 +134,12 @@ impl fmt::Display for Expiring {
         }
         if self.expiring.len() > LISTED_MAX {
             writeln!(f, "and data of {}", count((self.expiring.len() - LISTED_MAX) as u64, "more topic"))?;
+        }
+        for (topic, field) in self.outdated_policies.iter().take(LISTED_MAX) {
+            writeln!(
+                f,
+                "outdated policy: topic {topic} has had another {field} since, so set it before the hold ends"
+            )?;
         }
         if self.retention_held {
             return writeln!(f, "retention is on hold until you run `strandline policy delete {RETENTION_HOLD}`");

@@ -80,8 +80,8 @@ pub(crate) enum PolicyCommand {
         topic: String,
         /// Policy name.
         policy: String,
-        /// Do it even if the topic is compacted and would no longer be.
-        #[arg(long)]
+        /// Do it even if an inherited value then endangers the topic's records.
+        #[arg(long, visible_alias = "yes", short = 'y')]
         force: bool,
     },
     /// Remove a topic's binding so that the global values apply.
@@ -89,8 +89,8 @@ pub(crate) enum PolicyCommand {
     Unbind {
         /// Topic name.
         topic: String,
-        /// Do it even if the topic is compacted and would no longer be.
-        #[arg(long)]
+        /// Do it even if an inherited value then endangers the topic's records.
+        #[arg(long, visible_alias = "yes", short = 'y')]
         force: bool,
     },
 }
@@ -122,8 +122,8 @@ struct FieldArgs {
     /// Disable a limit instead of inheriting it.
     #[arg(long, value_name = "FIELD")]
     off: Vec<String>,
-    /// Do not ask before clearing every field (when neither --set nor --off is given).
-    #[arg(long, short)]
+    /// Do it even if an inherited value then endangers records, and do not ask before clearing every field.
+    #[arg(long, short, visible_alias = "force")]
     yes: bool,
 }
 
@@ -132,7 +132,11 @@ impl PolicyCommand {
         match self.clone() {
             PolicyCommand::Define(Define { name, fields: args }) => {
                 confirm_clearing(globals, &args, Some(&name))?;
-                run_request::<Done>(globals, AdminRequest::DefinePolicy { name, fields: fields(&args)? }).map(drop)
+                run_request::<Done>(
+                    globals,
+                    AdminRequest::DefinePolicy { name, fields: fields(&args)?, force: args.yes },
+                )
+                .map(drop)
             }
             PolicyCommand::Global(GlobalArgs { show: true, .. }) => match list(globals)?.global {
                 global if globals.json => print_json(&serde_json::json!({ "fields": global })),
@@ -141,7 +145,8 @@ impl PolicyCommand {
             },
             PolicyCommand::Global(GlobalArgs { fields: args, .. }) => {
                 confirm_clearing(globals, &args, None)?;
-                run_request::<Done>(globals, AdminRequest::SetGlobal { fields: fields(&args)? }).map(drop)
+                run_request::<Done>(globals, AdminRequest::SetGlobal { fields: fields(&args)?, force: args.yes })
+                    .map(drop)
             }
             PolicyCommand::Delete { name, force } => {
                 run_request::<Done>(globals, AdminRequest::DeletePolicy { name, force }).map(drop)

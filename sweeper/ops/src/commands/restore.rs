@@ -1,7 +1,7 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
 use super::bucket::refusal;
-use super::expiring::Expiring;
+use super::expiring::{Expiring, Successor};
 use super::restore_node::NodeSource;
 use super::verify_segments::{ScanReport, verify_segments};
 use crate::cli::Globals;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::manifest::state::State;
+use strandline::pending::block_on;
 use strandline::remote::{Bucket, Location};
 use strandline::view::{SegmentItem, View};
 use strandline_sweeper::last_run::LastRun;
@@ -91,6 +92,11 @@ fn with_own_prefix(settings: Settings, snapshot: &Path) -> Settings {
     settings.with_prefix(prefix.unwrap_or_default())
 }
 
+/// The store that has this snapshot, unless it is a backup.
+fn store_of(snapshot: &Path) -> Option<&Path> {
+    snapshot.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent)
+}
+
 /// The drives that the layout in the node's bucket lists.
 pub(super) fn drives_in_bucket(globals: &Globals) -> Result<Vec<DriveRecord>, OpsError> {
     Ok(download(&globals.settings()?.with_prefix(""))?.map(|saved| saved.0.drives).unwrap_or_default())
@@ -136,6 +142,7 @@ pub(super) struct Checked {
     from: PathBuf,
     /// The last owner epoch of the drive's prefix, if that was erased after the drive's retirement.
     erased_term: Option<u16>,
+    successor: Successor,
 }
 
 impl Part<'_> {
@@ -147,7 +154,7 @@ impl Part<'_> {
         };
         if self.source.contains("://") {
             let settings = globals.settings()?.with("remote.url", self.source)?;
-            return Ok(Checked { settings, from, erased_term: None });
+            return Ok(Checked { settings, from, erased_term: None, successor: Successor::Unknown });
         }
         let settings = with_own_prefix(globals.settings()?, &from);
         if let Some(file) = settings.key_file()
@@ -156,6 +163,10 @@ impl Part<'_> {
             view.decrypting(Some(&file))?;
         }
         let mut erased_term = None;
+        let mut successor = match store_of(&from).and_then(|store| crate::metadata::read(store).ok()) {
+            Some(listing) => Successor::Known(Box::new(listing.state)),
+            None => Successor::Unknown,
+        };
         if self.options.take_over {
             let bucket = bucket_of(&settings, "--take-over")?;
             tiering::check(&*bucket, None).map_err(TierError::from)?;
@@ -169,10 +180,18 @@ impl Part<'_> {
                 } else {
                     let kept = (!self.options.discard_newer).then(|| self.all_logs.unwrap_or(&snapshot.state));
                     tiering::check_take_over(&*bucket, snapshot.store, kept).map_err(refusal)?;
+                    successor = match block_on(tiering::restored_state(&*bucket, RestoreMode::ReadOnly)) {
+                        Ok((_, catalog)) => Successor::Known(Box::new(catalog)),
+                        Err(_) => Successor::Unreadable,
+                    };
                 }
             }
         }
-        Ok(Checked { settings, from, erased_term })
+        // One drive gets the latest policies from its node.
+        if self.options.drive.is_some() {
+            successor = Successor::Unknown;
+        }
+        Ok(Checked { settings, from, erased_term, successor })
     }
 
     /// `complete` can add to the store before it is first opened.
@@ -208,9 +227,8 @@ impl Part<'_> {
 
     /// Opening proves that the store works, and rewrites a damaged manifest copy.
     fn open_once(&self, globals: &Globals, checked: &Checked) -> Result<Expiring, OpsError> {
-        let Checked { settings, from, erased_term } = checked;
-        let store = from.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent);
-        LastRun::copy(store.unwrap_or(from), self.to);
+        let Checked { settings, from, erased_term, successor } = checked;
+        LastRun::copy(store_of(from).unwrap_or(from), self.to);
         let knows_defaults = globals.config.is_some() || LastRun::read(self.to).is_some();
         let settings = with_last_run(globals, settings.clone(), self.to);
         let handle = StoreHandle::open_restoring(self.to, &sized_for(globals, settings, self.to))?;
@@ -224,7 +242,7 @@ impl Part<'_> {
             }?;
         }
         handle.note_restored(from)?;
-        let expiring = Expiring::check(service, self.options.hold_retention, knows_defaults)?;
+        let expiring = Expiring::check(service, successor, self.options.hold_retention, knows_defaults)?;
         handle.close().map(|()| expiring)
     }
 

@@ -294,6 +294,7 @@ impl NodeSource {
             handle.request::<Done>(crate::request::AdminRequest::DefinePolicy {
                 name: strandline::policy::RETENTION_HOLD.to_owned(),
                 fields: Default::default(),
+                force: false,
             })?;
         }
         handle.note_restored(Path::new(&options.snapshot))?;

@@ -46,6 +46,9 @@ pub(crate) enum TopicCommand {
         /// Let a field follow the global value again.
         #[arg(long, value_name = "FIELD")]
         inherit: Vec<String>,
+        /// Do it even if an inherited value then endangers the topic's records.
+        #[arg(long, visible_alias = "yes", short = 'y')]
+        force: bool,
     },
     /// Permanently delete a topic and its records.
     #[command(after_help = "Example:\n  strandline topic delete clicks")]
@@ -74,8 +77,8 @@ impl TopicCommand {
                 AdminRequest::CreateTopic { topic, partitions, policy }
             }
             TopicCommand::AddPartitions { topic, to } => AdminRequest::AddPartitions { topic, partitions: to },
-            TopicCommand::Set { topic, set, inherit } => {
-                AdminRequest::SetTopic { topic, set: super::policy::assignments(&set)?, inherit }
+            TopicCommand::Set { topic, set, inherit, force } => {
+                AdminRequest::SetTopic { topic, set: super::policy::assignments(&set)?, inherit, force }
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {

@@ -34,6 +34,7 @@ impl From<OpsError> for HttpError {
             (code, _) if code.starts_with("no_such_") || code == "not_held" => StatusCode::NOT_FOUND,
             (
                 "policy_in_use"
+                | "unconfirmed_policy"
                 | "host_keeps_bindings"
                 | "taken"
                 | "topic_exists"

@@ -279,14 +279,16 @@ async fn unbind(session: Session, PathName(topic): PathName, Params(Force { forc
     session.execute(AdminRequest::UnbindPolicy { topic, force }).await
 }
 
-async fn define(session: Session, PathName(name): PathName, request: Request) -> ApiResult {
+async fn define(session: Session, PathName(name): PathName, mut request: Request) -> ApiResult {
+    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
     let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
-    session.execute(AdminRequest::DefinePolicy { name, fields }).await
+    session.execute(AdminRequest::DefinePolicy { name, fields, force }).await
 }
 
-async fn set_global(session: Session, request: Request) -> ApiResult {
+async fn set_global(session: Session, mut request: Request) -> ApiResult {
+    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
     let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
-    session.execute(AdminRequest::SetGlobal { fields }).await
+    session.execute(AdminRequest::SetGlobal { fields, force }).await
 }
 
 async fn delete_policy(

@@ -56,8 +56,8 @@ impl AdminService {
             AdminRequest::Warnings {} => Lines(self.warnings()?),
             AdminRequest::Policies {} => Policies(self.policies()?),
             AdminRequest::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
-            AdminRequest::DefinePolicy { name, fields } => Done(self.define(&name, fields, actor)?),
-            AdminRequest::SetGlobal { fields } => Done(self.set_global(fields, actor)?),
+            AdminRequest::DefinePolicy { name, fields, force } => Done(self.define(&name, fields, force, actor)?),
+            AdminRequest::SetGlobal { fields, force } => Done(self.set_global(fields, force, actor)?),
             AdminRequest::DeletePolicy { name, force } => Done(self.delete_policy(&name, force, actor)?),
             AdminRequest::BindPolicy { topic, policy, force } => {
                 Done(self.bind(&topic, Some(&policy), force, actor)?)
@@ -85,7 +85,9 @@ impl AdminService {
             AdminRequest::Seal { topic, range: Some(range) } => Done(self.seal(&topic, range, actor)?),
             AdminRequest::Seal { topic, range: None } => Done(self.seal_topic(&topic, actor)?),
             AdminRequest::AddPartitions { topic, partitions } => Done(self.add_partitions(&topic, partitions, actor)?),
-            AdminRequest::SetTopic { topic, set, inherit } => Done(self.set_topic(&topic, set, &inherit, actor)?),
+            AdminRequest::SetTopic { topic, set, inherit, force } => {
+                Done(self.set_topic(&topic, set, &inherit, force, actor)?)
+            }
             AdminRequest::DeleteGroup { group } => Done(self.delete_group(&group, actor)?),
             AdminRequest::DeleteOffsets { group, topic } => Done(self.delete_offsets(&group, &topic, actor)?),
             AdminRequest::ResetOffsets(reset) => Reset(self.reset_offsets(&reset, actor)?),

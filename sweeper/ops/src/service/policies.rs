@@ -9,7 +9,7 @@ use strandline::policy::{BACKLOG_FIELD, CONSUMED_FIELD, DefaultRetention, RULES_
 use strandline::{Changed, Fields, Policies, PolicyChange, Topic, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::in_force;
-use strandline_sweeper::node::is_marker;
+use strandline_sweeper::node::{Consent, is_marker};
 use strandline_sweeper::schedule::Schedule;
 
 fn replaced_fields(before: Fields, after: Fields) -> String {
@@ -48,45 +48,62 @@ enum Target<'a> {
 
 impl AdminService {
     /// Applies a change and appends what it discarded to `summary`.
-    fn change(&self, target: Target<'_>, summary: String, change: PolicyChange, actor: &str) -> Result<Done, OpsError> {
+    fn change(
+        &self,
+        target: Target<'_>,
+        summary: String,
+        change: PolicyChange,
+        force: bool,
+        actor: &str,
+    ) -> Result<Done, OpsError> {
         let before = self.node().stored_policies();
-        let Changed { unaudited } = self.node().change_policy(change, actor)?;
+        let Changed { unaudited } = self.node().change_policy(change, Consent::from_force(force), actor)?;
         Ok(super::done(summary + &replaced(&before, &self.node().stored_policies(), target), unaudited))
     }
 
-    pub(super) fn define(&self, name: &str, fields: Fields, actor: &str) -> Result<Done, OpsError> {
+    pub(super) fn define(&self, name: &str, fields: Fields, force: bool, actor: &str) -> Result<Done, OpsError> {
         let summary = format!("policy {name} is defined: it applies from the next pass");
-        self.change(Target::Policy(name), summary, PolicyChange::Define { name: name.to_owned(), fields }, actor)
+        self.change(Target::Policy(name), summary, PolicyChange::Define { name: name.to_owned(), fields }, force, actor)
     }
 
-    pub(super) fn set_global(&self, fields: Fields, actor: &str) -> Result<Done, OpsError> {
+    pub(super) fn set_global(&self, fields: Fields, force: bool, actor: &str) -> Result<Done, OpsError> {
         let summary = "global values replaced: they apply from the next pass".to_owned();
-        self.change(Target::Global, summary, PolicyChange::SetGlobal { fields }, actor)
+        self.change(Target::Global, summary, PolicyChange::SetGlobal { fields }, force, actor)
     }
 
     pub(super) fn delete_policy(&self, name: &str, force: bool, actor: &str) -> Result<Done, OpsError> {
         let summary = format!("policy {name} is deleted");
-        self.change(Target::Policy(name), summary, PolicyChange::Delete { name: name.to_owned(), forced: force }, actor)
+        self.change(
+            Target::Policy(name),
+            summary,
+            PolicyChange::Delete { name: name.to_owned(), forced: force },
+            force,
+            actor,
+        )
     }
 
     /// Binds a topic to `policy`, or unbinds it if that is `None`.
     pub(super) fn bind(&self, text: &str, policy: Option<&str>, force: bool, actor: &str) -> Result<Done, OpsError> {
         let topic = topic(text)?;
-        if !force {
-            self.node().check_binding(&topic, policy)?;
-        }
         if let Some(policy) = policy {
             let summary = format!("topic {text} is bound to policy {policy}");
             let change = PolicyChange::Bind { topic: topic.clone(), name: policy.to_owned() };
-            return self.change(Target::Binding(&topic), summary, change, actor);
+            return self.change(Target::Binding(&topic), summary, change, force, actor);
         }
         self.check_topic(&topic, &*self.node().policies()?)?;
         let summary = format!("topic {text} is unbound: the global values apply");
-        self.change(Target::Binding(&topic), summary, PolicyChange::Unbind { topic: topic.clone() }, actor)
+        self.change(Target::Binding(&topic), summary, PolicyChange::Unbind { topic: topic.clone() }, force, actor)
     }
 
     /// Changes some of a topic's settings, and keeps the others.
-    pub(super) fn set_topic(&self, text: &str, set: Fields, inherit: &[String], actor: &str) -> Result<Done, OpsError> {
+    pub(super) fn set_topic(
+        &self,
+        text: &str,
+        set: Fields,
+        inherit: &[String],
+        force: bool,
+        actor: &str,
+    ) -> Result<Done, OpsError> {
         let topic = topic(text)?;
         let before = self.node().stored_policies();
         let old = Fields::from(&self.entry(text)?.settings.policy.fields);
@@ -98,16 +115,11 @@ impl AdminService {
                 format!("cannot inherit {name:?}: name a field from `strandline policy get`, and do not also set it");
             return Err(OpsError::new(crate::error::Exit::Usage, "bad_policy_field", message));
         }
-        if inherit.iter().any(|name| name == "cleanup") && self.node().check_binding(&topic, None).is_err() {
-            let message =
-                format!("topic {text} is compacted, and its keys could expire: set cleanup=delete if you mean that");
-            return Err(OpsError::new(crate::error::Exit::Refused, "ends_compaction", message));
-        }
         let update = |old: Fields| {
             let kept = old.iter().filter(|(name, _)| !has(&set, name) && inherit.iter().all(|other| other != name));
             kept.fold(set.clone(), |fields, (name, value)| fields.with(name, value.clone()))
         };
-        self.node().update_policy(&topic, update, actor)?;
+        self.node().update_policy(&topic, update, Consent::from_force(force), actor)?;
         let after = self.node().stored_policies();
         let changes =
             replaced_fields(old, after.get(&topic).fields.into()) + &replaced(&before, &after, Target::Binding(&topic));

@@ -96,3 +96,16 @@ fn the_socket_is_private_to_its_owner_and_accepts_cli_requests() {
     let lines = std::fs::read_to_string(server.root.path().join("audit/0.jsonl")).expect("an audit log");
     assert!(lines.contains("cli@here"), "{lines}");
 }
+
+#[test]
+fn an_omitted_field_that_endangers_records_is_a_conflict_until_it_is_forced() {
+    let server = TestServer::new();
+    let kept = r#"{"fields": {"cleanup": "delete", "retention.max_bytes": null}}"#;
+    assert_eq!(put(&server, "/policies/kept", kept).status, 200);
+    assert_eq!(put(&server, "/topics/orders/policy", r#"{"policy": "kept"}"#).status, 200);
+    assert_eq!(put(&server, "/global", r#"{"fields": {"retention.max_bytes": 1000000000}}"#).status, 200);
+    let refused = put(&server, "/policies/kept", r#"{"fields": {}}"#);
+    assert_eq!((refused.status, &json_of(&refused)["error"]), (409, &json!("unconfirmed_policy")));
+    assert!(refused.body.contains("retention.max_bytes of orders"), "{}", refused.body);
+    assert_eq!(put(&server, "/policies/kept?force=true", r#"{"fields": {}}"#).status, 200);
+}

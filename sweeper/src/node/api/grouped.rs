@@ -11,7 +11,7 @@ use antidote::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use strandline::audit::AuditRecord;
-use strandline::{Audited, Topic};
+use strandline::{Audited, Policy, Topic};
 
 /// Other changes wait for a group, and its markers count towards the limit on policies.
 const TOPICS_MAX: usize = 128;
@@ -60,6 +60,7 @@ pub struct QueuedCreation {
     partitions: u32,
     policy: NewPolicy,
     groups: Vec<String>,
+    declared: Option<Policy>,
     actor: String,
     outcome: Outcome<()>,
 }
@@ -72,6 +73,7 @@ impl QueuedCreation {
             existing: &[],
             policy: &self.policy,
             groups: &self.groups,
+            declared: self.declared.as_ref(),
             actor: &self.actor,
         }
     }
@@ -102,12 +104,18 @@ impl Node {
         groups: &[String],
         actor: &str,
     ) -> Arc<QueuedCreation> {
+        let declared = self.declared_limits(policy);
+        self.queue(NewTopic { groups, declared: declared.as_ref(), ..NewTopic::new(topic, partitions, policy, actor) })
+    }
+
+    pub(super) fn queue(&self, new: NewTopic<'_>) -> Arc<QueuedCreation> {
         self.common.queues.creations.push(QueuedCreation {
-            topic: topic.clone(),
-            partitions,
-            policy: policy.clone(),
-            groups: groups.to_vec(),
-            actor: actor.to_owned(),
+            topic: new.topic.clone(),
+            partitions: new.partitions,
+            policy: new.policy.clone(),
+            groups: new.groups.to_vec(),
+            declared: new.declared.cloned(),
+            actor: new.actor.to_owned(),
             outcome: Outcome::new(),
         })
     }

@@ -94,6 +94,7 @@ impl Node {
         all.add("consumers", self.consumer_warnings());
         all.0.extend(self.queue_problems());
         all.0.extend(self.replication().policy_problems());
+        all.0.extend(self.declaration_problems());
         all.0.extend(self.controller.warnings());
         all.0
     }
@@ -166,6 +167,7 @@ impl Worker for Monitor {
         node.replication().expire_holds();
         node.replication().withdraw_damaged();
         node.replication().save_confirmed();
+        node.controller.save_leaders_policies();
         node.controller.check_saved_layout();
         log_changes(&mut self.failures, [node.failures(), node.controller.warnings(), self.held.clone()].concat());
         if self.ticks.is_multiple_of(LISTING_TICKS) {
@@ -176,6 +178,10 @@ impl Worker for Monitor {
         node.controller.upload_layout();
         node.controller.erase_retired();
         Some(TICK)
+    }
+
+    fn finish(&mut self) {
+        self.node.controller.save_leaders_policies();
     }
 }
 

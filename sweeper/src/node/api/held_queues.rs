@@ -1,11 +1,10 @@
 //! Shows which group each queue waits for, and reports those that an operator has to look at.
 
 use super::Node;
-use crate::node::catalog::TopicSettings;
 use crate::node::drive::Drive;
 use crate::node::members::{self, Roster};
 use crate::node::problem::{Problem, Problems, listed};
-use crate::passes::decide::{Consumed, Holder, KeptLog, Origin};
+use crate::passes::decide::{Consumed, Holder, KeptLog};
 use crate::passes::series;
 use crate::topic_text::{label, show};
 use crate::units::bytes;
@@ -94,15 +93,6 @@ fn held_on(drive: &Drive) -> Option<Vec<HeldQueue>> {
     Some(block_on(held.buffered(READS_AT_ONCE).filter_map(std::future::ready).collect()))
 }
 
-/// The age or size limit that a queue has only from the defaults, unless those also make it a queue.
-fn inherited_limit(settings: &TopicSettings) -> Option<&'static str> {
-    settings.policy.fields.expires_consumed()?;
-    let effective = &settings.effective;
-    let limits = [("retention.max_age_ms", effective.max_age_ms), ("retention.max_bytes", effective.max_bytes)];
-    let (field, _) = limits.into_iter().find(|(_, limit)| limit.value.is_some() && limit.origin == Origin::Global)?;
-    Some(field)
-}
-
 impl Node {
     /// What the queues' slowest groups have yet to read, the largest first.
     #[must_use]
@@ -153,21 +143,21 @@ impl Node {
         }
     }
 
-    /// The queues that inherit a limit, and the topics that are no queues any more although nothing says so.
+    /// The topics that are no queues any more although nothing says so.
     fn queue_policy_problems(&self) -> Vec<Problem> {
         let policies = self.stored_policies();
         let mut problems = Problems::default();
         if !policies.has_queues() && !members::exist(&policies) {
             return problems.0;
         }
-        let mut limited = Vec::new();
         let mut ended = Vec::new();
         let mut compacted = Vec::new();
         for (topic, entry) in self.catalog().unwrap_or_default().topics() {
             let own = &entry.settings.policy;
             if policies.is_queue(topic) {
-                limited.extend(inherited_limit(&entry.settings).map(|field| format!("{} ({field})", show(topic))));
-            } else if own.fields.expires_consumed() == Some(true)
+                continue;
+            }
+            if own.fields.expires_consumed() == Some(true)
                 && policies.cleanup(topic).compacts()
                 && members::of(&policies, topic).next().is_some()
             {
@@ -180,9 +170,6 @@ impl Node {
                 ended.push(show(topic));
             }
         }
-        problems.add("queue_limited", listed(limited.into_iter()).map(|queues| {
-            format!("These queues inherit a limit that deletes unread records: {queues}. Turn it off in their policies, or set it there if it is intended.")
-        }));
         problems.add("queue_compacted", listed(compacted.into_iter()).map(|topics| {
             format!("These topics were queues and still have groups, but are compacted now, which deletes unread records: {topics}. Set their cleanup to delete. To end a queue, set retention.consumed to false.")
         }));

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod cluster;
+mod declarations;
 mod drives;
 mod grouped;
 mod groups;
@@ -10,6 +11,7 @@ mod held_queues;
 mod lag;
 mod names;
 mod offsets;
+mod policy_gate;
 mod preview;
 mod queues;
 mod replication;
@@ -23,6 +25,7 @@ pub use drives::{DriveInfo, DriveStatus};
 pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use names::NameGuard;
 pub use offsets::GroupOffset;
+pub use policy_gate::Consent;
 pub use preview::PolicyPreview;
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
@@ -60,6 +63,7 @@ struct Common {
     limits: Mutex<TopicLimits>,
     expired: Mutex<lag::Expired>,
     tables: table::Tables,
+    declarations: declarations::Declarations,
     names: names::Names,
     certificate_expiry_ms: Mutex<Option<u64>>,
     cluster: Mutex<Option<ClusterState>>,

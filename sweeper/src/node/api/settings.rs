@@ -1,13 +1,12 @@
 //! Reads and changes the policies and settings of topics.
 
-use super::Node;
+use super::{Consent, Node};
 use crate::internal::{self, ATOMIC_TOPIC};
 use crate::node::catalog::{TopicSettings, only};
 use crate::node::controller::Session;
 use crate::node::error::{Reason, Result};
 use crate::node::topic::{NewPolicy, own_policy};
 use crate::passes::schedule::Schedule;
-use crate::topic_text::show;
 use std::sync::Arc;
 use strandline::policy::DefaultRetention;
 use strandline::{Changed, Fields, Policies, Policy, PolicyChange, PolicyError, PolicyName, Topic, TopicPolicy};
@@ -76,11 +75,13 @@ impl Node {
 
     /// Replaces the own policy of an existing topic, and binds the topic to it. An open table stays compacted unless
     /// `fields` set `cleanup`.
-    pub fn set_policy(&self, topic: &Topic, mut fields: Fields, actor: &str) -> Result<()> {
+    pub fn set_policy(&self, topic: &Topic, mut fields: Fields, consent: Consent, actor: &str) -> Result<()> {
         if self.stays_compacted(topic, &fields) {
             fields = fields.with("cleanup", strandline::policy::FieldValue::Text("compact".to_owned()));
         }
-        self.bind_own(self.controller.change(topic)?, topic, fields, actor)
+        self.bind_own(self.controller.change(topic)?, topic, fields, consent, actor)?;
+        self.controller.trust_policies(std::slice::from_ref(topic));
+        Ok(())
     }
 
     /// Whether the topic is an open table, and `fields` leave `cleanup` unset.
@@ -89,54 +90,58 @@ impl Node {
     }
 
     /// Like [`Node::set_policy`], starting from the fields of the policy that the topic has now.
-    pub fn update_policy(&self, topic: &Topic, update: impl FnOnce(Fields) -> Fields, actor: &str) -> Result<()> {
+    pub fn update_policy(
+        &self,
+        topic: &Topic,
+        update: impl FnOnce(Fields) -> Fields,
+        consent: Consent,
+        actor: &str,
+    ) -> Result<()> {
         let session = self.controller.change(topic)?;
         self.check_unprotected(topic)?;
         let current = self.settings(topic)?.policy;
         if let Some(name) = current.policy.filter(|_| current.undefined) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
         }
-        self.bind_own(session, topic, update(current.fields.into()), actor)
+        let before = self.controller.deletion_policy(topic);
+        self.bind_own(session, topic, update(current.fields.into()), consent, actor)?;
+        // A change to other fields says nothing about the limits.
+        if self.controller.deletion_policy(topic) != before {
+            self.controller.trust_policies(std::slice::from_ref(topic));
+        }
+        Ok(())
     }
 
-    fn bind_own(&self, mut session: Session<'_>, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+    fn bind_own(
+        &self,
+        mut session: Session<'_>,
+        topic: &Topic,
+        fields: Fields,
+        consent: Consent,
+        actor: &str,
+    ) -> Result<()> {
         if session.partitions(topic)?.is_empty() {
             return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
         }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
+        if consent == Consent::NamedFields {
+            self.check_own_policy(topic, &fields)?;
+        }
         session.bind_own(topic, fields, actor)?;
         drop(session);
         self.adopt_groups_of([topic.clone()]);
         Ok(())
     }
 
-    /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
-    /// and let its keys expire. Does not block.
-    pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {
-        let all = self.stored_policies();
-        let cleanup = match policy.map(|name| all.definitions.get(name)) {
-            Some(None) => return Ok(()), // Binding reports that.
-            own => own.flatten().and_then(|policy| policy.cleanup),
-        };
-        let stays = all.global.cleanup.is_some_and(strandline::Cleanup::compacts);
-        if !all.cleanup(topic).compacts() || cleanup.is_some() || stays || all.is_internal(topic) {
-            return Ok(());
-        }
-        Err(Reason::EndsCompaction.because(format!(
-            "topic {} is compacted, and would no longer be, so its keys could expire: use a policy that sets cleanup, or add --force",
-            show(topic)
-        )))
-    }
-
     /// Replaces the global policy values, and applies the segment sizes that follow from them.
     pub fn set_global_policy(&self, fields: Fields, actor: &str) -> Result<()> {
-        self.change_policy(PolicyChange::SetGlobal { fields }, actor)?;
+        self.change_policy(PolicyChange::SetGlobal { fields }, Consent::NamedFields, actor)?;
         self.try_each(|drive| drive.follow_policies(&mut Default::default()))
     }
 
     /// Makes a change to the policies, on every drive.
-    pub fn change_policy(&self, change: PolicyChange, actor: &str) -> Result<Changed> {
+    pub fn change_policy(&self, change: PolicyChange, consent: Consent, actor: &str) -> Result<Changed> {
         let intents = internal::topic(ATOMIC_TOPIC);
         match &change {
             PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => self.check_configurable(topic)?,
@@ -145,15 +150,25 @@ impl Node {
             }
             _ => {}
         }
-        let changed = self.controller.session().change_policy(change.clone(), actor)?;
-        match change {
-            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => self.adopt_groups_of([topic]),
-            PolicyChange::Define { name, .. } => {
-                self.adopt_groups_of(self.controller.bound_to(&PolicyName::new(&name).map_err(PolicyError::from)?))
-            }
-            PolicyChange::Delete { .. } => {}
-            _ => self.adopt_all_groups(),
+        let mut session = self.controller.session();
+        if consent == Consent::NamedFields {
+            self.check_policy_change(&change)?;
         }
+        let changed = session.change_policy(change.clone(), actor)?;
+        drop(session);
+        let topics = match change {
+            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => vec![topic],
+            PolicyChange::Define { name, .. } => {
+                self.controller.bound_to(&PolicyName::new(&name).map_err(PolicyError::from)?)
+            }
+            PolicyChange::Delete { .. } => return Ok(changed),
+            _ => {
+                self.adopt_all_groups();
+                return Ok(changed);
+            }
+        };
+        self.controller.trust_policies(&topics);
+        self.adopt_groups_of(topics);
         Ok(changed)
     }
 

@@ -4,7 +4,7 @@ use super::Node;
 use crate::node::error::{Reason, Result};
 use crate::node::materialized::Materialized;
 use crate::node::rows::{RawRows, batch_of, compacted};
-use crate::node::topic::{NewPolicy, no_such_topic};
+use crate::node::topic::{NewPolicy, NewTopic, no_such_topic};
 use antidote::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::{Bound, RangeBounds};
@@ -85,8 +85,10 @@ impl Node {
                     .because(format!("topic {topic} has cleanup = {cleanup}, but a table needs compact")));
             }
         };
-        let log =
-            self.ensure(&mut session, topic, 1, &policy, &[], actor)?.pop().ok_or_else(|| no_such_topic(topic))?;
+        let log = self
+            .ensure(&mut session, NewTopic::new(topic, 1, &policy, actor))?
+            .pop()
+            .ok_or_else(|| no_such_topic(topic))?;
         let table = {
             let mut tables = self.common.tables.0.lock();
             if tables.len() == tables.capacity() {

@@ -173,13 +173,14 @@ impl Node {
 
     /// Creates a topic with partitions `0..partitions`. After an error or a crash it is whole or absent.
     pub fn create_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Audited<()>> {
-        if let Some(created) = self.create_grouped(&self.queue_creation(topic, partitions, policy, &[], actor)) {
+        let new = NewTopic::new(topic, partitions, policy, actor);
+        if let Some(created) = self.create_grouped(&self.queue(new)) {
             return Ok(created);
         }
         audit_creation(&self.lead().store, true, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
             self.check_new_topic(topic, partitions, policy)?;
-            session.create(NewTopic { topic, partitions, existing: &[], policy, groups: &[], actor })
+            session.create(new)
         })
     }
 
@@ -188,22 +189,24 @@ impl Node {
         audit_creation(&self.lead().store, false, topic, partitions, actor, || {
             let mut session = self.controller.change(topic)?;
             let existing = &self.check_growth(topic, partitions)?;
-            session.create(NewTopic { topic, partitions, existing, policy: &NewPolicy::Inherited, groups: &[], actor })
+            session.create(NewTopic { existing, ..NewTopic::new(topic, partitions, &NewPolicy::Inherited, actor) })
         })
     }
 
-    /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
+    /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it, apart
+    /// from the limits that `policy` has loosened since the last call.
     pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
         self.ensure_queued(&self.queue_creation(topic, partitions, policy, &[], actor))
     }
 
     /// The blocking part of [`Node::ensure_topic`].
     pub fn ensure_queued(&self, queued: &QueuedCreation) -> Result<Vec<Log>> {
-        let NewTopic { topic, partitions, policy, groups, actor, .. } = queued.request();
+        let new @ NewTopic { topic, partitions, .. } = queued.request();
         if self.create_grouped(queued).is_some() {
             let logs = self.find_all(topic, (0..partitions).filter_map(RangeNumber::new))?;
             // Otherwise it was deleted again.
             if logs.len() == partitions as usize {
+                self.note_declaration(new);
                 return Ok(logs);
             }
         }
@@ -216,18 +219,14 @@ impl Node {
         if partitions as usize > limit {
             return Err(LogError::TooManyLogs { limit }.into());
         }
-        self.ensure(&mut self.controller.change(topic)?, topic, partitions, policy, groups, actor)
+        let mut session = self.controller.change(topic)?;
+        let logs = self.ensure(&mut session, new)?;
+        self.redeclare(&mut session, new);
+        Ok(logs)
     }
 
-    pub(super) fn ensure(
-        &self,
-        session: &mut Session<'_>,
-        topic: &Topic,
-        partitions: u32,
-        mut policy: &NewPolicy,
-        groups: &[String],
-        actor: &str,
-    ) -> Result<Vec<Log>> {
+    pub(super) fn ensure(&self, session: &mut Session<'_>, new: NewTopic<'_>) -> Result<Vec<Log>> {
+        let NewTopic { topic, partitions, mut policy, actor, .. } = new;
         if let NewPolicy::Own(fields) = policy {
             self.store().policies().check(fields)?;
         }
@@ -245,7 +244,7 @@ impl Node {
                 self.check_new_topic(topic, partitions, policy)?;
             }
             self.check_policy(topic, policy)?;
-            session.create(NewTopic { topic, partitions, existing: &existing, policy, groups, actor })
+            session.create(NewTopic { existing: &existing, policy, ..new })
         })?;
         self.find_all(topic, wanted())
     }
@@ -329,6 +328,9 @@ impl Node {
             logs.extend(self.find_all(topic, session.partitions(topic)?).unwrap_or_default());
         }
         session.delete(topics, &logs)?;
+        for OldTopic { topic, .. } in topics {
+            self.common.declarations.forget(topic);
+        }
         // A drive that is away deletes its logs when it returns.
         for log in logs.iter().filter(|log| !log.is_available()) {
             log.mark_deleted();

@@ -7,7 +7,7 @@ use crate::node::drive::{Drive, EDITS_PER_COMMIT, Exclusive, Purge, is_unused, m
 use crate::node::error::{Reason, Result};
 use crate::node::layout::policies::{self, Key};
 use crate::node::layout::{Layout, Name, Partition, Role};
-use crate::node::members;
+use crate::node::markers;
 use crate::node::topic::ACTOR;
 use crate::node::topic::OldTopic;
 use std::collections::BTreeSet;
@@ -208,7 +208,7 @@ impl Task {
             PolicyEdit::Bound { topic, .. } => logs.get(topic).is_some(),
             PolicyEdit::Unbound { topic } => is_known(topic),
             PolicyEdit::Deleted { name } if name.is_group_marker() => {
-                let topic = stored.definitions.get(name).and_then(members::topic_of);
+                let topic = stored.definitions.get(name).and_then(markers::topic_of);
                 topic.is_none_or(|topic| is_known(&topic) || logs.get(&topic).is_none())
             }
             PolicyEdit::Deleted { name } => drive.store.bound_to(name).iter().all(is_known),

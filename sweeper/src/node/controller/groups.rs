@@ -229,7 +229,7 @@ impl Controller {
 }
 
 impl Session<'_> {
-    fn edit_members(&mut self, edits: Vec<PolicyEdit>) -> Result<()> {
+    pub(crate) fn edit_members(&mut self, edits: Vec<PolicyEdit>) -> Result<()> {
         if edits.is_empty() {
             return Ok(());
         }

@@ -20,6 +20,7 @@ mod lookup;
 mod members;
 mod minority;
 mod open;
+mod outdated;
 mod problems;
 mod replication;
 mod saved;
@@ -89,6 +90,7 @@ pub(super) struct Controller {
     /// The groups that callers wait for to become members. They are added together.
     joining: Mutex<Vec<Joining>>,
     member_changes: SerialThread,
+    leaders: outdated::LeadersPolicies,
     atomic: crate::node::atomic::Coordinator,
     /// The topics that are assigned to each group's members.
     pub assigned: Mutex<BTreeMap<String, BTreeSet<Topic>>>,

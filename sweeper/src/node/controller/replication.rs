@@ -7,6 +7,7 @@ use crate::node::replication::Host;
 use crate::passes::decide::DeletionPolicy;
 use crate::passes::inputs::policy::{deletion_policy, in_force};
 use futures_util::future::BoxFuture;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use strandline::outlined::boxed_send;
 use strandline::{Log, LogId, OperationError, Policies, Topic};
@@ -29,7 +30,19 @@ impl Host for Weak<Controller> {
     }
 
     fn policy_version(&self) -> [u64; 2] {
-        self.upgrade().map(|controller| controller.version()).unwrap_or_default()
+        let Some(controller) = self.upgrade() else { return [0; 2] };
+        let [changes, base] = controller.version();
+        [changes + controller.leaders.changes.load(SeqCst), base]
+    }
+
+    fn note_leaders_policies(&self, sent: Vec<(LogId, DeletionPolicy)>) {
+        if let Some(controller) = self.upgrade() {
+            controller.note_leaders_policies(sent);
+        }
+    }
+
+    fn outdated(&self, log: &LogId) -> Option<(DeletionPolicy, &'static str)> {
+        self.upgrade()?.outdated(log)
     }
 
     fn policies(&self) -> Arc<Policies> {

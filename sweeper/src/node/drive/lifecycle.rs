@@ -11,7 +11,7 @@ use crate::node::members;
 use crate::node::topic::{ACTOR, NewPolicy, NewTopic, OldTopic, audit_event, own_policy};
 use crate::sync::lock;
 use antidote::{Mutex, MutexGuard};
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, join};
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -198,14 +198,19 @@ impl Exclusive<'_> {
 
     async fn build(&self, new: &NewTopic<'_>) -> Result<()> {
         Intent::Create(Creation::of(new)).record(&self.store, new.topic).await?;
+        let mut edits = Vec::new();
         if new.existing.is_empty() {
-            let edits = members::for_new_topic(&self.store.policies().stored(), new.topic, new.groups);
-            self.edit_members(edits).await?;
+            edits = members::for_new_topic(&self.store.policies().stored(), new.topic, new.groups, new.declared);
         }
-        if let NewPolicy::Own(fields) = new.policy {
+        let define = async {
+            let NewPolicy::Own(fields) = new.policy else { return Ok(()) };
             let define = PolicyChange::Define { name: own_policy(new.topic), fields: fields.clone() };
-            self.store.policies().change(define, new.actor).await?;
-        }
+            self.store.policies().change(define, new.actor).await.map(drop)
+        };
+        // Together, so that they can share a commit.
+        let (marked, defined) = join(self.edit_members(edits), define).await;
+        marked?;
+        defined?;
         self.complete(new.topic, &Creation::of(new), new.actor).await
     }
 

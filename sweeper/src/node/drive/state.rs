@@ -104,7 +104,7 @@ impl Exclusive<'_> {
         let existing = Vec::from_iter(self.find_internal(name)?.map(|log| log.id().partition));
         if existing.is_empty() || !self.store.policies().stored().bindings.contains_key(&topic) {
             let policy = &NewPolicy::Own(policy.into());
-            let new = NewTopic { topic: &topic, partitions: 1, existing: &existing, policy, groups: &[], actor: ACTOR };
+            let new = NewTopic { existing: &existing, ..NewTopic::new(&topic, 1, policy, ACTOR) };
             let create = || self.create(&[new]).remove(0);
             audit_creation(&self.store, existing.is_empty(), &topic, 1, ACTOR, create)?;
         }

@@ -12,7 +12,7 @@ mod topics;
 
 pub use change::{Change, Name, Partition};
 pub use placement::{Candidate, Placement};
-pub use quorum::{StoredCopy, latest};
+pub use quorum::{StoredCopy, hold_of_everything, latest};
 pub use topics::Role;
 
 use serde::{Deserialize, Serialize};

@@ -42,6 +42,12 @@ fn is_majority(drives: &[DriveRecord], transition: Option<usize>, present: &[usi
         && is_majority_of(&(&members ^ &outlined::collect::<BTreeSet<_>, _>(transition)), present)
 }
 
+/// The fields of a retention hold that suspends compaction too, for policies that may be outdated.
+#[must_use]
+pub fn hold_of_everything() -> Policy {
+    Policy { min_compaction_lag_ms: Bound::Is(CENTURY_MS), ..Policy::default() }
+}
+
 impl Layout {
     pub fn is_majority(&self, present: &[usize]) -> bool {
         is_majority(&self.drives, self.transition, present)
@@ -114,9 +120,8 @@ impl Layout {
     pub fn force(&self, mut change: Change, is_confirmed: bool) -> Change {
         if !is_confirmed {
             change.drives.iter_mut().for_each(|drive| drive.pending.clear_deletions());
-            let policy = Policy { min_compaction_lag_ms: Bound::Is(CENTURY_MS), ..Policy::default() };
             let name = PolicyName::new(RETENTION_HOLD).expect("a valid name");
-            change.policies.push(PolicyEdit::Defined { name, policy });
+            change.policies.push(PolicyEdit::Defined { name, policy: hold_of_everything() });
         }
         let reserved_term = self.term.max(self.reserved_term) + FORCED_TERMS;
         Change { reserved_term, transition: None, is_forced: true, is_unconfirmed: !is_confirmed, ..change }

@@ -57,14 +57,15 @@ impl Member {
         self.partition.state().generation == self.generation
     }
 
-    /// Responses can arrive in any order.
-    pub(crate) fn note_policy(&self, sent: &SentPolicy) {
+    /// Returns whether the policy is new. Responses can arrive in any order.
+    pub(crate) fn note_policy(&self, sent: &SentPolicy) -> bool {
         let order = (self.generation, sent.version);
         if let Some(following) = &mut self.partition.state().following
             && following.policy.is_none_or(|(known, _)| known <= order)
         {
-            following.policy = Some((order, sent.policy));
+            return following.policy.replace((order, sent.policy)).is_none_or(|(_, known)| known != sent.policy);
         }
+        false
     }
 
     pub(crate) fn note_confirmed(&self, version: Version) {

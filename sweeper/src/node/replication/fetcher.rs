@@ -9,11 +9,12 @@ use super::messages::{Added, Applied, Header, LANES, Request, RequestExtension, 
 use super::partition::Partition;
 use crate::node::clock;
 use crate::node::error::{NodeError, Reason, Result};
+use crate::passes::decide::DeletionPolicy;
 use futures_util::{StreamExt, stream};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline::{EncodedUpdates, Log, outlined};
+use strandline::{EncodedUpdates, Log, LogId, outlined};
 
 /// A partition that has failed joins the session again after this long.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -160,8 +161,13 @@ impl Fetcher {
         added
     }
 
-    /// Returns the response's fetch, and its entries for the partitions that are still in the session.
-    fn accept(&mut self, response: Response) -> Option<(Fetch, Vec<Entry>)> {
+    /// Returns the response's fetch, and its entries for the partitions that are still in the session. Adds the
+    /// policies that the leader has not sent before to `new_policies`.
+    fn accept(
+        &mut self,
+        response: Response,
+        new_policies: &mut Vec<(LogId, DeletionPolicy)>,
+    ) -> Option<(Fetch, Vec<Entry>)> {
         let Response { header, has_session, updates, watermarks, refusals, nonce, policies, confirmed } = response;
         let fetch = self.lanes.iter_mut().flatten().find(|fetch| fetch.header == header && !fetch.has_response)?;
         fetch.has_response = true;
@@ -174,8 +180,10 @@ impl Fetcher {
         self.is_open &= has_session;
         self.session.nonce = nonce;
         for sent in &policies {
-            if let Some(member) = self.session.slots.get(&sent.slot) {
-                member.note_policy(sent);
+            if let Some(member) = self.session.slots.get(&sent.slot)
+                && member.note_policy(sent)
+            {
+                new_policies.push((member.partition.log.id().clone(), sent.policy));
             }
         }
         for (slot, version) in confirmed {
@@ -256,7 +264,10 @@ impl Replication {
     pub(in crate::node) async fn apply(&self, response: Vec<u8>) -> Result<Vec<(Log, NodeError)>> {
         let fields = Response::decode(&response)?;
         let leader = fields.header.leader;
-        let accepted = self.fetchers.lock().get_mut(&leader).and_then(|fetcher| fetcher.accept(fields));
+        let mut new_policies = Vec::new();
+        let accepted =
+            self.fetchers.lock().get_mut(&leader).and_then(|fetcher| fetcher.accept(fields, &mut new_policies));
+        self.note_leaders_policies(new_policies);
         let (fetch, entries) = accepted
             .ok_or_else(|| Reason::BadReplication.because("the response is not to the last request: fetch again"))?;
         let applying = Applying(self, fetch);

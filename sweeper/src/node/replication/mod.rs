@@ -43,10 +43,12 @@ pub(super) use versions::next_version_rows;
 use super::drive::Drive;
 use super::error::{NodeError, Reason, Result};
 use super::topic::{check_leader, no_such_topic};
+use crate::passes::decide::DeletionPolicy;
 use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use partition::Partition;
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline::{Log, LogId, OperationError, Policies, ReplicationError};
@@ -61,7 +63,14 @@ pub(super) trait Host: Send + Sync {
     fn find(&self, log: &LogId) -> Result<Option<Log>>;
 
     /// `None` if that is unknown. Does not block.
-    fn policy_of(&self, topic: &strandline::Topic) -> Option<crate::passes::decide::DeletionPolicy>;
+    fn policy_of(&self, topic: &strandline::Topic) -> Option<DeletionPolicy>;
+
+    /// Takes the policies that leaders have newly sent for these partitions. Does not block.
+    fn note_leaders_policies(&self, sent: Vec<(LogId, DeletionPolicy)>);
+
+    /// If this node's policy deletes more than that of the partition's last leader: that policy, and the field. Does not
+    /// block.
+    fn outdated(&self, log: &LogId) -> Option<(DeletionPolicy, &'static str)>;
 
     /// Changes whenever a topic's policy may have.
     fn policy_version(&self) -> [u64; 2];
@@ -86,6 +95,8 @@ pub struct Replication {
     timeout: OnceLock<Duration>,
     /// How many copies have to be in sync for a write of records that waits for replicas.
     copies_min: Mutex<Option<usize>>,
+    /// Whether the application gives a node the latest policies before it elects that node.
+    has_agreed_policies: AtomicBool,
     partitions: Mutex<HashMap<LogId, Arc<Partition>>>,
     /// On a leader: the latest session of each replica, by node ID.
     sessions: Mutex<HashMap<u64, serve::Latest>>,

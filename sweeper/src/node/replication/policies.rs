@@ -1,14 +1,34 @@
-//! Lets only a partition's current leader delete by its policy, and reports replicas that have another.
+//! Lets only a partition's current leader delete by its policy, unless that is outdated, and reports replicas that
+//! have another.
 
 use super::Replication;
 use super::partition::Partition;
 use crate::node::problem::{Problem, Problems, listed};
+use crate::passes::decide::DeletionPolicy;
 use crate::passes::inputs::node_link::Leadership;
 use crate::topic_text::show;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use strandline::{LogId, Store};
 
 impl Replication {
+    /// Says that the application gives a node the latest policies before it elects that node. They are then never
+    /// outdated, whatever the last leader has sent.
+    pub fn set_policies_agreed(&self) {
+        self.has_agreed_policies.store(true, Relaxed);
+    }
+
+    pub(super) fn note_leaders_policies(&self, sent: Vec<(LogId, DeletionPolicy)>) {
+        if !sent.is_empty() && !self.has_agreed_policies.load(Relaxed) {
+            self.host().note_leaders_policies(sent);
+        }
+    }
+
+    /// A leader whose own policy is outdated passes its predecessor's on, so that the next failover is safe too.
+    pub(super) fn policy_for_replicas(&self, log: &LogId) -> Option<DeletionPolicy> {
+        self.host().outdated(log).map(|(leaders, _)| leaders).or_else(|| self.host().policy_of(&log.topic))
+    }
+
     /// Does not block.
     pub(in crate::node) fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
         let partition = self.partitions.lock().get(log).cloned();
@@ -18,7 +38,7 @@ impl Replication {
         // Only a replica of the in-sync set can succeed it, and would then stop fetching the partition.
         let replicas = term.and_then(|term| term.reporting_in_sync());
         if replicas.is_some_and(|nodes| nodes.into_iter().all(|node| self.is_fetching(node))) {
-            return Leadership::Leads;
+            return if self.host().outdated(log).is_some() { Leadership::Outdated } else { Leadership::Leads };
         }
         let has_heard = partition.state().following.as_ref().is_some_and(|following| following.incarnation.is_some());
         if has_heard && self.differing_field(&partition).is_none() { Leadership::Follows } else { Leadership::Unknown }
@@ -33,15 +53,24 @@ impl Replication {
     /// Does not block.
     pub(in crate::node) fn policy_problems(&self) -> Vec<Problem> {
         let mut fields = BTreeMap::new();
+        let mut outdated = BTreeMap::new();
         for partition in &self.open_partitions() {
+            let log = partition.log.id();
             if let Some(field) = self.differing_field(partition) {
-                fields.insert(show(&partition.log.id().topic), field);
+                fields.insert(show(&log.topic), field);
+            }
+            let leads = partition.state().term.is_some();
+            if leads && let Some((_, field)) = self.host().outdated(log) {
+                outdated.insert(show(&log.topic), field);
             }
         }
-        let topics = listed(fields.iter().map(|(topic, field)| format!("{topic} ({field})")));
+        let list = |fields: BTreeMap<_, _>| listed(fields.iter().map(|(topic, field)| format!("{topic} ({field})")));
         let mut problems = Problems::default();
-        problems.add("replica_policy", topics.map(|topics| {
-            format!("The policies of these topics differ from their leader's: {topics}. This node does not compact them, and would delete by its own policy if it were elected. Compare `strandline policy get TOPIC` on both nodes, and make them equal.")
+        problems.add("replica_policy", list(fields).map(|topics| {
+            format!("The policies of these topics differ from their leader's: {topics}. This node does not compact them. Compare `strandline policy get TOPIC` on both nodes, and make them equal.")
+        }));
+        problems.add("policy_outdated", list(outdated).map(|topics| {
+            format!("The last leader of these topics kept more than this node's policy does, so nothing is deleted from them: {topics}. Set their policies on this node, with set_policy, `strandline policy define` or `strandline policy bind`.")
         }));
         problems.0
     }

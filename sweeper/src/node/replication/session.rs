@@ -272,7 +272,7 @@ impl Session {
 
     fn send_policy(&mut self, replication: &Replication, slot: Slot, response: &mut Outgoing) {
         if let Some(member) = self.members.get_mut(&slot)
-            && let Some(policy) = replication.host().policy_of(&member.term.log.id().topic)
+            && let Some(policy) = replication.policy_for_replicas(member.term.log.id())
             && member.policy.replace(policy) != Some(policy)
         {
             self.policies_sent += 1;

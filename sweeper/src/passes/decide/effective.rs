@@ -68,6 +68,8 @@ pub enum Origin {
     Global,
     /// The fallback age limit for topics with an undefined policy, off by default.
     UnresolvedBackstop,
+    /// The topic is a queue, and so does not inherit the store-wide value, which would delete unread records.
+    Queue,
 }
 
 impl fmt::Display for Origin {
@@ -76,6 +78,7 @@ impl fmt::Display for Origin {
             Origin::Policy => "policy",
             Origin::Global => "global",
             Origin::UnresolvedBackstop => "unresolved_backstop",
+            Origin::Queue => "queue",
         })
     }
 }

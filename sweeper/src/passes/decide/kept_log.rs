@@ -1,5 +1,6 @@
 //! Everything that retention and compaction know about one log, as plain data.
 
+use super::deletion_policy::DeletionPolicy;
 use super::effective::Effective;
 use super::segment::{Pin, Segment};
 use std::fmt;
@@ -42,43 +43,6 @@ pub struct Consumed {
     pub end: Offset,
     /// What the records from there wait for.
     pub holder: Holder,
-}
-
-/// The values of the policy fields that let records be deleted. Leaders send them to their replicas in this order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct DeletionPolicy([Option<u64>; 7]);
-
-impl DeletionPolicy {
-    const FIELDS: [&str; 7] = [
-        "cleanup",
-        "retention.max_age_ms",
-        "retention.max_bytes",
-        "retention.consumed",
-        "retention.rules",
-        "min_compaction_lag_ms",
-        "delete_retention_ms",
-    ];
-
-    pub(crate) fn new(effective: &Effective, rules: RetentionRules, expires_consumed: bool) -> DeletionPolicy {
-        let deletes = effective.cleanup.value.deletes();
-        let compacts = effective.cleanup.value.compacts();
-        let applied = |value: Option<u64>, applies: bool| if applies { value } else { None };
-        DeletionPolicy([
-            Some(u64::from(deletes) | u64::from(compacts) << 1),
-            applied(effective.max_age_ms.value, deletes),
-            applied(effective.max_bytes.value, deletes),
-            Some(expires_consumed.into()),
-            Some((rules == RetentionRules::Kafka).into()),
-            applied(effective.min_compaction_lag_ms.value.or(Some(0)), compacts),
-            applied(effective.delete_retention_ms.value, compacts),
-        ])
-    }
-
-    /// The first field in which two policies differ.
-    pub(crate) fn difference(&self, other: &DeletionPolicy) -> Option<&'static str> {
-        let index = self.0.iter().zip(&other.0).position(|(own, other)| own != other)?;
-        DeletionPolicy::FIELDS.get(index).copied()
-    }
 }
 
 /// What a plan takes for granted. A change to any of it voids the plan.

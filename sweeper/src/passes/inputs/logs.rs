@@ -18,6 +18,8 @@ const ENGINE_PIN: &str = "Log::pin";
 pub(crate) const LEADER_PIN: &str = "its leader";
 /// The same for a leader that has not got its role back, or whose in-sync replicas are silent.
 pub(crate) const SUCCESSOR_PIN: &str = "its unconfirmed leadership";
+/// The same for a leader whose predecessor's policy kept more.
+const OUTDATED_PIN: &str = "its last leader's policy";
 
 /// Listing one topic costs about as much as this many logs in a full listing.
 const FEW_FRACTION: usize = 64;
@@ -163,10 +165,12 @@ impl<'a> Source<'a> {
         let Some(role) = info.fence.and_then(StoredRole::from_fence) else { return pins };
         if role.is_replica {
             pins.push(unlimited(LEADER_PIN, Offset(0)));
-        } else if self.purpose != Purpose::Preview
-            && NodeLink::of(self.store).leadership(self.store, &info.id) != Leadership::Leads
-        {
-            pins.push(unlimited(SUCCESSOR_PIN, Offset(0)));
+        } else if self.purpose != Purpose::Preview {
+            match NodeLink::of(self.store).leadership(self.store, &info.id) {
+                Leadership::Leads => {}
+                Leadership::Outdated => pins.push(unlimited(OUTDATED_PIN, Offset(0))),
+                Leadership::Follows | Leadership::Unknown => pins.push(unlimited(SUCCESSOR_PIN, Offset(0))),
+            }
         }
         pins
     }

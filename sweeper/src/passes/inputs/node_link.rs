@@ -21,6 +21,8 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Leadership {
     Leads,
+    /// It leads, but its predecessor's policy kept more.
+    Outdated,
     /// Its leader moves its start, and has the same policy, so it may compact.
     Follows,
     /// The leader may be another node, with another policy.

@@ -3,7 +3,7 @@
 use crate::passes::decide::{self, DeletionPolicy, Effective, Global, Origin, Setting};
 use strandline::error::PolicyError;
 use strandline::policy::DefaultRetention;
-use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
+use strandline::{Bound, Cleanup, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
 
 /// Returns a topic's configured and effective policy. A nonexistent topic counts as unbound.
 ///
@@ -30,6 +30,16 @@ pub fn in_force(
     let global = global(&defaults.under(&policies.global), segment_max_age_ms);
     let name = policies.bindings.get(topic).map(PolicyName::as_str);
     let mut effective = decide::effective(name, &policies.definitions, &global, backstop_max_age_ms);
+    if policies.is_queue(topic) {
+        for limit in [&mut effective.max_age_ms, &mut effective.max_bytes] {
+            if limit.origin == Origin::Global && limit.value.is_some() {
+                *limit = Setting { value: None, origin: Origin::Queue };
+            }
+        }
+    }
+    if effective.cleanup.value.compacts() && !policies.cleanup(topic).compacts() {
+        effective.cleanup = Setting { value: Cleanup::Delete, origin: Origin::Queue };
+    }
     if defaults.rolls_within_a_minute
         && effective.segment_max_age_ms.value.is_some()
         && let Some(short) = short_roll(name.and_then(|name| policies.definitions.get(name)), &policies.global)
@@ -55,20 +65,6 @@ pub fn short_roll(own: Option<&Policy>, global: &Policy) -> Option<Setting> {
     let applies = matches!(policy.segment_max_age_ms, Bound::Inherit | Bound::Is(decide::SEGMENT_MAX_AGE_FLOOR_MS));
     let ms = policy.host.get(FIELD)?.as_ref()?.parse().ok()?;
     applies.then_some(Setting { value: Some(ms), origin })
-}
-
-/// Like [`applied`], with policies already read and the store's configured roll age, and without [`DefaultRetention`].
-#[must_use]
-pub fn applied_of(
-    policies: &Policies,
-    topic: &Topic,
-    segment_max_age_ms: Option<u64>,
-    backstop_max_age_ms: Option<u64>,
-) -> (TopicPolicy, Effective) {
-    let global = global(&policies.global, segment_max_age_ms);
-    let name = policies.bindings.get(topic).map(PolicyName::as_str);
-    let effective = decide::effective(name, &policies.definitions, &global, backstop_max_age_ms);
-    (policies.get(topic), effective)
 }
 
 impl Effective {

@@ -171,6 +171,8 @@ impl Application {
             }
             let opened = builder.options(self.cluster.options(self.node)).open();
             self.report("open()", opened.map(|store| drop(self.store.replace(Some(store)))))?;
+            // The metadata has the policies, and they are applied before the roles.
+            self.store()?.node().map_err(|error| error.to_string())?.replication().set_policies_agreed();
         }
         self.store()
     }

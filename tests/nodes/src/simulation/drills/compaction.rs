@@ -245,7 +245,7 @@ pub(crate) fn run(random: &mut Random) {
     let mut model = Model { log, rules, present: BTreeSet::new(), not_begun: BTreeMap::new(), begun: BTreeMap::new() };
     // Stored records without a key stay, and new ones are refused.
     model.append_batch(&rig, &[Draft::of(16); 2][..1 + random.below(2)]);
-    rig.call(move |store| store.set_policy(NAME.0, &policy));
+    rig.call(move |store| store.force_policy(NAME.0, &policy));
     if model.log.try_append(&rig, &[Draft::of(16)]).is_ok() {
         Rule::ForeignRecord.fail("a compacted topic takes a record without a key");
     }

@@ -17,6 +17,7 @@ use strandline::{LogId, PolicyChange};
 use strandline_embed::{Policy, Result, Strandline};
 use strandline_harness::bucket::SimBucket;
 use strandline_sweeper::decide::Pin;
+use strandline_sweeper::node::Consent;
 use strandline_sweeper::pins::PinBoard;
 use strandline_testkit::Random;
 
@@ -148,9 +149,10 @@ impl Rig {
         }
     }
 
+    /// Confirms whatever the change deletes.
     pub(crate) fn change_policy(&self, change: PolicyChange) {
         trace!("  {change:?}");
-        self.call(move |store| Ok(store.node()?.change_policy(change, "operator").map(drop)?));
+        self.call(move |store| Ok(store.node()?.change_policy(change, Consent::Everything, "operator").map(drop)?));
     }
 
     /// Puts retention on hold, or ends that.

@@ -181,7 +181,7 @@ fn damage_object(rig: &mut Rig, bucket: &SimBucket, random: &mut Random) {
 
 fn apply(rig: &Rig, rules: Rules) {
     trace!("  {rules:?}");
-    rig.call(move |store| store.set_policy(NAME.0, &rules.policy()));
+    rig.call(move |store| store.force_policy(NAME.0, &rules.policy()));
 }
 
 /// The objects of trimmed segments stay for a minute, and then go.
@@ -265,7 +265,7 @@ pub(crate) fn run(random: &mut Random) {
     rig.call(move |store| store.create_topic(NAME.0, 1, &rules.policy()).map(drop));
     if kind == Kind::Undefined {
         let delete = PolicyChange::Delete { name: "topic:tiered".to_owned(), forced: true };
-        rig.call(|store| Ok(store.node()?.change_policy(delete, "operator").map(drop)?));
+        rig.change_policy(delete);
     }
     let outage = random.one_in(3).then(|| random.pick(&["", "PUT segments", "PUT catalog", "PUT owner"]));
     bucket.fail(outage.map(|requests| (requests, Failure::Refused)));

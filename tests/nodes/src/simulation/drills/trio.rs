@@ -184,7 +184,7 @@ impl Trio {
     }
 
     pub(crate) fn set_policy(&self, node: usize, policy: Policy) {
-        self.nodes[node].call(move |store| store.set_policy(NAME.0, &policy));
+        self.nodes[node].call(move |store| store.force_policy(NAME.0, &policy));
     }
 
     pub(crate) fn check_committed(&self, node: usize, group: &'static str, expected: u64) {

@@ -3,6 +3,7 @@
 //! The seeds take the scripts in turn, so that any few hundred consecutive histories run each of them several times.
 
 mod admission;
+mod choices;
 mod copies;
 mod edges;
 mod evictions;
@@ -25,7 +26,7 @@ use super::Drill;
 use strandline_testkit::Random;
 
 /// The scripts, by the name that selects them as a drill.
-pub(crate) const SERIES: [(&str, &[Drill]); 17] = [
+pub(crate) const SERIES: [(&str, &[Drill]); 18] = [
     ("triggers", triggers::SCRIPTS),
     ("space", space::SCRIPTS),
     ("rounds", rounds::SCRIPTS),
@@ -43,6 +44,7 @@ pub(crate) const SERIES: [(&str, &[Drill]); 17] = [
     ("guards", guards::SCRIPTS),
     ("copies", copies::SCRIPTS),
     ("scopes", scopes::SCRIPTS),
+    ("choices", choices::SCRIPTS),
 ];
 /// Each script runs in one of this many histories.
 const PERIOD: u64 = 32;

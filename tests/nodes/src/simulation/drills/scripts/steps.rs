@@ -52,7 +52,7 @@ pub(crate) fn create_named(rig: &Rig, topic: &'static str, policy: Policy) -> Wa
 }
 
 pub(crate) fn set_policy(rig: &Rig, policy: Policy) {
-    rig.call(move |store| store.set_policy(NAME.0, &policy));
+    rig.call(move |store| store.force_policy(NAME.0, &policy));
 }
 
 pub(crate) fn set_global(rig: &Rig, policy: &Policy) {
