@@ -1,6 +1,7 @@
 //! Writes to several logs, tables and offsets at once.
 
 use crate::{Batch, Log, Result, Strandline, Table};
+use futures_util::future::BoxFuture;
 use std::ops::Range;
 use strandline::pending::block_on;
 use strandline_sweeper::node::{self, AtomicChanges, Receipt};
@@ -100,6 +101,20 @@ impl AtomicWrite {
         let expected_commits = self.expected_commits.iter().map(|(_, log, _)| log);
         appended.chain(tables).chain(committed).chain(expected_ends).chain(expected_commits)
     }
+
+    fn into_changes(self) -> Result<AtomicChanges> {
+        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = self;
+        let mut changes =
+            AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };
+        for (log, batch) in appends {
+            changes.appends.push((log, batch.build()?));
+        }
+        for (group, log, offset) in commits {
+            let offset = log.position(offset)?;
+            changes.commits.push((group, log.inner, offset));
+        }
+        Ok(changes)
+    }
 }
 
 impl Strandline {
@@ -146,18 +161,16 @@ impl Strandline {
     }
 
     async fn write_on_leader(&self, write: AtomicWrite) -> Result<Vec<Range<u64>>> {
-        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = write;
-        let mut changes =
-            AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };
-        for (log, batch) in appends {
-            changes.appends.push((log, batch.build()?));
-        }
-        for (group, log, offset) in commits {
-            let offset = log.position(offset)?;
-            changes.commits.push((group, log.inner, offset));
-        }
+        let changes = write.into_changes()?;
         let (result, confirmation) = self.call(|node| async move { Ok(node.write(changes).await?) }).await?;
         confirmation.wait().await?;
         Ok(result?)
+    }
+
+    /// Starts a write that cannot be cancelled, and that a close waits for. The future ends once this node has tried it.
+    pub(crate) fn write_in_background(&self, write: AtomicWrite) -> Result<BoxFuture<'static, ()>> {
+        let changes = write.into_changes()?;
+        let services = self.services()?;
+        Ok(Box::pin(self.node()?.unblock(move || _ = block_on(services.node.write(changes)))))
     }
 }

@@ -125,7 +125,7 @@ impl Consumer {
     }
 
     /// Commits positions that are up to date.
-    pub(super) async fn commit_partitions(
+    async fn commit_partitions(
         &mut self,
         mut partitions: Vec<u32>,
         output: Option<AtomicWrite>,
@@ -135,13 +135,9 @@ impl Consumer {
         if is_alone && partitions.is_empty() {
             return Ok(Vec::new());
         }
-        partitions.extend(self.starts_to_record());
-        for partition in &partitions {
-            let position = self.position(*partition);
-            position.attempted = is_alone.then_some(position.next);
-        }
-        self.in_doubt = partitions;
-        let result = self.write_together(output.unwrap_or_default()).await;
+        let mut write = output.unwrap_or_default();
+        self.begin_commit(partitions, &mut write, is_alone);
+        let result = self.store.write_async(write).await;
         match &result {
             Ok(_) => {
                 for partition in std::mem::take(&mut self.in_doubt) {
@@ -167,12 +163,23 @@ impl Consumer {
         self.uncommitted.iter().copied().filter(is_due).take(STARTS_MAX).collect()
     }
 
-    async fn write_together(&mut self, mut write: AtomicWrite) -> Result<Vec<Range<u64>>> {
-        for partition in &self.in_doubt {
-            let position = &self.partitions[partition];
+    /// Adds the commits of these partitions to `write`, and puts them in doubt. `is_alone` says that it has no output.
+    pub(super) fn begin_commit(&mut self, mut partitions: Vec<u32>, write: &mut AtomicWrite, is_alone: bool) {
+        let mut starts = self.starts_to_record();
+        starts.retain(|start| !partitions.contains(start));
+        partitions.extend(starts);
+        for partition in &partitions {
+            let position = self.partitions.get_mut(partition).expect("partitions are never removed");
+            position.attempted = is_alone.then_some(position.next);
             write.expect_committed(&self.group, &position.log, position.committed);
             write.commit(&self.group, &position.log, position.next);
+            // If the store is closed, the write fails too.
+            if let Some(clean_end) = position.clean_end
+                && let Ok(node) = self.store.node()
+            {
+                node.announce_clean_end(&self.group, &position.log.inner, position.next, clean_end);
+            }
         }
-        self.store.write_async(write).await
+        self.in_doubt = partitions;
     }
 }

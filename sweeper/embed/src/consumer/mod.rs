@@ -4,12 +4,14 @@
 //! the log's truncations before it is read or committed again. Each commit is conditional on the offset found there.
 
 mod commit;
+mod gaps;
 mod position;
 mod receive;
 mod resumable;
 mod resume;
 
 use crate::{Entries, Entry, Error, Log, Result, Strandline, Subscription};
+use futures_util::future::BoxFuture;
 use position::Position;
 use resumable::Resumable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -65,8 +67,8 @@ pub struct Consumer {
     in_doubt: Vec<u32>,
     settling: Resumable<(), Result<()>>,
     output: Output,
-    /// A loss that the next call to receive reports.
-    expired: Option<Error>,
+    /// The commit past a gap that was reported.
+    skipping: Option<BoxFuture<'static, ()>>,
     /// Why the last read has paused its partition.
     read_error: Option<Error>,
 }
@@ -189,7 +191,7 @@ impl Consumer {
             in_doubt: Vec::new(),
             settling: Resumable::default(),
             output: Output::default(),
-            expired: None,
+            skipping: None,
             read_error: None,
         };
         consumer.add_partitions(&logs);

@@ -3,6 +3,7 @@
 use super::resumable::Resumable;
 use crate::{Log, Result, Role};
 use std::sync::Arc;
+use strandline::{LogInfo, OperationError};
 
 /// The state of a log for which a position holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,10 @@ pub(super) struct Position {
     pub attempted: Option<u64>,
     /// Loads the offsets of its drive.
     pub loading: Resumable<Basis, Result<()>>,
+    /// The group needs no tombstone below this offset. `None` until it begins to read.
+    pub clean_end: Option<u64>,
+    /// Finds out how far the log is compacted.
+    pub inspecting: Resumable<(), std::result::Result<LogInfo, OperationError>>,
 }
 
 impl Position {
@@ -48,6 +53,8 @@ impl Position {
             next: start,
             attempted: None,
             loading: Resumable::default(),
+            clean_end: None,
+            inspecting: Resumable::default(),
         }
     }
 
@@ -58,6 +65,16 @@ impl Position {
 
     pub(crate) fn has_uncommitted(&self) -> bool {
         self.next != self.start
+    }
+
+    pub(crate) fn tombstone_floor(&self) -> u64 {
+        self.log.inner.provenance().tombstone_floor.0
+    }
+
+    /// Whether compaction has dropped an unread tombstone whose key the group may have. The floor rises before a tombstone
+    /// goes, so this covers the reads before it. A floor of 1 only says that the log was compacted.
+    pub(crate) fn has_missed_tombstones(&self) -> bool {
+        self.clean_end.is_some_and(|clean_end| self.tombstone_floor() > clean_end.max(self.next).max(1))
     }
 
     pub(crate) fn rewind(&mut self) {
@@ -71,8 +88,15 @@ impl Position {
     }
 
     /// Adjusts to the group's commit, which was read after `basis`, and to the truncations. A group without a commit has
-    /// to read from `first_unread`, if that is known. Returns whether this voids records that were delivered.
-    pub(crate) fn resume(&mut self, basis: Basis, committed: Option<u64>, first_unread: Option<u64>) -> bool {
+    /// to read from `first_unread`, if that is known. `clean_end` is that of the commit. Returns whether this voids records
+    /// that were delivered.
+    pub(crate) fn resume(
+        &mut self,
+        basis: Basis,
+        committed: Option<u64>,
+        first_unread: Option<u64>,
+        clean_end: Option<u64>,
+    ) -> bool {
         let log = &self.log.inner;
         let had_uncommitted = self.has_uncommitted();
         let attempted = self.attempted.take();
@@ -86,6 +110,9 @@ impl Position {
         };
         let next = if is_unchanged { self.next.min(cut).max(self.start) } else { self.start };
         let has_moved = !is_unchanged || next != self.next;
+        if !is_unchanged {
+            self.clean_end = clean_end;
+        }
         self.has_start = true;
         self.next = next;
         self.committed = committed;

@@ -1,8 +1,8 @@
 //! Delivers records, taking the partitions in turn.
 
-use super::resume::{CHECK_INTERVAL, Patience, is_temporary};
+use super::resume::{CHECK_INTERVAL, is_temporary};
 use super::{Buffer, Consumer, ConsumerRecord, Output};
-use crate::{Error, Result};
+use crate::{Entries, Result};
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use std::pin::pin;
@@ -16,17 +16,22 @@ impl Consumer {
     /// # Errors
     ///
     /// - [`Expired`](crate::ErrorKind::Expired) once for records that were deleted before the group read them.
-    ///   [`Error::Expired`] has their offsets. The next call continues after them, and so does a new consumer unless
-    ///   this one has earlier records to commit.
+    ///   [`Error::Expired`](crate::Error::Expired) has their offsets, and says whether the group has missed tombstones and
+    ///   must reload. The next call continues after them, and so does a new consumer unless this one has earlier records
+    ///   to commit.
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data, until that is repaired.
     /// - [`OutOfRange`](crate::ErrorKind::OutOfRange) if the group has committed an offset past the log's end.
     /// - [`Closed`](crate::ErrorKind::Closed) and [`Deleted`](crate::ErrorKind::Deleted), which are final.
     #[inline]
     pub fn recv(&mut self) -> Result<ConsumerRecord> {
-        block_on(self.recv_async())
+        let received = block_on(self.recv_async());
+        self.after_skipping(received)
     }
 
     /// The non-blocking form of [`Consumer::recv`]. Cancel-safe.
+    ///
+    /// The commit past a gap starts when this returns the error. Dropping the consumer or closing the store waits for that
+    /// commit. If the process ends first, the next consumer reports the gap again.
     pub async fn recv_async(&mut self) -> Result<ConsumerRecord> {
         loop {
             if let Some(record) = self.next_available().await? {
@@ -40,7 +45,8 @@ impl Consumer {
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<ConsumerRecord>> {
         let deadline = Instant::now().checked_add(timeout);
         loop {
-            if let Some(record) = block_on(self.next_available())? {
+            let received = block_on(self.next_available());
+            if let Some(record) = self.after_skipping(received)? {
                 return Ok(Some(record));
             }
             if block_until(self.until_ready(), deadline).transpose()?.is_none() {
@@ -59,7 +65,8 @@ impl Consumer {
     /// node leads none of the partitions, it fails with [`NotLeader`](crate::ErrorKind::NotLeader).
     #[inline]
     pub fn try_recv(&mut self) -> Result<Option<ConsumerRecord>> {
-        block_on(self.try_recv_async())
+        let received = block_on(self.try_recv_async());
+        self.after_skipping(received)
     }
 
     /// The non-blocking form of [`Consumer::try_recv`]. Cancel-safe.
@@ -109,9 +116,6 @@ impl Consumer {
         // A partition whose read fails stays ready, so each gets one more turn at most.
         let mut has_refilled = false;
         loop {
-            if let Some(error) = self.expired.take() {
-                return Err(error);
-            }
             if let Some(record) = self.take_buffered() {
                 self.note_returned();
                 return Ok(Some(record));
@@ -156,8 +160,12 @@ impl Consumer {
             return Ok(false);
         }
         let from = self.position(partition).next;
-        match self.reader.read_async(&partition).await {
+        match self.read_batches(partition).await {
             Ok(batches) => {
+                let position = self.position(partition);
+                if position.is_current() && position.has_missed_tombstones() {
+                    return Err(self.report_gap(partition, from));
+                }
                 let end = self.reader.position(&partition).unwrap_or(from);
                 self.buffer = Some(Buffer { partition, batches: batches.into(), end });
                 Ok(end != from)
@@ -173,33 +181,8 @@ impl Consumer {
         }
     }
 
-    /// Moves a position back into its log.
-    async fn recover(&mut self, partition: u32, error: Error) -> Result<()> {
-        let was_current = self.position(partition).is_current();
-        let from = self.position(partition).next;
-        // Another consumer or an operator may have committed past the missing records.
-        self.pause(partition);
-        match self.resume(partition, Patience::Skip).await {
-            Err(error) if is_temporary(&error) => return Ok(()),
-            resumed => resumed?,
-        }
-        let position = self.position(partition);
-        let log = position.log.clone();
-        let offsets = position.next..log.offsets().start;
-        if offsets.is_empty() {
-            let is_stuck = was_current && position.next == from;
-            return if is_stuck { Err(error) } else { Ok(()) };
-        }
-        let had_uncommitted = position.has_uncommitted();
-        position.next = offsets.end;
-        self.reader.insert(partition, &log, offsets.end);
-        self.advanced.insert(partition);
-        self.expired =
-            Some(Error::Expired { group: self.group.clone(), topic: self.topic.clone(), partition, offsets });
-        if !had_uncommitted {
-            // Otherwise a program that exits on the error would never get past it. The next commit repeats a failed one.
-            _ = self.commit_partitions(vec![partition], None).await;
-        }
-        Ok(())
+    async fn read_batches(&mut self, partition: u32) -> Result<Vec<Entries>> {
+        self.load_clean_end(partition).await?;
+        self.reader.read_async(&partition).await
     }
 }

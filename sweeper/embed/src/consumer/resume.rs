@@ -56,6 +56,7 @@ impl Consumer {
 
     /// Waits until the last commit can no longer take effect unseen.
     pub(super) async fn settle(&mut self) -> Result<()> {
+        self.finish_skipping().await;
         if !self.in_doubt.is_empty() {
             let store = self.store.clone();
             self.settling.run((), async move { store.write_async(AtomicWrite::default()).await.map(drop) }).await?;
@@ -147,13 +148,15 @@ impl Consumer {
             Patience::Wait => lookup.await?,
             Patience::Skip => lookup.now_or_never().ok_or_else(undecided)??,
         };
-        let first_unread = self.store.node()?.first_unread(&self.group, &log.inner);
+        let node = self.store.node()?;
+        let first_unread = node.first_unread(&self.group, &log.inner);
+        let clean_end = node.committed(&self.group, log.inner.id()).and_then(|row| row.clean_end());
 
         // A new handle forgets the reads through the old one, which would move commits back to a truncation.
         let log = Arc::new(self.store.wrap(log.inner.clone()));
         let position = self.position(partition);
         position.log = log.clone();
-        let is_outdated = position.resume(basis, committed, first_unread);
+        let is_outdated = position.resume(basis, committed, first_unread, clean_end);
         let next = position.next;
         self.output.is_outdated |= is_outdated;
         if self.only.is_none() && first_unread.is_none() {

@@ -29,7 +29,7 @@ pub enum ErrorKind {
     /// An offset is outside the log. Continue within [`Log::offsets`](crate::Log::offsets).
     OutOfRange,
     /// Records were deleted before a [`Consumer`](crate::Consumer)'s group read them. Receive again to continue after
-    /// them.
+    /// them. If they were tombstones, [`Error::Expired`] says to reload.
     Expired,
     /// A condition does not hold. Read the current state again.
     Conflict,

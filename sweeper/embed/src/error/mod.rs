@@ -106,11 +106,9 @@ pub enum Error {
     /// and the call can be repeated.
     #[error("{0}")]
     TooFewCopies(String),
-    /// Retention or a trim has deleted records before a [`Consumer`](crate::Consumer)'s group read them. The consumer
-    /// continues after them.
-    #[error(
-        "offsets {offsets:?} of partition {partition} of topic {topic:?} were deleted before group {group:?} read them"
-    )]
+    /// Retention or a trim has deleted records before a [`Consumer`](crate::Consumer)'s group read them, or compaction has
+    /// dropped tombstones. The consumer continues with the records that are left.
+    #[error("{}", describe_gap(group, topic, *partition, offsets, *must_reload))]
     #[non_exhaustive]
     Expired {
         /// The consumer group.
@@ -119,12 +117,25 @@ pub enum Error {
         topic: String,
         /// The partition.
         partition: u32,
-        /// The offsets that the group has missed.
+        /// The offsets that the group has missed. Empty if it has missed only tombstones.
         offsets: std::ops::Range<u64>,
+        /// Whether the group has missed tombstones, and so may have keys that were deleted. Discard what it has built from
+        /// the partition, [commit](crate::Strandline::commit) the partition's start, and open a new consumer.
+        must_reload: bool,
     },
     /// The error comes from another process, the cluster or [`Error::new`], and no other variant can hold it.
     #[error(transparent)]
     Reported(Box<ErrorReport>),
+}
+
+fn describe_gap(group: &str, topic: &str, partition: u32, offsets: &std::ops::Range<u64>, must_reload: bool) -> String {
+    let what = match (offsets.is_empty(), must_reload) {
+        (true, _) => "tombstones".to_owned(),
+        (false, true) => format!("tombstones and offsets {offsets:?}"),
+        (false, false) => format!("offsets {offsets:?}"),
+    };
+    let advice = if must_reload { ", so it may have deleted keys: reload the partition from its start" } else { "" };
+    format!("{what} of partition {partition} of topic {topic:?} were deleted before group {group:?} read them{advice}")
 }
 
 impl From<AppendError> for Error {

@@ -15,6 +15,7 @@ mod consumer;
 mod drive_rules;
 mod drives;
 mod fault_isolation;
+mod gaps;
 mod health;
 mod holds;
 mod many_topics;

@@ -212,7 +212,7 @@ impl Node {
             let (_, (drive, _)) =
                 self.check_commit(group, std::slice::from_ref(&change))?.pop_first().expect("one change has one drive");
             let index = plan.add_offsets_of(&drive, log).await?;
-            let row = drive.offset_row(group, &change, Author::Consumer);
+            let row = drive.position_row(group, &change, Author::Consumer).await;
             let keys = if offset.is_some() { &mut plan.changed_keys } else { &mut plan.read_keys };
             keys.push((index, row.0.clone()));
             let member = plan.replicated.indexes.get(&log.handle_id()).and_then(|index| plan.members.get_mut(*index));

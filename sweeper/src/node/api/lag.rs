@@ -55,14 +55,18 @@ impl Node {
     }
 
     /// The first offset that a group has yet to read: its commit, or else where a leader's queue started when the group
-    /// joined it. Does not block.
+    /// joined it, or else 0 in a partition that was added after the group's first commit in its topic. Does not block.
     #[must_use]
     pub fn first_unread(&self, group: &str, log: &Log) -> Option<u64> {
         if let Some(offset) = self.committed(group, log.id()).and_then(|row| row.offset.try_into().ok()) {
             return Some(offset);
         }
-        let joined_at =
-            members::get(&self.stored_policies(), &log.id().topic, group)?.start(log.id().partition.get())?;
+        let member = members::get(&self.stored_policies(), &log.id().topic, group);
+        let joined_at = match member.and_then(|member| member.start(log.id().partition.get())) {
+            Some(start) => start,
+            None if self.controller.drives().iter().any(|drive| drive.precedes(group, log.id())) => 0,
+            None => return None,
+        };
         // Otherwise the group may have a commit that this node lacks.
         let drive = self.controller.drive_of(log.id()).ok()?;
         let is_known =
@@ -241,7 +245,7 @@ impl Node {
         });
         let limit = self.groups_max();
         let full = (self.groups().len() >= limit).then(|| {
-            format!("The limit of {limit} consumer groups is reached, so new ones cannot commit: run `strandline group delete`, or raise the broker's --groups.")
+            format!("The limit of {limit} consumer groups is reached, so a new one is refused or, on the broker, replaces the longest idle one: run `strandline group delete`, or raise the broker's --groups.")
         });
         overtaken.into_iter().chain(full).collect()
     }

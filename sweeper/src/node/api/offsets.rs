@@ -203,6 +203,22 @@ impl Node {
         all
     }
 
+    /// Whether it is known that no record follows any of a group's offsets. Does not block.
+    #[must_use]
+    pub fn has_read_all(&self, group: &str) -> bool {
+        let is_at_end =
+            |(log, row): &(Log, Committed)| row.offset.max(log.earliest().0 as i64) >= log.latest().0 as i64;
+        self.controller.drives().iter().all(|drive| drive.store.is_available() && drive.has_offsets())
+            && self.committed_by(group).iter().all(is_at_end)
+    }
+
+    /// Gives a group's next commit of `offset` its [clean end](Committed::clean_end). Does not block.
+    pub fn announce_clean_end(&self, group: &str, log: &Log, offset: u64, clean_end: u64) {
+        if let Ok(drive) = self.controller.drive_of(log.id()) {
+            drive.announce_clean_end(group, log, offset, clean_end);
+        }
+    }
+
     /// The groups that have committed offsets, or are members of a topic. Does not block.
     #[must_use]
     pub fn groups(&self) -> Vec<String> {

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 use strandline::Log;
 use strandline::Offset;
-use strandline::{ReadOptions, StoredBatch};
+use strandline::{ReadOptions, StoredBatch, Topic};
 
 const CREDIT_READ: ReadOptions = ReadOptions { bytes: 16 << 10, past_durable: false };
 const ROOM_POLL_MIN: Duration = Duration::from_millis(1);
@@ -142,6 +142,12 @@ impl Node {
     /// Adds the group that holds a drive's queues, if it has lost offsets. The background work does that too.
     pub fn hold_queues(&self) -> Result<()> {
         self.try_each(Drive::hold_queues)
+    }
+
+    /// Whether a topic has retention by consumption, or an undefined policy that may turn out to. Does not block.
+    #[must_use]
+    pub fn may_be_queue(&self, topic: &Topic) -> bool {
+        may_be_queue(&self.stored_policies(), topic)
     }
 
     /// Whether a group reads a topic with retention by consumption, and so must not expire. Does not block.

@@ -8,7 +8,7 @@ use crate::node::replication::is_reserved_group;
 use crate::passes::decide::{Consumed, Holder};
 use crate::passes::inputs::node_link::{Leadership, NodeState, Purpose};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use strandline::{Log, LogId, Offset, Store, Topic};
+use strandline::{Log, LogId, Offset, RangeNumber, Store, Topic};
 
 impl Controller {
     /// For each topic, the groups that may have no row yet: those with members on it, or with an undecided commit.
@@ -124,5 +124,12 @@ impl NodeState for Controller {
 
     fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
         self.replication.leadership(store, log)
+    }
+
+    fn last_partition(&self, topic: &Topic) -> Option<RangeNumber> {
+        if self.only().is_some() {
+            return None;
+        }
+        self.view().catalog.get(topic)?.partitions.keys().next_back().copied()
     }
 }

@@ -145,8 +145,9 @@ impl<'a> PassContext<'a> {
         {
             cleaned.to = cleaned.map_from;
         }
+        // Even without a rewrite, or the next pass would take the whole compacted part to have lost tombstones.
         if let (Ended::Through(cleaned), false) = (&outcome.ended, dry)
-            && let Err(error) = compacting.keep_cleaned(*cleaned)
+            && let Err(error) = storage.record_dropped_tombstones().and_then(|()| compacting.keep_cleaned(*cleaned))
         {
             outcome.ended = Ended::Failed(error);
         }

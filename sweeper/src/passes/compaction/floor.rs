@@ -1,6 +1,6 @@
-//! Starts a log's tombstone floor, below which a replica may have missed deletions.
+//! Starts a log's tombstone floor, below which a replica or a consumer may have missed deletions.
 //!
-//! Every rewrite leaves a floor of at least 1, so a floor of 0 means that nothing was recorded. A stored log may
+//! Every pass leaves a floor of at least 1, so a floor of 0 means that nothing was recorded. A stored log may
 //! have been compacted all the same.
 
 use strandline::id::Generation;

@@ -42,7 +42,7 @@ impl LogStorage<'_> {
 
     /// Precedes the swap, so that no replica can copy the log without a tombstone and not be told. A log without a role
     /// records them too, since it may get one later, and a replica that starts from an older backup of it.
-    fn record_dropped_tombstones(&self) -> Result<(), OperationError> {
+    pub(super) fn record_dropped_tombstones(&self) -> Result<(), OperationError> {
         // Consumer offsets are replicated with their partitions, and whole at the start of each session.
         if self.log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
             return Ok(());

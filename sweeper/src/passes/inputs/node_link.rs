@@ -5,7 +5,7 @@ use antidote::Mutex;
 use futures_channel::oneshot;
 use futures_util::future::{FutureExt, Shared};
 use std::sync::{Arc, Weak};
-use strandline::{LogId, Store};
+use strandline::{LogId, RangeNumber, Store, Topic};
 
 /// What logs are read for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,6 +35,9 @@ pub(crate) trait NodeState: Send + Sync {
     fn consumed(&self, store: &Store, logs: &[&LogId], purpose: Purpose) -> Vec<Consumed>;
 
     fn leadership(&self, store: &Store, log: &LogId) -> Leadership;
+
+    /// A topic's last partition on any drive. `None` if the node has only this store, or lacks the topic.
+    fn last_partition(&self, topic: &Topic) -> Option<RangeNumber>;
 }
 
 /// A pass holds this from before it reads the offsets until it has acted on them.
@@ -66,6 +69,11 @@ impl NodeLink {
     pub(crate) fn leadership(&self, store: &Store, log: &LogId) -> Leadership {
         let node = self.node.lock().as_ref().and_then(Weak::upgrade);
         node.map(|node| node.leadership(store, log)).unwrap_or_default()
+    }
+
+    pub(crate) fn last_partition(&self, topic: &Topic) -> Option<RangeNumber> {
+        let node = self.node.lock().as_ref().and_then(Weak::upgrade);
+        node?.last_partition(topic)
     }
 
     pub(crate) fn begin_pass(&self) -> PassGuard {

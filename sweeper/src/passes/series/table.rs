@@ -106,7 +106,7 @@ series! {
     QUEUE_HELD: Gauge "strandline_queue_held_bytes" ["group", "topic"] "Logical bytes of a queue that wait for its slowest group, for the 1,000 largest.";
     QUEUE_BACKLOG: Gauge "strandline_queue_backlog_percent" ["topic"] "Percentage of backlog.max_bytes that a queue's slowest group has yet to read in its fullest partition, for the 1,000 fullest.";
     GROUPS: Gauge "strandline_consumer_groups" [] "Groups that have committed offsets or belong to a topic.";
-    GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit from which new groups cannot commit.";
+    GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit on consumer groups.";
     ROLE: Gauge "strandline_partition_role" ["topic", "partition"] "1 on the leader, 2 on a replica, and 0 until the role is given again after a restart.";
     EPOCH: Gauge "strandline_partition_leader_epoch" ["topic", "partition"] "The leader epoch of the partition's role.";
     WATERMARK: Gauge "strandline_partition_high_watermark" ["topic", "partition"] "The end of the records that all in-sync replicas have.";

@@ -114,13 +114,7 @@ impl Application {
                     self.note_skip(reader, partition, offsets.end);
                 }
                 Ok(Some(record)) => break record,
-                other => {
-                    // A cancelled call may have committed past a loss that only its consumer's next call would report.
-                    if other.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed) {
-                        self.note_skip(reader, partition, self.log(partition).map_or(0, |log| log.offsets().start));
-                    }
-                    return self.report(call, other.map(|_| None));
-                }
+                other => return self.report(call, other.map(|_| None)),
             }
         };
         let offset = self.report(call, Ok(record.offset()))?;

@@ -78,5 +78,6 @@ impl Drive {
     pub(in crate::node::drive) fn forget_doubts(&self, topic: &Topic) {
         self.state.offsets.state.lock().in_doubt.retain(|(_, log)| log.topic != *topic);
         self.state.offsets.ends.lock().retain(|log, _| log.topic != *topic);
+        self.state.offsets.gaps.forget(topic);
     }
 }

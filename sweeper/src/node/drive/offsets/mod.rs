@@ -6,6 +6,7 @@
 
 mod consumed;
 mod feed;
+mod gaps;
 mod lost;
 mod release;
 mod repair;
@@ -65,6 +66,7 @@ pub(super) struct Offsets {
     /// The ends of the logs when loading first failed. Later records were never consumed.
     ends: Mutex<HashMap<LogId, Offset>>,
     committing: release::Committing,
+    gaps: gaps::Gaps,
 }
 
 #[derive(Debug, Default)]
@@ -321,7 +323,7 @@ impl Drive {
         table.catch_up().await
     }
 
-    /// The row that stores a position.
+    /// The row that stores a position as it is. A group's new position needs [`Drive::position_row`].
     pub(in crate::node) fn offset_row(
         &self,
         group: &str,
@@ -360,7 +362,13 @@ impl Drive {
         author: Author,
         on_submit: OnSubmit<'_>,
     ) -> Result<()> {
-        let rows = Vec::from_iter(changes.iter().map(|change| self.offset_row(group, change, author)));
+        let mut rows = Vec::new();
+        for change in changes {
+            if change.1.is_none() {
+                self.forget_announced(group, change.0.id());
+            }
+            rows.push(self.position_row(group, change, author).await);
+        }
         let checked = || {
             if author == Author::Consumer {
                 changes.iter().try_for_each(|(log, _)| log.check_leader())?;

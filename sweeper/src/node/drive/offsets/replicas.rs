@@ -96,8 +96,10 @@ impl Drive {
         changes: Vec<GroupChange>,
         on_submit: OnSubmit<'_>,
     ) -> Result<()> {
-        let row = |(group, row): GroupChange| self.offset_row(&group, &(log.clone(), row), Author::Copy);
-        let rows = Vec::from_iter(changes.into_iter().map(row));
+        let mut rows = Vec::new();
+        for (group, row) in changes {
+            rows.push(self.position_row(&group, &(log.clone(), row), Author::Copy).await);
+        }
         let partition = [(log.clone(), None)];
         for range in batch_ranges(&rows) {
             let append = boxed_send(self.append_offset_rows(&rows[range], &partition, on_submit));

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use strandline::{Log, LogId, Offset, RangeNumber, Rows, Stamp, StoredRecord};
 
+/// The clean end of a group that has read nothing, and so needs no tombstone.
+pub(super) const HAS_NO_KEYS: u64 = u64::MAX;
+
 /// A group's position in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
@@ -28,6 +31,16 @@ pub struct Committed {
     /// The log's history at the commit, to detect later truncations. A stored row may lack it until it is loaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) stamp: Option<Stamp>,
+    /// The topic's last partition when the group first committed in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_partition: Option<u32>,
+    /// See [`Committed::clean_end`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) clean_end: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn no_epoch() -> i32 {
@@ -46,6 +59,8 @@ impl Committed {
             reached: false,
             volatile: false,
             stamp: None,
+            last_partition: None,
+            clean_end: 0,
         }
     }
 
@@ -53,6 +68,13 @@ impl Committed {
     #[must_use]
     pub fn committed_at_ms(&self) -> u64 {
         self.at_ms
+    }
+
+    /// The offset below which the group needs no tombstone, because their keys' values were gone when it began to read.
+    /// `None` if it has not begun.
+    #[must_use]
+    pub fn clean_end(&self) -> Option<u64> {
+        (self.offset > 0 && self.clean_end != HAS_NO_KEYS).then_some(self.clean_end)
     }
 
     /// This position as it is stored for `log` now.
