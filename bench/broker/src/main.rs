@@ -100,7 +100,7 @@ struct Options {
     /// Maximum size of the metadata of a committed offset.
     #[arg(long, default_value = "4KiB", value_name = "SIZE", value_parser = size)]
     offset_metadata: usize,
-    /// Maximum consumer groups.
+    /// Maximum consumer groups. A further one replaces the longest idle group that holds no queue.
     #[arg(long, default_value_t = GroupLimits::default().groups_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     groups: usize,
     /// Maximum members per consumer group.

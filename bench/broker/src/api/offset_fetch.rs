@@ -1,4 +1,4 @@
-//! Handles OffsetFetch, which returns committed offsets, or -1 for a partition without one.
+//! Handles OffsetFetch, which returns committed offsets, or -1 for a partition without one outside a queue.
 
 use super::deduplicate;
 use crate::broker::Broker;
@@ -10,7 +10,8 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use strandline_sweeper::node::Committed;
+use strandline::Log;
+use strandline_sweeper::node::{Committed, Node};
 
 /// Offsets by topic and partition. They keep the order of the request, without its duplicates.
 type Found = IndexMap<String, IndexMap<i32, Lookup>>;
@@ -62,11 +63,25 @@ fn find(broker: &Broker, group: &str, requested: Option<impl Iterator<Item = (To
         let committed = |index| match broker.topics.log(&topic, index) {
             // The offset's drive is unavailable. Reporting -1 would make the consumer start over or skip to the end.
             Some(log) if !broker.node.has_offsets_of(log.id()) => (index, Err(ResponseError::UnstableOffsetCommit)),
-            log => (index, Ok(log.and_then(|log| broker.node.committed(group, log.id())))),
+            log => (index, Ok(log.and_then(|log| position(&broker.node, group, &log)))),
         };
         found.entry(topic.to_string()).or_default().extend(partitions.into_iter().map(committed));
     }
     found
+}
+
+/// Where a group continues. In a queue that is never before the start: a client would apply `auto.offset.reset`, whose
+/// default skips to the end, and its next commit would delete the jobs that wait. This holds for any group, since a
+/// consumer that assigns its own partitions becomes a member only by that commit.
+fn position(node: &Node, group: &str, log: &Log) -> Option<Committed> {
+    let committed = node.committed(group, log.id());
+    let start = log.earliest().0 as i64;
+    if node.may_be_queue(&log.id().topic) && committed.as_ref().is_none_or(|committed| committed.offset < start) {
+        let mut position = Committed::new(start);
+        position.metadata = committed.map(|committed| committed.metadata).unwrap_or_default();
+        return Some(position);
+    }
+    committed
 }
 
 fn partition_response((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchResponsePartition {

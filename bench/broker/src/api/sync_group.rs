@@ -65,7 +65,12 @@ async fn register_in_queues(broker: &Broker, group: &str, assignment: &[u8]) {
     let find = |id: LogId| broker.topics.log(str::from_utf8(id.topic.as_bytes()).ok()?, id.partition.get() as i32);
     // A client can list a partition any number of times.
     let logs = HashMap::<_, _>::from_iter(partitions(assignment).filter_map(find).map(|log| (log.handle_id(), log)));
-    if let Err(error) = broker.node.register_assignment(group, logs.into_values().collect()).await {
+    let queues = Vec::from_iter(logs.into_values().filter(|log| broker.node.may_be_queue(&log.id().topic)));
+    if queues.is_empty() {
+        return;
+    }
+    let register = || broker.node.register_assignment(group, queues.clone());
+    if let Err(error) = broker.groups.with_eviction(&broker.node, group, register).await {
         tracing::warn!(group, %error, "until it commits, the group holds its queues only while it has members");
     }
 }

@@ -1,6 +1,6 @@
 //! The group coordinator. It owns all groups and runs their timers.
 
-use super::expiry::Expiry;
+use super::expiry::{Expiry, OFFSETS_RETENTION};
 use super::group::{Group, Phase};
 use super::member::{JoinRequest, JoinResult, MemberIdentity, SyncResult};
 use super::saved::{self, Saved};
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::Log;
 use strandline_sweeper::clock;
-use strandline_sweeper::node::{Committed, Node};
+use strandline_sweeper::node::{Committed, Node, NodeError, Reason};
 use tokio::sync::Notify;
 use tokio::sync::oneshot::Receiver;
 
@@ -38,7 +38,10 @@ pub(crate) struct Groups {
     /// The memory limit for the members of all groups. A join or an assignment beyond it is refused.
     bytes_max: usize,
     all: Mutex<GroupTable>,
+    /// Locked after `all`.
     expiry: Mutex<Expiry>,
+    /// Locked while a new group takes the place of an idle one.
+    eviction: tokio::sync::Mutex<()>,
     /// Locked while groups are being saved.
     pub saved: Arc<tokio::sync::Mutex<Saved>>,
     /// Notified when a group needs saving.
@@ -56,6 +59,24 @@ struct GroupTable {
     unsaved: BTreeSet<String>,
     /// The saved states of groups that no longer exist should be deleted.
     needs_cleanup: bool,
+}
+
+impl GroupTable {
+    fn is_used(&self, name: &str) -> bool {
+        self.groups.get(name).is_some_and(|group| !group.is_unused())
+    }
+}
+
+/// Refuses a group's commits until it is dropped, as when the deletion of the group is cancelled.
+struct Expiring<'a> {
+    expiry: &'a Mutex<Expiry>,
+    name: &'a str,
+}
+
+impl Drop for Expiring<'_> {
+    fn drop(&mut self) {
+        locked(self.expiry).expiring.remove(self.name);
+    }
 }
 
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,6 +161,7 @@ impl Groups {
 
     fn note_change(&self, name: &str, group: &mut Group, unsaved: &mut BTreeSet<String>) {
         if std::mem::take(&mut group.needs_saving) {
+            locked(&self.expiry).note_use(name, Instant::now(), Duration::ZERO);
             unsaved.insert(name.to_owned());
             self.unsaved.notify_one();
         }
@@ -280,14 +302,71 @@ impl Groups {
             }
             expiry.note_use(name, Instant::now(), Duration::ZERO);
         }
-        node.commit(name, changes).await.map_err(errors::of_commit)
+        self.with_eviction(node, name, || node.commit(name, changes)).await.map_err(errors::of_commit)
+    }
+
+    /// Runs a call that may add a group to the node. At the limit on groups, it first deletes the longest idle one that
+    /// holds no queue.
+    pub(crate) async fn with_eviction<F: Future<Output = Result<(), NodeError>>>(
+        &self,
+        node: &Node,
+        name: &str,
+        call: impl Fn() -> F,
+    ) -> Result<(), NodeError> {
+        let result = call().await;
+        if !is_at_limit(&result) {
+            return result;
+        }
+        let _turn = self.eviction.lock().await;
+        loop {
+            let result = call().await;
+            if !is_at_limit(&result) || !is_at_limit(&node.check_groups(&[name.to_owned()])) {
+                return result;
+            }
+            let now = Instant::now();
+            let longest = self.idle_groups(node, now).into_iter().find(|(group, _)| !node.holds_queue(group));
+            let Some((group, idle_time)) = longest else { return result };
+            if self.delete_if_idle(node, &group, idle_time, now).await? {
+                tracing::warn!(
+                    limit = "--groups",
+                    group,
+                    ?idle_time,
+                    "deleted the longest idle group to admit a new one"
+                );
+            }
+        }
     }
 
     /// Deletes a group without members, and its offsets.
     pub(crate) async fn delete(&self, node: &Node, name: &str) -> Result<(), ResponseError> {
-        node.delete_group(name).await.map_err(errors::of_commit)?;
+        self.remove(node, name).await.map_err(errors::of_commit)
+    }
+
+    async fn remove(&self, node: &Node, name: &str) -> Result<(), NodeError> {
+        node.delete_group(name).await?;
         locked(&self.all).groups.retain(|other, group| other != name || !group.is_unused());
         Ok(())
+    }
+
+    /// The groups that have offsets but no members, each with its idle time, the longest first.
+    fn idle_groups(&self, node: &Node, now: Instant) -> Vec<(String, Duration)> {
+        let names = node.groups();
+        let all = locked(&self.all);
+        locked(&self.expiry).rank(names, now, |name| all.is_used(name))
+    }
+
+    /// Deletes one of the [idle groups](Groups::idle_groups) and returns true, unless it has been used since.
+    async fn delete_if_idle(&self, node: &Node, name: &str, time: Duration, now: Instant) -> Result<bool, NodeError> {
+        let _expiring = {
+            let all = locked(&self.all);
+            let mut expiry = locked(&self.expiry);
+            if all.is_used(name) || expiry.idle_time(name, now) < time {
+                return Ok(false);
+            }
+            expiry.expiring.insert(name.to_owned());
+            Expiring { expiry: &self.expiry, name }
+        };
+        self.remove(node, name).await.map(|()| true)
     }
 
     /// Runs the groups' timers until the future is dropped.
@@ -318,23 +397,26 @@ impl Groups {
         }
     }
 
-    /// Deletes the offsets of groups that have been unused for the retention period.
+    /// Deletes the offsets of groups that have been unused for the retention period, and have nothing left to read.
     async fn expire(&self, node: &Node, now: Instant) {
-        // A group that has lost its members since the last scan counts as used.
-        let used = BTreeSet::from_iter(locked(&self.all).groups.keys().cloned());
         locked(&self.all).groups.retain(|_, group| !group.is_unused());
-        let all = node.groups();
-        let old = locked(&self.expiry)
-            .take_due(&all, now, |group| used.contains(group) || self.has_members(group) || node.holds_queue(group));
-        for group in old {
-            if let Err(error) = self.delete(node, &group).await {
-                tracing::warn!(group, ?error, "cannot delete expired offsets");
+        for (group, idle_time) in self.idle_groups(node, now) {
+            if node.holds_queue(&group) {
+                locked(&self.expiry).note_use(&group, now, Duration::ZERO);
+            } else if idle_time >= OFFSETS_RETENTION
+                && node.has_read_all(&group)
+                && let Err(error) = self.delete_if_idle(node, &group, idle_time, now).await
+            {
+                tracing::warn!(group, %error, "cannot delete expired offsets");
             }
-            locked(&self.expiry).expiring.remove(&group);
         }
         locked(&self.all).needs_cleanup = true;
         self.unsaved.notify_one();
     }
+}
+
+fn is_at_limit(result: &Result<(), NodeError>) -> bool {
+    matches!(result, Err(NodeError::Refused(Reason::Limit, _)))
 }
 
 /// As in Kafka, offsets may be committed under an empty group ID, but such a group has no members.
@@ -345,6 +427,30 @@ fn non_empty(name: &str) -> Result<&str, ResponseError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strandline::pending::block_on;
+
+    #[test]
+    fn an_idle_group_keeps_its_offsets_while_it_has_unread_records() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = strandline_embed::Strandline::builder(directory.path().join("data")).open().expect("opened");
+        let log = store.log("events", 0).expect("created");
+        log.append("read").expect("stored");
+        log.append("unread").expect("stored");
+        store.commit("behind", &log, 1).expect("committed");
+        store.commit("done", &log, 2).expect("committed");
+        let node = store.node().expect("open");
+        let groups = Groups::new(1 << 20);
+        let start = Instant::now();
+        let groups_after = |days: u64| {
+            block_on(groups.expire(&node, start + Duration::from_hours(24 * days)));
+            node.groups()
+        };
+        assert_eq!(groups_after(0), ["behind", "done"]);
+        assert_eq!(groups_after(6), ["behind", "done"]);
+        assert_eq!(groups_after(8), ["behind"]);
+        log.trim(2).expect("trimmed");
+        assert_eq!(groups_after(9), [""; 0]);
+    }
 
     /// Every variable-length field counts against the limit, and group IDs are limited in length.
     #[test]

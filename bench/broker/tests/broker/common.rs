@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use strandline::{Config, Store};
 use strandline_broker::broker::{self, Broker, BrokerOptions};
-use strandline_broker::limits::Limits;
+use strandline_broker::limits::{GroupLimits, Limits};
 use strandline_broker::net::{self, Listener};
 use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
@@ -69,7 +69,23 @@ pub(crate) fn start_configured(
     users: Option<&str>,
     tls: Option<Arc<rustls::ServerConfig>>,
 ) -> Running {
-    let store = Arc::new(Store::open(config.into()).expect("a store"));
+    serve(config.into(), limits, GroupLimits::default(), users, tls)
+}
+
+pub(crate) fn start_with_groups_max(root: &Path, groups_max: usize) -> Running {
+    let mut groups = GroupLimits::default();
+    groups.groups_max = groups_max;
+    serve(config(root), Limits::default(), groups, None, None)
+}
+
+fn serve(
+    config: Config,
+    limits: Limits,
+    groups: GroupLimits,
+    users: Option<&str>,
+    tls: Option<Arc<rustls::ServerConfig>>,
+) -> Running {
+    let store = Arc::new(Store::open(config).expect("a store"));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let options = BrokerOptions {
@@ -81,7 +97,8 @@ pub(crate) fn start_configured(
         directory: "here".to_owned(),
         users: users.map(|users| Arc::new(Users::parse(users.as_bytes()).expect("users"))),
     };
-    let broker = Arc::new(Broker::new(store.clone(), limits, options).expect("a broker").with_network_threads(2));
+    let broker = Broker::new(store.clone(), limits, options).expect("a broker");
+    let broker = Arc::new(broker.with_group_limits(groups).with_network_threads(2));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let thread = std::thread::spawn(move || {
         let listeners = vec![(Listener { listener, tls }, address.into())];

@@ -103,7 +103,7 @@ pub(crate) fn delete_request() -> OffsetDeleteRequest {
 }
 
 /// The group's committed offset and metadata for partition 0.
-fn committed(client: &mut Client, version: i16) -> (i64, String) {
+pub(crate) fn committed(client: &mut Client, version: i16) -> (i64, String) {
     if version >= 8 {
         let response = client.request(version, &fetch_request()).expect("a response");
         let partition = &response.groups[0].topics[0].partitions[0];
