@@ -74,8 +74,8 @@ async function request(path, options = {}) {
   const headers = { authorization: `Bearer ${sessionStorage.getItem("strandline") ?? ""}` };
   const answer = await fetch(base + path, { ...options, headers });
   if (answer.ok) return answer;
-  const { message } = await answer.json().catch(() => ({ message: `status ${answer.status}` }));
-  throw Object.assign(new Error(message), { status: answer.status });
+  const { error: code, message } = await answer.json().catch(() => ({ message: `status ${answer.status}` }));
+  throw Object.assign(new Error(message), { status: answer.status, code });
 }
 
 /// Whether a part's data differs from when it was last drawn. Skipping redraws keeps the page still while it is in use.
@@ -212,17 +212,23 @@ function expiryBar(horizon) {
   return bar;
 }
 
-/// A queue's data without a deadline is deleted once it is consumed.
-const expected = ({ forecast, is_queue }) => (is_queue ? { ...forecast, consumed: forecast.stays + forecast.by_size, stays: 0, by_size: 0 } : forecast);
+/// A queue's data that no limit deletes is deleted once it is consumed.
+const expected = ({ forecast, is_queue }) => (is_queue ? { ...forecast, consumed: forecast.stays, stays: 0 } : forecast);
 
-/// Names what deletes data next. An age limit gives only a deadline.
-function nextExpiry({ forecast, is_queue }) {
+/// Names the limit that deletes data next, if one is expected to. An age limit gives only a deadline.
+function nextLimit({ by_size, next_ms }) {
+  if (by_size) return "at size limit";
+  if (!next_ms) return null;
+  return next_ms <= store.at_ms ? "now" : `within ${time(next_ms - store.at_ms)}`;
+}
+
+/// Names what deletes data next. A queue's limits do not wait for its groups.
+function nextExpiry({ forecast, is_queue, max_age_ms: age, max_bytes: size }) {
   if (!forecast) return "—";
   if (forecast.due) return "now";
-  if (is_queue) return "once consumed";
-  if (forecast.by_size) return "at size limit";
-  if (!forecast.next_ms) return "—";
-  return forecast.next_ms <= store.at_ms ? "now" : `within ${time(forecast.next_ms - store.at_ms)}`;
+  if (!is_queue) return nextLimit(forecast) ?? "—";
+  const limit = nextLimit(forecast) ?? (age?.value != null ? "at age limit" : size?.value != null ? "at size limit" : null);
+  return limit ? `${limit}, even if unread` : "once consumed";
 }
 
 function retentionText({ max_age_ms: age, max_bytes: size, cleanup, is_queue, held_by, backlog_max_bytes: backlog }) {
@@ -406,19 +412,7 @@ function policies() {
   table("policies", ["Policy", "#Topics", ...used.map(([, title]) => title), ""], rows, (policy) => [
     make("td", {}, make("b", {}, named(policy.name)), internal.has(policy.name) ? make("span", { className: "dim internal" }, " internal") : null), numberCell("Topics", policy.topics),
     ...used.map(([field, title, kind]) => make("td", { data: title, className: "whole" }, value(kind, policy.fields[field], policy === global ? "default" : "inherits"))),
-    make("td", {}, mayChange && policy !== global ? make("button", { type: "button", onclick: () => edit(policy) }, "Edit") : "")]);
-}
-
-/// Parses input such as `7 d` or `10 GiB`. Only 0 needs no unit, since a bare 7 could be days or milliseconds.
-function parseQuantity(text, kind) {
-  if (!(kind in SPELLINGS)) return text.trim();
-  const [, number, typed = ""] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
-  // As in the CLI, a capital M is refused: it could mean months.
-  const unit = typed === "M" ? null : SPELLINGS[kind].find(([, pattern]) => pattern.test(typed))?.[0];
-  const isValid = number === "0" && !typed || unit;
-  const result = number * (UNITS[unit] ?? 1);
-  if (!isValid || !Number.isSafeInteger(result)) throw new Error(`${text} is not a valid ${kind === "time" ? "duration: use a value such as 90 min or 7 d" : "size: use a value such as 512 MiB or 10 GiB"}`);
-  return result;
+    make("td", {}, mayChange && policy !== global ? make("button", { type: "button", onclick: () => edit(policy.name) }, "Edit") : "")]);
 }
 
 /// Formats a number in the largest unit that divides it.
@@ -426,43 +420,6 @@ function spelled(number, kind) {
   const units = kind === "time" ? TIMES : SIZES;
   const unit = units.find((name) => number % UNITS[name] === 0 && number >= UNITS[name]) ?? units.at(-1);
   return `${number / UNITS[unit]} ${unit}`;
-}
-
-function edit(policy) {
-  const dialog = $("editor");
-  const rounded = Object.values(policy.fields).some((of) => typeof of === "number" && !Number.isSafeInteger(of));
-  dialog.querySelector("h2").textContent = policy.name;
-  $("bound").textContent = rounded ? "This policy has values too large to edit exactly in a browser. Use the CLI." : `Changes apply to ${count(policy.topics, "topic")} from the next pass.`;
-  $("save").disabled = rounded;
-  $("refusal").textContent = "";
-  const inputs = FIELDS.filter(([field]) => store.remote || !field.startsWith("remote.")).map(([field, title, kind]) => {
-    const of = policy.fields[field], id = `field-${field}`;
-    const states = ["inherits", ...(kind === "cleanup" ? [] : ["off"]), "is"];
-    const state = make("select", { id }, ...states.map((name) => make("option", { value: name }, name === "is" ? "set to" : name)));
-    const input = make("input", { ariaLabel: title, value: of == null ? "" : kind === "time" || kind === "bytes" ? spelled(of, kind) : of });
-    state.value = of === undefined ? "inherits" : of === null ? "off" : "is";
-    state.onchange = () => { input.hidden = state.value !== "is"; };
-    input.hidden = state.value !== "is";
-    return { field, kind, state, input, parts: [make("label", { htmlFor: id }, title), state, make("div", {}, input)] };
-  });
-  $("fields").replaceChildren(...inputs.flatMap(({ parts }) => parts));
-  $("save").onclick = async (event) => {
-    event.preventDefault();
-    try {
-      // Keep the fields that this page does not show, such as the application's own.
-      const fields = { ...policy.fields };
-      for (const { field, kind, state, input } of inputs) {
-        if (state.value === "inherits") delete fields[field];
-        else fields[field] = state.value === "off" ? null : parseQuantity(input.value, kind);
-      }
-      await request(`policies/${encodeURIComponent(policy.name)}`, { method: "PUT", body: JSON.stringify({ fields }) });
-      dialog.close();
-      refresh();
-    } catch (error) {
-      $("refusal").replaceChildren(...prose(error.message));
-    }
-  };
-  dialog.showModal();
 }
 
 const alertsOf = (severity) => store.alerts.filter((alert) => alert.severity === severity);

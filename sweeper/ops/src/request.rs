@@ -45,6 +45,18 @@ pub enum AdminRequest {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
+    /// Replaces a policy, unless it has changed since the caller read it: `Done`.
+    ReplacePolicy {
+        /// Policy name.
+        name: String,
+        /// Field values, as in [`AdminRequest::DefinePolicy`].
+        fields: Fields,
+        /// The `version` of the `StoredPolicy` that the caller read.
+        version: String,
+        /// Makes the change even if a value that topics would inherit endangers their records.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
     /// Deletes a policy: `Done`.
     DeletePolicy {
         /// Policy name.
@@ -363,6 +375,7 @@ impl AdminRequest {
             | ResetOffsets(Reset { dry_run: true, .. }) => Effect::Reads,
             DefinePolicy { .. }
             | SetGlobal { .. }
+            | ReplacePolicy { .. }
             | DeletePolicy { .. }
             | BindPolicy { .. }
             | UnbindPolicy { .. }

@@ -61,6 +61,8 @@ pub enum Reason {
     RaftTopic,
     /// The topic's own policy also applies to another topic.
     SharedPolicy,
+    /// The policy is no longer the version on which the change was based.
+    PolicyChanged,
     /// The topic's policy lets rows expire.
     NotATable,
     /// The group name is too long.
@@ -102,6 +104,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::InternalTopic, _) => "internal_topic",
             NodeError::Refused(Reason::RaftTopic, _) => "raft_topic",
             NodeError::Refused(Reason::SharedPolicy, _) => "policy_in_use",
+            NodeError::Refused(Reason::PolicyChanged, _) => "policy_changed",
             NodeError::Refused(Reason::NotATable, _) => "not_a_table",
             NodeError::Refused(Reason::BadGroup, _) => "bad_group",
             NodeError::Refused(Reason::Limit, _) => "limit_reached",

@@ -3,7 +3,9 @@
 use crate::passes::compaction::compact::CompactLimits;
 use crate::passes::compaction::context::PassContext;
 use crate::passes::compaction::report::LogCompacted;
-use crate::passes::decide::{self, CleanablePrefix, Deletion, Fate, KeptLog, LogPlan, Now, Roll, SegmentExplained};
+use crate::passes::decide::{
+    self, CleanablePrefix, Deletion, Fate, KeptLog, LogPlan, Now, Roll, Segment, SegmentExplained,
+};
 use crate::passes::inputs::clock::{self, SharedClock};
 use crate::passes::inputs::cuts;
 use crate::passes::inputs::logs::{Skip, Source};
@@ -36,17 +38,17 @@ impl Preview {
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
     ) -> Result<Preview, Skip> {
-        Preview::from_source(limits.source(store, pins)?, clock, (topic, policy), limits)
+        Preview::from_source(&mut limits.source(store, pins)?, clock, (topic, policy), limits)
     }
 
     /// Like [`Preview::in_detail`], under the policies of `source`.
     pub(crate) fn from_source(
-        mut source: Source<'_>,
+        source: &mut Source<'_>,
         clock: &SharedClock,
         (topic, policy): (&Topic, &PolicyName),
         limits: &CompactLimits,
     ) -> Result<Preview, Skip> {
-        let Source { store, pins, .. } = source;
+        let Source { store, pins, .. } = *source;
         let at = clock::read_of(store);
         let limits = CompactLimits { dry_run: true, ..*limits };
         let now = clock.look(at);
@@ -87,32 +89,53 @@ impl Preview {
         (topic, policy): (&Topic, &PolicyName),
         (limits, schedule): (&Limits, &decide::Schedule),
     ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
-        Preview::later_from_source(limits.source(store, pins)?, clock, (topic, policy), schedule)
+        let now = clock.look(clock::read_of(store));
+        let mut inputs = limits.source(store, pins)?.read_as(topic, policy)?;
+        look_ahead(store, &mut inputs, &now);
+        let later = inputs.iter().flat_map(|input| expiring_later(input, &now, schedule));
+        Ok(later.map(|(explained, segment)| (explained, segment.byte_size)).collect())
     }
 
-    /// Like [`Preview::later`], under the policies of `source`.
-    pub(crate) fn later_from_source(
-        mut source: Source<'_>,
+    /// The records and bytes of [`Preview::later`] under the policies of `source`, without those that a trim deletes first.
+    pub(crate) fn later_totals(
+        source: &mut Source<'_>,
         clock: &SharedClock,
         (topic, policy): (&Topic, &PolicyName),
         schedule: &decide::Schedule,
-    ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
-        let store = source.store;
-        let now = clock.look(clock::read_of(store));
-        let mut inputs = source.read_as(topic, policy)?;
-        look_ahead(store, &mut inputs, &now);
-        let mut later = Vec::new();
-        for input in inputs.iter().filter(|input| input.effective.max_age_ms.value.is_some()) {
-            let explained = decide::explain_log(input, &now, schedule, None).segments;
-            for (explained, segment) in explained.into_iter().zip(&input.segments) {
-                let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
-                if !stays && !matches!(explained.fate, Fate::Expire(_)) {
-                    later.push((explained, segment.byte_size));
-                }
+    ) -> Result<(u64, u64), Skip> {
+        let now = clock.look(clock::read_of(source.store));
+        let mut records = 0;
+        let mut bytes = 0;
+        for mut input in source.read_as(topic, policy)? {
+            let deletions = look_ahead(source.store, std::slice::from_mut(&mut input), &now).deletions;
+            let start = deletions.last().map_or(input.info.bounds.start, |last| last.offsets.end);
+            if let Some((_, last)) = expiring_later(&input, &now, schedule).pop() {
+                records += last.end.0.saturating_sub(start.0);
+                bytes += input.bytes_in(&(start..last.end));
             }
         }
-        Ok(later)
+        Ok((records, bytes))
     }
+}
+
+/// The segments that are not due, but will expire by age.
+fn expiring_later<'a>(
+    input: &'a KeptLog,
+    now: &Now,
+    schedule: &decide::Schedule,
+) -> Vec<(SegmentExplained, &'a Segment)> {
+    if input.effective.max_age_ms.value.is_none() {
+        return Vec::new();
+    }
+    let explained = decide::explain_log(input, now, schedule, None).segments;
+    let mut later = Vec::new();
+    for (explained, segment) in explained.into_iter().zip(&input.segments) {
+        let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
+        if !stays && !matches!(explained.fate, Fate::Expire(_)) {
+            later.push((explained, segment));
+        }
+    }
+    later
 }
 
 /// Advances `inputs` past the rolls that are due, and returns all that the passes would delete.

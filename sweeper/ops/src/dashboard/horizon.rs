@@ -48,6 +48,8 @@ impl Horizon {
 
     fn add_segments(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64, is_size_first: bool) {
         let by_size = explained.effective.max_bytes.value.is_some();
+        // A queue's records can go at any time, by being consumed. Without a limit they are not held back.
+        let has_limit = by_size || explained.effective.max_age_ms.value.is_some();
         let sizes: HashMap<Seq, u64> = info.segments.iter().map(|segment| (segment.seq, segment.byte_size)).collect();
         for entry in &explained.segments {
             let bytes = sizes.get(&entry.segment.seq).copied().unwrap_or_default();
@@ -56,7 +58,8 @@ impl Horizon {
             }
             let is_overtaken = is_size_first && matches!(entry.fate, Fate::Stays(_));
             let latest_ms = if is_overtaken { None } else { entry.window.latest_ms };
-            *self.category(&entry.fate, (entry.window.earliest_ms, latest_ms), by_size, now_ms) += bytes;
+            let earliest_ms = entry.window.earliest_ms.filter(|_| has_limit);
+            *self.category(&entry.fate, (earliest_ms, latest_ms), by_size, now_ms) += bytes;
             self.next_ms = [self.next_ms, latest_ms].into_iter().flatten().min();
         }
     }

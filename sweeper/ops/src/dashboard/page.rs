@@ -10,7 +10,11 @@ use std::sync::LazyLock;
 
 const FRAME: &str = include_str!("../../assets/dashboard.html");
 const STYLE: &str = include_str!("../../assets/dashboard.css");
-const SCRIPT: &str = concat!(include_str!("../../assets/dashboard.js"), include_str!("../../assets/pages.js"));
+const SCRIPT: &str = concat!(
+    include_str!("../../assets/dashboard.js"),
+    include_str!("../../assets/editor.js"),
+    include_str!("../../assets/pages.js")
+);
 
 struct Page {
     text: String,

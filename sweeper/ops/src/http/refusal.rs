@@ -36,6 +36,7 @@ impl From<OpsError> for HttpError {
                 "policy_in_use"
                 | "unconfirmed_policy"
                 | "host_keeps_bindings"
+                | "policy_changed"
                 | "taken"
                 | "topic_exists"
                 | "group_active"

@@ -34,6 +34,15 @@ struct PolicyBody {
     fields: Fields,
 }
 
+/// The body that defines or previews a named policy.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DefinitionBody {
+    fields: Fields,
+    /// The stored version on which the fields are based.
+    version: Option<String>,
+}
+
 /// The service together with the authenticated caller.
 struct Session(HttpApi, Caller);
 
@@ -86,7 +95,8 @@ pub(super) fn all() -> Router<HttpApi> {
         .route("/topics/{topic}/policy", get(topic_policy).put(bind).delete(unbind))
         .route("/topics/{topic}/policy/preview", get(preview))
         .route("/policies", read(AdminRequest::Policies {}))
-        .route("/policies/{name}", put(define).delete(delete_policy))
+        .route("/policies/{name}", get(stored_policy).put(define).delete(delete_policy))
+        .route("/policies/{name}/preview", post(preview_definition))
         .route("/global", put(set_global))
         .route("/sweep", get(passes).post(pass(|dry_run| AdminRequest::Sweep { dry_run })))
         .route("/compact", post(pass(|dry_run| AdminRequest::Compact { dry_run })))
@@ -279,10 +289,23 @@ async fn unbind(session: Session, PathName(topic): PathName, Params(Force { forc
     session.execute(AdminRequest::UnbindPolicy { topic, force }).await
 }
 
+async fn stored_policy(State(api): State<HttpApi>, PathName(name): PathName) -> ApiResult {
+    api.call(move |service| service.stored_policy(&name)).await
+}
+
+async fn preview_definition(State(api): State<HttpApi>, PathName(name): PathName, request: Request) -> ApiResult {
+    let DefinitionBody { fields, version } = json_body(request, POLICY_EXAMPLE).await?;
+    api.call(move |service| service.preview_definition(&name, &fields, version.as_deref())).await
+}
+
 async fn define(session: Session, PathName(name): PathName, mut request: Request) -> ApiResult {
     let Force { force } = query(&std::mem::take(request.uri_mut()))?;
-    let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
-    session.execute(AdminRequest::DefinePolicy { name, fields, force }).await
+    let DefinitionBody { fields, version } = session.body(request, POLICY_EXAMPLE).await?;
+    let request = match version {
+        Some(version) => AdminRequest::ReplacePolicy { name, fields, version, force },
+        None => AdminRequest::DefinePolicy { name, fields, force },
+    };
+    session.execute(request).await
 }
 
 async fn set_global(session: Session, mut request: Request) -> ApiResult {

@@ -63,6 +63,9 @@ impl AdminService {
                 Done(self.bind(&topic, Some(&policy), force, actor)?)
             }
             AdminRequest::UnbindPolicy { topic, force } => Done(self.bind(&topic, None, force, actor)?),
+            AdminRequest::ReplacePolicy { name, fields, version, force } => {
+                Done(self.replace_policy(&name, fields, &version, force, actor)?)
+            }
             AdminRequest::PreviewPolicy { topic, policy } => Preview(self.preview(&topic, &policy)?),
             AdminRequest::Sweep { dry_run } => Swept(self.sweep(dry_run, actor)?),
             AdminRequest::Compact { dry_run } => Compacted(self.compact(dry_run, actor)?),

@@ -11,6 +11,7 @@ mod orphan_breaker;
 mod orphans;
 mod passes;
 mod policies;
+mod policy_edits;
 mod records;
 mod settings;
 mod tiers;

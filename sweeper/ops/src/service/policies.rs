@@ -12,7 +12,7 @@ use strandline_sweeper::in_force;
 use strandline_sweeper::node::{Consent, is_marker};
 use strandline_sweeper::schedule::Schedule;
 
-fn replaced_fields(before: Fields, after: Fields) -> String {
+pub(super) fn replaced_fields(before: Fields, after: Fields) -> String {
     let line = |(name, old)| match after.iter().find(|(other, _)| *other == name) {
         None => format!("\ncleared {name} (was {})", field_text(old)),
         Some((_, new)) if new != old => format!("\nchanged {name} to {} (was {})", field_text(new), field_text(old)),

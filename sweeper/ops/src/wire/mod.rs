@@ -7,6 +7,7 @@ mod inventory;
 mod orphans;
 mod passes;
 mod policies;
+mod policy_edits;
 mod snapshots;
 mod tiers;
 
@@ -20,6 +21,7 @@ pub use passes::{
 };
 pub(crate) use policies::field_text;
 pub use policies::{Applied, Field, Policies, Policy, TopicPolicy};
+pub use policy_edits::{DefinitionPreview, StoredPolicy, TopicPreview};
 pub use snapshots::{CutShort, LeftOut, SnapshotTaken};
 pub(crate) use tiers::{RequiredSegments, Tiers, WithRemote};
 

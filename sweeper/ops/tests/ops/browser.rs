@@ -129,6 +129,34 @@ impl Browser {
         }
     }
 
+    /// Clicks the middle of an element with the mouse, which a disabled or covered element does not receive.
+    pub(crate) fn click(&mut self, selector: &str) {
+        let middle = self.evaluate(&format!(
+            "{{ const element = document.querySelector({}); element.scrollIntoView({{ block: 'nearest' }}); \
+             const box = element.getBoundingClientRect(); [box.x + box.width / 2, box.y + box.height / 2] }}",
+            json!(selector)
+        ));
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event = json!({ "type": kind, "x": middle[0], "y": middle[1], "button": "left", "clickCount": 1 });
+            self.call("Input.dispatchMouseEvent", event);
+        }
+    }
+
+    pub(crate) fn press_enter(&mut self) {
+        self.press("Enter", 13, "\r");
+    }
+
+    pub(crate) fn press_escape(&mut self) {
+        self.press("Escape", 27, "");
+    }
+
+    fn press(&mut self, key: &str, code: u8, text: &str) {
+        for kind in ["keyDown", "keyUp"] {
+            let event = json!({ "type": kind, "key": key, "windowsVirtualKeyCode": code, "text": text });
+            self.call("Input.dispatchKeyEvent", event);
+        }
+    }
+
     /// Saves a screenshot of the whole page to the directory in `STRANDLINE_PICTURES`, if that is set.
     pub(crate) fn screenshot(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("STRANDLINE_PICTURES") else { return };

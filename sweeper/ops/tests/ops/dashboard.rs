@@ -479,6 +479,39 @@ fn the_overview_omits_internal_topics_and_says_which_limit_deletes_next() {
 }
 
 #[test]
+fn the_next_expiry_of_a_queue_names_the_limit_that_deletes_unread_jobs() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (node, address, token) = served_node(directory.path());
+    let by_age = Policy::default().with_max_age(Duration::from_secs(3_600));
+    let by_size = Policy::default().with_max_bytes(1 << 30);
+    for (name, policy, bytes) in
+        [("aged", &by_age, 3_000), ("sized", &by_size, 2_000), ("plain", &Policy::default(), 1_000)]
+    {
+        let log = node.create_queue(name, 1, policy, &["workers"]).expect("created").remove(0);
+        log.append(vec![0_u8; bytes]).expect("stored");
+    }
+    node.create_queue("empty", 1, &by_age, &["workers"]).expect("created");
+
+    let Some(mut browser) = Browser::start() else { return };
+    browser.set_viewport(1_400, 900, "light");
+    browser.navigate(&format!("http://{address}/#token={}", token.reveal()));
+    browser.wait_for("document.querySelector('#topics td')");
+    browser.screenshot("queues");
+    assert_eq!(texts(&mut browser, "#topics td:first-child"), json!(["aged", "sized", "plain", "empty"]));
+    let next = texts(&mut browser, "#topics td:last-child");
+    assert!(
+        next[0].as_str().is_some_and(|text| text.starts_with("within") && text.ends_with(", even if unread")),
+        "{next}"
+    );
+    assert_eq!(next[1], "at size limit, even if unread");
+    assert_eq!(next[2], "once consumed");
+    assert_eq!(next[3], "at age limit, even if unread");
+    let bars = browser.evaluate("[...document.querySelectorAll('#topics .strip i')].map((part) => part.className)");
+    assert_eq!((&bars[1], &bars[2]), (&json!("by_size"), &json!("consumed")), "{bars}");
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
 fn every_row_of_tiles_is_full_at_any_width() {
     let Some(mut browser) = Browser::start() else { return };
     let server = TestServer::new();

@@ -32,6 +32,7 @@ mod operations;
 mod parameters;
 mod policies;
 mod policy_changes;
+mod policy_editor;
 mod reattach;
 mod record_views;
 mod repair;

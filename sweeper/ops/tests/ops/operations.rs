@@ -60,8 +60,9 @@ pub(crate) const CASES: [Case; 25] = [
     case(r#"{"ask":"warnings"}"#, "", "doctor", "GET /warnings", ""),
 ];
 
-/// Requests that need groups, drives, roles, keys or a bucket, or that change which topics exist. They are tested with those.
-const OTHER_REQUESTS: [&str; 19] = [
+/// Requests that need groups, drives, roles, keys, a bucket or a version, or that change which topics exist. They are tested with those.
+const OTHER_REQUESTS: [&str; 20] = [
+    "replace_policy",
     "create_topic",
     "delete_topic",
     "seal",

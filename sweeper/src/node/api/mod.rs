@@ -26,7 +26,7 @@ pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use names::NameGuard;
 pub use offsets::GroupOffset;
 pub use policy_gate::Consent;
-pub use preview::PolicyPreview;
+pub use preview::{DefinitionPreview, PolicyPreview, TopicPreview};
 pub use table::Table;
 pub use topics::{Deleted, TopicLimits};
 

@@ -142,6 +142,18 @@ impl Node {
 
     /// Makes a change to the policies, on every drive.
     pub fn change_policy(&self, change: PolicyChange, consent: Consent, actor: &str) -> Result<Changed> {
+        self.change_policy_if(change, consent, actor, |_| Ok(()))
+    }
+
+    /// Like [`Node::change_policy`], if `precondition` accepts the [stored policies](Node::stored_policies). The node makes
+    /// no other change between the two.
+    pub fn change_policy_if(
+        &self,
+        change: PolicyChange,
+        consent: Consent,
+        actor: &str,
+        precondition: impl FnOnce(&Policies) -> Result<()>,
+    ) -> Result<Changed> {
         let intents = internal::topic(ATOMIC_TOPIC);
         match &change {
             PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => self.check_configurable(topic)?,
@@ -151,6 +163,7 @@ impl Node {
             _ => {}
         }
         let mut session = self.controller.session();
+        precondition(&self.stored_policies())?;
         if consent == Consent::NamedFields {
             self.check_policy_change(&change)?;
         }

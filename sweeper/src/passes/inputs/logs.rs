@@ -126,15 +126,13 @@ impl<'a> Source<'a> {
         self.resolve(infos, log_changes)
     }
 
-    /// Reads logs from now on as if `name` were defined as `policy`.
-    pub(crate) fn assume_defined(&mut self, name: &PolicyName, policy: &strandline::Policy) {
-        Arc::make_mut(&mut self.policies).definitions.insert(name.clone(), policy.clone());
-    }
-
     /// Reads one topic as if it were bound to `policy`.
     pub(crate) fn read_as(&mut self, topic: &Topic, policy: &PolicyName) -> Result<Vec<KeptLog>, Skip> {
         self.purpose = Purpose::Preview;
-        Arc::make_mut(&mut self.policies).bindings.insert(topic.clone(), policy.clone());
+        // A preview of many topics would otherwise copy all policies for each.
+        if self.policies.bindings.get(topic) != Some(policy) {
+            Arc::make_mut(&mut self.policies).bindings.insert(topic.clone(), policy.clone());
+        }
         self.read_topics(&[topic])
     }
 
