@@ -293,6 +293,8 @@ pub struct Stat {
     pub ctime_ms: u64,
     /// Its length in bytes.
     pub bytes: u64,
+    /// The bytes of its blocks, whether written or only preallocated. Holes have none.
+    pub allocated_bytes: u64,
 }
 
 /// Space on the root's file system, in bytes.

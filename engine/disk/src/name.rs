@@ -42,7 +42,8 @@ impl Name {
         Ok(Name(Arc::from(text)))
     }
 
-    /// Joins `self/file`, to open an existing file without opening its directory. For [`crate::Operation::Open`] only.
+    /// Joins `self/file`, to open an existing file without opening its directory. For [`crate::Operation::Open`] and
+    /// [`crate::Disk::stat`] only.
     #[must_use]
     pub fn of(&self, file: &Name) -> Name {
         let text = [self.0.to_bytes(), b"/", file.0.to_bytes_with_nul()].concat();

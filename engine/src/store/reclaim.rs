@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReclaimStatus {
-    /// Bytes of expired, deleted and evicted files that are not yet freed. A file counts as at least 64 KiB.
+    /// Bytes that are still allocated to expired, deleted and evicted files.
     pub pending_bytes: u64,
     /// How long the oldest of them has waited, at most since the store was opened.
     pub pending_age_ms: u64,

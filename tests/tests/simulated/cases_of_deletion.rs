@@ -4,8 +4,8 @@ use crate::cases::{
     CREATION, Operation, append, direct, each_start, opened, rings, seal, start_trace, started, turns_of_an_append,
     turns_until_done,
 };
-use strandline::config::{Config, ConfigError};
-use strandline::{Level, Removal};
+use strandline::config::{Config, ConfigError, Preallocate};
+use strandline::{Level, Removal, Work};
 use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::machine::small;
@@ -116,6 +116,42 @@ fn dl_02_bytes_are_freed_one_piece_at_a_time() {
     let unpaced = Config { removal: Removal::Unpaced, ..large() };
     let (most, _) = most_freed(&mut with_segments_of(2, unpaced, 64, FULL), WINDOW_NS);
     assert!(most > bound, "without the governor they go as fast as the disk: {most}");
+}
+
+#[test]
+fn dl_02_removal_counts_preallocated_blocks_and_skips_holes() {
+    const SEGMENT_BYTES: u64 = 32 << 20;
+    const PIECE_BYTES: u64 = 4 << 20;
+    for preallocate in [Preallocate::Off, Preallocate::Allocated] {
+        let mut machine = opened(4, Config { segment_bytes: SEGMENT_BYTES, preallocate, ..large() }, 2);
+        // Over half full, so that it is not shrunk after its seal.
+        for _ in 0..20 {
+            machine.run(&[FULL, Step::Respond]).expect("appends");
+        }
+        seal(&mut machine, 0);
+        machine.run(&[append(0), append(1), Step::Idle]).expect("an active segment");
+        let allocated = machine.world.allocated_blocks("t0-r0-s0/data.0") as u64 * 4096;
+        let length = machine.world.read_file("t0-r0-s0/data.0").expect("a file").len() as u64;
+        assert!(preallocate != Preallocate::Off || length > allocated + 2 * PIECE_BYTES, "{allocated} of {length}");
+        start_trace(&machine);
+        machine.apply(TRIM).expect("a trim");
+        let mut backlog = 0;
+        let mut most_at_once = 0;
+        let mut freed = 0;
+        let mut freeing_steps = 0;
+        until_removed(&mut machine, 1, |machine| {
+            let running = machine.running();
+            backlog = backlog.max(running.scheduler().backlog(Work::Removal, |backlog| backlog.bytes()));
+            most_at_once = most_at_once.max(running.removed().bytes - freed);
+            freeing_steps += usize::from(running.removed().bytes > freed);
+            freed = running.removed().bytes;
+        });
+        assert_eq!((backlog, machine.running().removed().bytes), (allocated, allocated), "{preallocate:?}");
+        assert!((1..=PIECE_BYTES).contains(&most_at_once), "{preallocate:?}: {most_at_once}");
+        let is_step = |one: &&Operation| one.is(OperationKind::Truncate) && one.path().starts_with("t0-r0-s0");
+        let steps = started(&machine).iter().filter(is_step).count();
+        assert_eq!(steps, freeing_steps, "{preallocate:?}: no step is spent on the hole");
+    }
 }
 
 #[test]

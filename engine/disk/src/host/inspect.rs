@@ -181,5 +181,6 @@ pub(crate) fn stat(directory: BorrowedFd<'_>, name: impl rustix::path::Arg) -> R
     let seconds = u64::try_from(stat.st_ctime).unwrap_or_default();
     let ctime_ms = seconds.checked_mul(1_000).unwrap_or_default().saturating_add(stat.st_ctime_nsec as u64 / 1_000_000);
     let bytes = u64::try_from(stat.st_size).unwrap_or_default();
-    Ok(Stat { kind: kind(FileType::from_raw_mode(stat.st_mode)), ctime_ms, bytes })
+    let allocated_bytes = (stat.st_blocks as u64).saturating_mul(512);
+    Ok(Stat { kind: kind(FileType::from_raw_mode(stat.st_mode)), ctime_ms, bytes, allocated_bytes })
 }

@@ -215,7 +215,8 @@ impl Disk for SimDisk {
         let link = world.names.get(inode, name.as_str()).map_err(refuse)?;
         let ctime_ms = world.changed_ms.get(&link.inode).copied().unwrap_or_default();
         let file = world.files.get(&link.inode).filter(|_| link.kind == EntryKind::File);
-        Ok(Stat { kind: link.kind, ctime_ms, bytes: file.map_or(0, |file| file.length()) })
+        let allocated_bytes = file.map_or(0, |file| (file.allocated_blocks() * crate::BLOCK) as u64);
+        Ok(Stat { kind: link.kind, ctime_ms, bytes: file.map_or(0, |file| file.length()), allocated_bytes })
     }
 
     fn allocated_bytes(&self, file: &File) -> Option<u64> {

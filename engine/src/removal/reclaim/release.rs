@@ -48,7 +48,7 @@ pub(crate) struct Removable {
     length: u64,
     /// The files to shrink after it.
     next: Vec<File>,
-    /// The remaining bytes of all files.
+    /// The bytes that are still allocated to all files.
     pub(crate) bytes: u64,
 }
 
@@ -69,15 +69,13 @@ pub struct FileRelease {
     pub record: ReleasedRecord,
     /// How much of it is written, if that is known.
     pub blocks: Option<Blocks>,
-    /// Its size, if that is known.
-    pub bytes: Option<u64>,
 }
 
 impl FileRelease {
     /// A file of which only the manifest's record is known.
     #[must_use]
     pub fn new(uid: Uid, record: ReleasedRecord) -> FileRelease {
-        FileRelease { uid, record, blocks: None, bytes: None }
+        FileRelease { uid, record, blocks: None }
     }
 }
 
@@ -117,7 +115,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRel
     }
     let file = match opened {
         Err(error) if error.is_absent() => {
-            return Ok(Inspection::Removable(Removable::new(root, directory, (name, None), None)));
+            return Ok(Inspection::Removable(Removable::new(disk, root, directory, (name, None), None)));
         }
         opened => opened?,
     };
@@ -133,7 +131,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRel
             if !unfinished && !has_batch(disk, &file, *uid).await? {
                 return Ok(Inspection::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
             }
-            Ok(Inspection::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
+            Ok(Inspection::Removable(Removable::new(disk, root, directory, (name, Some(file_name)), Some(file))))
         }
     }
 }
@@ -153,7 +151,7 @@ pub(crate) async fn examine_spare<D: Disk>(
     let file_name = layout::data_file_name(Generation(0));
     let file = match open_to_identify(disk, &directory, &file_name).await {
         Err(error) if error.is_absent() => {
-            return Ok(Some(Removable::new(pool.clone(), directory, (name, None), None)));
+            return Ok(Some(Removable::new(disk, pool.clone(), directory, (name, None), None)));
         }
         opened => opened?,
     };
@@ -162,7 +160,7 @@ pub(crate) async fn examine_spare<D: Disk>(
         tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
         return Ok(None);
     }
-    Ok(Some(Removable::at(pool.clone(), SegmentFile { directory, name, file, file_name })))
+    Ok(Some(Removable::at(disk, pool.clone(), SegmentFile { directory, name, file, file_name })))
 }
 
 /// Opens a file for writing, or read-only if a snapshot links to it.
@@ -176,12 +174,17 @@ async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, name: &Name)
 }
 
 impl Removable {
-    pub(crate) fn at(parent: Directory, SegmentFile { directory, name, file, file_name }: SegmentFile) -> Removable {
-        Removable::new(parent, directory, (name, Some(file_name)), Some(file))
+    pub(crate) fn at<D: Disk>(
+        disk: &D,
+        parent: Directory,
+        SegmentFile { directory, name, file, file_name }: SegmentFile,
+    ) -> Removable {
+        Removable::new(disk, parent, directory, (name, Some(file_name)), Some(file))
     }
 
     /// The directory `name` in `parent`, and its file if it has one.
-    pub(crate) fn new(
+    pub(crate) fn new<D: Disk>(
+        disk: &D,
         parent: Directory,
         directory: Directory,
         (name, file_name): (Name, Option<Name>),
@@ -189,12 +192,13 @@ impl Removable {
     ) -> Removable {
         // A linked file is only unlinked, which frees nothing.
         let file = file.filter(|file| !file.is_read_only());
-        let bytes = file.as_ref().map_or(0, File::length);
+        let length = file.as_ref().map_or(0, File::length);
+        let bytes = file.as_ref().map_or(0, |file| disk.allocated_bytes(file).unwrap_or(length));
         let (files, next) = (file_name.into_iter().collect(), Vec::new());
-        Removable { parent, directory, name, files, is_whole: false, file, length: bytes, next, bytes }
+        Removable { parent, directory, name, files, is_whole: false, file, length, next, bytes }
     }
 
-    /// An orphan in the trash. The files in `next` are shrunk first, and `bytes` is the size of all `files`.
+    /// An orphan in the trash. The files in `next` are shrunk first, and `bytes` are allocated to all `files`.
     pub(crate) fn orphan(
         (trash, directory, name): (Directory, Directory, Name),
         files: Vec<Name>,
@@ -210,14 +214,18 @@ impl Removable {
         self.files.len() as u64
     }
 
-    /// Truncates the current file by up to `bytes`, and returns how many it freed.
+    /// Truncates the current file so that about `bytes` are freed, and returns how many were.
     pub(crate) async fn shrink<D: Disk>(&mut self, disk: &D, bytes: u64) -> Result<u64, DiskError> {
         let Some(file) = &self.file else { return Ok(0) };
-        let length = self.length.saturating_sub(bytes).max(BLOCK as u64).min(self.length);
+        let allocated = disk.allocated_bytes(file).unwrap_or(self.length);
+        // A segment's hole lies between its data and its index. It frees nothing, so the first step skips it.
+        let end = self.length.min(allocated.next_multiple_of(BLOCK as u64));
+        let length = end.saturating_sub(bytes).max(BLOCK as u64).min(self.length);
         transfer::truncate(disk, file, length).await?;
-        let freed = std::mem::replace(&mut self.length, length) - length;
+        let freed = allocated.saturating_sub(disk.allocated_bytes(file).unwrap_or(length)).min(self.bytes);
+        self.length = length;
         self.bytes -= freed;
-        if self.is_whole && length <= BLOCK as u64 {
+        if length <= BLOCK as u64 {
             // Each file keeps its header block until it is unlinked, so that it can still be identified.
             self.file = self.next.pop();
             self.length = self.file.as_ref().map_or(0, File::length);

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use strandline_disk::files;
 use strandline_disk::{Access, Directory, Disk, DiskError, Name, transfer};
 
-/// Smaller files are unlinked without being shrunk, whatever the removal step size.
+/// Files with fewer allocated bytes are unlinked without being shrunk, whatever the removal step size.
 const LARGE_BYTES: u64 = 1 << 20;
 
 /// Whether a record describes a quarantined orphan directory. The output of an abandoned rewrite is an orphan too, but
@@ -286,12 +286,12 @@ pub(crate) async fn examine<D: Disk>(
     // Torn tails are unlinked first, since they cannot be identified without the data file.
     let files: Vec<Name> = torn.into_iter().chain(data).collect();
     for file in &files {
-        let length = match disk.stat(&directory, file) {
+        let allocated = match disk.stat(&directory, file) {
             Err(error) if error.is_absent() => continue,
-            stat => stat?.bytes,
+            stat => stat?.allocated_bytes,
         };
-        bytes += length;
-        if length > LARGE_BYTES {
+        bytes += allocated;
+        if allocated > LARGE_BYTES {
             large.extend(files::open_unshared(disk, &directory, file).await?);
         }
     }

@@ -59,16 +59,16 @@ impl Progress {
         Progress { scheduler, totals: Mutex::default() }
     }
 
-    /// Counts a file as pending until the result is dropped.
-    pub(crate) fn track(self: &Arc<Self>, bytes: u64, now_ns: u64) -> Tracked {
-        self.scheduler.backlog(Work::Removal, |backlog| backlog.add(bytes, now_ns));
-        self.scheduler.note_erasure(bytes, now_ns);
+    /// Counts a file that frees `bytes` as pending until the result is dropped. The scheduler's backlog grows by `cost`.
+    pub(crate) fn track(self: &Arc<Self>, bytes: u64, cost: u64, now_ns: u64) -> Tracked {
+        self.scheduler.backlog(Work::Removal, |backlog| backlog.add(cost, now_ns));
+        self.scheduler.note_erasure(cost, now_ns);
         let mut totals = self.totals();
         totals.serial += 1;
         totals.pending_bytes += bytes;
         let key = (now_ns, totals.serial);
         totals.queued.insert(key);
-        Tracked { progress: self.clone(), key, bytes, has_failed: false }
+        Tracked { progress: self.clone(), key, bytes, cost, has_failed: false }
     }
 
     /// Counts what was returned to the file system.
@@ -103,19 +103,24 @@ impl Progress {
 pub(crate) struct Tracked {
     progress: Arc<Progress>,
     key: (u64, u64),
+    /// What is still allocated.
     bytes: u64,
+    /// Its share of the scheduler's backlog, where even an empty file counts for the work of unlinking it.
+    cost: u64,
     has_failed: bool,
 }
 
 impl Tracked {
     /// Records that up to `bytes` of it were freed or recycled.
     pub(crate) fn advance(&mut self, bytes: u64, now_ns: u64) {
+        let cost = bytes.min(self.cost);
         let bytes = bytes.min(self.bytes);
+        self.cost -= cost;
         self.bytes -= bytes;
         self.progress.totals().pending_bytes -= bytes;
         self.progress.scheduler.backlog(Work::Removal, |backlog| match self.has_failed {
             true => backlog.note_progress(now_ns),
-            false => backlog.complete(bytes, now_ns),
+            false => backlog.complete(cost, now_ns),
         });
     }
 
@@ -123,6 +128,7 @@ impl Tracked {
     pub(crate) fn abandon(mut self) {
         self.leave_backlog();
         self.bytes = 0;
+        self.cost = 0;
         self.progress.totals().abandoned_ns.get_or_insert(self.key.0);
     }
 
@@ -137,7 +143,7 @@ impl Tracked {
 
     fn leave_backlog(&self) {
         if !self.has_failed {
-            self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.cancel(self.bytes));
+            self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.cancel(self.cost));
         }
     }
 }
@@ -160,10 +166,10 @@ mod tests {
     fn failed_and_abandoned_files_stay_pending_but_leave_the_backlog() {
         let progress = Arc::new(Progress::default());
         let backlog = || progress.scheduler.backlog(Work::Removal, |backlog| backlog.bytes());
-        let [abandoned, mut failed, healthy] = [1, 10, 100].map(|bytes| progress.track(bytes, bytes));
+        let [abandoned, mut failed, healthy] = [1, 10, 100].map(|bytes| progress.track(bytes, 2 * bytes, bytes));
         abandoned.abandon();
         (0..2).for_each(|_| failed.fail());
-        assert_eq!((backlog(), progress.pending_bytes(), progress.removed().resting), (100, 111, 1));
+        assert_eq!((backlog(), progress.pending_bytes(), progress.removed().resting), (200, 111, 1));
         drop((failed, healthy));
         assert_eq!((backlog(), progress.pending_bytes(), progress.oldest_ns()), (0, 1, Some(1)));
     }

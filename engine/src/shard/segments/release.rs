@@ -34,7 +34,6 @@ pub(crate) struct ReleasedFile {
     pub uid: Uid,
     pub generation: Generation,
     blocks: Option<Blocks>,
-    bytes: Option<u64>,
     /// The open handle, which in-flight reads may share.
     file: Option<File>,
     /// Whether there is no local file to remove.
@@ -53,7 +52,6 @@ impl From<&Closed> for ReleasedFile {
             uid,
             generation,
             blocks: whole(prewritten, size).or(written),
-            bytes: Some(if sealed { size } else { closed.allocated }),
             file,
             is_evicted: closed.evicted.is_some(),
         }
@@ -64,15 +62,7 @@ impl From<&Active> for ReleasedFile {
     fn from(active: &Active) -> ReleasedFile {
         let Active { uid, generation, size, prewritten, .. } = *active;
         let file = active.file.clone();
-        ReleasedFile {
-            seq: active.id.seq,
-            uid,
-            generation,
-            blocks: whole(prewritten, size),
-            bytes: Some(active.allocated()),
-            file,
-            is_evicted: false,
-        }
+        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
     }
 }
 
@@ -80,15 +70,7 @@ impl From<&PreparedFile> for ReleasedFile {
     fn from(prepared: &PreparedFile) -> ReleasedFile {
         let PreparedFile { uid, generation, size, prewritten, .. } = *prepared;
         let file = Some(prepared.file.clone());
-        ReleasedFile {
-            seq: prepared.id.seq,
-            uid,
-            generation,
-            blocks: whole(prewritten, size),
-            bytes: Some(prepared.allocated),
-            file,
-            is_evicted: false,
-        }
+        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
     }
 }
 
@@ -100,7 +82,6 @@ impl From<&Unopened> for ReleasedFile {
             uid,
             generation,
             blocks: whole(prewritten, size),
-            bytes: None,
             file: None,
             is_evicted: false,
         }
@@ -114,7 +95,7 @@ fn whole(prewritten: bool, size: u64) -> Option<Blocks> {
 impl ReleasedFile {
     /// A file that is never recycled.
     pub(crate) fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
-        ReleasedFile { seq, uid, generation, blocks: None, bytes: None, file: None, is_evicted: false }
+        ReleasedFile { seq, uid, generation, blocks: None, file: None, is_evicted: false }
     }
 
     /// Like `unrecyclable`, for a rolled segment, which may be evicted.
@@ -244,10 +225,10 @@ pub(crate) fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
 pub(crate) fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
     let (log, env) = (&core.logs[number], core.cx.env());
     let outgoing = files.into_iter().filter(|file| !file.is_evicted).map(
-        |ReleasedFile { seq, uid, generation, blocks, bytes, file, .. }| {
+        |ReleasedFile { seq, uid, generation, blocks, file, .. }| {
             let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
             let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
-            (Outgoing::new(FileRelease { uid, record, blocks, bytes }, &env.common.services.pending), file)
+            (Outgoing::new(FileRelease { uid, record, blocks }, &env.common.services.pending), file)
         },
     );
     let outgoing = outgoing.collect();

@@ -31,6 +31,33 @@ fn a_small_partition_among_many_takes_little_space_and_grows_for_any_record() {
 }
 
 #[test]
+fn removing_small_partitions_counts_their_blocks_and_not_their_length() {
+    const PARTITIONS: u32 = 300;
+    // Twice what a segment preallocates at first. Its length is 64 MiB until it is shrunk, which happens one at a time.
+    const BYTES_MAX: u64 = PARTITIONS as u64 * (256 << 10);
+    let host = Host::new();
+    let node = Strandline::builder(host.path("a")).configure(|config| config.shards = 1).open().expect("opened");
+    let logs = node.create_topic("t", PARTITIONS, &Policy::default()).expect("created");
+    for log in &logs {
+        log.append("x").expect("stored");
+    }
+    for sealed in Vec::from_iter(logs.iter().map(|log| log.engine().seal())) {
+        sealed.wait().expect("sealed");
+    }
+    let store = node.node().expect("open").store().clone();
+    for log in &logs {
+        log.trim(1).expect("trimmed");
+    }
+    crate::common::until(|| {
+        let pending = store.reclaim_status().pending_bytes;
+        assert!(pending <= BYTES_MAX, "{pending} bytes are pending");
+        store.counters().removal.files >= u64::from(PARTITIONS)
+    });
+    let removed = store.counters().removal;
+    assert!((1..=BYTES_MAX).contains(&removed.bytes), "{removed}");
+}
+
+#[test]
 fn the_builder_sets_the_limit_on_groups() {
     let host = Host::new();
     for limit in [2, 3] {

@@ -152,7 +152,7 @@ series! {
     REMOVED_BYTES: Counter "strandline_removed_bytes_total" [] "Bytes returned to the file system.";
     REMOVALS_FAILED: Counter "strandline_removal_failures_total" [] "Failed attempts to delete a file.";
     TO_REMOVE: Gauge "strandline_removal_waiting_files" [] "Files queued for deletion.";
-    PENDING_BYTES: Gauge "strandline_removal_pending_bytes" [] "Expired or deleted data that is not yet freed.";
+    PENDING_BYTES: Gauge "strandline_removal_pending_bytes" [] "Disk space of expired or deleted data that is not yet freed.";
     PENDING_AGE: Gauge "strandline_removal_pending_age_seconds" [] "How long the oldest of it has waited.";
     APPEND_LIMIT: Gauge "strandline_append_limit_bytes_per_second" [] "The rate to which appends are slowed while reclaiming is behind, or 0.";
     APPEND_DELAY: Counter "strandline_append_delay_seconds_total" [] "Time for which that limit has kept appends waiting.";

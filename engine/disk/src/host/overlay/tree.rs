@@ -148,7 +148,7 @@ impl Tree {
         let Node { kind, origin, contents, .. } = &self.nodes[node];
         let stat = match origin {
             Some(origin) => inspect::stat(root, origin)?,
-            None => Stat { kind: *kind, ctime_ms: 0, bytes: 0 },
+            None => Stat { kind: *kind, ctime_ms: 0, bytes: 0, allocated_bytes: 0 },
         };
         Ok(Stat { bytes: contents.as_ref().map_or(stat.bytes, Contents::length), ..stat })
     }

@@ -33,7 +33,7 @@ impl<D: Disk> Remover<D> {
             }
             self.queue_due();
             for file in self.services.inbox.take_up_to(ROUTED_AT_ONCE) {
-                self.route(file).await;
+                self.route(file);
             }
             self.wait(&mut sleeps, erase_ns, self.monitor.due_ns()).await;
         }
@@ -54,12 +54,10 @@ impl<D: Disk> Remover<D> {
         }
     }
 
-    async fn route(&self, file: Outgoing) {
-        let bytes = match file.release.bytes {
-            None if file.orphan.is_none() => self.measure(&file.release).await,
-            known => known,
-        };
-        let tracked = self.services.progress.track(bytes.unwrap_or(0).max(NAME_BYTES), self.now_ns());
+    fn route(&self, file: Outgoing) {
+        let measured = if file.orphan.is_none() { self.allocated_bytes(&file.release) } else { None };
+        let bytes = measured.unwrap_or(NAME_BYTES);
+        let tracked = self.services.progress.track(bytes, bytes.max(NAME_BYTES), self.now_ns());
         let is_wanted = file
             .release
             .blocks
@@ -68,10 +66,10 @@ impl<D: Disk> Remover<D> {
         stage.put([Job { file, tracked, failures: 0, since_ns: self.now_ns() }]);
     }
 
-    async fn measure(&self, FileRelease { record, .. }: &FileRelease) -> Option<u64> {
-        let name = layout::directory_name(&record.segment);
-        let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await.ok()?;
-        Some(self.disk.stat(&directory, &layout::data_file_name(record.generation)).ok()?.bytes)
+    /// What removing the file frees. Its length can be far more, since a sealed file has its footer at the very end.
+    fn allocated_bytes(&self, FileRelease { record, .. }: &FileRelease) -> Option<u64> {
+        let path = layout::directory_name(&record.segment).of(&layout::data_file_name(record.generation));
+        Some(self.disk.stat(&self.disk.root(), &path).ok()?.allocated_bytes)
     }
 
     /// Waits for a file, a nudge or a timer.

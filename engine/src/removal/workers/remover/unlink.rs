@@ -91,7 +91,7 @@ impl<D: Disk> Remover<D> {
         let mut opened = Vec::new();
         for (job, found) in jobs.into_iter().zip(found) {
             match found {
-                Ok(Inspection::Owned(owned)) => opened.push((job, Removable::at(self.disk.root(), owned))),
+                Ok(Inspection::Owned(owned)) => opened.push((job, Removable::at(&self.disk, self.disk.root(), owned))),
                 Ok(Inspection::Removable(removable)) => opened.push((job, removable)),
                 Ok(Inspection::Gone) => output.push(job, self.now_ns()),
                 Ok(Inspection::Kept(reason)) if job.file.orphan.is_some() => job.file.end(Removed::Kept(reason)),
@@ -154,7 +154,7 @@ impl<D: Disk> Remover<D> {
     async fn unlink_spare(&self) -> Result<(), DiskError> {
         let Some(uid) = self.services.spares.take_to_remove() else { return Ok(()) };
         self.to_unlink.nudge();
-        let _tracked = self.services.progress.track(0, self.now_ns());
+        let _tracked = self.services.progress.track(0, 0, self.now_ns());
         let note_progress =
             |_| self.services.scheduler.backlog(Work::Removal, |backlog| backlog.note_progress(self.now_ns()));
         note_progress(0);
