@@ -202,11 +202,13 @@ pub enum Edit {
     },
     /// A policy change.
     Policy(PolicyEdit),
-    /// Records the latest trusted wall time.
+    /// Records the latest trusted wall time, which ends a [`ClockJump`].
     ClockSure {
         /// The time in Unix milliseconds.
         wall_ms: u64,
     },
+    /// The wall clock has jumped, and has neither returned nor been confirmed.
+    ClockJumped(ClockJump),
     /// A seal time in the future was corrected.
     SealRestamped {
         /// The segment.
@@ -264,6 +266,17 @@ pub enum Edit {
         /// Whether it may hold the only copy of a record from now on.
         is_listed: bool,
     },
+}
+
+/// The clocks at one moment after the wall clock has jumped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockJump {
+    /// What the wall clock showed, in Unix milliseconds.
+    pub wall_ms: u64,
+    /// What it should have shown, in Unix milliseconds.
+    pub projected_ms: u64,
+    /// Time since boot in milliseconds.
+    pub boot_ms: u64,
 }
 
 /// The progress of a scrub round, which visits segments in id order.

@@ -1,6 +1,6 @@
 //! Encodes each edit as its kind, its length, and its fields in the order of docs/reference/format.md.
 
-use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
+use super::edit::{ClockJump, Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 use super::field::{Reader, Writer, checked_counter, checked_generation, log_of, segment_of};
 use super::key::KeyRecord;
 use super::policy_edit::PolicyEdit;
@@ -49,6 +49,7 @@ impl Edit {
             Edit::Provenance { .. } => 38,
             Edit::Journal { is_listed: true, .. } => 39,
             Edit::Journal { is_listed: false, .. } => 40,
+            Edit::ClockJumped(_) => 41,
         }
     }
 
@@ -60,6 +61,7 @@ impl Edit {
         let segment = |segment: &SegmentId| log(&segment.log) + 4;
         let fields = match self {
             Edit::Opened { .. } | Edit::ClockSure { .. } => 8,
+            Edit::ClockJumped(_) => 3 * 8,
             Edit::LogCreated { log: of } => log(of),
             Edit::Prepared { segment: of, .. } => segment(of) + FILE_BYTES,
             Edit::Live { segment: of, .. } => segment(of) + 8 + 8,
@@ -94,6 +96,7 @@ impl Edit {
         match self {
             Edit::Opened { store_incarnation } => writer.u64(store_incarnation.0),
             Edit::ClockSure { wall_ms } => writer.u64(*wall_ms),
+            Edit::ClockJumped(jump) => write_numbers(writer, [jump.wall_ms, jump.projected_ms, jump.boot_ms]),
             Edit::LogCreated { log } | Edit::LogDeleted { log } | Edit::Dirty { log } => write_log(writer, log),
             Edit::Prepared { segment, uid, generation, size, look_ahead, written } => {
                 write_segment(writer, segment);
@@ -222,6 +225,10 @@ fn read_cursor(fields: &mut Reader<'_>) -> Result<ScrubCursor, EditError> {
     Ok(ScrubCursor { begun_ms, at })
 }
 
+fn read_jump(fields: &mut Reader<'_>) -> Result<ClockJump, EditError> {
+    Ok(ClockJump { wall_ms: read_u64(fields)?, projected_ms: read_u64(fields)?, boot_ms: read_u64(fields)? })
+}
+
 fn read_cleaned(fields: &mut Reader<'_>) -> Result<Cleaned, EditError> {
     let cleaned =
         Cleaned { to: read_offset(fields)?, map_from: read_offset(fields)?, tombstones_ms: read_u64(fields)? };
@@ -293,6 +300,7 @@ fn read_fields(kind: u8, fields: &mut Reader<'_>) -> Result<Edit, EditError> {
         },
         38 => Edit::Provenance { log: read_log(fields)?, provenance: Provenance::read(fields)? },
         39 | 40 => Edit::Journal { uid: read_uid(fields)?, is_listed: kind == 39 },
+        41 => Edit::ClockJumped(read_jump(fields)?),
         unknown => return Err(EditError::Kind(unknown)),
     };
     Ok(edit)
@@ -517,6 +525,10 @@ pub(super) mod tests {
             (Edit::Dirty { log }, edit(16, &[&log_bytes])),
             (Edit::SeqUsed { segment: segment.clone() }, edit(17, &[&segment_bytes])),
             (Edit::ClockSure { wall_ms: number(1) }, edit(24, &[&[1; 8]])),
+            (
+                Edit::ClockJumped(ClockJump { wall_ms: number(1), projected_ms: number(2), boot_ms: number(3) }),
+                edit(41, &[&[1; 8], &[2; 8], &[3; 8]]),
+            ),
             (Edit::Journal { uid: Uid(u128::MAX), is_listed: true }, edit(39, &[&[255; 16]])),
             (Edit::Journal { uid: Uid(u128::MAX), is_listed: false }, edit(40, &[&[255; 16]])),
             (Edit::Scrubbed(scrubbed(number(1), ScrubAt::Start)), edit(26, &[&[1; 8], &[0]])),

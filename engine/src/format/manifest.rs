@@ -6,7 +6,7 @@ use super::field::{Reader, Writer, checked_counter};
 use crate::id::StoreId;
 use strandline_disk::Position;
 
-pub use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
+pub use super::edit::{ClockJump, Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 pub use super::edit_bytes::EDIT_HEADER_BYTES;
 pub use super::policy_edit::PolicyEdit;
 

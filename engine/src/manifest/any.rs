@@ -1,7 +1,7 @@
 //! Generates random manifest histories for tests. Many of the edit groups contradict earlier ones.
 
 use super::state::State;
-use crate::format::manifest::{Edit, PolicyEdit, ReleaseReason, ScrubAt, ScrubCursor};
+use crate::format::manifest::{ClockJump, Edit, PolicyEdit, ReleaseReason, ScrubAt, ScrubCursor};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, StoreIncarnation, Topic, Uid};
 use crate::policy::{Bound, Cleanup, Levels, Policy, PolicyName};
 use proptest::prelude::*;
@@ -91,6 +91,7 @@ fn group_of_a_log() -> impl Strategy<Value = Vec<Edit>> {
                     return vec![next, Edit::Released { segment, uid: old, generation, reason, hold_until_ms: 0 }];
                 }
                 15 => Edit::Shrunk { segment, size: first },
+                24 if flag => Edit::ClockJumped(ClockJump { wall_ms: first, projected_ms: second, boot_ms: first }),
                 24 => Edit::ClockSure { wall_ms: first },
                 27 => Edit::Scrubbed(ScrubCursor {
                     begun_ms: first,

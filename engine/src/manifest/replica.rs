@@ -81,9 +81,11 @@ impl LogRecord {
 }
 
 impl State {
-    /// The checkpoint's edits of replication and tiered storage. Unlike the others, they take space only once they exist.
+    /// The checkpoint's edits of replication, tiered storage, journals and a clock jump. Unlike the others, they take
+    /// space only once they exist.
     pub(super) fn optional_edits(&self) -> impl Iterator<Item = Edit> {
         let journals = self.journals.iter().map(|uid| Edit::Journal { uid: *uid, is_listed: true });
-        self.logs.iter().flat_map(|(id, log)| log.replication_edits(id)).chain(self.remote_edits()).chain(journals)
+        let replication = self.logs.iter().flat_map(|(id, log)| log.replication_edits(id));
+        replication.chain(self.remote_edits()).chain(journals).chain(self.clock_jump.map(Edit::ClockJumped))
     }
 }

@@ -46,6 +46,7 @@ impl State {
                 let is_known = self.logs.get(log).is_some_and(|log| log.cleaned.is_some());
                 if is_known { 0 } else { edit.encoded_bytes() }
             }
+            Edit::ClockJumped(_) if self.clock_jump.is_none() => edit.encoded_bytes(),
             Edit::Policy(edit) => self.policy_growth(edit),
             Edit::HighWatermark { log, .. } if replica(log).is_some_and(|replica| replica.high_watermark.is_some()) => {
                 0

@@ -1,7 +1,7 @@
 //! The manifest's state, built by applying edits. Does no I/O. `snapshot.rs` converts it back to edits.
 
 use super::segment_map::SegmentMap;
-use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
+use crate::format::manifest::{ClockJump, Edit, ReleaseReason, ScrubCursor};
 use crate::format::remote_edit::UploadState;
 use crate::id::{Cleaned, Cut, Epoch, Generation, LogId, Offset, SegmentId, Seq, StoreIncarnation, Uid};
 use crate::policy::Policies;
@@ -25,6 +25,8 @@ pub struct State {
     pub policies: Arc<Policies>,
     /// The latest trusted wall time in Unix milliseconds, if one was recorded.
     pub clock_sure_ms: Option<u64>,
+    /// A jump of the wall clock since then.
+    pub clock_jump: Option<ClockJump>,
     /// The progress of the latest scrub round.
     pub scrub: Option<ScrubCursor>,
     pub remote: super::remote::RemoteState,
@@ -204,13 +206,7 @@ impl State {
             Edit::Released { .. } => self.release(edit),
             Edit::Gone { uid } => drop(self.released.remove(uid)),
             Edit::Replaced { .. } => self.replace(edit)?,
-            Edit::Shrunk { segment, size } => {
-                let record = self.sealed(segment)?;
-                if *size == 0 || *size >= record.size {
-                    return Err(format!("segment {segment} of {} bytes is shrunk to {size}", record.size));
-                }
-                record.size = *size;
-            }
+            Edit::Shrunk { segment, size } => self.shrink(segment, *size)?,
             Edit::LogDeleted { log } => self.delete(log)?,
             Edit::LogFenced { log, until } => self.log(log)?.fence = *until,
             Edit::Clean { .. } => self.mark_clean(edit)?,
@@ -220,7 +216,8 @@ impl State {
                 log.last_seq = log.last_seq.max(Some(segment.seq));
             }
             Edit::Policy(edit) => self.apply_policy(edit)?,
-            Edit::ClockSure { wall_ms } => self.clock_sure_ms = Some(*wall_ms),
+            Edit::ClockSure { wall_ms } => self.trust_clock(*wall_ms),
+            Edit::ClockJumped(jump) => self.clock_jump = Some(*jump),
             Edit::Scrubbed(cursor) => self.scrub = Some(cursor.clone()),
             Edit::Cleaned { log, cleaned } => self.log(log)?.cleaned = Some(*cleaned),
             Edit::SealRestamped { segment, sealed_at_ms } => self.restamp(segment, *sealed_at_ms)?,
@@ -233,6 +230,15 @@ impl State {
             Edit::Remote(edit) => self.apply_remote(edit),
             Edit::Key(record) => self.keys.push((**record).clone()),
         }
+        Ok(())
+    }
+
+    fn shrink(&mut self, segment: &SegmentId, size: u64) -> Result<(), String> {
+        let record = self.sealed(segment)?;
+        if size == 0 || size >= record.size {
+            return Err(format!("segment {segment} of {} bytes is shrunk to {size}", record.size));
+        }
+        record.size = size;
         Ok(())
     }
 

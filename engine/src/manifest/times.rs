@@ -17,6 +17,11 @@ impl State {
         self.logs.values().flat_map(|log| log.segments.values()).filter_map(stamp_ms).max()
     }
 
+    pub(super) fn trust_clock(&mut self, wall_ms: u64) {
+        self.clock_sure_ms = Some(wall_ms);
+        self.clock_jump = None;
+    }
+
     /// Gives a sealed segment another seal time.
     pub(super) fn restamp(&mut self, segment: &SegmentId, sealed_at_ms: u64) -> Result<(), String> {
         if let Stage::Sealed { closing, .. } = &mut self.sealed(segment)?.stage {

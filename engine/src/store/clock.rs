@@ -1,4 +1,4 @@
-//! Reads and confirms the store's clock, persists a trusted time, and corrects seal times.
+//! Reads and confirms the store's clock, persists a trusted time or a jump, and corrects seal times.
 
 use super::audited::{AuditEvent, Audited};
 use super::log::Log;
@@ -17,7 +17,7 @@ impl Store {
         self.config().host_clock().now()
     }
 
-    /// The state used to detect wall clock jumps since the store was opened.
+    /// The state used to detect wall clock jumps.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
         &self.reopen_state.clock
@@ -41,6 +41,20 @@ impl Store {
             admitted,
         })
         .wait()
+    }
+
+    /// Persists that the wall clock has jumped, so that the hold outlasts a crash, or that it is trusted again. It
+    /// returns at once if the manifest has that already. A sweeper calls this every second, and so does closing.
+    ///
+    /// # Errors
+    /// As [`Store::keep_sure_time`].
+    pub fn save_clock(&self) -> Result<(), OperationError> {
+        if self.clock().unsaved(self.now()).is_none() {
+            return Ok(());
+        }
+        let queue = self.manifest_queue();
+        request(queue, queue.try_admit(Class::Maintenance)?, |reply, admitted| Command::SaveClock { reply, admitted })
+            .wait()
     }
 
     /// Durably resets a seal time that is over 10 minutes in the future to now, so that a past clock error does not

@@ -161,6 +161,10 @@ impl Sweeper {
         let poll = move || {
             uploader.iter().filter(|_| trigger.is_due(&watched)).for_each(Worker::nudge);
             triggers.poll(&watched);
+            // The next retention pass retries this, and logs a failure.
+            if watched.is_available() {
+                _ = watched.save_clock();
+            }
             let running = LastRun::of(&watched);
             if watched.is_available() && std::mem::replace(&mut recorded, running) != running {
                 running.record(&watched);
@@ -313,6 +317,7 @@ impl Sweeper {
     pub fn confirm_time(&self) {
         self.store.confirm_time();
         self.clock.confirm(clock::read_of(&self.store));
+        clock::save(&self.store);
         self.nudge();
     }
 

@@ -90,6 +90,23 @@ fn downtime_over_a_day_makes_the_clock_untrusted_until_confirmed() {
     }
 }
 
+#[test]
+fn a_store_without_a_sweeper_remembers_a_jump_and_its_confirmation_when_it_closes() {
+    for jump_ms in [20 * HOUR as i64, -20 * HOUR as i64] {
+        let root = tempfile::tempdir().expect("a directory");
+        let clock = HostClock::ahead_by(0);
+        let store = open(root.path(), &clock);
+        clock.set_ahead(jump_ms);
+        close(store);
+        let store = open(root.path(), &clock);
+        assert!(!store.clock().believes(store.now()));
+        store.confirm_time();
+        close(store);
+        let store = open(root.path(), &clock);
+        assert!(store.clock().believes(store.now()));
+    }
+}
+
 /// The manifest also holds timestamps from the wrong clock, which must not make it trusted.
 #[test]
 fn the_persisted_time_exposes_a_clock_that_is_still_wrong_at_the_next_open() {
@@ -106,8 +123,11 @@ fn the_persisted_time_exposes_a_clock_that_is_still_wrong_at_the_next_open() {
     drop(sweeper);
     close(store);
     let store = open(root.path(), &clock);
-    let held = next_report(&start(&store)).clock_held;
-    assert!(matches!(held, Some(Hold::Reopened { .. })), "{held:?}");
+    let sweeper = start(&store);
+    let held = next_report(&sweeper).clock_held;
+    assert!(matches!(held, Some(Hold::Jumped { .. })), "{held:?}");
+    clock.set_ahead(0);
+    assert_eq!(next_report(&sweeper).clock_held, None, "nor do they prolong the hold");
 }
 
 /// The times are loaded with the manifest, so a failed inventory cannot bypass the clock check.

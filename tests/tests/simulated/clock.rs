@@ -249,6 +249,63 @@ fn after_more_than_a_day_of_downtime_nothing_rolls_for_an_hour_unless_a_later_ti
     }
 }
 
+/// A store whose clock has jumped this far, after a clean close and a reboot that took an hour.
+fn rebooted_after_a_jump(jump_ms: i64) -> Machine {
+    let mut machine = opened(5, small());
+    advance_ms(&mut machine, HOUR);
+    let wall_ms = machine.world.now().wall_ms;
+    save(&mut machine, wall_ms).expect("saved");
+    machine.apply(Step::Jump(jump_ms)).expect("a jump");
+    machine.close().expect("a clean close");
+    let before = machine.world.now();
+    machine.world.power_failure(Loss::DropAll);
+    let after = machine.world.now();
+    assert!(after.boot_ns < before.boot_ns);
+    machine.world.jump_clock((before.wall_ms + HOUR) as i64 - after.wall_ms as i64);
+    machine
+}
+
+fn is_trusted(machine: &mut Machine) -> bool {
+    let now = machine.world.now();
+    machine.running().clock().believes(now)
+}
+
+#[test]
+fn a_jump_outlasts_a_reboot_until_the_clock_returns() {
+    for jump_ms in [10 * MINUTE as i64, 20 * HOUR as i64, -20 * HOUR as i64, YEAR as i64] {
+        let mut machine = rebooted_after_a_jump(jump_ms);
+        machine.open().expect("an open");
+        advance_ms(&mut machine, 2 * HOUR);
+        assert!(!is_trusted(&mut machine), "{jump_ms}");
+        machine.apply(Step::Reopen).expect("an open");
+        assert!(!is_trusted(&mut machine), "{jump_ms}");
+        machine.world.jump_clock(-jump_ms);
+        assert!(is_trusted(&mut machine), "{jump_ms}");
+    }
+}
+
+#[test]
+fn a_clock_that_a_reboot_has_corrected_is_trusted() {
+    for jump_ms in [20 * HOUR as i64, -20 * HOUR as i64, YEAR as i64] {
+        let mut machine = rebooted_after_a_jump(jump_ms);
+        machine.world.jump_clock(-jump_ms);
+        machine.open().expect("an open");
+        assert!(is_trusted(&mut machine), "{jump_ms}");
+    }
+}
+
+#[test]
+fn the_correction_of_a_clock_that_was_wrong_at_open_is_not_remembered_as_a_jump() {
+    let mut machine = opened(6, small());
+    let wall_ms = machine.world.now().wall_ms;
+    save(&mut machine, wall_ms).expect("saved");
+    machine.close().expect("a clean close");
+    machine.world.jump_clock(-(YEAR as i64));
+    machine.open().expect("an open");
+    machine.run(&[FORWARD, Step::Reopen]).expect("a correction");
+    assert!(is_trusted(&mut machine));
+}
+
 #[test]
 fn the_trusted_time_is_old_or_new_after_a_crash_at_any_turn() {
     for (seed, old) in [(10, None), (11, Some(1_000)), (12, Some(u64::MAX - 1))] {

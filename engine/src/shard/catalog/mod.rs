@@ -13,6 +13,7 @@ use crate::id::SegmentId;
 use crate::manifest::state::State;
 use crate::manifest::{Manifest, ManifestCommit};
 use crate::pending::Answer;
+use crate::shard::context::clock::ClockRecord;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Command, OperationResult, OrphanResponse, SnapshotResponse};
@@ -42,8 +43,7 @@ pub(crate) enum CatalogCompletion {
 
 /// A store-wide value that survives restarts.
 pub(crate) enum Progress {
-    /// The last trusted wall-clock time, in ms.
-    Clock(u64),
+    Clock(ClockRecord),
     Scrub(ScrubCursor),
 }
 
@@ -115,7 +115,13 @@ impl<D: Disk> Catalog<D> {
                 self.handle_snapshot(cx, request);
             }
             Command::ScrubCursor { cursor, reply, admitted } => self.save(cx, Progress::Scrub(cursor), reply, admitted),
-            Command::SureTime { wall_ms, reply, admitted } => self.save(cx, Progress::Clock(wall_ms), reply, admitted),
+            Command::SureTime { wall_ms, reply, admitted } => {
+                self.save(cx, Progress::Clock(ClockRecord::Sure(wall_ms)), reply, admitted)
+            }
+            Command::SaveClock { reply, admitted } => match cx.common.clock.unsaved(cx.disk.now()) {
+                Some(record) => self.save(cx, Progress::Clock(record), reply, admitted),
+                None => admitted.respond(reply, Ok(())),
+            },
             Command::Policy(request) => self.enqueue(cx, PolicyTask::Change(request)),
             Command::Note(entry) => self.enqueue(cx, PolicyTask::Note(entry)),
             _ => unreachable!("the event loop dispatches commands for logs"),
@@ -135,11 +141,22 @@ impl<D: Disk> Catalog<D> {
 
     fn save(&self, cx: &Context<D>, progress: Progress, reply: Answer<OperationResult<()>>, admitted: Admitted) {
         let durable = cx.edits.submit(vec![match &progress {
-            Progress::Clock(wall_ms) => Edit::ClockSure { wall_ms: *wall_ms },
+            Progress::Clock(record) => record.edit(),
             Progress::Scrub(cursor) => Edit::Scrubbed(cursor.clone()),
         }]);
         cx.spawn(&self.mailbox, async move {
             CatalogCompletion::Saved(Some(progress), durable.await.map_err(OperationError::from), reply, admitted)
+        });
+    }
+
+    /// Like [`Command::SaveClock`], for a store that is closing.
+    pub(crate) fn save_clock(&self, cx: &Context<D>) {
+        let Some(record) = cx.common.clock.unsaved(cx.disk.now()) else { return };
+        let durable = cx.edits.submit(vec![record.edit()]);
+        cx.spawn_detached(async move {
+            if let Err(error) = durable.await {
+                tracing::warn!(%error, "cannot persist whether the wall clock is trusted");
+            }
         });
     }
 
@@ -157,7 +174,7 @@ impl<D: Disk> Catalog<D> {
             CatalogCompletion::Saved(progress, result, reply, admitted) => {
                 match (&result, progress) {
                     (Err(error), _) => core.fail_on_flush_error(error),
-                    (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.common.clock.note_sure(wall_ms),
+                    (Ok(()), Some(Progress::Clock(record))) => core.cx.common.clock.note_saved(record),
                     (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.common.scrub.note(cursor),
                     (Ok(()), None) => {}
                 }

@@ -20,15 +20,20 @@ impl<D: Disk> Catalog<D> {
             SnapshotRequest::Begin { name, reply } => cx
                 .spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, reply) }),
             SnapshotRequest::End { name, logs, stale, reply } => {
-                let (store_incarnation, policies, clock_sure_ms) =
-                    (state.store_incarnation, state.policies.clone(), state.clock_sure_ms);
-
                 // A restored snapshot must not pass for the bucket's owner.
                 let claim =
                     state.remote.claim.clone().map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
                 let remote = RemoteState { claim, ..RemoteState::default() };
                 let logs = logs.into_iter().map(|(id, record)| (id, record.into())).collect();
-                let state = State { store_incarnation, logs, policies, clock_sure_ms, remote, ..State::default() };
+                let state = State {
+                    store_incarnation: state.store_incarnation,
+                    logs,
+                    policies: state.policies.clone(),
+                    clock_sure_ms: state.clock_sure_ms,
+                    clock_jump: state.clock_jump,
+                    remote,
+                    ..State::default()
+                };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;
                     for (segment, generation) in stale {

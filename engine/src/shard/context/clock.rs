@@ -1,9 +1,11 @@
 //! Detects wall clock jumps against the boot clock. During a [`Hold`], nothing rolls or expires by age.
+//!
+//! The manifest records a jump. Without that, the next open would anchor to the wrong time and trust it.
 
+use crate::format::manifest::{ClockJump, Edit};
 use crate::manifest::state::State;
 use antidote::{Mutex, MutexGuard};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_disk::Now;
 
 /// The allowed drift between wall time and the boot clock's projection of it, in milliseconds.
@@ -13,7 +15,9 @@ pub const RESTART_GAP_MS: u64 = 24 * 60 * 60 * 1000;
 /// How long that hold lasts unless an operator confirms the time, in boot clock milliseconds.
 pub const RESTART_GRACE_MS: u64 = 60 * 60 * 1000;
 
-const NEVER: u64 = u64::MAX;
+/// A lasting jump is recorded again this often, in milliseconds. After a reboot, the time since the record is missing
+/// from the projection, so this is well below the tolerance.
+const JUMP_REFRESH_MS: u64 = 60 * 1000;
 
 /// Both clocks, read together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,7 +80,8 @@ impl fmt::Display for Hold {
 /// The reference point for detecting wall clock jumps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockAnchor {
-    /// Both clocks when the store was opened, or when an operator confirmed the time.
+    /// Both clocks when the store was opened, or when an operator confirmed the time. If the store was opened during
+    /// a jump, the wall time is the projected one.
     pub at: ClockReading,
     /// The persisted trusted time in Unix milliseconds, or a newer segment timestamp if that is farther from the clock.
     /// 0 if the store has data but neither is known. `None` in a new store or after confirmation.
@@ -84,6 +89,19 @@ pub struct ClockAnchor {
 }
 
 impl ClockAnchor {
+    /// The anchor of a store that is opened at `at`.
+    fn open(at: ClockReading, state: &State) -> ClockAnchor {
+        let Some(jump) = state.clock_jump else {
+            return ClockAnchor {
+                at,
+                last_ms: last_known_ms(at.wall_ms, state.clock_sure_ms, state.newest_stamp_ms()),
+            };
+        };
+        // The newest timestamps are from the wrong clock, and must not prolong the hold once it has returned.
+        let last_ms = state.clock_sure_ms.or(Some(jump.projected_ms));
+        ClockAnchor { at: ClockReading { wall_ms: projected_ms(jump, at), ..at }, last_ms }
+    }
+
     /// The hold in effect at `now`, if any. The anchor never moves, so waiting does not clear a jump.
     #[must_use]
     pub fn hold(&self, now: ClockReading) -> Option<Hold> {
@@ -110,34 +128,79 @@ impl ClockAnchor {
     }
 }
 
-/// The thread-safe clock state of an open store.
-#[derive(Debug)]
-pub struct StoreClock {
-    anchor: Mutex<ClockAnchor>,
-    sure_ms: AtomicU64,
+/// What the manifest records of the clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClockRecord {
+    /// A trusted time in Unix milliseconds.
+    Sure(u64),
+    Jump(ClockJump),
 }
 
-impl Default for StoreClock {
-    fn default() -> StoreClock {
-        StoreClock { anchor: Mutex::default(), sure_ms: AtomicU64::new(NEVER) }
+impl ClockRecord {
+    pub(crate) fn edit(self) -> Edit {
+        match self {
+            ClockRecord::Sure(wall_ms) => Edit::ClockSure { wall_ms },
+            ClockRecord::Jump(jump) => Edit::ClockJumped(jump),
+        }
     }
+}
+
+/// The records that are durable.
+#[derive(Clone, Copy, Debug, Default)]
+struct Saved {
+    sure_ms: Option<u64>,
+    jump: Option<ClockJump>,
+}
+
+impl Saved {
+    /// Whether the next open needs a record of this jump.
+    fn lacks(self, jump: ClockJump) -> bool {
+        if let Some(saved) = self.jump {
+            return saved.wall_ms.abs_diff(jump.wall_ms) > JUMP_REFRESH_MS
+                || saved.projected_ms.abs_diff(jump.projected_ms) > JUMP_REFRESH_MS
+                || saved.boot_ms.abs_diff(jump.boot_ms) > JUMP_REFRESH_MS;
+        }
+        // A store that was opened under a wrong clock sees its correction as a jump. That projection is not worth keeping.
+        let is_near_sure = |ms: u64| self.sure_ms.is_some_and(|sure_ms| sure_ms.abs_diff(ms) <= RESTART_GAP_MS);
+        let is_correction = is_near_sure(jump.wall_ms) && !is_near_sure(jump.projected_ms);
+        !is_correction
+    }
+}
+
+/// The thread-safe clock state of an open store.
+#[derive(Debug, Default)]
+pub struct StoreClock {
+    anchor: Mutex<ClockAnchor>,
+    saved: Mutex<Saved>,
 }
 
 impl StoreClock {
     /// Anchors the clock at `at`, using the times recorded in the manifest.
     #[must_use]
     pub fn open(at: Now, state: &State) -> StoreClock {
-        let last_ms = last_known_ms(at.wall_ms, state.clock_sure_ms, state.newest_stamp_ms());
-        let sure_ms = AtomicU64::new(state.clock_sure_ms.unwrap_or(NEVER));
-        StoreClock { anchor: Mutex::new(ClockAnchor { at: at.into(), last_ms }), sure_ms }
+        let saved = Saved { sure_ms: state.clock_sure_ms, jump: state.clock_jump };
+        StoreClock { anchor: Mutex::new(ClockAnchor::open(at.into(), state)), saved: Mutex::new(saved) }
     }
 
     /// Adopts the state that an open has loaded. An earlier anchor stays, so that reopening clears no hold.
     pub(crate) fn adopt(&self, opened: &StoreClock) {
-        self.sure_ms.store(opened.sure_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+        *self.saved.lock() = *opened.saved.lock();
         let mut anchor = self.lock();
         if *anchor == ClockAnchor::default() {
             *anchor = opened.anchor();
+        }
+    }
+
+    /// Takes over a jump that another store on this machine has noticed. Does nothing until both have been opened.
+    pub fn share_jump_of(&self, other: &StoreClock, now: Now) {
+        let source = other.anchor();
+        let mut anchor = self.lock();
+        if source == ClockAnchor::default() || *anchor == ClockAnchor::default() {
+            return;
+        }
+        let has_jumped = |anchor: ClockAnchor| matches!(anchor.hold(now.into()), Some(Hold::Jumped { .. }));
+        if has_jumped(source) && !has_jumped(*anchor) {
+            anchor.at = source.at;
         }
     }
 
@@ -167,17 +230,54 @@ impl StoreClock {
     /// The last persisted trusted time, in Unix milliseconds.
     #[must_use]
     pub fn sure_ms(&self) -> Option<u64> {
-        Some(self.sure_ms.load(Ordering::Relaxed)).filter(|ms| *ms != NEVER)
+        self.saved.lock().sure_ms
     }
 
-    /// Records that `wall_ms` has been persisted.
-    pub fn note_sure(&self, wall_ms: u64) {
-        self.sure_ms.store(wall_ms, Ordering::Relaxed);
+    /// The record that the manifest lacks: a jump, or the trusted time that ends one.
+    pub(crate) fn unsaved(&self, now: Now) -> Option<ClockRecord> {
+        let now = ClockReading::from(now);
+        let saved = *self.saved.lock();
+        match self.anchor().hold(now) {
+            Some(Hold::Jumped { wall_ms, projected_ms }) => {
+                let jump = ClockJump { wall_ms, projected_ms, boot_ms: now.boot_ms };
+                saved.lacks(jump).then_some(ClockRecord::Jump(jump))
+            }
+            Some(Hold::Reopened { .. }) => None,
+            None => saved.jump.map(|_| ClockRecord::Sure(now.wall_ms)),
+        }
+    }
+
+    /// Notes that `record` is durable.
+    pub(crate) fn note_saved(&self, record: ClockRecord) {
+        let mut saved = self.saved.lock();
+        match record {
+            ClockRecord::Sure(wall_ms) => *saved = Saved { sure_ms: Some(wall_ms), jump: None },
+            ClockRecord::Jump(jump) => saved.jump = Some(jump),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ClockAnchor> {
         self.anchor.lock()
     }
+}
+
+/// What the wall clock should show at an open that follows `jump`.
+fn projected_ms(jump: ClockJump, at: ClockReading) -> u64 {
+    // Exact without a reboot. After a reboot it is too early, so a clock that is ahead cannot pass for correct.
+    if let Some(elapsed_ms) = at.boot_ms.checked_sub(jump.boot_ms) {
+        return jump.projected_ms.saturating_add(elapsed_ms);
+    }
+    // The machine was off for an unknown time, so only a lower bound is known.
+    let earliest_ms = jump.projected_ms.saturating_add(at.boot_ms);
+    let if_still_wrong_ms = at.wall_ms.saturating_add(jump.projected_ms).saturating_sub(jump.wall_ms);
+    if at.wall_ms.saturating_add(CLOCK_TOLERANCE_MS) < earliest_ms {
+        return earliest_ms.max(if_still_wrong_ms);
+    }
+    // Downtime cannot explain a clock that shows less than it did before the reboot, so that one has been corrected.
+    let may_be_ahead = jump.wall_ms > jump.projected_ms
+        && at.wall_ms > earliest_ms.saturating_add(CLOCK_TOLERANCE_MS)
+        && if_still_wrong_ms.saturating_add(CLOCK_TOLERANCE_MS) >= earliest_ms;
+    if may_be_ahead { if_still_wrong_ms } else { at.wall_ms }
 }
 
 /// The reference time for an open. A stamp newer than the persisted time is used only if it is farther from the clock,

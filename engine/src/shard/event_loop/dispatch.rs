@@ -158,6 +158,9 @@ impl<D: Disk> Shard<D> {
     }
 
     fn begin_closing(&mut self, reply: Answer<Result<(), CloseError>>) {
+        if let Some(catalog) = &self.catalog {
+            catalog.save_clock(&self.core.cx);
+        }
         self.core.cx.begin_closing();
         self.closer = Some(reply);
         self.reject_deferred();

@@ -181,6 +181,11 @@ pub enum Command {
         reply: Answer<OperationResult<()>>,
         admitted: Admitted,
     },
+    /// Persists that the wall clock has jumped or is trusted again, unless the manifest has that.
+    SaveClock {
+        reply: Answer<OperationResult<()>>,
+        admitted: Admitted,
+    },
     ScrubCursor {
         cursor: ScrubCursor,
         reply: Answer<OperationResult<()>>,

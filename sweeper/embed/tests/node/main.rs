@@ -11,6 +11,7 @@ mod program;
 mod adapters;
 mod atomic;
 mod chosen_limits;
+mod clock_jumps;
 mod consumer;
 mod drive_rules;
 mod drives;

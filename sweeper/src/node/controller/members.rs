@@ -200,6 +200,7 @@ impl Supervisor for Weak<Controller> {
     /// The handles of a deleted topic must accept no append.
     fn resume(&self, drive: &Drive) -> io::Result<()> {
         let Some(controller) = self.upgrade() else { return Ok(()) };
+        controller.share_clock_jump();
         controller.load_atomic_writes(drive)?;
         if let Err(error) = drive.begin_epochs() {
             tracing::warn!(%error, "cannot begin leader epochs, so consumers may not notice lost records");
@@ -264,6 +265,17 @@ impl Controller {
         let thread = Background::spawn(LayoutSync { controller: self.shared(), mirrors: Mirror::all(), ticks: 0 })?;
         *self.owner.upgrade().expect("the caller holds it").thread.lock() = Some(thread);
         Ok(())
+    }
+
+    /// A drive that was missing or not yet added when the wall clock jumped has no record of that. It learns of the jump
+    /// from the others before its sweeper starts. Drives open in any order, so each open checks all of them.
+    fn share_clock_jump(&self) {
+        let drives = self.drives();
+        for drive in drives.iter().filter(|drive| !drive.is_started()) {
+            for other in drives.iter() {
+                drive.store.clock().share_jump_of(other.store.clock(), drive.store.now());
+            }
+        }
     }
 
     /// Makes a log that is opened through one drive's store a partition on that drive, unless it is one elsewhere.

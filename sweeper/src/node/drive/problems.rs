@@ -4,7 +4,7 @@ use super::Drive;
 use crate::count::count;
 use crate::node::problem::{Problem, Problems, listed, name};
 use crate::passes::decide::{LogExplained, WhyHeld, stamp_ahead};
-use crate::passes::inputs::clock::{SharedClock, read_of};
+use crate::passes::inputs::clock::{SharedClock, read_of, save};
 use crate::passes::schedule::{Schedule, Sweeper};
 use crate::units::{bytes, duration};
 use strandline::policy::RETENTION_HOLD;
@@ -66,6 +66,7 @@ impl Drive {
     /// What keeps data from expiring.
     fn retention_warnings(&self, schedule: &Schedule, logs: &[(LogInfo, LogExplained)]) -> Vec<String> {
         let now = SharedClock::of(&self.store).look(read_of(&self.store));
+        save(&self.store);
         let mut all = Vec::from_iter(
             now.held.map(|hold| format!("Clock hold: {hold}. If the time is right, run `strandline clock confirm`.")),
         );

@@ -20,6 +20,15 @@ pub fn read_of(store: &Store) -> ClockReading {
     store.now().into()
 }
 
+/// Persists a jump or its end. Whatever reports a hold calls this first, so that a reported hold outlasts a crash.
+pub(crate) fn save(store: &Store) {
+    if store.is_available()
+        && let Err(error) = store.save_clock()
+    {
+        tracing::warn!(%error, "cannot persist whether the wall clock is trusted");
+    }
+}
+
 /// A shared [`ClockGuard`]. A confirmation applies to all clones.
 #[derive(Clone, Debug)]
 pub struct SharedClock(Arc<Mutex<ClockGuard>>);
@@ -38,8 +47,9 @@ impl SharedClock {
         SharedClock::from(ClockGuard::open(anchor.at, anchor.last_ms))
     }
 
-    /// Persists the trusted time if the stored one is stale. A later pass retries on failure.
+    /// Persists a jump, or the trusted time if the stored one is stale. A later pass retries on failure.
     pub(crate) fn keep(&self, store: &Store, now: &Now) {
+        save(store);
         self.keep_beyond(store, now, KEEP_SURE_MS);
     }
 

@@ -86,12 +86,14 @@ pub(crate) fn run_clock(random: &mut Random) {
             rig.call(|store| store.with_each_drive(|_, sweeper| sweeper.confirm_time()).map(drop));
         }
         2 => {
-            set_clock_ahead(right + DAY * 2);
+            set_clock_ahead(right + random.pick(&[HOUR * 20, DAY * 2]));
+            rig.notice_jump();
             rig.advance(HOUR * 2);
             check_start(&mut rig, &mut log, 0, "a jump, hours ago");
             rig.interrupt();
+            rig.advance(HOUR * 2);
             check_start(&mut rig, &mut log, 0, "a jump before a restart");
-            rig.advance(HOUR);
+            set_clock_ahead(right);
         }
         _ => {
             rig.cut_power();

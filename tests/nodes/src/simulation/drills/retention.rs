@@ -390,16 +390,10 @@ fn rest_and_check(rig: &mut Rig, subjects: &mut [Subject], obstacle: Obstacle) {
 }
 
 fn jump_clock(rig: &mut Rig, subjects: &mut [Subject], random: &mut Random) {
-    // A store that opens can only notice a jump of over a day.
-    let jump = if rig.is_steady { random.pick(&[HOUR * 2, DAY * 400]) } else { DAY * 2 };
-    let restarts = rig.restarts;
+    let jump = random.pick(&[HOUR * 2, DAY * 400]);
     set_clock_ahead(jump);
+    rig.notice_jump();
     rest_and_check(rig, subjects, Obstacle::ClockAhead(jump));
-    if rig.restarts > restarts {
-        rig.kill();
-        set_clock_ahead(Duration::ZERO);
-        rig.open();
-    }
     set_clock_ahead(Duration::ZERO);
 }
 

@@ -212,6 +212,11 @@ impl Rig {
         sleep(WORK_TIME);
     }
 
+    /// Gives the node the second that it needs to record a clock jump, without an interruption.
+    pub(crate) fn notice_jump(&self) {
+        sleep(Duration::from_secs(1) + WORK_TIME);
+    }
+
     /// Lets a few passes run, which finishes all that was due before.
     pub(crate) fn rest(&mut self) {
         self.advance(MINUTE + WORK_TIME);

@@ -35,7 +35,9 @@ fn local_age(random: &mut Random) {
     rig.advance(MINUTE * 5);
     expect_evicted(rig, &mut log, 0, "just after the seal");
     require(log.view.segments[0].is_sealed, Rule::WrongRoll, "a segment is sealed at its local age");
-    set_clock_ahead(DAY);
+    set_clock_ahead(DAY / 2);
+    rig.notice_jump();
+    rig.interrupt();
     Check::ClockJump.note();
     expect_evicted(rig, &mut log, 0, "by a wrong clock");
     set_clock_ahead(Duration::ZERO);
