@@ -31,8 +31,8 @@ pub(crate) enum Backup {
     Directory { path: String, oracle: Box<Oracle>, metadata: Metadata, generations: Generations },
 }
 
-fn run_command(root: &str, arguments: &str) {
-    let line = format!("strandline --json --config {SETTINGS_FILE} --root {root} {arguments}");
+pub(crate) fn run_command(settings: &str, root: &str, arguments: &str) {
+    let line = format!("strandline --json --config {settings} --root {root} {arguments}");
     trace!("  {line}");
     let process = Process::create();
     finish(process, move || match commands::run_matches(&commands::syntax().get_matches_from(line.split(' '))) {
@@ -145,7 +145,7 @@ impl Cluster {
             self.stop(node);
             let directory = format!("/0/backups{}", self.next_id());
             std::fs::create_dir(&directory).expect("the drive works");
-            run_command(&machine.paths()[0], &format!("backup --all-drives {directory}"));
+            run_command(SETTINGS_FILE, &machine.paths()[0], &format!("backup --all-drives {directory}"));
             let mut paths = std::fs::read_dir(directory)
                 .expect("a directory")
                 .flatten()
@@ -174,7 +174,11 @@ impl Cluster {
         match backup.as_deref() {
             Some(Backup::Directory { path, oracle, metadata, generations }) => {
                 self.wipe(node);
-                run_command(&machine.paths()[0], &format!("restore {path} --to {}", machine.paths().join(" --to ")));
+                run_command(
+                    SETTINGS_FILE,
+                    &machine.paths()[0],
+                    &format!("restore {path} --to {}", machine.paths().join(" --to ")),
+                );
                 self.oracle().clone_from(oracle);
                 self.metadata.replace(metadata.clone());
                 machine.generations.replace(generations.clone());

@@ -92,8 +92,13 @@ impl Rig {
         self.drives.iter().map(|drive| PathBuf::from(format!("/{drive}/store"))).collect()
     }
 
+    /// Exists from the first open on.
+    pub(crate) fn settings_file(&self) -> String {
+        format!("/0/drill{}.toml", self.drives[0])
+    }
+
     pub(crate) fn open(&mut self) {
-        let file = format!("/0/drill{}.toml", self.drives[0]);
+        let file = self.settings_file();
         let text = String::from_iter(self.settings.iter().map(|(name, value)| format!("{name} = {value:?}\n")));
         trace!("the node of drive /{} opens with {:?}", self.drives[0], self.settings);
         std::fs::write(&file, text).expect("the drive works");

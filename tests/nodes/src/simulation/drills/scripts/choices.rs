@@ -1,15 +1,17 @@
-//! Only a limit that someone chose deletes data, also after a restart or a failover.
+//! Only a limit that someone chose deletes data, also after a restart, a failover or a restore.
 
-use super::steps::{NAME, create, expect_start, open, open_with, require, set_global, write_segments};
+use super::steps::{NAME, create, expect_start, open, open_with, require, set_global, set_policy, write_segments};
+use crate::simulation::disasters::run_command;
 use crate::simulation::drills::Drill;
-use crate::simulation::drills::rig::{DAY, MINUTE};
+use crate::simulation::drills::rig::{DAY, MINUTE, Rig};
 use crate::simulation::drills::trio::{self, Trio};
 use crate::simulation::drills::watched::Watched;
 use crate::simulation::oracle::Rule;
 use strandline_embed::{Cleanup, Policy};
 use strandline_testkit::Random;
 
-pub(crate) const SCRIPTS: &[Drill] = &[queue_under_defaults, omission, declaration, outdated_replica];
+pub(crate) const SCRIPTS: &[Drill] =
+    &[queue_under_defaults, omission, declaration, outdated_replica, outdated_snapshot];
 
 /// Two values of a limit, of which only the first deletes records within minutes.
 fn limits(random: &mut Random) -> [Policy; 2] {
@@ -82,4 +84,32 @@ fn outdated_replica(random: &mut Random) {
     trio.set_policy(2, tight);
     trio.rest(&trio.replicas());
     trio.check(2, 6..6, 6, "under a policy that was confirmed");
+}
+
+/// The records outlive the snapshot's limit only if that was raised before they were restored.
+fn outdated_snapshot(random: &mut Random) {
+    let is_raised = !random.one_in(3);
+    let rig = &mut Rig::new(1, random);
+    rig.open();
+    let log = &mut create(rig, Policy::default().with_max_age(MINUTE * 30));
+    write_segments(rig, log, 3);
+    rig.call(|store| store.snapshot("old").map(drop));
+    if is_raised {
+        set_policy(rig, Policy::default().with_max_age(DAY * 30));
+    }
+    rig.advance(MINUTE * 60);
+    rig.close();
+
+    let copy = &mut Rig::new(1, random);
+    let arguments = format!("restore old --to {}", copy.roots()[0].display());
+    run_command(&rig.settings_file(), &rig.roots()[0].to_string_lossy(), &arguments);
+    copy.open();
+    copy.interrupt();
+    copy.rest();
+    let offsets = copy.call(|store| Ok(NAME.log(store)?.offsets()));
+    if is_raised {
+        require(offsets == (0..3), Rule::EarlyDeletion, "an outdated limit deletes nothing after a restore");
+    } else {
+        require(offsets == (3..3), Rule::LateDeletion, "a current limit applies after a restore");
+    }
 }
