@@ -1,6 +1,7 @@
 //! Examples and properties of where a log's plan moves its start.
 
-use super::kept_log::{Consumed, DeletionPolicy, KeptLog, empty_info};
+use super::deletion_policy::DeletionPolicy;
+use super::kept_log::{Consumed, KeptLog, empty_info};
 use super::log_plan::LogPlan;
 use super::roll::RollReason;
 use super::trimmed::{History, Rewrite};
