@@ -135,6 +135,7 @@ fn consumers_and_tables(write: &mut strandline_embed::AtomicWrite, table: &stran
     let _ = Consumer::group;
     let _ = Consumer::rewind;
     let _ = Consumer::recv;
+    let _ = Consumer::recv_async;
     let _ = Consumer::recv_timeout;
     let _ = Consumer::try_recv;
     let _ = AtomicWrite::append;

@@ -31,7 +31,6 @@ pub(crate) enum Blocks {
     Nothing,
 }
 
-#[expect(clippy::large_enum_variant, reason = "always boxed")]
 pub(crate) enum Outcome {
     Edited(Change, OperationResult<()>),
     Truncated(TruncationDone),

@@ -1,7 +1,7 @@
 //! Where a consumer is in one partition.
 
 use super::resumable::Resumable;
-use crate::{Log, Result, Role};
+use crate::{Log, Result, Role, Strandline};
 use std::sync::Arc;
 use strandline::{LogInfo, OperationError};
 
@@ -75,6 +75,13 @@ impl Position {
     /// goes, so this covers the reads before it. A floor of 1 only says that the log was compacted.
     pub(crate) fn has_missed_tombstones(&self) -> bool {
         self.clean_end.is_some_and(|clean_end| self.tombstone_floor() > clean_end.max(self.next).max(1))
+            && self.is_compacted()
+    }
+
+    /// Replication also gives a floor to a log whose trimmed segments were rewritten.
+    fn is_compacted(&self) -> bool {
+        let node = self.log.store().and_then(Strandline::node);
+        node.is_ok_and(|node| node.stored_policies().cleanup(&self.log.inner.id().topic).compacts())
     }
 
     pub(crate) fn rewind(&mut self) {

@@ -9,7 +9,7 @@ use strandline::Topic;
 use strandline::manifest::state::State;
 use strandline::pending::block_on;
 use strandline::policy::RETENTION_HOLD;
-use strandline_embed::{Bound, Cleanup, ErrorKind, Log, Policy, Strandline};
+use strandline_embed::{Bound, ErrorKind, Log, Policy, Strandline};
 use strandline_sweeper::tiering::RestoreMode;
 
 const DRIVES: [&[&str]; 2] = [&["a"], ALL];
@@ -233,6 +233,7 @@ fn an_elected_replica_does_not_delete_what_its_leader_kept() {
         catch_up(&nodes, 0, &leader);
         until(|| exchange(&nodes, 0, 1).is_empty() && has_problem(&nodes[1], "replica_policy"));
         replica[0].engine().seal().wait().expect("sealed");
+        nodes[1].set_policy("t", &size(1)).expect("a replica's choice does not count");
         if restarts {
             nodes[1] = restart(&hosts[1], nodes[1].clone(), drives);
             replica = open(&nodes[1], &size(1));
@@ -240,10 +241,14 @@ fn an_elected_replica_does_not_delete_what_its_leader_kept() {
         replica[0].become_leader(2, &[]).expect("promoted");
         assert_eq!(starts(&nodes[1], &replica), [0]);
         assert!(has_problem(&nodes[1], "policy_outdated"));
-        nodes[1].update_policy("t", |policy| policy.with_backlog_max_bytes(1 << 30)).expect("set");
+        nodes[1].update_policy("t", |policy| policy.with_max_age(YEAR)).expect("set");
         assert_eq!(starts(&nodes[1], &replica), [0], "nobody has chosen the size limit");
 
-        nodes[1].set_policy("t", &size(1).with_cleanup(Cleanup::Delete)).expect("confirmed");
+        if restarts {
+            nodes[1].set_policy("t", &size(1)).expect("confirmed");
+        } else {
+            hosts[1].succeed("a", &["topic", "set", "t", "retention.max_bytes=1"]);
+        }
         assert!(!has_problem(&nodes[1], "policy_outdated"));
         until(|| starts(&nodes[1], &replica) == [6]);
     }
@@ -279,4 +284,55 @@ fn a_takeover_holds_retention_if_the_policy_has_kept_more_since_the_backup() {
             new.iter().all(|drive| host.state(drive).policies.definitions.contains_key(RETENTION_HOLD) == is_raised)
         });
     }
+}
+
+#[test]
+fn a_replica_that_alone_gets_a_limit_does_not_delete_by_it_once_elected() {
+    for restarts in [false, true] {
+        let hosts = [Host::new(), Host::new()];
+        let mut nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+        let [leader, mut replica] = nodes.each_ref().map(|node| open(node, &Policy::default()));
+        assign(1, 0, &leader, &replica);
+        fill(&leader[0]);
+        catch_up(&nodes, 0, &leader);
+        replica[0].engine().seal().wait().expect("sealed");
+        hosts[1].succeed("a", &["policy", "global", "--set", "retention.max_bytes=1"]);
+        if restarts {
+            nodes[1] = restart(&hosts[1], nodes[1].clone(), &["a"]);
+            replica = open(&nodes[1], &Policy::default());
+        }
+        replica[0].become_leader(2, &[]).expect("promoted");
+        assert_eq!(starts(&nodes[1], &replica), [0]);
+    }
+}
+
+#[test]
+fn a_start_gives_no_limit_to_an_unbound_topic_with_records() {
+    for (drives, was_declared) in [(DRIVES[0], false), (DRIVES[0], true), (ALL, false), (ALL, true)] {
+        let host = Host::new();
+        let mut node = host.open(drives);
+        let declared = size(1).with_backlog_max_bytes(1 << 30);
+        let logs = open(&node, &if was_declared { declared.clone() } else { Policy::default() });
+        host.succeed("a", &["policy", "unbind", "t"]);
+        fill(&logs[0]);
+        node = restart(&host, node, drives);
+        assert_eq!(starts(&node, &open(&node, &declared)), [0]);
+        assert_eq!(has_problem(&node, "policy_not_applied"), !was_declared);
+        let expected = if was_declared { Policy::default() } else { Policy::default().with_backlog_max_bytes(1 << 30) };
+        assert_eq!(node.policy("t").expect("known"), expected);
+    }
+}
+
+#[test]
+fn offline_commands_know_the_defaults_and_policies_that_the_store_last_had() {
+    let host = Host::new();
+    let builder = Strandline::builder(host.path("a")).config_file(host.path("config.toml"));
+    let node = builder.admin_socket().retention_bytes(1).open().expect("opened");
+    fill(&open(&node, &size(1 << 20))[0]);
+    let backup = host.back_up("a", &["--all-drives"]);
+    node.close().expect("closed");
+    assert_refused(&host, &["policy", "unbind", "t"], "retention.max_bytes of t");
+    host.succeed("a", &["topic", "set", "t", "retention.max_bytes=1GiB"]);
+    let output = host.succeed("a", &["restore", &backup, "--to", &host.text("x")]);
+    assert!(output.contains("outdated policy: topic t") && output.contains("is on hold"), "{output}");
 }

@@ -276,7 +276,9 @@ fn a_policy_that_ends_a_queue_by_omission_is_a_problem() {
     let host = Host::new();
     let node = host.open(&["a"]);
     node.create_queue("t", 1, &Policy::default().with_backlog_max_bytes(1 << 20), &["workers"]).expect("created");
-    node.set_policy("t", &Policy::default().with_backlog_max_bytes(2 << 20)).expect("set");
+    let omits = Policy::default().with_backlog_max_bytes(2 << 20);
+    node.set_policy("t", &omits).expect_err("even an empty queue is in use");
+    node.force_policy("t", &omits).expect("set");
     assert!(has_problem(&node, "queue_ended"));
     node.update_policy("t", |policy| policy.with_expires_consumed(true)).expect("set");
     node.update_policy("t", |policy| policy.with_backlog_max_bytes(3 << 20).without_max_age()).expect("set");

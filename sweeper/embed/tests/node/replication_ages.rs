@@ -2,7 +2,7 @@
 
 use crate::common::until;
 use crate::host::Host;
-use crate::replication::{assign, topic};
+use crate::replication::assign;
 use crate::replication_rules::Pair;
 use std::time::{Duration, Instant};
 use strandline::{HostClock, SegmentInfo};
@@ -62,7 +62,7 @@ impl Timed {
     fn restart_replica(&mut self) {
         self.pair.nodes[1].clone().close().expect("closed");
         self.pair.nodes[1] = open(&self.pair.hosts[1], &self.clocks[1]);
-        self.pair.logs[1] = topic(&self.pair.nodes[1], 1);
+        self.pair.logs[1] = vec![self.pair.nodes[1].existing_log("t", 0).expect("opened")];
     }
 
     fn fail_over(&self) {

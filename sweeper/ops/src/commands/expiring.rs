@@ -47,33 +47,25 @@ pub(super) fn note_hold(globals: &crate::cli::Globals) {
 }
 
 /// What became of a store after the snapshot that is being restored.
-pub(super) enum Successor {
-    /// Nothing is known.
-    Unknown,
-    /// Its manifest, or its catalog in the bucket.
-    Known(Box<State>),
+#[derive(Default)]
+pub(super) struct Successor {
+    /// Its manifest and its catalog in the bucket, as far as they are at hand.
+    pub states: Vec<State>,
     /// The restore takes its bucket over, but cannot read its policies there.
-    Unreadable,
+    pub is_unreadable: bool,
 }
 
 impl Successor {
     /// The field by which a restored policy would delete what the successor's keeps.
     fn outdated_field(&self, restored: &TopicPolicy, defaults: DefaultRetention) -> Option<&'static str> {
-        match self {
-            Successor::Known(state) if state.has_topic(&restored.topic) => {
-                endangering_field(&state.policies.get(&restored.topic), restored, &Policy::default(), defaults)
-            }
-            _ => None,
-        }
+        let topic = &restored.topic;
+        let mut later = self.states.iter().filter(|state| state.has_topic(topic));
+        later.find_map(|state| endangering_field(&state.policies.get(topic), restored, &Policy::default(), defaults))
     }
 
     /// Whether it may have kept all of its records.
     fn holds(&self) -> bool {
-        match self {
-            Successor::Unknown => false,
-            Successor::Known(state) => state.policies.definitions.contains_key(RETENTION_HOLD),
-            Successor::Unreadable => true,
-        }
+        self.is_unreadable || self.states.iter().any(|state| state.policies.definitions.contains_key(RETENTION_HOLD))
     }
 }
 
@@ -112,7 +104,7 @@ impl Expiring {
         found.expiring.retain(|_, due| due.offsets > 0);
         let may_be_outdated = successor.holds() || !found.outdated_policies.is_empty();
         if may_be_outdated {
-            policies.define(RETENTION_HOLD, &hold_of_everything(), &actor("cli"))?;
+            policies.define(RETENTION_HOLD, hold_of_everything(), &actor("cli"))?;
         } else if wants_hold {
             policies.define(RETENTION_HOLD, Fields::new(), &actor("cli"))?;
         }

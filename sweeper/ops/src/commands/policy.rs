@@ -131,12 +131,9 @@ impl PolicyCommand {
     pub(super) fn run(&self, globals: &Globals) -> Result<Exit, OpsError> {
         match self.clone() {
             PolicyCommand::Define(Define { name, fields: args }) => {
-                confirm_clearing(globals, &args, Some(&name))?;
-                run_request::<Done>(
-                    globals,
-                    AdminRequest::DefinePolicy { name, fields: fields(&args)?, force: args.yes },
-                )
-                .map(drop)
+                let force = is_confirmed(globals, &args, Some(&name))?;
+                run_request::<Done>(globals, AdminRequest::DefinePolicy { name, fields: fields(&args)?, force })
+                    .map(drop)
             }
             PolicyCommand::Global(GlobalArgs { show: true, .. }) => match list(globals)?.global {
                 global if globals.json => print_json(&serde_json::json!({ "fields": global })),
@@ -144,9 +141,8 @@ impl PolicyCommand {
                 global => print_text(&field_lines(&global)),
             },
             PolicyCommand::Global(GlobalArgs { fields: args, .. }) => {
-                confirm_clearing(globals, &args, None)?;
-                run_request::<Done>(globals, AdminRequest::SetGlobal { fields: fields(&args)?, force: args.yes })
-                    .map(drop)
+                let force = is_confirmed(globals, &args, None)?;
+                run_request::<Done>(globals, AdminRequest::SetGlobal { fields: fields(&args)?, force }).map(drop)
             }
             PolicyCommand::Delete { name, force } => {
                 run_request::<Done>(globals, AdminRequest::DeletePolicy { name, force }).map(drop)
@@ -168,10 +164,11 @@ impl PolicyCommand {
     }
 }
 
-/// Asks an interactive user before clearing every field of `policy`, or all global values.
-fn confirm_clearing(globals: &Globals, args: &FieldArgs, policy: Option<&str>) -> Result<(), OpsError> {
+/// Whether the user accepts what inherited values delete. Asks an interactive user before clearing every field of
+/// `policy`, or all global values.
+fn is_confirmed(globals: &Globals, args: &FieldArgs, policy: Option<&str>) -> Result<bool, OpsError> {
     if args.yes || !args.set.is_empty() || !args.off.is_empty() || !io::stdin().is_terminal() {
-        return Ok(());
+        return Ok(args.yes);
     }
     let mut all = list(globals)?;
     let (what, current) = match policy {
@@ -179,12 +176,13 @@ fn confirm_clearing(globals: &Globals, args: &FieldArgs, policy: Option<&str>) -
         None => ("all global values (use --show to view them)".to_owned(), all.global),
     };
     if current == Fields::new() {
-        return Ok(());
+        return Ok(false);
     }
     super::prompt::confirm(&format!(
         "This clears {what}:\n{}The next pass may then delete data.",
         field_lines(&current)
-    ))
+    ))?;
+    Ok(true)
 }
 
 fn field_lines(fields: &Fields) -> String {

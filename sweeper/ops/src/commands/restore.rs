@@ -97,6 +97,14 @@ fn store_of(snapshot: &Path) -> Option<&Path> {
     snapshot.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent)
 }
 
+/// The manifest of the store that a snapshot was taken of, if that has the snapshot or is at `--root`.
+fn later_manifests(globals: &Globals, snapshot: &Path) -> Vec<State> {
+    let read = |root: &Path| View::open(root).and_then(|view| view.read()).ok();
+    let Some(taken) = read(snapshot) else { return Vec::new() };
+    let stores = store_of(snapshot).into_iter().chain(globals.root.as_deref()).filter_map(read);
+    stores.filter(|listing| listing.store == taken.store).map(|listing| listing.state).collect()
+}
+
 /// The drives that the layout in the node's bucket lists.
 pub(super) fn drives_in_bucket(globals: &Globals) -> Result<Vec<DriveRecord>, OpsError> {
     Ok(download(&globals.settings()?.with_prefix(""))?.map(|saved| saved.0.drives).unwrap_or_default())
@@ -154,7 +162,7 @@ impl Part<'_> {
         };
         if self.source.contains("://") {
             let settings = globals.settings()?.with("remote.url", self.source)?;
-            return Ok(Checked { settings, from, erased_term: None, successor: Successor::Unknown });
+            return Ok(Checked { settings, from, erased_term: None, successor: Successor::default() });
         }
         let settings = with_own_prefix(globals.settings()?, &from);
         if let Some(file) = settings.key_file()
@@ -163,10 +171,7 @@ impl Part<'_> {
             view.decrypting(Some(&file))?;
         }
         let mut erased_term = None;
-        let mut successor = match store_of(&from).and_then(|store| crate::metadata::read(store).ok()) {
-            Some(listing) => Successor::Known(Box::new(listing.state)),
-            None => Successor::Unknown,
-        };
+        let mut successor = Successor { states: later_manifests(globals, &from), is_unreadable: false };
         if self.options.take_over {
             let bucket = bucket_of(&settings, "--take-over")?;
             tiering::check(&*bucket, None).map_err(TierError::from)?;
@@ -180,16 +185,16 @@ impl Part<'_> {
                 } else {
                     let kept = (!self.options.discard_newer).then(|| self.all_logs.unwrap_or(&snapshot.state));
                     tiering::check_take_over(&*bucket, snapshot.store, kept).map_err(refusal)?;
-                    successor = match block_on(tiering::restored_state(&*bucket, RestoreMode::ReadOnly)) {
-                        Ok((_, catalog)) => Successor::Known(Box::new(catalog)),
-                        Err(_) => Successor::Unreadable,
-                    };
+                    match block_on(tiering::restored_state(&*bucket, RestoreMode::ReadOnly)) {
+                        Ok((_, catalog)) => successor.states.push(catalog),
+                        Err(_) => successor.is_unreadable = true,
+                    }
                 }
             }
         }
         // One drive gets the latest policies from its node.
         if self.options.drive.is_some() {
-            successor = Successor::Unknown;
+            successor = Successor::default();
         }
         Ok(Checked { settings, from, erased_term, successor })
     }

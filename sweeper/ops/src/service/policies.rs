@@ -120,6 +120,8 @@ impl AdminService {
             kept.fold(set.clone(), |fields, (name, value)| fields.with(name, value.clone()))
         };
         self.node().update_policy(&topic, update, Consent::from_force(force), actor)?;
+        // A field counts as chosen even if it had this value already.
+        self.node().trust_fields(std::slice::from_ref(&topic), &set, Consent::NamedFields);
         let after = self.node().stored_policies();
         let changes =
             replaced_fields(old, after.get(&topic).fields.into()) + &replaced(&before, &after, Target::Binding(&topic));

@@ -66,7 +66,7 @@ fn every_change_prints_what_it_replaced() {
         for (command, expected) in [
             ("global --set cleanup=compact --off retention.max_bytes", &[][..]),
             ("global --set cleanup=compact", &["cleared retention.max_bytes (was off)"]),
-            ("global", &["cleared cleanup (was compact)"]),
+            ("global --force", &["cleared cleanup (was compact)"]),
             ("define a --set cleanup=compact --set retention.max_age_ms=1h", &[]),
             (
                 "define a --off retention.max_age_ms",

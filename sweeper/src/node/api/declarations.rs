@@ -13,7 +13,7 @@ use crate::node::topic::{NewPolicy, NewTopic, own_policy};
 use crate::topic_text::show;
 use antidote::Mutex;
 use std::collections::BTreeMap;
-use strandline::{Policy, Topic, TopicPolicy};
+use strandline::{Fields, Policy, PolicyError, Topic, TopicPolicy};
 
 /// Each copies one of the fields that decide what is deleted.
 const LIMITS: [fn(&mut Policy, &Policy); 6] = [
@@ -67,6 +67,28 @@ impl Node {
         Some(limits)
     }
 
+    /// The policy to bind an existing topic to, if it has none. [`Node::redeclare`] judges the limits of one with records.
+    pub(super) fn first_policy(&self, new: NewTopic<'_>) -> Result<NewPolicy> {
+        let policies = self.stored_policies();
+        let is_unbound = new.declared.is_some() && !policies.bindings.contains_key(new.topic);
+        let NewPolicy::Own(fields) = new.policy else { return Ok(new.policy.clone()) };
+        if !is_unbound || self.controller.partitions(new.topic)?.is_empty() {
+            return Ok(new.policy.clone());
+        }
+        // Someone has unbound it since the last declaration.
+        if markers::declared(&policies, new.topic).is_some() {
+            return Ok(NewPolicy::Inherited);
+        }
+        if !self.has_records(new.topic)? {
+            return Ok(new.policy.clone());
+        }
+        let mut policy = fields.policy(&self.store().config().host_fields).map_err(PolicyError::from)?;
+        for copy in LIMITS {
+            copy(&mut policy, &Policy::default());
+        }
+        Ok(Fields::from(policy).into())
+    }
+
     /// Returns whether no limits were declared for the topic since the node has opened.
     pub(super) fn note_declaration(&self, new: NewTopic<'_>) -> bool {
         let mut declarations = self.common.declarations.0.lock();
@@ -96,9 +118,9 @@ impl Node {
         let policies = self.stored_policies();
         let known = markers::declared(&policies, topic);
         let stored = policies.get(topic);
-        let has_own_policy = stored.policy.as_ref().is_some_and(|name| name.as_str() == own_policy(topic));
+        let is_shared = stored.policy.as_ref().is_some_and(|name| name.as_str() != own_policy(topic));
         // Someone has chosen a shared policy, and nothing shows that the application has changed its mind since.
-        if stored.undefined || (known.is_none() && !has_own_policy) {
+        if stored.undefined || (known.is_none() && is_shared) {
             return Outcome::default();
         }
         let known = known.unwrap_or_default();

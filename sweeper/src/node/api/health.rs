@@ -123,6 +123,8 @@ pub(super) struct Monitor {
     next_check: Instant,
     /// Since when every check has found a partition without its role.
     unassigned_since: Option<Instant>,
+    /// The node's version when its policies were last compared with those of the leaders.
+    compared_version: u64,
 }
 
 impl Monitor {
@@ -135,7 +137,16 @@ impl Monitor {
             held: Vec::new(),
             next_check: clock::now(),
             unassigned_since: None,
+            compared_version: 0,
         }
+    }
+
+    fn check_leaders_policies(&mut self) {
+        let version = self.node.version();
+        if std::mem::replace(&mut self.compared_version, version) != version {
+            self.node.replication().compare_policies();
+        }
+        self.node.controller.save_leaders_policies();
     }
 
     fn check_roles(&mut self, now: Instant) {
@@ -157,6 +168,7 @@ impl Worker for Monitor {
         if now >= self.next_check || self.unassigned_since.is_some() {
             self.check_roles(now);
         }
+        self.check_leaders_policies();
         let node = &self.node;
         self.ticks += 1;
         if now >= self.next_check {
@@ -167,7 +179,6 @@ impl Worker for Monitor {
         node.replication().expire_holds();
         node.replication().withdraw_damaged();
         node.replication().save_confirmed();
-        node.controller.save_leaders_policies();
         node.controller.check_saved_layout();
         log_changes(&mut self.failures, [node.failures(), node.controller.warnings(), self.held.clone()].concat());
         if self.ticks.is_multiple_of(LISTING_TICKS) {
@@ -181,7 +192,7 @@ impl Worker for Monitor {
     }
 
     fn finish(&mut self) {
-        self.node.controller.save_leaders_policies();
+        self.check_leaders_policies();
     }
 }
 

@@ -4,8 +4,10 @@ use super::Node;
 use crate::internal::has_internal_name;
 use crate::node::endangering::endangering_field;
 use crate::node::error::{Reason, Result};
+use crate::node::members;
 use crate::node::problem::listed;
 use crate::node::topic::own_policy;
+use crate::passes::inputs::last_run::LastRun;
 use crate::topic_text::show;
 use std::collections::BTreeMap;
 use strandline::pending::block_on;
@@ -80,16 +82,23 @@ impl Node {
         chosen: &Policy,
         change: impl Fn(&mut TopicPolicy),
     ) -> Result<()> {
-        let defaults = self.store().policies().default_retention();
+        let mut defaults = vec![self.store().policies().default_retention()];
+        if self.sweeper.is_none() {
+            // The application may set limits that the settings of an offline command lack.
+            defaults.extend(LastRun::read(&self.store().config().root).map(|run| run.retention));
+        }
         let mut endangered = BTreeMap::<&str, Vec<String>>::new();
         // The store itself protects the internal topics.
         for topic in topics.into_iter().filter(|topic| !has_internal_name(topic)) {
             let before = all.get(&topic);
             let mut after = before.clone();
             change(&mut after);
-            let Some(field) = endangering_field(&before, &after, chosen, defaults) else { continue };
-            // An open table takes more rows without checking its policy again.
-            if self.has_table(&topic) || self.controller.logs_of(&topic)?.iter().any(may_have_records) {
+            let field = defaults.iter().find_map(|defaults| endangering_field(&before, &after, chosen, *defaults));
+            let Some(field) = field else { continue };
+            // A queue is often empty, and an open table takes more rows without checking its policy again.
+            let is_in_use =
+                self.has_table(&topic) || (all.is_queue(&topic) && members::of(all, &topic).next().is_some());
+            if is_in_use || self.has_records(&topic)? {
                 endangered.entry(field).or_default().push(show(&topic));
             }
         }
@@ -104,6 +113,11 @@ impl Node {
             "after this change, an inherited value would endanger records: {}. Set that field explicitly, or confirm the change with --force, ?force=true or force_policy",
             fields.join("; ")
         )))
+    }
+
+    /// Also true if that is unknown.
+    pub(super) fn has_records(&self, topic: &Topic) -> Result<bool> {
+        Ok(self.controller.logs_of(topic)?.iter().any(may_have_records))
     }
 }
 

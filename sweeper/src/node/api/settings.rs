@@ -79,8 +79,8 @@ impl Node {
         if self.stays_compacted(topic, &fields) {
             fields = fields.with("cleanup", strandline::policy::FieldValue::Text("compact".to_owned()));
         }
-        self.bind_own(self.controller.change(topic)?, topic, fields, consent, actor)?;
-        self.controller.trust_policies(std::slice::from_ref(topic));
+        self.bind_own(self.controller.change(topic)?, topic, fields.clone(), consent, actor)?;
+        self.trust_fields(std::slice::from_ref(topic), &fields, consent);
         Ok(())
     }
 
@@ -103,13 +103,19 @@ impl Node {
         if let Some(name) = current.policy.filter(|_| current.undefined) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
         }
-        let before = self.controller.deletion_policy(topic);
-        self.bind_own(session, topic, update(current.fields.into()), consent, actor)?;
-        // A change to other fields says nothing about the limits.
-        if self.controller.deletion_policy(topic) != before {
-            self.controller.trust_policies(std::slice::from_ref(topic));
-        }
+        let old = Fields::from(current.fields);
+        let new = update(old.clone());
+        let changed = new.iter().filter(|field| old.iter().all(|other| other != *field));
+        let changed = changed.fold(Fields::new(), |fields, (name, value)| fields.with(name, value.clone()));
+        self.bind_own(session, topic, new, consent, actor)?;
+        self.trust_fields(std::slice::from_ref(topic), &changed, consent);
         Ok(())
+    }
+
+    /// Lets topics that this node leads delete by the `named` fields, even if their last leader's policy kept more.
+    pub fn trust_fields(&self, topics: &[Topic], named: &Fields, consent: Consent) {
+        let is_named = |field: &str| named.iter().any(|(name, _)| name == field);
+        self.controller.trust_fields(topics, |field| consent == Consent::Everything || is_named(field));
     }
 
     fn bind_own(
@@ -180,7 +186,10 @@ impl Node {
                 return Ok(changed);
             }
         };
-        self.controller.trust_policies(&topics);
+        if let Some(topic) = topics.first() {
+            let named = Fields::from(self.stored_policies().get(topic).fields);
+            self.trust_fields(&topics, &named, consent);
+        }
         self.adopt_groups_of(topics);
         Ok(changed)
     }

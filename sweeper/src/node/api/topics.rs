@@ -220,7 +220,8 @@ impl Node {
             return Err(LogError::TooManyLogs { limit }.into());
         }
         let mut session = self.controller.change(topic)?;
-        let logs = self.ensure(&mut session, new)?;
+        let policy = &self.first_policy(new)?;
+        let logs = self.ensure(&mut session, NewTopic { policy, ..new })?;
         self.redeclare(&mut session, new);
         Ok(logs)
     }

@@ -1,7 +1,7 @@
 //! Remembers the partitions whose last leader kept more than this node's policy does.
 //!
 //! Such a policy is known to be outdated, so it deletes nothing when this node is elected. That lasts until a leader
-//! sends a policy that it is safe under, or until someone sets the topic's policy on this node.
+//! sends a policy that it is safe under, or until someone sets those fields on this node while it leads.
 
 use super::Controller;
 use crate::node::endangering::deletion_policy;
@@ -56,7 +56,7 @@ impl Controller {
         is_change
     }
 
-    /// Notes the policies that leaders have newly sent, and starts to store them. Does not block.
+    /// Notes the policies that leaders have sent, and starts to store those that matter. Does not block.
     pub(super) fn note_leaders_policies(&self, sent: Vec<(LogId, DeletionPolicy)>) {
         let mut has_changed = false;
         for (log, policy) in sent {
@@ -69,13 +69,18 @@ impl Controller {
         }
     }
 
-    /// Lets these topics delete by their policies again, since someone has just chosen those.
-    pub(crate) fn trust_policies(&self, topics: &[Topic]) {
+    /// Lets these topics delete by the fields that someone has just chosen. On a replica, the leader's policy still counts.
+    pub(crate) fn trust_fields(&self, topics: &[Topic], is_chosen: impl Fn(&str) -> bool) {
         for topic in topics {
             let mut logs = markers::with_leaders_policy(&self.stored_policies(), topic);
             logs.extend(self.leaders.unsaved.lock().keys().filter(|log| log.topic == *topic).cloned());
-            for log in &logs {
-                self.set_leaders_policy(log, None);
+            for log in self.find_all(logs).unwrap_or_default() {
+                if !log.is_replica()
+                    && let Some((leaders, own)) = self.leaders_policy(log.id()).zip(self.deletion_policy(topic))
+                {
+                    let leaders = leaders.adopting(&own, &is_chosen);
+                    self.set_leaders_policy(log.id(), self.risk(topic, &leaders).map(|_| leaders));
+                }
             }
         }
         self.save_leaders_policies();

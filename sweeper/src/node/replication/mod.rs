@@ -65,7 +65,7 @@ pub(super) trait Host: Send + Sync {
     /// `None` if that is unknown. Does not block.
     fn policy_of(&self, topic: &strandline::Topic) -> Option<DeletionPolicy>;
 
-    /// Takes the policies that leaders have newly sent for these partitions. Does not block.
+    /// Takes the policies that leaders have sent for these partitions. Does not block.
     fn note_leaders_policies(&self, sent: Vec<(LogId, DeletionPolicy)>);
 
     /// If this node's policy deletes more than that of the partition's last leader: that policy, and the field. Does not

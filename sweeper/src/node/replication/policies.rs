@@ -24,6 +24,16 @@ impl Replication {
         }
     }
 
+    /// Compares the policies of the leaders with this node's again, after those have changed. Does not block.
+    pub(in crate::node) fn compare_policies(&self) {
+        let mut sent = Vec::new();
+        for partition in &self.open_partitions() {
+            let policy = partition.state().following.as_ref().and_then(|following| following.policy);
+            sent.extend(policy.map(|(_, policy)| (partition.log.id().clone(), policy)));
+        }
+        self.note_leaders_policies(sent);
+    }
+
     /// A leader whose own policy is outdated passes its predecessor's on, so that the next failover is safe too.
     pub(super) fn policy_for_replicas(&self, log: &LogId) -> Option<DeletionPolicy> {
         self.host().outdated(log).map(|(leaders, _)| leaders).or_else(|| self.host().policy_of(&log.topic))
@@ -70,7 +80,7 @@ impl Replication {
             format!("The policies of these topics differ from their leader's: {topics}. This node does not compact them. Compare `strandline policy get TOPIC` on both nodes, and make them equal.")
         }));
         problems.add("policy_outdated", list(outdated).map(|topics| {
-            format!("The last leader of these topics kept more than this node's policy does, so nothing is deleted from them: {topics}. Set their policies on this node, with set_policy, `strandline policy define` or `strandline policy bind`.")
+            format!("The last leader of these topics kept more than this node's policy does, so nothing is deleted from them: {topics}. Set that field on this node, with set_policy or `strandline topic set`.")
         }));
         problems.0
     }

@@ -269,8 +269,10 @@ impl Replication {
             term.end();
             self.note_confirmed(partition, &term);
         }
-        if let Some(Following { leader, .. }) = following {
+        if let Some(Following { leader, policy, .. }) = following {
             self.fetchers.lock().entry(leader).or_default().remove(partition);
+            // This node's policy may have changed since the last comparison.
+            self.note_leaders_policies(Vec::from_iter(policy.map(|(_, policy)| (partition.log.id().clone(), policy))));
         }
     }
 

@@ -27,7 +27,7 @@ impl DeletionPolicy {
         let compacts = effective.cleanup.value.compacts();
         let applied = |value: Option<u64>, applies: bool| if applies { value } else { None };
         DeletionPolicy([
-            Some(u64::from(deletes) * DELETES + u64::from(compacts) * COMPACTS),
+            Some(if deletes { DELETES } else { 0 } | if compacts { COMPACTS } else { 0 }),
             applied(effective.max_age_ms.value, deletes),
             applied(effective.max_bytes.value, deletes),
             Some(expires_consumed.into()),
@@ -41,6 +41,16 @@ impl DeletionPolicy {
     pub(crate) fn difference(&self, other: &DeletionPolicy) -> Option<&'static str> {
         let index = self.0.iter().zip(&other.0).position(|(own, other)| own != other)?;
         DeletionPolicy::FIELDS.get(index).copied()
+    }
+
+    /// This policy, with the values of `other` in the fields that `is_chosen`.
+    pub(crate) fn adopting(mut self, other: &DeletionPolicy, is_chosen: impl Fn(&str) -> bool) -> DeletionPolicy {
+        for ((own, other), field) in self.0.iter_mut().zip(other.0).zip(DeletionPolicy::FIELDS) {
+            if is_chosen(field) {
+                *own = other;
+            }
+        }
+        self
     }
 
     /// The fields by which `next` could delete records that this policy keeps. The end of compaction or of a queue
