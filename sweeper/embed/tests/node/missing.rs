@@ -130,3 +130,27 @@ fn repair_does_not_pass_a_lost_journal_of_one_drive_for_replayed() {
     assert_output(host.cli("a", &["repair", "--apply"]), 1, "--accept-journal-loss");
     assert_output(host.cli("a", &["repair", "--apply", "--accept-journal-loss"]), 0, "are lost");
 }
+
+#[test]
+fn an_older_copy_of_a_store_does_not_start_while_its_bucket_has_later_records() {
+    let host = Host::with_all_features();
+    let node = host.open(&["a"]);
+    fill(&node, "t", 1, &Policy::default());
+    host.await_uploads(&["a"], "t", 1);
+    node.close().expect("closed");
+    host.copy("a", "image");
+    let node = host.open(&["a"]);
+    let log = node.log("t", 0).expect("listed");
+    log.append("later").expect("stored");
+    log.engine().seal().wait().expect("sealed");
+    host.await_uploads(&["a"], "t", 2);
+    node.close().expect("closed");
+    host.lose("a");
+    host.copy("image", "a");
+
+    let error = host.try_open(&["a"]).expect_err("offset 2 is taken").to_string();
+    assert!(error.contains("older copy") && error.contains("t-r0"), "{error}");
+    host.succeed("a", &["snapshot", "take", "old"]);
+    host.succeed("a", &["restore", "old", "--to", &host.text("x"), "--take-over", "--discard-newer"]);
+    assert_eq!(host.open(&["x"]).log("t", 0).expect("listed").append("again").expect("stored"), 2);
+}

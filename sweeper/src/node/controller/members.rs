@@ -9,12 +9,12 @@ use crate::node::background::{Background, Worker};
 use crate::node::catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 use crate::node::clock;
 use crate::node::drive::{Drive, DriveState, Supervisor};
-use crate::node::error::{NodeError, Result};
+use crate::node::error::{NodeError, Reason, Result};
 use crate::node::layout::{DriveRecord, Name};
 use crate::node::topic::ACTOR;
 use crate::passes::inputs::node_link::NodeLink;
 use crate::passes::schedule::Schedule;
-use crate::passes::tiering::below;
+use crate::passes::tiering::{below, find_rollback};
 use antidote::Mutex;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -228,6 +228,13 @@ impl Supervisor for Weak<Controller> {
 impl Controller {
     /// Starts the workers of each drive, now or when it is first online.
     pub(crate) fn start(&self, sweeping: Sweeping) -> Result<()> {
+        // With several drives, the layout shows which of them was rolled back.
+        if let Some(lacking) = self.only().filter(|_| sweeping.is_some()).and_then(|drive| find_rollback(&drive.store))
+        {
+            return Err(Reason::BadDrive.because(format!(
+                "this is an older copy of the store, and would assign offsets again: its bucket has {lacking}. Run `strandline restore URL --take-over`. To give those records up, take a snapshot of this copy, and restore that with --take-over --discard-newer"
+            )));
+        }
         self.atomic.start(self.own.clone())?;
         let mut session = self.session();
         let sweeping = self.workers.lock().take().flatten().or(sweeping);

@@ -34,7 +34,7 @@ pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 pub use restore::{RestoreMode, restore};
 pub use restore::{check_restore, restored_state};
-pub(crate) use take_over::regain_prefix;
 pub use take_over::{check_take_over, is_erased, take_over_covered, take_over_erased};
+pub(crate) use take_over::{find_rollback, regain_prefix};
 pub use take_over::{move_to_bucket, take_over, take_over_discarding};
 pub(crate) use worker::Trigger;

@@ -8,12 +8,16 @@ use super::report::TierError;
 use super::restore::{read_owner, retry};
 use super::upload::restart;
 use crate::count::count;
+use std::time::{Duration, Instant};
 use strandline::Store;
 use strandline::format::remote_edit::{Claim, RemoteEdit};
 use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
-use strandline::pending::block_on;
+use strandline::pending::{block_on, block_until};
 use strandline::remote::{Bucket, RemoteError};
+
+/// A start waits no longer for its bucket.
+const ROLLBACK_CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// Makes a store that was restored from a snapshot the owner of its prefix. No sweeper may be running on it.
 ///
@@ -103,22 +107,44 @@ async fn replaceable_owner(
         return Err(invalid(bucket, format_args!("it belongs to store {}, not {store}", StoreId(owner.store))));
     }
     let Some(state) = successor else { return Ok(owner) };
-    let catalog = owner.read_catalog(bucket).await?;
-    // The snapshot has its own consumer offsets.
+    let Some(lacking) = describe_lacking(&owner.read_catalog(bucket).await?, state) else { return Ok(owner) };
+    let why =
+        format!("taking over would drop {lacking}: restore from the bucket's URL instead, or add --discard-newer");
+    Err(invalid(bucket, why))
+}
+
+/// Describes the records of a catalog that the manifest `state` lacks, if there are any.
+fn describe_lacking(catalog: &State, state: &State) -> Option<String> {
+    // A copy has its own consumer offsets.
     let own = [crate::internal::BACKUP_TOPIC, crate::internal::OFFSETS_TOPIC].map(crate::internal::topic);
     let lacking = catalog
         .records()
         .filter(|(segment, record)| !own.contains(&segment.log.topic) && !covers(state, segment, record));
     let lost = Vec::from_iter(lacking.filter_map(|(segment, record)| Some((segment.log, record.offsets()?))));
-    let Some((log, first)) = lost.first() else { return Ok(owner) };
-    let why = format!(
-        "taking over would drop {} in {} that this copy lacks, the first in {log} at offset {}: restore from the \
-         bucket's URL instead, or add --discard-newer",
+    let (log, first) = lost.first()?;
+    Some(format!(
+        "{} in {} that this copy lacks, the first in {log} at offset {}",
         count(lost.iter().map(|(_, offsets)| offsets.end.since(offsets.start)).sum(), "record"),
         count(lost.len() as u64, "uploaded segment"),
         first.start
-    );
-    Err(invalid(bucket, why))
+    ))
+}
+
+/// If the store was replaced by an older copy of itself, describes the records that it has uploaded since. A bucket that
+/// fails or hangs proves nothing, and must not keep the store from starting.
+pub(crate) fn find_rollback(store: &Store) -> Option<String> {
+    let bucket = &**store.config().bucket()?;
+    let find = async {
+        let claim = claim_of(store).await.ok()?.unwrap_or_default();
+        let owner = Owner::read(bucket).await.ok()??;
+        // A restore that takes the prefix over raises the epoch.
+        let is_same_owner = (owner.store, owner.term) == (store.id().0, claim.term) && !claim.is_read_only;
+        if !is_same_owner || claim.tokens.contains(&owner.token) {
+            return None;
+        }
+        describe_lacking(&owner.read_catalog(bucket).await.ok()?, &store.tiers().state().await.ok()?.1)
+    };
+    block_until(find, Instant::now().checked_add(ROLLBACK_CHECK_MAX))?
 }
 
 /// Whether `state` has a published segment's records, or had deleted them.

@@ -17,6 +17,7 @@ use crate::simulation::oracle::Rule;
 use std::time::Duration;
 use strandline::{Offset, PolicyChange};
 use strandline_embed::{Bound, Cleanup, Policy};
+use strandline_harness::bucket::Failure;
 use strandline_testkit::Random;
 
 pub(crate) const SCRIPTS: &[Drill] =
@@ -54,7 +55,10 @@ fn copied_directory(random: &mut Random) {
     require(uploaded(&bucket).len() == 4, Rule::WrongObjects, "the first copy to publish is the owner");
     first.close();
     let objects = bucket.lock().objects.clone();
+    // It would refuse to start if it saw the other's records.
+    bucket.fail(("", Failure::Refused));
     second.open();
+    bucket.fail(None);
     set_policy(&second, Policy::default().with_local_max_bytes(0));
     expect_evicted(&mut second, &mut stale, 0, "by the second copy");
     trim(&second, 1);
