@@ -30,7 +30,7 @@ pub(crate) fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outco
     let warm_up = Until::new(time / 5, bytes_max, interrupt);
     let mut raw = raw_baseline(context, case, directory)?;
     let store = NewStore::create(context, case, &directory.join("store"))?;
-    let smaller = case.scaling_baseline().map(|case| NewStore::create(context, case, &directory.join("baseline")));
+    let smaller = case.scaling_baseline().map(|case| NewStore::create(context, case, &directory.join("smaller")));
     let smaller = smaller.transpose()?;
     if let Some(smaller) = &smaller {
         smaller.append(warm_up)?;
