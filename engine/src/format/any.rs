@@ -18,7 +18,7 @@ pub(super) fn for_every_flip(bytes: &[u8], range: std::ops::Range<usize>, mut ch
     }
 }
 
-/// Writes `field` at byte `at`. Tests build structures from docs/reference/format.md, not with the code under test.
+/// Writes `field` at byte `at`. Tests build structures from docs/internals/format.md, not with the code under test.
 pub(super) fn put(bytes: &mut [u8], at: usize, field: impl AsRef<[u8]>) {
     bytes[at..at + field.as_ref().len()].copy_from_slice(field.as_ref());
 }

@@ -386,7 +386,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of docs/reference/format.md.
+    /// The example, laid out by the table of docs/internals/format.md.
     fn example_by_the_table() -> [u8; 128] {
         let mut bytes = [0; 128];
         put(&mut bytes, 0, b"SLB1");
@@ -408,7 +408,7 @@ mod tests {
         bytes
     }
 
-    /// Recomputes the checksum as docs/reference/format.md specifies.
+    /// Recomputes the checksum as docs/internals/format.md specifies.
     fn sign(bytes: &mut [u8; 128]) {
         let covered = [&bytes[8..128], &UID.0.to_le_bytes(), &AT.0.to_le_bytes()].concat();
         put(bytes, 4, crc32c(&covered).to_le_bytes());

@@ -1,4 +1,4 @@
-//! Encodes each edit as its kind, its length, and its fields in the order of docs/reference/format.md.
+//! Encodes each edit as its kind, its length, and its fields in the order of docs/internals/format.md.
 
 use super::edit::{ClockJump, Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 use super::field::{Reader, Writer, checked_counter, checked_generation, log_of, segment_of};
@@ -420,7 +420,7 @@ pub(super) mod tests {
         Edit::read(&mut Reader::new(bytes))
     }
 
-    /// One edit of every kind, with its bytes as the table of docs/reference/format.md lays them out.
+    /// One edit of every kind, with its bytes as the table of docs/internals/format.md lays them out.
     fn by_the_table() -> Vec<(Edit, Vec<u8>)> {
         let segment = segment_of(0x0102_0304, 0x1112_1314, b"ab").expect("a valid id");
         let log = segment.log.clone();

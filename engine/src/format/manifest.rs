@@ -274,7 +274,7 @@ mod tests {
         decode_frame(bytes, 5, PLACE)
     }
 
-    /// Recomputes the checksum as docs/reference/format.md specifies.
+    /// Recomputes the checksum as docs/internals/format.md specifies.
     fn sign(bytes: &mut [u8]) {
         let length = u32::from_le_bytes(bytes[8..12].try_into().expect("4 bytes")) as usize;
         let place = [&PLACE.store.0.to_le_bytes()[..], &PLACE.sequence.to_le_bytes(), &PLACE.position.0.to_le_bytes()];
@@ -282,7 +282,7 @@ mod tests {
         put(bytes, 4, crc32c(&covered).to_le_bytes());
     }
 
-    /// The example, laid out by the tables of docs/reference/format.md.
+    /// The example, laid out by the tables of docs/internals/format.md.
     fn frame_by_the_table() -> Vec<u8> {
         let mut bytes = vec![0; 72];
         put(&mut bytes, 0, b"SLMF");

@@ -1,4 +1,4 @@
-//! Encoders and decoders for the on-disk format specified in `docs/reference/format.md`.
+//! Encoders and decoders for the on-disk format specified in `docs/internals/format.md`.
 //!
 //! No function does I/O. Decoders accept arbitrary input and return a value or a typed error in linear time.
 #![cfg_attr(

@@ -1,4 +1,4 @@
-//! Policy edits and their encoding: kinds 18 to 23, 28 and 29 of docs/reference/format.md.
+//! Policy edits and their encoding: kinds 18 to 23, 28 and 29 of docs/internals/format.md.
 
 use super::edit::EditError;
 use super::field::{Reader, Writer};
@@ -286,7 +286,7 @@ pub(super) mod tests {
         PolicyName::new(text).expect("a name")
     }
 
-    /// A policy with every state of a field, and its bytes as the table of docs/reference/format.md lays them out.
+    /// A policy with every state of a field, and its bytes as the table of docs/internals/format.md lays them out.
     fn policy() -> (Policy, Vec<u8>) {
         let host = BTreeMap::from([("rack".to_owned(), None), ("zone".to_owned(), Some("eu".to_owned()))]);
         let policy = Policy {
@@ -327,7 +327,7 @@ pub(super) mod tests {
         (policy, [&bytes[..27], &of_compaction.concat(), &bytes[27..]].concat())
     }
 
-    /// One edit of every kind, with its bytes as the table of docs/reference/format.md lays them out.
+    /// One edit of every kind, with its bytes as the table of docs/internals/format.md lays them out.
     pub(in super::super) fn by_the_table() -> Vec<(Edit, Vec<u8>)> {
         let edit = |kind: u8, parts: &[&[u8]]| {
             let fields = parts.concat();

@@ -362,7 +362,7 @@ mod tests {
         Record { key: Some(b"k1"), value: Some(b""), headers: HEADERS, timestamp_ms: Some(-2) }
     }
 
-    /// The example, laid out by the table of docs/reference/format.md.
+    /// The example, laid out by the table of docs/internals/format.md.
     fn example_by_the_table() -> Vec<u8> {
         let mut bytes = vec![0; 50];
         put(&mut bytes, 0, 50_u32.to_le_bytes());

@@ -1,4 +1,4 @@
-//! The manifest entries of tiered storage: kinds 32 to 35 of docs/reference/format.md.
+//! The manifest entries of tiered storage: kinds 32 to 35 of docs/internals/format.md.
 
 use super::edit::EditError;
 use super::edit_bytes::{read_bool, read_generation, read_segment, read_u64, read_uid, write_segment};

@@ -268,7 +268,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of docs/reference/format.md.
+    /// The example, laid out by the table of docs/internals/format.md.
     fn header_by_the_table() -> [u8; 4096] {
         let mut block = [0; 4096];
         put(&mut block, 0, b"STRSEGMT");
@@ -306,7 +306,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of docs/reference/format.md.
+    /// The example, laid out by the table of docs/internals/format.md.
     fn footer_by_the_table() -> [u8; 4096] {
         let mut block = [0; 4096];
         put(&mut block, 0, b"STRFOOTR");

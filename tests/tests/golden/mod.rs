@@ -2,7 +2,7 @@
 //!
 //! `tests/golden/format-1` has one file per structure, and `store-1.tar.gz` next to it is a whole store. To add a file,
 //! add its entry to a list below, run `cargo test -p strandline-tests --test contracts golden -- --ignored`, and check
-//! the new bytes against docs/reference/format.md. Existing files are never rewritten. Changing a structure requires a
+//! the new bytes against docs/internals/format.md. Existing files are never rewritten. Changing a structure requires a
 //! new format level with its own folder.
 
 mod batches;

@@ -1,4 +1,4 @@
-//! One drive's share of a round, as it is stored. `docs/reference/format.md` has the layout.
+//! One drive's share of a round, as it is stored. `docs/internals/format.md` has the layout.
 
 use strandline::{Batch, LogId, Offset, RangeNumber, Topic};
 

@@ -1,4 +1,4 @@
-//! Corrects ("signs") the checksums of fuzz inputs, following docs/reference/format.md instead of the code under test.
+//! Corrects ("signs") the checksums of fuzz inputs, following docs/internals/format.md instead of the code under test.
 
 use strandline::format::batch::{HEADER_BYTES, PAYLOAD_BYTES_MAX, total_length};
 use strandline::format::checksum::crc32c;
