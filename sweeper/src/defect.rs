@@ -11,6 +11,10 @@ pub enum Defect {
     KeepIncomplete,
     /// Answer without a later report of the replicas.
     RespondAlone,
+    /// Read on a leader without proof that it still leads.
+    ReadAlone,
+    /// Acknowledge an append before the replicas have it.
+    AppendAlone,
     /// Scan a new leader before it knows its high watermark.
     ScanAtOnce,
     /// Follow a leader that lacks acknowledged records.

@@ -74,7 +74,9 @@ fn main() {
             batch.push(&Record { value: Some(&value), ..Record::default() }).expect("capacity");
             let batch = batch.build().expect("a record");
             let log = numbers[submitted as usize % 2];
-            in_flight.push_back(queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("capacity"));
+            in_flight.push_back(InFlight::Engine(
+                queue.append(log, batch, Level::Durable, AppendPosition::Next).expect("capacity"),
+            ));
             submitted += 1;
         }
         // Drain all appends before refilling, like callers that are acknowledged together and resubmit together.
@@ -92,14 +94,28 @@ fn main() {
     println!("{records} {commits}");
 }
 
+enum InFlight {
+    Engine(strandline::Appending),
+    Facade(strandline_embed::Appending),
+}
+
+impl InFlight {
+    fn try_take(&mut self) -> Option<strandline_embed::Result<strandline::Receipt>> {
+        match self {
+            InFlight::Engine(appending) => Some(appending.try_take()?.map_err(Into::into)),
+            InFlight::Facade(appending) => appending.try_take(),
+        }
+    }
+}
+
 /// Counted with the engine, since the facade is inlined here.
 #[inline(never)]
-fn strandline_append(log: &strandline_embed::Log, is_facade: bool, value: &[u8]) -> strandline::Appending {
+fn strandline_append(log: &strandline_embed::Log, is_facade: bool, value: &[u8]) -> InFlight {
     let record = Record { value: Some(value), ..Record::default() };
     if is_facade {
-        return log.submit(&record).expect("admitted");
+        return InFlight::Facade(log.submit(&record).expect("admitted"));
     }
     let mut batch = log.engine().batch();
     batch.push(&record).expect("fits");
-    log.engine().append(batch.build().expect("a record")).expect("admitted")
+    InFlight::Engine(log.engine().append(batch.build().expect("a record")).expect("admitted"))
 }

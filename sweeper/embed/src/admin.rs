@@ -1,6 +1,7 @@
 //! Settings from a file and the environment, their reload, and the admin server.
 
 use crate::{Error, Result, Strandline};
+use antidote::Mutex;
 use std::path::PathBuf;
 use strandline::policy::DefaultRetention;
 use strandline_ops::error::OpsError;
@@ -39,12 +40,27 @@ impl Sources {
 
 #[derive(Debug)]
 pub(crate) struct Admin {
-    pub _server: Option<AdminServer>,
+    pub server: Mutex<Option<AdminServer>>,
     pub service: AdminService,
     pub sources: Sources,
 }
 
 impl Strandline {
+    /// Like [`Builder::admin_socket`](crate::Builder::admin_socket), for a store that is open already. A cluster's member
+    /// calls it when it starts.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if the socket cannot be created.
+    pub fn serve_admin_socket(&self) -> Result<()> {
+        let Admin { server, service, .. } = &self.services()?.admin;
+        let mut server = server.lock();
+        if server.is_none() {
+            *server = Some(AdminServer::start(service.clone(), None)?);
+        }
+        Ok(())
+    }
+
     /// Reads the [configuration file](crate::Builder::config_file) and environment again, and applies the default
     /// retention and the sweeper's settings. The result also lists changes that need a restart. After an error, nothing
     /// has changed.

@@ -77,16 +77,16 @@ impl Builder {
         self
     }
 
-    /// Sets how long a leader's tables, commits and atomic writes wait for its replicas. The default is 30 s.
+    /// Sets how long a leader's reads and writes wait for its replicas. The default is 30 s.
     pub fn replica_timeout(mut self, timeout: Duration) -> Builder {
         self.replica_timeout = timeout;
         self
     }
 
     /// Sets how many copies of a partition, including the leader's, have to be in sync, as Kafka's `min.insync.replicas`
-    /// does. With fewer, [`Log::append_replicated`](crate::Log::append_replicated), tables and atomic writes refuse new
-    /// records with [`Error::TooFewCopies`](crate::Error::TooFewCopies). Commits and deletions go on, since they free
-    /// space, and so do appends that do not wait for replicas.
+    /// does. With fewer, appends, tables and atomic writes refuse new records with
+    /// [`Error::TooFewCopies`](crate::Error::TooFewCopies). Commits and deletions go on, since they free space, and so do
+    /// the writes of a [local](crate::Log::local) handle.
     ///
     /// By default nothing is refused, and a leader without replicas is reported as the problem `too_few_copies`. Set it
     /// to 1 if such leaders are intended.
@@ -273,7 +273,9 @@ impl Plan {
                 Some(node.store().policies().default_retention()).filter(|applied| *applied != settings.retention());
             let service = AdminService::for_node(&node).with_settings(settings);
             Admin {
-                _server: has_socket.then(|| AdminServer::start(service.clone(), http)).transpose()?,
+                server: antidote::Mutex::new(
+                    has_socket.then(|| AdminServer::start(service.clone(), http)).transpose()?,
+                ),
                 service,
                 sources,
             }

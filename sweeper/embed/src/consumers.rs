@@ -3,7 +3,7 @@
 use crate::Error;
 use crate::{Log, Result, Strandline};
 use strandline::pending::block_on;
-use strandline_sweeper::node::{Committed, GroupOffset};
+use strandline_sweeper::node::{Committed, GroupOffset, Node};
 
 /// How far a consumer group is behind in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,24 @@ pub struct Lag {
 }
 
 impl Log {
+    /// How many readable offsets follow a group's commit, or all of them if it has none.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Strandline::committed`].
+    #[inline]
+    pub fn lag(&self, group: &str) -> Result<u64> {
+        block_on(self.lag_async(group))
+    }
+
+    /// The non-blocking form of [`Log::lag`].
+    pub async fn lag_async(&self, group: &str) -> Result<u64> {
+        self.await_current().await?;
+        let committed = self.store()?.committed_async(group, self).await?;
+        let readable = self.offsets();
+        Ok(readable.end.saturating_sub(committed.unwrap_or(0).max(readable.start)))
+    }
+
     /// The offset to store for a commit of `offset`.
     pub(crate) fn position(&self, offset: u64) -> Result<i64> {
         let offset = self.cursors.correct(&self.inner, offset);
@@ -66,35 +84,51 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::commit`]. Concurrent commits share their disk writes.
     pub async fn commit_async(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
-        let confirmation = self.confirmation(&log.inner)?;
-        let change = (log.inner.clone(), Some(Committed::new(log.position(offset)?)));
+        let change = [(log.inner.clone(), Some(Committed::new(log.position(offset)?)))];
         let group = group.to_owned();
-        self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await?;
-        let Some(confirmation) = confirmation else { return Ok(()) };
-        Ok(confirmation.of_commits().wait().await?)
+        let is_local = log.is_local;
+        let commit = |node: Node| async move {
+            let committed =
+                if is_local { node.store_commit(&group, &change).await } else { node.commit(&group, &change).await };
+            Ok(committed?)
+        };
+        self.call(commit).await.map_err(|error| self.redirect(&log.inner, error))
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
     /// restore.
     ///
-    /// The commit of an atomic write counts once that write is decided, and a leader waits for that. Otherwise this
-    /// blocks only on a replica, or if the offsets were unreadable when the store opened. A [plain
-    /// commit](Strandline::commit) counts before its replicas have confirmed it.
+    /// A leader waits until its replicas have confirmed that offset, so no failover takes it back. A
+    /// [local](Log::local) handle gives this node's copy of the offset instead, even on a replica.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the replicas take too long to decide a write, or a restarted
-    /// leader needs its role for that. It also fails if the offsets on the partition's drive cannot be loaded. A deleted
-    /// topic gives `None`.
+    /// [`NotLeader`](crate::ErrorKind::NotLeader) on a replica, and [`Unavailable`](crate::ErrorKind::Unavailable) if the
+    /// replicas take too long. It also fails if the offsets on the partition's drive cannot be loaded. A deleted topic gives
+    /// `None`.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         self.load_offsets(log)?;
-        block_on(self.decided_offset(group, log))
+        block_on(self.confirmed_offset(group, log))
     }
 
     /// The non-blocking form of [`Strandline::committed`].
     pub async fn committed_async(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         self.load_offsets_async(log).await?;
-        self.decided_offset(group, log).await
+        self.confirmed_offset(group, log).await
+    }
+
+    /// The offsets must be loaded.
+    async fn confirmed_offset(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        if log.is_local || log.inner.stored_role().is_none() || log.inner.is_deleted() {
+            return self.decided_offset(group, log).await;
+        }
+        // The term is that in which the offset is read, and the update that its replicas confirm is read after the offset.
+        let confirmation = log.begin_write()?;
+        let offset = self.decided_offset(group, log).await?;
+        if let Some(confirmation) = confirmation {
+            log.finish_read(confirmation.of_new_commits()).await?;
+        }
+        Ok(offset)
     }
 
     pub(crate) async fn load_offsets_async(&self, log: &Log) -> Result<()> {
@@ -193,8 +227,7 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::delete_consumer_group`].
     pub async fn delete_consumer_group_async(&self, group: &str) -> Result<()> {
         let group = group.to_owned();
-        let confirmation = self.call(|node| async move { Ok(node.delete_replicated_group(&group).await?) }).await?;
-        Ok(confirmation.wait().await?)
+        self.call(|node| async move { Ok(node.delete_group(&group).await?) }).await
     }
 
     /// Reports the next offset that a consumer group will read, for [`Strandline::consumer_lag`], the metrics and the
@@ -216,8 +249,14 @@ impl Strandline {
     /// # Errors
     ///
     /// [`Unavailable`](crate::ErrorKind::Unavailable) while a drive is offline, since its offsets and ends are unknown.
+    /// [`NotLeader`](crate::ErrorKind::NotLeader) if this node has no copy of a replicated partition, or one that does not
+    /// keep up. [`Log::lag`] then gives the lag on each leader.
     pub fn consumer_lag(&self) -> Result<Vec<Lag>> {
         self.node()?.require_all_drives()?;
+        if let Some(log) = self.node()?.find_outdated_copy()? {
+            let message = format!("this node has no current copy of log {}, so its lag is unknown here", log.id());
+            return Err(self.redirect(&log, Error::NotLeader(message.into())));
+        }
         let lag = |of: GroupOffset| {
             let log = Log::from(of.log.clone());
             Lag { lag: of.lag(), group: of.group, topic: log.topic(), partition: log.partition(), offset: of.offset }

@@ -137,7 +137,8 @@
 //! | store the offsets of your broker's clients | [`Strandline::commit`], [`Strandline::committed`] |
 //! | store the batches of Kafka clients | [`kafka`] |
 //! | give a partition its role in replication | [`Log::become_leader`], [`Log::become_replica`] |
-//! | append, and wait for the replicas | [`Log::append_replicated`] |
+//! | wait for the replicas with a timeout of your own | [`Log::append_replicated`] |
+//! | append without waiting for them, or read a replica | [`Log::local`], [`Table::local`] |
 //! | copy records from a leader to a replica | [`Strandline::fetch_request`], [`Strandline::serve_fetch`], [`Strandline::apply_fetch`] |
 //!
 //! ## Operate a store
@@ -157,6 +158,7 @@
 
 #[cfg(feature = "ops")]
 mod admin;
+mod appending;
 mod atomic;
 mod batch;
 mod builder;
@@ -178,6 +180,7 @@ mod policies;
 mod queues;
 mod read;
 mod records;
+mod replicated;
 mod roles;
 mod root;
 mod snapshots;
@@ -185,6 +188,7 @@ mod subscription;
 mod table;
 mod topics;
 
+pub use appending::Appending;
 pub use atomic::AtomicWrite;
 pub use batch::Batch;
 pub use builder::Builder;
@@ -201,7 +205,7 @@ pub use records::{Follow, Records};
 pub use roles::Role;
 pub use snapshots::{PartialCopy, SnapshotInfo, SnapshotReport};
 pub use strandline::policy::RetentionRules;
-pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
+pub use strandline::{Bound, Cleanup, Codec, Config, Header, Level, Options, Policy, Record, SharedSlice};
 pub use strandline::{
     BudgetStatus, MemoryBounds, OpenReport, Rotated, WriteCache, WriteRoute, WriteStatus, set_io_threads_max,
 };

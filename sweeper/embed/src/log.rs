@@ -1,26 +1,30 @@
 //! Appends to, reads, searches and trims one partition.
 
 use crate::cursors::Cursors;
-use crate::{Batch, Follow, Records, Result, Strandline};
+use crate::{Appending, Batch, Follow, Records, Result, Strandline};
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::Level;
 use strandline::pending::block_on;
-use strandline::{
-    AppendError, Appending, BatchError, Offset, OperationError, Overloaded, ReadError, Receipt, Record, Time,
-};
+use strandline::{AppendError, BatchError, Offset, OperationError, Overloaded, ReadError, Receipt, Record, Time};
 
 /// One partition of a topic. Cheap to clone. Concurrent appends share their disk writes.
+///
+/// If the partition is [replicated](Log::role), as in a cluster, its calls keep their meaning. A write succeeds once the
+/// in-sync replicas have it, and a read shows every such write. Both need the leader, and otherwise fail with
+/// [`NotLeader`](crate::ErrorKind::NotLeader). Only [`Log::offsets`] and [`Log::follow`] work on any copy.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub(crate) inner: strandline::Log,
     pub(crate) cursors: Cursors,
     pub(crate) _store: Option<Strandline>,
+    /// See [`Log::local`].
+    pub(crate) is_local: bool,
 }
 
 impl From<strandline::Log> for Log {
     fn from(inner: strandline::Log) -> Log {
-        Log { inner, cursors: Cursors::default(), _store: None }
+        Log { inner, cursors: Cursors::default(), _store: None, is_local: false }
     }
 }
 
@@ -56,7 +60,9 @@ impl Log {
     /// - [`Full`](crate::ErrorKind::Full) if the disk is full.
     /// - [`BacklogFull`](crate::ErrorKind::BacklogFull) if the partition has reached its backlog limit.
     /// - [`NotLeader`](crate::ErrorKind::NotLeader) on a replica.
-    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the drive has failed. The record may have been stored.
+    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if too few copies are in sync, or if the drive has failed. In the
+    ///   latter case, the record may have been stored.
+    /// - [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if the replicas do not confirm it in time.
     pub fn append(&self, value: impl AsRef<[u8]>) -> Result<u64> {
         self.append_record(&Record { value: Some(value.as_ref()), ..Record::default() })
     }
@@ -82,12 +88,12 @@ impl Log {
     ///
     /// Those of [`Log::append`].
     pub fn append_record(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.offsets_of(self.inner.append_blocking(self.batch_of_one(record)?))?.start)
+        Ok(self.append_blocking(self.batch_of_one(record)?)?.start)
     }
 
     /// The non-blocking form of [`Log::append_record`].
     pub async fn append_record_async(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.offsets_of(self.inner.append_when_room(self.batch_of_one(record)?).await)?.start)
+        Ok(self.append_built(self.batch_of_one(record)?).await?.start)
     }
 
     /// Starts an append, for pipelining. It fails if too many are in flight.
@@ -108,8 +114,8 @@ impl Log {
     /// # Errors
     ///
     /// [`TooLarge`](crate::ErrorKind::TooLarge) if the record does not fit a batch, and
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store is overloaded. The returned append reports all other
-    /// failures.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the store is overloaded or too few copies are in sync, and
+    /// [`NotLeader`](crate::ErrorKind::NotLeader) on a replica. The returned append reports all other failures.
     #[inline]
     pub fn submit(&self, record: &Record<'_>) -> Result<Appending> {
         self.start(self.batch_of_one(record)?)
@@ -139,16 +145,17 @@ impl Log {
     ///
     /// Those of [`Log::append`], and [`Invalid`](crate::ErrorKind::Invalid) for an empty batch.
     pub fn append_batch(&self, batch: Batch) -> Result<Range<u64>> {
-        self.offsets_of(self.inner.append_blocking(batch.build()?))
+        self.append_blocking(batch.build()?)
     }
 
     /// The non-blocking form of [`Log::append_batch`]. If it is cancelled, the batch is stored whole or not at all.
     pub async fn append_batch_async(&self, batch: Batch) -> Result<Range<u64>> {
-        self.offsets_of(self.inner.append_when_room(batch.build()?).await)
+        self.append_built(batch.build()?).await
     }
 
     /// Like [`Log::append_batch`], but returns at a weaker `level`. The records become durable, and only then readable,
-    /// within [`Config::flush_interval`](crate::Config::flush_interval). A crash or a full disk before that may lose them.
+    /// within [`Config::flush_interval`](crate::Config::flush_interval). A crash or a full disk before that may lose them,
+    /// and so may a failover before the replicas have them.
     ///
     /// ```
     /// # use strandline_embed::{Level, Record, Strandline};
@@ -172,11 +179,13 @@ impl Log {
 
     /// The non-blocking form of [`Log::append_with`].
     pub async fn append_with_async(&self, batch: Batch, level: Level) -> Result<Range<u64>> {
-        self.offsets_of(self.inner.append_with_when_room(batch.build()?, level).await)
+        let batch = batch.build()?;
+        let confirmation = if level == Level::Durable { self.begin_append()? } else { None };
+        self.confirm(self.inner.append_with_when_room(batch, level).await, confirmation).await.map(offsets_of)
     }
 
     /// Makes all earlier appends durable, and returns the log's durable end. A full disk can drop appends that were
-    /// only [accepted](Level::Accepted), and the end is then lower than theirs.
+    /// only [accepted](Level::Accepted), and the end is then lower than theirs. A leader waits for its replicas.
     ///
     /// # Errors
     ///
@@ -188,11 +197,15 @@ impl Log {
 
     /// The non-blocking form of [`Log::flush`].
     pub async fn flush_async(&self) -> Result<u64> {
+        let confirmation = self.begin_write()?;
         let info = self.inner.unless_offline(self.inner.stats()).await.unwrap_or(Err(OperationError::ShardGone))?;
-        match info.failed {
-            Some(failure) => Err(AppendError::Latched { log: info.id, failure: Box::new(failure) }.into()),
-            None => Ok(info.bounds.end.0),
+        if let Some(failure) = info.failed {
+            return Err(AppendError::Latched { log: info.id, failure: Box::new(failure) }.into());
         }
+        if let Some(confirmation) = confirmation {
+            confirmation.of_records_below(info.bounds.end).wait().await?;
+        }
+        Ok(info.bounds.end.0)
     }
 
     /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`.
@@ -219,7 +232,9 @@ impl Log {
 
     /// The non-blocking form of [`Log::append_at`].
     pub async fn append_at_async(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
-        self.offsets_of(self.inner.append_at(Offset(expected), batch.build()?).await)
+        let batch = batch.build()?;
+        let confirmation = self.begin_append()?;
+        self.confirm(self.inner.append_at(Offset(expected), batch).await, confirmation).await.map(offsets_of)
     }
 
     /// Like [`Log::submit`], for a batch. Clone the batch first to be able to retry.
@@ -228,7 +243,7 @@ impl Log {
     }
 
     /// The records from exactly `from` to the log's current end. The iterator blocks on reads. If the store closes
-    /// first, it ends with an error, so that a partial scan is never taken for a complete one. A new leader first waits
+    /// first, it ends with an error, so that a partial scan is never taken for a complete one. A leader first waits
     /// for its replicas, and fails with [`Error::NotReadable`](crate::Error::NotReadable) if they take too long.
     ///
     /// ```
@@ -276,7 +291,8 @@ impl Log {
         Follow::new(self, from, None)
     }
 
-    /// The readable offsets.
+    /// The readable offsets. Does not block, so on a replicated partition they are those of this node's copy, which may be
+    /// outdated or empty.
     ///
     /// While the partition's drive has been missing since the start, they are unknown, and this returns `0..u64::MAX`. Any
     /// call that is given that end fails.
@@ -356,8 +372,13 @@ impl Log {
         if let Some(store) = &self._store {
             store.node()?.check_trim_to(&self.inner, Offset(before))?;
         }
+        let confirmation = self.begin_write()?;
         let trimmed = self.inner.unless_offline(self.inner.trim(Offset(before))).await;
-        Ok(trimmed.unwrap_or(Err(OperationError::ShardGone))?.0)
+        let start = trimmed.unwrap_or(Err(OperationError::ShardGone))?;
+        if let Some(confirmation) = confirmation {
+            confirmation.of_new_commits().wait().await?;
+        }
+        Ok(start.0)
     }
 
     /// The engine's log, for sealing, pinning and repair.
@@ -366,24 +387,33 @@ impl Log {
         &self.inner
     }
 
-    /// The offsets or the error of an append.
     #[inline]
-    pub(crate) fn offsets_of(&self, outcome: std::result::Result<Receipt, AppendError>) -> Result<Range<u64>> {
-        match outcome {
-            Ok(receipt) => Ok(receipt.first.0..receipt.end.0),
-            Err(error) => Err(self.redirect(error)),
+    fn append_blocking(&self, batch: strandline::Batch) -> Result<Range<u64>> {
+        let confirmation = self.begin_append()?;
+        match self.inner.append_blocking(batch) {
+            Ok(receipt) if confirmation.is_none() => Ok(offsets_of(receipt)),
+            outcome => block_on(self.confirm(outcome, confirmation)).map(offsets_of),
         }
     }
 
+    #[inline]
+    async fn append_built(&self, batch: strandline::Batch) -> Result<Range<u64>> {
+        let confirmation = self.begin_append()?;
+        self.confirm(self.inner.append_when_room(batch).await, confirmation).await.map(offsets_of)
+    }
+
     async fn find(&self, time: Time) -> Result<u64> {
+        self.await_current().await?;
         Ok(self.inner.unless_offline(self.inner.offset_at(time)).await.unwrap_or(Err(ReadError::ShardGone))?.0)
     }
 
     #[inline]
     fn start(&self, batch: strandline::Batch) -> Result<Appending> {
-        self.inner
-            .append(batch)
-            .map_err(|Overloaded { outstanding, limit, .. }| AppendError::Overloaded { outstanding, limit }.into())
+        let confirmation = self.begin_append()?;
+        match self.inner.append(batch) {
+            Ok(appending) => Ok(Appending::new(self, appending, confirmation)),
+            Err(Overloaded { outstanding, limit, .. }) => Err(AppendError::Overloaded { outstanding, limit }.into()),
+        }
     }
 
     #[inline]
@@ -392,4 +422,9 @@ impl Log {
         batch.push(record)?;
         batch.build()
     }
+}
+
+#[inline]
+pub(crate) fn offsets_of(receipt: Receipt) -> Range<u64> {
+    receipt.first.0..receipt.end.0
 }

@@ -1,6 +1,8 @@
 //! Appends batches to many logs in one call.
 
+use crate::log::offsets_of;
 use crate::{Batch, Log, Result, Strandline};
+use futures_util::future::join_all;
 use std::ops::Range;
 use strandline::pending::block_on;
 use strandline::{Level, MultiAppend};
@@ -38,31 +40,45 @@ impl Strandline {
         &self,
         batches: impl IntoIterator<Item = (&'a Log, Batch)>,
     ) -> Vec<Result<Range<u64>>> {
-        let (mut results, mut waiting) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut waiting = Vec::new();
         for (index, (log, batch)) in batches.into_iter().enumerate() {
-            match batch.build() {
-                Ok(batch) => waiting.push((index, log, batch)),
+            match batch.build().and_then(|batch| Ok((batch, log.begin_append()?))) {
+                Ok((batch, confirmation)) => waiting.push(((index, log, confirmation), batch)),
                 Err(error) => results.push((index, Err(error))),
             }
         }
+        let mut stored = Vec::with_capacity(waiting.len());
         while !waiting.is_empty() {
-            let (mut appends, mut targets) = (MultiAppend::with_capacity(waiting.len()), Vec::new());
-            for (index, log, batch) in std::mem::take(&mut waiting) {
-                appends.push(&log.inner, batch, Level::Durable);
-                targets.push((index, log));
+            let mut appends = MultiAppend::with_capacity(waiting.len());
+            let mut targets = Vec::new();
+            for (target, batch) in std::mem::take(&mut waiting) {
+                appends.push(&target.1.inner, batch, Level::Durable);
+                targets.push(target);
             }
-            for (submitted, (index, log)) in appends.submit().zip(targets) {
+            for (submitted, target) in appends.submit().zip(targets) {
                 match submitted {
-                    Ok(append) => results.push((index, log.offsets_of(log.inner.outcome(append).await))),
-                    Err(overloaded) => waiting.push((index, log, overloaded.batch)),
+                    Ok(append) => stored.push((target.1.inner.outcome(append).await, target)),
+                    Err(overloaded) => waiting.push((target, overloaded.batch)),
                 }
             }
             // Wait for one append, so that this loop does not spin while other callers fill the queue.
             if !waiting.is_empty() {
-                let (index, log, batch) = waiting.remove(0);
-                results.push((index, log.offsets_of(log.inner.append_when_room(batch).await)));
+                let (target, batch) = waiting.remove(0);
+                stored.push((target.1.inner.append_when_room(batch).await, target));
             }
         }
+        // The waits for replicas run together, so that their timeouts do not add up.
+        let mut confirming = Vec::new();
+        for (outcome, (index, log, confirmation)) in stored {
+            match outcome {
+                Ok(receipt) if confirmation.is_none() => results.push((index, Ok(offsets_of(receipt)))),
+                outcome => {
+                    confirming.push(async move { (index, log.confirm(outcome, confirmation).await.map(offsets_of)) })
+                }
+            }
+        }
+        results.extend(join_all(confirming).await);
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }

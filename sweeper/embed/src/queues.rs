@@ -118,9 +118,7 @@ impl Strandline {
         self.partitions_of(topic).await?;
         let group = group.to_owned();
         let topic = topic_of(topic)?;
-        let (_, confirmation) =
-            self.call(|node| async move { Ok(node.delete_replicated_offsets(&group, &topic).await?) }).await?;
-        Ok(confirmation.wait().await?)
+        self.call(|node| async move { Ok(node.delete_offsets(&group, &topic).await?) }).await.map(drop)
     }
 }
 

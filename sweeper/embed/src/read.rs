@@ -2,10 +2,10 @@
 
 use crate::cursors::Read;
 use crate::entry::{Entries, Entry};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::log::Log;
 use crate::records::READ_BYTES;
-use crate::roles::not_readable;
+
 use strandline::pending::block_on;
 use strandline::{Offset, OperationError, ReadError};
 
@@ -32,8 +32,8 @@ impl Log {
     ///
     /// [`OutOfRange`](crate::ErrorKind::OutOfRange) if `from` is before the log's start or past its end, and
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if the first batch is corrupt.
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the drive or the bucket is away, or a new leader's replicas
-    /// take too long.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the drive or the bucket is away, or a leader's replicas take
+    /// too long. [`NotLeader`](crate::ErrorKind::NotLeader) on a replica, unless the handle is [local](Log::local).
     #[inline]
     pub fn read(&self, from: u64, count: usize, bytes: usize) -> Result<Vec<Entry>> {
         block_on(self.read_async(from, count, bytes))
@@ -50,10 +50,10 @@ impl Log {
     }
 
     async fn read_entries(&self, from: u64, count: usize, bytes: usize) -> Result<Vec<Entry>> {
-        if let Some(store) = &self._store
-            && let Some(readable) = store.until_readable(&self.inner)?
-        {
-            readable.wait().await.map_err(|_| Error::NotReadable(not_readable(&self.inner)))?;
+        // Records that are readable never change, so only a read that reaches the end can be outdated.
+        let may_reach_end = from.saturating_add(count as u64) > self.offsets().end;
+        if may_reach_end || self.inner.check_leader().is_err() {
+            self.await_current().await?;
         }
         if self.inner.is_deleted() {
             return Err(ReadError::Deleted { log: self.inner.id().clone() }.into());
@@ -118,6 +118,7 @@ impl Log {
 
     /// The non-blocking form of [`Log::readable_bytes`].
     pub async fn readable_bytes_async(&self) -> Result<u64> {
+        self.await_current().await?;
         loop {
             let info = self.inner.unless_offline(self.inner.stats()).await.unwrap_or(Err(OperationError::ShardGone))?;
             match self.inner.readable_bytes(&info).await {

@@ -1,8 +1,8 @@
 //! Reads records one at a time, without copying them.
 
 use crate::cursors::{Cursor, Read};
-use crate::roles::not_readable;
-use crate::{Entries, Entry, Error, Log, Result, Strandline};
+
+use crate::{Entries, Entry, Log, Result, Strandline};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use std::future::poll_fn;
@@ -17,8 +17,8 @@ enum Source {
     Tail(Follower),
     /// Each read comes with the log's count of truncations at that time.
     Scan(BoxStream<'static, std::result::Result<(ReadBatches, u64), ReadError>>),
-    /// A scan of a new leader, whose end is not known yet.
-    Unreadable(BoxFuture<'static, bool>),
+    /// A scan of a leader, whose end is not known yet, or a stream that fails at once.
+    Unreadable(BoxFuture<'static, Result<()>>),
     Ended,
 }
 
@@ -64,13 +64,10 @@ pub struct Follow {
 impl Follow {
     /// Reads to the log's current end.
     pub(crate) fn scan(log: &Log, from: u64) -> Follow {
-        let readable = log._store.as_ref().map_or(Ok(None), |store| store.until_readable(&log.inner));
         let mut scan = Follow::new(log, from, Some(log.offsets().end));
-        match readable {
-            Ok(None) => {}
-            Ok(Some(readable)) => scan.source = Source::Unreadable(Box::pin(async { readable.wait().await.is_ok() })),
-            // The end is unknown, and the scan must not look complete.
-            Err(_closed) => scan.source = Source::Scan(stream::iter([Err(ReadError::Closed)]).boxed()),
+        if let Some(readable) = log.begin_read().transpose() {
+            let log = log.clone();
+            scan.source = Source::Unreadable(Box::pin(async move { log.finish_read(readable?).await }));
         }
         scan
     }
@@ -79,7 +76,10 @@ impl Follow {
         let follower = log.inner.follower(Offset(from));
         let source = match end {
             Some(end) => scan(follower, end),
-            None => Source::Tail(follower),
+            None => match log.check_copy() {
+                Ok(()) => Source::Tail(follower),
+                Err(error) => Source::Unreadable(Box::pin(async { Err(error) })),
+            },
         };
         let offsets = from..end.unwrap_or(u64::MAX);
         let open = Some((log.cursors.add(), log._store.clone()));
@@ -154,9 +154,7 @@ impl Follow {
                 }
                 Source::Scan(reads) => ready!(reads.poll_next_unpin(context)),
                 Source::Unreadable(readable) => {
-                    if !ready!(readable.as_mut().poll(context)) {
-                        return Poll::Ready(Err(Error::NotReadable(not_readable(&self.log))));
-                    }
+                    ready!(readable.as_mut().poll(context))?;
                     self.offsets.end = self.log.high_watermark().unwrap_or(self.log.latest()).0;
                     self.source = scan(self.log.follower(Offset(self.offsets.start)), self.offsets.end);
                     continue;

@@ -29,7 +29,7 @@ impl Log {
         Some(if self.inner.check_leader().is_ok() { Role::Leader(epoch) } else { Role::Replica(epoch) })
     }
 
-    /// Durably begins `epoch` as its leader. Readers, tables, commits and [`Log::append_replicated`] then wait for the
+    /// Durably begins `epoch` as its leader. Its reads and writes then wait for the
     /// replicas `in_sync`, which do not include this node.
     ///
     /// Epochs start at 1, and each has one leader. Call this again with the same epoch to change the set, and after a
@@ -107,9 +107,8 @@ impl Log {
         self.store()?.unblock(move |_| log.accept_loss()).await
     }
 
-    /// Like [`Log::append_batch`], but on a leader it also waits until all replicas in sync have the batch durably
-    /// (`acks=all`). It is then readable, and survives a failover to any of them. If `timeout` passes or the leader is
-    /// deposed meanwhile, the error is [`Error::Unconfirmed`].
+    /// Like [`Log::append_batch`], with a `timeout` of its own in place of the [store's](crate::Builder::replica_timeout).
+    /// It waits for the replicas even on a [local](Log::local) handle.
     ///
     /// An empty batch appends nothing, and waits for all records and offsets so far. Use that to learn when a replica that
     /// was added to the set can be elected. It also proves that no replica of the set had a later leader when it began.
@@ -175,16 +174,6 @@ impl Strandline {
 
     pub(crate) fn replication(&self) -> Result<Arc<Replication>> {
         Ok(self.services()?.node.replication().clone())
-    }
-
-    /// Call it before a write to the log. `None` if that has no role.
-    pub(crate) fn confirmation(&self, log: &strandline::Log) -> Result<Option<Confirmation>> {
-        if log.stored_role().is_none() {
-            return Ok(None);
-        }
-        let mut confirmation = self.replication()?.confirmation();
-        confirmation.add(log).map_err(|error| self.redirect(log, error))?;
-        Ok(Some(confirmation))
     }
 
     /// On a new leader: what it takes until every record that the previous leader acknowledged is readable.

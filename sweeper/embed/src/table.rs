@@ -1,7 +1,7 @@
 //! A small durable map.
 
 use crate::policies::ACTOR;
-use crate::roles::not_readable;
+
 use crate::topics::topic_of;
 use crate::{AtomicWrite, Error, Log, Result, Strandline};
 use std::collections::BTreeMap;
@@ -9,12 +9,14 @@ use std::ops::{Bound, RangeBounds};
 use strandline::pending::block_on;
 
 /// A map over a compacted topic, for metadata that fits in memory. Cheap to clone. Reads see every acknowledged write,
-/// and a cancelled write happens whole or not at all. If its [log](Table::log) has a role, writes need the leader and wait
-/// for its replicas, and a replica's rows may be outdated.
+/// and a cancelled write happens whole or not at all. If its [log](Table::log) has a role, reads and writes need the leader,
+/// and wait for its replicas.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub(crate) inner: strandline_sweeper::node::Table,
     store: Strandline,
+    /// The handle of its log, which says whether it is local.
+    log: Log,
 }
 
 impl Strandline {
@@ -42,7 +44,8 @@ impl Strandline {
     }
 
     fn open_table(&self, topic: &str) -> Result<Table> {
-        Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, store: self.clone() })
+        let inner = self.node()?.table(&topic_of(topic)?, ACTOR)?;
+        Ok(Table { log: self.wrap(inner.log().clone()), inner, store: self.clone() })
     }
 
     /// The non-blocking form of [`Strandline::table`].
@@ -57,7 +60,14 @@ impl Table {
     /// The partition that stores it, to give it a [role](Log::become_leader).
     #[must_use]
     pub fn log(&self) -> Log {
-        self.store.wrap(self.inner.log().clone())
+        Log { is_local: self.log.is_local, ..self.store.wrap(self.inner.log().clone()) }
+    }
+
+    /// A handle of just this node's copy, as [`Log::local`] is. **Its rows may be outdated, and a failover can lose its
+    /// `put` and `delete`.** It also reads on a replica, and needs no round trip on a leader.
+    #[must_use]
+    pub fn local(&self) -> Table {
+        Table { log: self.log.local(), ..self.clone() }
     }
 
     /// The value of a key.
@@ -65,7 +75,7 @@ impl Table {
     /// # Errors
     ///
     /// [`Deleted`](crate::ErrorKind::Deleted) if the topic was deleted, and [`NotLeader`](crate::ErrorKind::NotLeader)
-    /// if a new leader's replicas take too long. Loading new rows can fail as in [`Log::read`].
+    /// on a replica, or if a leader's replicas take too long. Loading new rows can fail as in [`Log::read`].
     #[inline]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         block_on(self.get_async(key))
@@ -241,12 +251,7 @@ impl Table {
     }
 
     async fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let mut confirmation = self.store.confirmation(self.inner.log())?;
-        if let Some(confirmation) = &mut confirmation
-            && value.is_some()
-        {
-            confirmation.require_copies()?;
-        }
+        let confirmation = if value.is_some() { self.log.begin_append()? } else { self.log.begin_write()? };
         self.inner.set(key, value).await?;
         let Some(confirmation) = confirmation else { return Ok(()) };
         Ok(confirmation.of_records().wait().await?)
@@ -258,9 +263,11 @@ impl Table {
                 "this copy of {} lacks rows until it has caught up: read from the leader",
                 self.inner.log().id()
             );
-            return Err(Error::NotLeader(message.into()));
+            return Err(self.log.redirect(Error::NotLeader(message.into())));
         }
-        let Some(readable) = self.store.until_readable(self.inner.log())? else { return Ok(()) };
-        readable.wait().await.map_err(|_| Error::NotLeader(not_readable(self.inner.log()).into()))
+        match self.log.await_current().await {
+            Err(Error::NotReadable(why)) => Err(Error::NotLeader(why.into())),
+            result => result,
+        }
     }
 }

@@ -218,7 +218,7 @@ fn is_closed_is_true_for_the_error_of_every_call_on_a_closed_store() -> Test {
     let errors = [
         log.append("v").err(),
         append_timestamps(&log, &[1]).err(),
-        log.submit(&Record::default())?.wait().err().map(Error::from),
+        log.submit(&Record::default())?.wait().err(),
         log.trim(1).err(),
         log.offset_at(UNIX_EPOCH).err(),
         log.records(0).find_map(Result::err),

@@ -57,6 +57,8 @@ pub enum Reason {
     NoSuchTopic,
     /// The topic holds the node's own state.
     InternalTopic,
+    /// The topic belongs to a cluster, and the request would change it on one member alone.
+    ClusterTopic,
     /// The topic holds a Raft log.
     RaftTopic,
     /// The topic's own policy also applies to another topic.
@@ -102,6 +104,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::TopicExists, _) => "topic_exists",
             NodeError::Refused(Reason::NoSuchTopic, _) => "no_such_topic",
             NodeError::Refused(Reason::InternalTopic, _) => "internal_topic",
+            NodeError::Refused(Reason::ClusterTopic, _) => "cluster_topic",
             NodeError::Refused(Reason::RaftTopic, _) => "raft_topic",
             NodeError::Refused(Reason::SharedPolicy, _) => "policy_in_use",
             NodeError::Refused(Reason::PolicyChanged, _) => "policy_changed",

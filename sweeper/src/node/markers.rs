@@ -2,10 +2,11 @@
 //! drives, backups and the bucket with the topic's own policy.
 //!
 //! Most markers are the topic's [members](super::members). The others are *notes*, which say how far its policy can be
-//! trusted.
+//! trusted, and whether it belongs to a cluster.
 
 use crate::passes::decide::DeletionPolicy;
 use crate::topic_text;
+use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher24;
 use std::ops::Bound::{Included, Unbounded};
 use strandline::format::manifest::PolicyEdit;
@@ -75,6 +76,27 @@ pub(super) fn declared(policies: &Policies, topic: &Topic) -> Option<Policy> {
 pub(super) fn declare(topic: &Topic, limits: &Policy) -> PolicyEdit {
     let policy = Policy { host: marker_of(topic).host, ..limits.clone() };
     PolicyEdit::Defined { name: note_name(topic, "declared"), policy }
+}
+
+/// What a cluster says about one of its topics in a member's store. Only the cluster can change such a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterMark {
+    /// Tells the topic from an earlier one with its name.
+    pub id: u64,
+    /// The cluster's name for it. `None` for a table that the cluster keeps for the placement group.
+    pub name: Option<String>,
+    /// Its placement group.
+    pub placement: String,
+}
+
+pub(super) fn cluster_mark(policies: &Policies, topic: &Topic) -> Option<ClusterMark> {
+    serde_json::from_str(&text(policies.definitions.get(&note_name(topic, "cluster"))?, "mark")).ok()
+}
+
+pub(super) fn set_cluster_mark(topic: &Topic, mark: &ClusterMark) -> PolicyEdit {
+    let mut policy = marker_of(topic);
+    put_text(&mut policy, "mark", &serde_json::to_string(mark).expect("plain data"));
+    PolicyEdit::Defined { name: note_name(topic, "cluster"), policy }
 }
 
 fn leader_name(log: &LogId) -> PolicyName {

@@ -1,6 +1,7 @@
 //! The names, policies and audit events of topics.
 
 use super::error::{NodeError, Reason, Result};
+use super::markers::ClusterMark;
 use crate::topic_text::show;
 use strandline::audit::{self, AuditRecord};
 use strandline::{Audited, Fields, Log, LogId, Policy, RangeNumber, Store, Topic};
@@ -90,12 +91,14 @@ pub(super) struct NewTopic<'a> {
     pub groups: &'a [String],
     /// The limits that the application passes at every start, if it is the caller.
     pub declared: Option<&'a Policy>,
+    /// Its mark, if a cluster creates it.
+    pub mark: Option<&'a ClusterMark>,
     pub actor: &'a str,
 }
 
 impl<'a> NewTopic<'a> {
     pub(crate) fn new(topic: &'a Topic, partitions: u32, policy: &'a NewPolicy, actor: &'a str) -> NewTopic<'a> {
-        NewTopic { topic, partitions, existing: &[], policy, groups: &[], declared: None, actor }
+        NewTopic { topic, partitions, existing: &[], policy, groups: &[], declared: None, mark: None, actor }
     }
 
     pub(crate) fn logs(&self) -> impl Iterator<Item = LogId> {

@@ -122,7 +122,7 @@ fn node() {
     logs[0].become_leader(1, &[]).expect("promoted");
     replica.log("t", 0).expect("created").become_replica(1, 0).expect("demoted");
     for round in 0..2 {
-        logs[0].append("value").expect("stored");
+        logs[0].local().append("value").expect("stored");
         leader.commit("g", &logs[0], round).expect("committed");
         let request = replica.fetch_request(1, 0).expect("open");
         let response = leader.serve_fetch(&request, 1 << 20, Duration::from_secs(1)).expect("served");

@@ -4,7 +4,7 @@ use super::resume::{CHECK_INTERVAL, is_temporary};
 use super::{Buffer, Consumer, ConsumerRecord, Output};
 use crate::{Entries, Result};
 use futures_util::FutureExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, select, try_join_all};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use strandline::pending::{block_on, block_until};
@@ -61,7 +61,7 @@ impl Consumer {
     /// # Errors
     ///
     /// Those of [`Consumer::recv`]. If there is no record and an end is unknown, it fails with
-    /// [`Unavailable`](crate::ErrorKind::Unavailable): a drive is offline, or a new leader's replicas take too long. If this
+    /// [`Unavailable`](crate::ErrorKind::Unavailable): a drive is offline, or a leader's replicas take too long. If this
     /// node leads none of the partitions, it fails with [`NotLeader`](crate::ErrorKind::NotLeader).
     #[inline]
     pub fn try_recv(&mut self) -> Result<Option<ConsumerRecord>> {
@@ -80,10 +80,21 @@ impl Consumer {
                 return Err(error);
             }
             if !self.resume_any().await? {
+                self.confirm_ends().await?;
                 self.note_returned();
                 return Ok(None);
             }
         }
+    }
+
+    /// A leader that was replaced without knowing it has read to ends that are outdated.
+    async fn confirm_ends(&mut self) -> Result<()> {
+        let led = self
+            .partitions
+            .iter()
+            .filter(|(partition, position)| !self.paused.contains(partition) && position.log.role().is_some());
+        let logs = Vec::from_iter(led.map(|(_, position)| position.log.clone()));
+        try_join_all(logs.iter().map(|log| log.await_current())).await.map(drop)
     }
 
     /// The caller now knows that the consumer has rewound.

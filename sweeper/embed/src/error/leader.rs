@@ -75,8 +75,8 @@ impl Strandline {
     pub(crate) fn redirect(&self, log: &strandline::Log, error: impl Into<Error>) -> Error {
         let mut error = error.into();
         if let Error::NotLeader(redirect) = &mut error
-            && let Ok(replication) = self.replication()
-            && let Some(node) = replication.leader_of(log)
+            && let Ok(own) = self.node()
+            && let Some(node) = own.leader_of(log)
         {
             let known = self.addresses().get(&node).cloned();
             redirect.leader = Some(Box::new(known.unwrap_or(Leader::new(node))));

@@ -279,8 +279,8 @@ fn it_follows_the_leadership_and_repeats_no_output_after_a_failover() {
     for copied in [0, 1, 2, 3, 5, 12] {
         let pair = Pair::new(2);
         let mut consumers = pair.logs.each_ref().map(|logs| logs[0].consumer("g").expect("opened"));
-        pair.logs[0][0].append("first").expect("stored");
-        pair.logs[0][0].append("second").expect("stored");
+        pair.logs[0][0].local().append("first").expect("stored");
+        pair.logs[0][0].local().append("second").expect("stored");
         catch_up(&pair.nodes, 0, &pair.logs[0]);
         assert_eq!(consumers[1].try_recv().expect_err("a replica").kind(), ErrorKind::NotLeader);
         assert!(consumers[1].recv_timeout(SHORT).expect("it stands by").is_none());

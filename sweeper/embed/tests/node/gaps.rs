@@ -128,7 +128,7 @@ fn a_gap_is_reported_once_although_the_caller_times_out_before_the_replica_confi
     let log = &pair.logs[0][0];
     pair.fill(0, 6);
     replicating(&pair.nodes, 0, pair.nodes[0].commit_async("g", log, 0));
-    log.trim(4).expect("trimmed");
+    log.local().trim(4).expect("trimmed");
     let mut first = consumer(&pair.nodes[0], "g");
     let received = block_until(first.try_recv_async(), Some(Instant::now() + SHORT * 20));
     let mut reports = Vec::from_iter(received.and_then(seen));

@@ -193,15 +193,15 @@ fn a_replica_does_not_compact_what_its_leader_keeps() {
     assign(1, 0, &leader, &replica);
     let record = strandline_embed::Record { key: Some(b"key"), value: Some(b"value"), ..Default::default() };
     for _ in 0..3 {
-        leader[0].submit(&record).expect("queued").wait().expect("stored");
+        leader[0].local().submit(&record).expect("queued").wait().expect("stored");
     }
     catch_up(&nodes, 0, &leader);
     compact(&nodes[1], &replica[0]).expect("passed");
-    assert_eq!(replica[0].records(0).count(), 3);
+    assert_eq!(replica[0].local().records(0).count(), 3);
     nodes[0].set_policy("t", &compacted).expect("set");
     until(|| exchange(&nodes, 0, 1).is_empty() && !has_problem(&nodes[1], "replica_policy"));
     compact(&nodes[1], &replica[0]).expect("passed");
-    until(|| replica[0].records(0).count() == 1);
+    until(|| replica[0].local().records(0).count() == 1);
 }
 
 #[test]

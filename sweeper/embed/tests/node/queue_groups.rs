@@ -103,7 +103,8 @@ fn a_leader_that_never_knew_a_group_does_not_remove_it() {
         if has_committed {
             let mut commit = std::pin::pin!(nodes[0].commit_async("new", &logs[0], 1));
             until(|| {
-                poll(commit.as_mut()).is_none() && nodes[0].committed("new", &logs[0]).is_ok_and(|at| at.is_some())
+                poll(commit.as_mut()).is_none()
+                    && nodes[0].committed("new", &logs[0].local()).is_ok_and(|at| at.is_some())
             });
             fetch(0, 1);
         }

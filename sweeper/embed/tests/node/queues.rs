@@ -18,7 +18,7 @@ pub(crate) fn queue() -> Policy {
 /// Appends two sealed segments of two records, and two more.
 pub(crate) fn fill(log: &Log) {
     for offset in 0..6 {
-        log.append(offset.to_string()).expect("stored");
+        log.local().append(offset.to_string()).expect("stored");
         if offset == 1 || offset == 3 {
             log.engine().seal().wait().expect("sealed");
         }
@@ -201,10 +201,12 @@ fn only_replicated_commits_count_and_a_replica_ignores_its_backlog_limit() {
     catch_up(&nodes, 0, &leader);
     assert_eq!(values(&replica[0]).len(), 6);
     let mut commit = pin!(nodes[0].commit_async("group", &leader[0], 5));
-    until(|| poll(commit.as_mut()).is_none() && nodes[0].committed("group", &leader[0]).expect("known") == Some(5));
+    until(|| {
+        poll(commit.as_mut()).is_none() && nodes[0].committed("group", &leader[0].local()).expect("known") == Some(5)
+    });
     assert_eq!(starts(&nodes[0], &leader), [0]);
     until(|| exchange(&nodes, 0, 1).is_empty() && replica[0].offsets() == (5..6));
-    assert_eq!(nodes[1].committed("group", &replica[0]).expect("known"), Some(5));
+    assert_eq!(nodes[1].committed("group", &replica[0].local()).expect("known"), Some(5));
 }
 
 #[test]

@@ -93,7 +93,8 @@ fn a_replica_and_a_restarted_leader_refuse_every_write() {
         };
         let errors = [
             log.append("v").err(),
-            log.submit_batch(batch(&log, "v")).expect("queued").wait().err().map(Error::from),
+            log.submit_batch(batch(&log, "v")).err(),
+            log.local().submit_batch(batch(&log, "v")).expect("queued").wait().err(),
             log.append_at(0, batch(&log, "v")).err(),
             log.append_replicated(batch(&log, "v"), LONG).err(),
             node.append_many([(&log, batch(&log, "v"))]).remove(0).err(),
@@ -137,7 +138,7 @@ fn records_rows_and_offsets_survive_a_failover_whatever_drives_either_side_has()
     }
     replicating(&nodes, 0, nodes[0].delete_consumer_group_async("deleted"));
     assert!(replicating(&nodes, 0, tables[0].compare_and_set_async("k", Some(b"atomic"), Some(b"swapped"))));
-    assert_eq!(tables[0].get("k").expect("read"), Some(b"swapped".into()));
+    assert_eq!(tables[0].local().get("k").expect("read"), Some(b"swapped".into()));
     let acknowledged = offsets(&nodes[0]);
     assert_eq!(acknowledged.len(), 12);
 
@@ -149,7 +150,7 @@ fn records_rows_and_offsets_survive_a_failover_whatever_drives_either_side_has()
     assert!(matches!(&timed_out, Error::Unconfirmed(why) if why.contains("[1]")), "{timed_out}");
     strandline::pending::block_on(logs[0][0].engine().flush()).expect("durable");
     assert_eq!((logs[0][0].offsets(), logs[0][0].replica_lag().expect("a leader")), (0..2, [(1, 1)].into()));
-    assert_eq!(tables[0].get("k").expect("read"), Some(b"swapped".into()));
+    assert_eq!(tables[0].local().get("k").expect("read"), Some(b"swapped".into()));
     assign(2, 1, &logs[1], &logs[0]);
     assert!(matches!(strandline::pending::block_on(lost), Err(Error::Unconfirmed(_))));
     assert!(matches!(strandline::pending::block_on(lost_commit), Err(Error::Unconfirmed(_))));
@@ -160,7 +161,7 @@ fn records_rows_and_offsets_survive_a_failover_whatever_drives_either_side_has()
     for node in [0, 1] {
         assert_eq!(values(&logs[node][0]), ["first", "second", "third"]);
         assert_eq!(
-            (offsets(&nodes[node]), tables[node].get("k").expect("read")),
+            (offsets(&nodes[node]), tables[node].local().get("k").expect("read")),
             (acknowledged.clone(), Some(b"swapped".into()))
         );
     }
@@ -172,10 +173,10 @@ fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let logs = nodes.each_ref().map(|node| topic(node, 1));
     assign(1, 0, &logs[0], &logs[1]);
-    logs[0][0].append("kept").expect("stored");
+    logs[0][0].local().append("kept").expect("stored");
     replicating(&nodes, 0, nodes[0].commit_async("g", &logs[0][0], 1));
     for epoch in [2, 3] {
-        logs[0][0].become_leader(epoch, &[1]).and_then(|()| logs[0][0].append("lost")).expect("stored");
+        logs[0][0].become_leader(epoch, &[1]).and_then(|()| logs[0][0].local().append("lost")).expect("stored");
     }
     poll(pin!(nodes[0].commit_async("g", &logs[0][0], 1)));
     logs[1][0].become_leader(4, &[]).and_then(|()| logs[1][0].append("new")).expect("stored");
@@ -187,9 +188,9 @@ fn a_replica_that_has_truncated_whole_epochs_keeps_the_offsets() {
         assert_eq!(Vec::from_iter(limited), [("ahead".to_owned(), 2), ("g".to_owned(), 1)]);
     }
     replicating(&nodes, 1, logs[1][0].append_replicated_async(batch(&logs[1][0], "newer"), LONG));
-    assert_eq!(nodes[0].committed("g", &logs[0][0]).expect("known"), Some(1));
+    assert_eq!(nodes[0].committed("g", &logs[0][0].local()).expect("known"), Some(1));
     // The first record of a new epoch limits a position past the end to where the previous epoch ended.
-    assert_eq!(nodes[0].committed("ahead", &logs[0][0]).expect("known"), Some(2));
+    assert_eq!(nodes[0].committed("ahead", &logs[0][0].local()).expect("known"), Some(2));
 }
 
 #[test]
@@ -215,14 +216,14 @@ fn the_cli_cannot_change_a_replica_and_deleting_a_topic_fails_its_waiting_append
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let logs = nodes.each_ref().map(|node| topic(node, 1));
     assign(1, 0, &logs[0], &logs[1]);
-    logs[0][0].append("confirmed").expect("stored");
+    logs[0][0].local().append("confirmed").expect("stored");
     replicating(&nodes, 0, nodes[0].commit_async("g", &logs[0][0], 1));
     for words in [&["trim", "t", "--before", "1"][..], &["group", "delete", "g", "--yes"]] {
         let refused = hosts[1].cli("a", words);
         assert!(refused.code == 3 && refused.err.contains("is a replica"), "{}: {}", refused.code, refused.err);
     }
-    logs[0][0].append("unconfirmed").expect("stored");
-    assert!(logs[0][0].trim(2).is_err() && logs[0][0].trim(1).is_ok());
+    logs[0][0].local().append("unconfirmed").expect("stored");
+    assert!(logs[0][0].local().trim(2).is_err() && logs[0][0].local().trim(1).is_ok());
     let mut waiting = pin!(logs[0][0].append_replicated_async(logs[0][0].batch(), 10 * LONG));
     assert!(poll(waiting.as_mut()).is_none());
     nodes[0].delete_topic("t").expect("deleted");
@@ -248,10 +249,10 @@ fn a_replica_fetch_respects_its_size_limit_is_fair_and_lists_only_changed_partit
         let waiting = scope.spawn(|| sizes(1 << 20, LONG));
         std::thread::sleep(SHORT);
         assert!(!waiting.is_finished(), "it has not waited");
-        logs[0][39].append("v").expect("stored");
+        logs[0][39].local().append("v").expect("stored");
         assert!(matches!(waiting.join().expect("no panic"), (..64, 200..400)));
     });
-    (0..4).for_each(|log| (0..20).for_each(|_| _ = logs[0][log].append([7; 10_000]).expect("stored")));
+    (0..4).for_each(|log| (0..20).for_each(|_| _ = logs[0][log].local().append([7; 10_000]).expect("stored")));
     let copied = || Vec::from_iter(logs[1][..4].iter().map(|log| log.engine().latest().0));
     while copied() != [20; 4] {
         assert!(sizes(25_000, SHORT).1 < 25_000 + 11_000);
@@ -266,7 +267,7 @@ fn a_recreated_topic_is_noticed_and_its_replica_neither_changes_nor_counts() {
         let mut nodes = hosts.each_ref().map(|host| host.open(&["a"])).to_vec();
         let mut logs = [0, 1].map(|node| topic(&nodes[node], 1));
         assign(1, 0, &logs[0], &logs[1]);
-        (0..3).for_each(|_| _ = logs[0][0].append("old").expect("stored"));
+        (0..3).for_each(|_| _ = logs[0][0].local().append("old").expect("stored"));
         catch_up(&nodes, 0, &logs[0]);
         nodes[0].delete_topic("t").expect("deleted");
         if restarts {
@@ -275,7 +276,7 @@ fn a_recreated_topic_is_noticed_and_its_replica_neither_changes_nor_counts() {
         }
         logs = [0, 1].map(|node| topic(&nodes[node], 1));
         assign(1, 0, &logs[0], &logs[1]);
-        (0..new_records).for_each(|_| _ = logs[0][0].append("new").expect("stored"));
+        (0..new_records).for_each(|_| _ = logs[0][0].local().append("new").expect("stored"));
         crate::common::until(|| {
             exchange(&nodes, 0, 1)
                 .iter()
@@ -297,7 +298,7 @@ fn a_damaged_or_repeated_message_changes_nothing() {
     let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
     let logs = nodes.each_ref().map(|node| topic(node, 1));
     assign(1, 0, &logs[0], &logs[1]);
-    logs[0][0].append("v").expect("stored");
+    logs[0][0].local().append("v").expect("stored");
     let respond = || nodes[0].serve_fetch(&nodes[1].fetch_request(1, 0)?, 1 << 20, LONG);
     for at in 0..respond().expect("served").len() - 8 {
         let mut response = respond().expect("served");
@@ -436,7 +437,7 @@ impl Cluster {
     }
 
     fn contents(&self, node: usize) -> Contents {
-        let rows = self.nodes[node].table("table").and_then(|table| table.rows()).expect("read");
+        let rows = self.nodes[node].table("table").and_then(|table| table.local().rows()).expect("read");
         (values(&self.logs(node)[0]), rows, offsets(&self.nodes[node]))
     }
 }

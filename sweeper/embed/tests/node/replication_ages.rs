@@ -46,7 +46,7 @@ impl Timed {
     }
 
     fn append_and_seal(&self) {
-        self.pair.logs[0][0].append("v").expect("stored");
+        self.pair.logs[0][0].local().append("v").expect("stored");
         self.seal(0);
     }
 
@@ -122,7 +122,7 @@ fn a_late_copy_expires_when_its_leader_would_have() {
 fn a_segment_that_a_replica_seals_after_an_absence_keeps_its_age() {
     for is_sealed in [false, true] {
         let mut timed = Timed::new(0, &keep_100_s());
-        timed.pair.logs[0][0].append("v").expect("stored");
+        timed.pair.logs[0][0].local().append("v").expect("stored");
         timed.copy();
         timed.seal(0);
         timed.set_time(40);
@@ -143,7 +143,7 @@ fn a_segment_that_a_replica_seals_after_an_absence_keeps_its_age() {
 #[test]
 fn a_late_copy_of_an_active_segment_rolls_when_its_leader_would_have() {
     let timed = Timed::new(0, &keep_100_s());
-    timed.pair.logs[0][0].append("v").expect("stored");
+    timed.pair.logs[0][0].local().append("v").expect("stored");
     timed.set_time(70);
     timed.copy();
     timed.fail_over();
@@ -183,7 +183,7 @@ fn the_minimum_compaction_lag_does_not_restart_on_a_copy() {
             _ = CompactSweep::new(SharedClock::of(store)).pass(store, read_of(store), &Default::default());
         };
         timed.pair.nodes[1].with_drive_of(&log.topic(), 0, |store, _| pass(store)).expect("open");
-        log.records(0).count()
+        log.local().records(0).count()
     };
     assert_eq!(count_at(80), 2);
     assert_eq!(count_at(110), 1);

@@ -76,7 +76,7 @@ fn a_bucket_that_hangs_holds_up_no_local_partition() {
     for log in &evicted {
         log.become_leader(1, &[]).and_then(|()| log.append("old")).expect("stored");
         log.engine().seal().wait().expect("sealed");
-        log.append("new").expect("stored");
+        log.local().append("new").expect("stored");
     }
     until(|| {
         pair.nodes[0].with(|_, sweeper| sweeper.nudge()).expect("open");

@@ -90,7 +90,7 @@ fn a_reset_replica_leads_only_once_it_has_caught_up() {
     }
     pair.converge(0);
     pair.logs[1][0].become_leader(2, &[]).expect("it is whole");
-    assert_eq!(pair.logs[1][0].append("next").expect("stored"), 5);
+    assert_eq!(pair.logs[1][0].local().append("next").expect("stored"), 5);
 }
 
 #[test]
@@ -208,14 +208,14 @@ fn a_partition_in_sync_goes_ahead_of_those_that_catch_up() {
         for log in others {
             log.become_leader(1, &[]).expect("changed");
             for _ in 0..3 {
-                log.append(vec![7; 60_000]).expect("stored");
+                log.local().append(vec![7; 60_000]).expect("stored");
             }
             log.become_leader(1, if others_are_in_sync { &[1] } else { &[] }).expect("changed");
         }
         let copied = || pair.logs[1][..100].iter().map(|log| log.engine().latest().0).sum::<u64>();
         until(|| exchange(&pair.nodes, 0, 1).is_empty() && copied() > 0);
         while copied() < 300 {
-            let end = current.append("urgent").expect("stored") + 1;
+            let end = current.local().append("urgent").expect("stored") + 1;
             let before = copied();
             assert!(exchange(&pair.nodes, 0, 1).is_empty());
             // Only a read that waits for the disk could miss its response.
@@ -232,9 +232,9 @@ fn partitions_that_catch_up_get_a_share_beside_one_that_fills_every_response() {
     let pair = Pair::new(2);
     pair.converge(0);
     pair.logs[0][1].become_leader(1, &[]).expect("changed");
-    pair.logs[0][1].append("outside").expect("stored");
+    pair.logs[0][1].local().append("outside").expect("stored");
     until(|| {
-        pair.logs[0][0].append("busy").expect("stored");
+        pair.logs[0][0].local().append("busy").expect("stored");
         pair.copy_one();
         pair.logs[1][1].engine().latest().0 == 1
     });
@@ -369,7 +369,7 @@ fn a_copy_on_a_new_disk_leads_only_once_it_has_caught_up() {
     assert_cannot_lead(&pair, 1);
     pair.converge(0);
     pair.logs[1][0].become_leader(2, &[]).expect("it is whole");
-    assert_eq!(pair.logs[1][0].append("next").expect("stored"), 5);
+    assert_eq!(pair.logs[1][0].local().append("next").expect("stored"), 5);
 }
 
 #[test]

@@ -4,10 +4,12 @@ use crate::atomic::batch;
 use crate::common::until;
 use crate::host::{ALL, Host, has_problem, values};
 use crate::replication::{LONG, SHORT, assign, catch_up, compact, exchange, forgetful, poll, replicating, topic};
+use std::pin::Pin;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 use strandline::pending::block_on;
 use strandline::{Offset, Topic};
+use strandline_embed::Level;
 use strandline_embed::{AtomicWrite, Cleanup, Error, Log, Policy, Strandline};
 use strandline_testkit::mounted::Mounted;
 
@@ -80,13 +82,13 @@ impl Pair {
     }
 
     pub(crate) fn committed(&self, node: usize) -> Option<u64> {
-        self.nodes[node].committed("g", &self.logs[node][0]).expect("known")
+        self.nodes[node].committed("g", &self.logs[node][0].local()).expect("known")
     }
 }
 
 fn append(log: &Log, value: &str, records: usize) {
     for _ in 0..records {
-        log.append(value).expect("stored");
+        log.local().append(value).expect("stored");
     }
 }
 
@@ -150,7 +152,7 @@ fn a_restarted_leader_keeps_an_unconfirmed_write_whole() {
     pair.fill(0, 1);
     pair.transform(1);
     pair.restart(0);
-    let undecided = pair.nodes[0].committed("g", &pair.logs[0][0]).expect_err("only its role can decide it");
+    let undecided = pair.nodes[0].committed("g", &pair.logs[0][0].local()).expect_err("only its role can decide it");
     assert!(undecided.is_retryable(), "{undecided}");
     for log in &pair.logs[0] {
         log.become_leader(1, &[1]).expect("confirmed");
@@ -178,11 +180,12 @@ fn a_leader_shows_a_commit_only_once_it_is_decided() {
             pair.nodes[1].become_leader_of(&all).expect("promoted");
         }
         let node = &pair.nodes[leader];
-        let mut reads = Vec::from_iter((0..8).map(|_| Box::pin(node.committed_async("g", &pair.logs[leader][0]))));
+        let local = pair.logs[leader][0].local();
+        let mut reads = Vec::from_iter((0..8).map(|_| Box::pin(node.committed_async("g", &local))));
         for read in &mut reads {
             assert!(poll(read.as_mut()).is_none());
         }
-        let other = block_on(node.committed_async("other", &pair.logs[leader][0]));
+        let other = block_on(node.committed_async("other", &pair.logs[leader][0].local()));
         assert_eq!(other.expect("nothing else waits"), None);
         let committed = replicating(&pair.nodes, leader, reads.remove(0));
         catch_up(&pair.nodes, leader, &pair.logs[leader]);
@@ -267,9 +270,9 @@ fn a_read_that_outlasts_a_compaction_does_not_bring_a_deleted_key_back() {
     nodes[1].apply_fetch(response.expect("served")).expect("applied");
     tables[0].delete("gone").expect("deleted");
     tables[0].put("kept", "v").expect("stored");
-    until(|| compact(&nodes[0], &logs[0]).is_ok() && logs[0].records(0).count() == 1);
+    until(|| compact(&nodes[0], &logs[0]).is_ok() && logs[0].local().records(0).count() == 1);
     until(|| exchange(&nodes, 0, 1).is_empty() && logs[1].offsets().end == 3);
-    assert_eq!(tables[1].get("gone").expect("read"), None);
+    assert_eq!(tables[1].local().get("gone").expect("read"), None);
 }
 
 #[test]
@@ -280,12 +283,12 @@ fn an_old_leader_rejoins_a_successor_that_has_trimmed_into_its_tail() {
         append(&pair.logs[0][0], "lost", 5);
         pair.logs[1][0].become_leader(2, &[]).expect("promoted");
         append(&pair.logs[1][0], "new", 10);
-        pair.logs[1][0].trim(start).expect("trimmed");
+        pair.logs[1][0].local().trim(start).expect("trimmed");
         assign(2, 1, &pair.logs[1], &pair.logs[0]);
         catch_up(&pair.nodes, 1, &pair.logs[1]);
         let copy = &pair.logs[0][0];
         assert_eq!((copy.offsets(), copy.engine().epoch_before(Offset(start))), (start..20, 1 + u64::from(start > 10)));
-        assert!(copy.records(start).all(|record| record.expect("read").value() == Some(b"new")));
+        assert!(copy.local().records(start).all(|record| record.expect("read").value() == Some(b"new")));
     }
 }
 
@@ -326,8 +329,8 @@ fn a_deposed_leader_serves_nothing_and_a_new_one_scans_all_that_was_acknowledged
         nodes[0].write(AtomicWrite::default().expect_committed("g", &logs[0][0], None).clone()).err(),
     ];
     assert!(errors.iter().all(|error| matches!(error, Some(Error::Unconfirmed(_)))), "{errors:?}");
-    assert!(logs[1][0].records(0).next().expect("no normal end").is_err_and(|error| error.is_retryable()));
-    let early = logs[1][0].records(0);
+    assert!(logs[1][0].local().records(0).next().expect("no normal end").is_err_and(|error| error.is_retryable()));
+    let early = logs[1][0].local().records(0);
     assign(2, 1, &[], &logs[0]);
     catch_up(&nodes, 1, &logs[1]);
     assert_eq!(early.flatten().count(), 10);
@@ -342,7 +345,7 @@ fn a_replica_that_missed_a_tombstone_is_copied_again_outside_the_set_and_cannot_
     }
     replicating(&pair.nodes, 0, pair.nodes[0].commit_async("g", &table.log(), 2));
     table.log().become_leader(1, &[]).and_then(|()| table.delete("deleted")).expect("deleted");
-    until(|| compact(&pair.nodes[0], &table.log()).is_ok() && table.log().records(0).count() == 2);
+    until(|| compact(&pair.nodes[0], &table.log()).is_ok() && table.log().local().records(0).count() == 2);
     table.log().become_leader(1, &[1]).expect("changed");
     pair.await_conflict(0);
     assert_eq!(pair.logs[1][0].offsets(), 0..3);
@@ -356,7 +359,10 @@ fn a_replica_that_missed_a_tombstone_is_copied_again_outside_the_set_and_cannot_
     assign(1, 0, &pair.logs[0], &pair.logs[1]);
     pair.converge(0);
     pair.logs[1][0].become_leader(2, &[]).expect("promoted");
-    assert_eq!(pair.nodes[1].table("t").and_then(|copy| copy.rows()).expect("read"), table.rows().expect("read"));
+    assert_eq!(
+        pair.nodes[1].table("t").and_then(|copy| copy.local().rows()).expect("read"),
+        table.local().rows().expect("read")
+    );
     assert_eq!(pair.committed(1), Some(2));
 }
 
@@ -369,7 +375,7 @@ fn a_recreated_topic_is_a_conflict_that_both_nodes_show_and_a_reset_ends() {
     pair.logs[0] = topic(&pair.nodes[0], 1);
     // No record is left to compare.
     append(&pair.logs[0][0], "new", 5);
-    pair.logs[0][0].trim(4).expect("trimmed");
+    pair.logs[0][0].local().trim(4).expect("trimmed");
     assign(1, 0, &pair.logs[0], &pair.logs[1][..1]);
     pair.logs[1][1].become_leader(2, &[]).expect("promoted");
     pair.await_conflict(0);
@@ -431,7 +437,7 @@ fn a_late_copy_has_the_append_times_of_its_leader() {
     let between = SystemTime::now();
     std::thread::sleep(SHORT);
     pair.fill(0, 10);
-    assert_eq!(pair.logs[1][0].offset_at(between).expect("found"), 10);
+    assert_eq!(pair.logs[1][0].local().offset_at(between).expect("found"), 10);
 }
 
 #[test]
@@ -445,7 +451,7 @@ fn a_replica_with_a_full_disk_frees_what_its_leader_has_trimmed() {
     while exchange(&pair.nodes, 0, 1).is_empty() {
         append(leader, &"v".repeat(400_000), 1);
     }
-    leader.trim(leader.offsets().end - 1).expect("trimmed");
+    leader.local().trim(leader.offsets().end - 1).expect("trimmed");
     pair.converge(0);
     assert_eq!(pair.logs[1][0].offsets(), leader.offsets());
 }
@@ -506,7 +512,59 @@ fn a_commit_stays_when_a_truncation_removes_several_later_epochs() {
     log.engine().truncate_to(Offset(4)).wait().expect("truncated");
     log.become_leader(6, &[]).expect("promoted");
     append(&log, "other", 9);
-    let committed = |group| node.committed(group, &log).expect("known");
+    let committed = |group| node.committed(group, &log.local()).expect("known");
     assert_eq!(["early", "middle"].map(committed), [Some(2), Some(4)]);
     assert!(committed("late") <= Some(4));
+}
+
+#[test]
+fn every_append_and_read_of_a_leader_waits_for_its_replica() {
+    let pair = Pair::new(1);
+    let log = &pair.logs[0][0];
+    let node = &pair.nodes[0];
+    let (called, calls) = std::sync::mpsc::channel();
+    log.submit_batch(batch(log, "v")).expect("queued").on_ready(move |result| _ = called.send(result.is_ok()));
+    let mut submitted = log.submit_batch(batch(log, "v")).expect("queued");
+    let mut consumer = log.consumer("g").expect("opened");
+    let mut waiting: Vec<Pin<Box<dyn Future<Output = strandline_embed::Result<()>>>>> = vec![
+        Box::pin(async { log.append_async("v").await.map(drop) }),
+        Box::pin(async { log.append_batch_async(batch(log, "v")).await.map(drop) }),
+        Box::pin(async { log.append_with_async(batch(log, "v"), Level::Durable).await.map(drop) }),
+        Box::pin(async { node.append_many_async([(log, batch(log, "v"))]).await.remove(0).map(drop) }),
+        Box::pin(async { log.flush_async().await.map(drop) }),
+        Box::pin(async { log.trim_async(0).await.map(drop) }),
+        Box::pin(async { log.read_async(0, 100, 1 << 20).await.map(drop) }),
+        Box::pin(async { log.records_async(0).next().await.transpose().map(drop) }),
+        Box::pin(async { node.committed_async("g", log).await.map(drop) }),
+        Box::pin(async { consumer.try_recv_async().await.map(drop) }),
+    ];
+    for _ in 0..3 {
+        for (index, call) in waiting.iter_mut().enumerate() {
+            assert!(poll(Pin::new(call)).is_none(), "call {index} has not waited");
+        }
+        until(|| log.engine().latest().0 == 6);
+    }
+    assert!(submitted.try_take().is_none() && calls.try_recv().is_err());
+    for call in waiting {
+        replicating(&pair.nodes, 0, call);
+    }
+    assert!(submitted.wait().is_ok() && calls.recv_timeout(LONG) == Ok(true));
+    assert_eq!(pair.logs[1][0].engine().latest().0, 6);
+}
+
+#[test]
+fn a_reset_by_the_cli_succeeds_only_once_the_replica_has_it() {
+    let pair = &Pair::new(1);
+    let log = &pair.logs[0][0];
+    pair.fill(0, 3);
+    replicating(&pair.nodes, 0, pair.nodes[0].commit_async("g", log, 3));
+    std::thread::scope(|scope| {
+        let arguments = ["group", "reset", "g", "--topic", "t", "--to", "earliest", "--yes"];
+        let reset = scope.spawn(move || pair.hosts[0].succeed("a", &arguments));
+        until(|| pair.committed(0) == Some(0));
+        std::thread::sleep(SHORT);
+        assert!(!reset.is_finished(), "it has not waited");
+        until(|| exchange(&pair.nodes, 0, 1).is_empty() && reset.is_finished());
+    });
+    assert_eq!(pair.committed(1), Some(0));
 }

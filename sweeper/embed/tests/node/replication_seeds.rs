@@ -29,7 +29,7 @@ fn seeded(change: impl Fn(&Pair, &Table)) -> Pair {
 
 fn compact_to(pair: &Pair, records: usize) {
     let log = &pair.logs[0][0];
-    until(|| compact(&pair.nodes[0], log).is_ok() && log.records(0).count() == records);
+    until(|| compact(&pair.nodes[0], log).is_ok() && log.local().records(0).count() == records);
 }
 
 #[test]
@@ -59,9 +59,10 @@ fn a_row_that_was_deleted_before_the_first_role_does_not_return() {
             assign(5, 0, &pair.logs[0], &[]);
             pair.converge(0);
             pair.logs[1][0].become_leader(6, &[]).expect("promoted");
-            let rows = pair.nodes.each_ref().map(|node| node.table("t").and_then(|table| table.rows()).expect("read"));
+            let rows =
+                pair.nodes.each_ref().map(|node| node.table("t").and_then(|table| table.local().rows()).expect("read"));
             assert_eq!(rows[1], rows[0]);
-            assert_eq!(pair.nodes[1].committed("deleted", &pair.logs[1][0]).expect("known"), None);
+            assert_eq!(pair.nodes[1].committed("deleted", &pair.logs[1][0].local()).expect("known"), None);
         }
     }
 }

@@ -114,7 +114,8 @@ pub(crate) fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Pol
 }
 
 pub(crate) fn values(log: &Log) -> Vec<String> {
-    log.records(0)
+    log.local()
+        .records(0)
         .map(|entry| String::from_utf8_lossy(entry.expect("read").value().expect("a value")).into_owned())
         .collect()
 }

@@ -148,6 +148,7 @@ impl Node {
     pub async fn write(&self, mut changes: AtomicChanges) -> Result<Written> {
         let appends = changes.appends.len();
         changes.logs().try_for_each(check_undeleted)?;
+        self.check_placement(changes.logs())?;
         let effects = Vec::from_iter(
             changes.commits.iter().map(|(group, log, offset)| self.queue_effect(group, log, Some(*offset))),
         );

@@ -13,6 +13,7 @@ use crate::node::topic::{NewPolicy, NewTopic, own_policy};
 use crate::topic_text::show;
 use antidote::Mutex;
 use std::collections::BTreeMap;
+use strandline::policy::DefaultRetention;
 use strandline::{Fields, Policy, PolicyError, Topic, TopicPolicy};
 
 /// Each copies one of the fields that decide what is deleted.
@@ -41,14 +42,53 @@ impl Declarations {
 }
 
 /// What follows from a declaration.
-#[derive(Default)]
-struct Outcome {
+#[derive(Debug, Default)]
+pub struct Redeclared {
     /// The topic's new policy, if it changes.
-    policy: Option<Policy>,
+    pub policy: Option<Policy>,
     /// The declared limits that count as applied from now on, if they change.
-    applied: Option<Policy>,
+    pub applied: Option<Policy>,
     /// A field that would keep less.
-    tighter: Option<&'static str>,
+    pub tighter: Option<&'static str>,
+}
+
+/// Compares the limits that are `declared` for a topic with those that are `known` from its last declaration. An omitted
+/// limit counts as a change only in the `is_first` call of a run. Later calls may just open the topic.
+#[must_use]
+pub fn redeclare(
+    stored: &TopicPolicy,
+    known: &Policy,
+    declared: &Policy,
+    is_first: bool,
+    defaults: DefaultRetention,
+) -> Redeclared {
+    let mut current = stored.clone();
+    let mut applied = known.clone();
+    let mut tighter = None;
+    for copy in LIMITS {
+        let with_declared = |base: &Policy| {
+            let mut policy = base.clone();
+            copy(&mut policy, declared);
+            policy
+        };
+        let is_omitted = with_declared(&Policy::default()) == Policy::default();
+        if with_declared(known) == *known || (is_omitted && !is_first) {
+            continue;
+        }
+        let next = TopicPolicy { fields: with_declared(&current.fields), ..current.clone() };
+        match endangering_field(&current, &next, &Policy::default(), defaults) {
+            Some(field) => tighter = tighter.or(Some(field)),
+            None => {
+                current = next;
+                applied = with_declared(&applied);
+            }
+        }
+    }
+    Redeclared {
+        policy: (current != *stored).then_some(current.fields),
+        applied: (applied != *known).then_some(applied),
+        tighter,
+    }
 }
 
 impl Node {
@@ -113,45 +153,17 @@ impl Node {
         }
     }
 
-    /// An omitted limit counts as a change only in the `is_first` call of a run. Later calls may just open the topic.
-    fn compare_declaration(&self, topic: &Topic, declared: &Policy, is_first: bool) -> Outcome {
+    fn compare_declaration(&self, topic: &Topic, declared: &Policy, is_first: bool) -> Redeclared {
         let policies = self.stored_policies();
         let known = markers::declared(&policies, topic);
         let stored = policies.get(topic);
         let is_shared = stored.policy.as_ref().is_some_and(|name| name.as_str() != own_policy(topic));
         // Someone has chosen a shared policy, and nothing shows that the application has changed its mind since.
         if stored.undefined || (known.is_none() && is_shared) {
-            return Outcome::default();
+            return Redeclared::default();
         }
-        let known = known.unwrap_or_default();
         let defaults = self.store().policies().default_retention();
-        let mut current = stored.clone();
-        let mut applied = known.clone();
-        let mut tighter = None;
-        for copy in LIMITS {
-            let with_declared = |base: &Policy| {
-                let mut policy = base.clone();
-                copy(&mut policy, declared);
-                policy
-            };
-            let is_omitted = with_declared(&Policy::default()) == Policy::default();
-            if with_declared(&known) == known || (is_omitted && !is_first) {
-                continue;
-            }
-            let next = TopicPolicy { fields: with_declared(&current.fields), ..current.clone() };
-            match endangering_field(&current, &next, &Policy::default(), defaults) {
-                Some(field) => tighter = tighter.or(Some(field)),
-                None => {
-                    current = next;
-                    applied = with_declared(&applied);
-                }
-            }
-        }
-        Outcome {
-            policy: (current != stored).then_some(current.fields),
-            applied: (applied != known).then_some(applied),
-            tighter,
-        }
+        redeclare(&stored, &known.unwrap_or_default(), declared, is_first, defaults)
     }
 
     /// Does not block.
@@ -161,7 +173,7 @@ impl Node {
             unapplied.extend(declared.clone().map(|declared| (topic.clone(), declared)));
         }
         let topics = unapplied.iter().filter_map(|(topic, declared)| {
-            let Outcome { policy, tighter, .. } = self.compare_declaration(topic, declared, true);
+            let Redeclared { policy, tighter, .. } = self.compare_declaration(topic, declared, true);
             let cause = tighter.or(policy.map(|_| "it could not be stored"))?;
             Some(format!("{} ({cause})", show(topic)))
         });
@@ -173,7 +185,7 @@ impl Node {
     }
 }
 
-fn store_outcome(session: &mut Session<'_>, new: NewTopic<'_>, outcome: &Outcome) -> Result<()> {
+fn store_outcome(session: &mut Session<'_>, new: NewTopic<'_>, outcome: &Redeclared) -> Result<()> {
     if let Some(policy) = &outcome.policy {
         session.bind_own(new.topic, policy.into(), new.actor)?;
     }

@@ -74,6 +74,7 @@ impl QueuedCreation {
             policy: &self.policy,
             groups: &self.groups,
             declared: self.declared.as_ref(),
+            mark: None,
             actor: &self.actor,
         }
     }

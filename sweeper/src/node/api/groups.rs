@@ -16,6 +16,11 @@ use strandline::{Log, Topic};
 impl Node {
     /// Durably makes groups members of a topic. That needs no role, no replica and no particular drive.
     pub fn declare_groups(&self, topic: &Topic, groups: &[String]) -> Result<()> {
+        groups.iter().try_for_each(|group| self.check_cluster_group(group, topic))?;
+        self.add_declared_groups(topic, groups)
+    }
+
+    pub(super) fn add_declared_groups(&self, topic: &Topic, groups: &[String]) -> Result<()> {
         self.check_groups(groups)?;
         let logs = self.controller.logs_of(topic)?;
         let log = logs.first().ok_or_else(|| no_such_topic(topic))?;
@@ -50,6 +55,7 @@ impl Node {
         self.check_groups(&groups)?;
         let mut result = Ok(());
         for (topic, log) in BTreeMap::from_iter(logs.iter().map(|log| (&log.id().topic, log))) {
+            self.check_cluster_group(group, topic)?;
             if self.stored_policies().is_queue(topic) {
                 let joining = Joining { log: log.clone(), groups: groups.clone(), is_declared: true };
                 let added = self.controller.add_members(joining).await;
@@ -135,13 +141,11 @@ impl Node {
     }
 
     /// Durably removes a group from its topics, and deletes its offsets except in the partitions that another node
-    /// leads. It fails if another node leads all of them.
+    /// leads. It fails if another node leads all of them. Leaders wait for their replicas.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
-        self.delete_replicated_group(group).await.map(drop)
-    }
-
-    /// Like [`Node::delete_group`], and returns what the replicas have to confirm.
-    pub async fn delete_replicated_group(&self, group: &str) -> Result<Confirmation> {
+        for topic in members::topics_of(&self.stored_policies(), group) {
+            self.check_removable(group, &topic)?;
+        }
         let drives = self.controller.drives();
         if let Some(drive) = drives.iter().find(|drive| !drive.store.is_available()) {
             return Err(drive.offline());
@@ -149,16 +153,16 @@ impl Node {
         if drives.iter().any(|drive| !drive.has_offsets() || drive.store.has_replicas()) {
             self.unblock(move || drives.iter().try_for_each(|drive| drive.call(Drive::require_offsets))).await?;
         }
-        Ok(self.remove_group(group, None).await?.1)
+        self.remove_group(group, None).await.map(drop)
     }
 
     /// Durably removes a group and its offsets from one topic. Returns the number of partitions that had it.
     pub async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<usize> {
-        Ok(self.delete_replicated_offsets(group, topic).await?.0)
+        self.check_removable(group, topic)?;
+        self.remove_from_topic(group, topic).await
     }
 
-    /// Like [`Node::delete_offsets`], and also returns what the replicas have to confirm.
-    pub async fn delete_replicated_offsets(&self, group: &str, topic: &Topic) -> Result<(usize, Confirmation)> {
+    pub(super) async fn remove_from_topic(&self, group: &str, topic: &Topic) -> Result<usize> {
         let node = self.clone();
         let name = topic.clone();
         let load = move || {
@@ -172,7 +176,7 @@ impl Node {
     }
 
     /// Removes a group from one topic or all, and returns the number of partitions that had it.
-    async fn remove_group(&self, group: &str, only: Option<&Topic>) -> Result<(usize, Confirmation)> {
+    async fn remove_group(&self, group: &str, only: Option<&Topic>) -> Result<usize> {
         self.replication().after_all_commits(group).wait().await?;
         for drive in self.controller.drives().iter().filter(|drive| drive.store.is_available()) {
             drive.await_commits().await?;
@@ -226,7 +230,8 @@ impl Node {
         }
         // Otherwise the group may have committed on a later leader of any partition.
         let confirmation = if has_led { confirmation.of_commits() } else { self.replication().confirm_all_terms() };
-        Ok((affected.len().max(leaving.len()), confirmation))
+        confirmation.wait().await?;
+        Ok(affected.len().max(leaving.len()))
     }
 
     async fn commit_in_chunks(&self, group: &str, changes: &[Change]) -> Result<()> {
@@ -234,7 +239,7 @@ impl Node {
         let mut count = 256;
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(count.min(rest.len()));
-            match self.commit(group, chunk).await {
+            match self.store_commit(group, chunk).await {
                 Err(NodeError::Record(_)) if chunk.len() > 1 => count = chunk.len() / 2,
                 result => rest = result.map(|()| later)?,
             }

@@ -33,6 +33,17 @@ impl Node {
         [drives, self.cluster_problems(), replication, roles, self.certificate_problems(), thread_problems()].concat()
     }
 
+    /// The first of the node's own [failures](Node::failures) that is critical. Does not block, and its cost does not depend
+    /// on the number of logs.
+    #[must_use]
+    pub fn critical_failure(&self) -> Option<Problem> {
+        self.controller
+            .problems(Drive::failures)
+            .into_iter()
+            .chain(self.certificate_problems())
+            .find(Problem::is_critical)
+    }
+
     fn role_problems(&self) -> Vec<Problem> {
         let mut all = Problems::default();
         all.add("roles_missing", self.common.unassigned.lock().iter().map(|names| {

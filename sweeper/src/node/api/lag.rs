@@ -34,6 +34,11 @@ struct Loss {
     seen: Instant,
 }
 
+/// A copy that was dropped or is being copied again says nothing about a group's lag.
+fn is_whole(log: &Log) -> bool {
+    log.provenance().recopy_end.is_none()
+}
+
 fn has(sorted: &[GroupOffset], group: &String, log: &Log) -> bool {
     sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
 }
@@ -93,7 +98,7 @@ impl Node {
         for (group, topics) in groups {
             let entries = topics.iter().filter_map(|topic| catalog.get(topic));
             for log in entries.flat_map(|entry| entry.partitions.values()) {
-                if log.is_available() && !has(offsets, &group, log) {
+                if log.is_available() && is_whole(log) && !has(offsets, &group, log) {
                     all.push(GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 });
                 }
             }
@@ -185,7 +190,7 @@ impl Node {
                 let known = known.filter(|known| known.log.is_same(log)).map_or(0, |known| known.offset);
                 GroupOffset { group: group.clone(), log: log.clone(), offset: known.max(log.earliest().0) }
             };
-            all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
+            all.extend(logs.filter(|log| is_whole(log) && !has(offsets, group, log)).map(start));
         }
         let before = std::mem::replace(&mut self.common.expired.lock().uncommitted, all.clone());
         for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
@@ -209,12 +214,22 @@ impl Node {
         offline.map_or(Ok(()), Err)
     }
 
+    /// A partition whose lag only its leader knows, since this node has no copy that keeps up.
+    pub fn find_outdated_copy(&self) -> crate::node::error::Result<Option<Log>> {
+        if !self.replication().is_used() {
+            return Ok(None);
+        }
+        let catalog = self.catalog()?;
+        let mut logs = catalog.topics().flat_map(|(_, entry)| entry.partitions.values());
+        Ok(logs.find(|log| !self.replication().keeps_up(log)).cloned())
+    }
+
     /// Sends the lag of every group to the current recorder.
     pub fn publish_lag(&self) {
         let mut offsets = self.group_offsets();
         offsets.extend(self.uncommitted(&offsets));
         // An unknown lag must not show as 0.
-        offsets.retain(|of| of.log.is_available());
+        offsets.retain(|of| of.log.is_available() && is_whole(&of.log));
         let row = |of: &GroupOffset| {
             (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().partition.get(), of.lag())
         };

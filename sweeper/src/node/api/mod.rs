@@ -2,6 +2,7 @@
 
 mod atomic;
 mod cluster;
+mod cluster_topics;
 mod declarations;
 mod drives;
 mod grouped;
@@ -20,11 +21,13 @@ mod table;
 mod topics;
 
 pub use atomic::{AtomicChanges, Receipt};
-pub use cluster::ClusterState;
+pub use cluster::{ClusterState, CopyFault, Faults};
+pub use cluster_topics::ClusterTopic;
+pub use declarations::{Redeclared, redeclare};
 pub use drives::{DriveInfo, DriveStatus};
 pub use grouped::{QueuedCreation, QueuedDeletion};
 pub use names::NameGuard;
-pub use offsets::GroupOffset;
+pub use offsets::{GroupOffset, check_group_name};
 pub use policy_gate::Consent;
 pub use preview::{DefinitionPreview, PolicyPreview, TopicPreview};
 pub use table::Table;
@@ -67,6 +70,8 @@ struct Common {
     names: names::Names,
     certificate_expiry_ms: Mutex<Option<u64>>,
     cluster: Mutex<Option<ClusterState>>,
+    /// The node that leads each placement group of the cluster.
+    leaders: Mutex<BTreeMap<String, u64>>,
     /// The partitions that have long been waiting for their roles, as the monitor has last listed them.
     unassigned: Mutex<Option<String>>,
     queues: grouped::Queues,

@@ -38,7 +38,8 @@ impl GroupOffset {
     }
 }
 
-fn check_group_name(group: &str) -> Result<()> {
+/// Refuses a name that no group can have.
+pub fn check_group_name(group: &str) -> Result<()> {
     if group.len() > GROUP_BYTES_MAX {
         return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
     }
@@ -101,7 +102,9 @@ impl Node {
         self.try_each(Drive::protect_internal_topics)
     }
 
-    pub(super) fn groups_max(&self) -> usize {
+    /// The most groups that it takes. Does not block.
+    #[must_use]
+    pub fn groups_max(&self) -> usize {
         self.common.limits.lock().groups.unwrap_or(GROUPS_MAX)
     }
 
@@ -114,7 +117,19 @@ impl Node {
 
     /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
     /// the positions on each. Those on an offline or full drive succeed if they are unchanged.
+    ///
+    /// Leaders wait for their replicas.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        let mut confirmation = self.replication().confirmation();
+        for (log, _) in changes {
+            confirmation.add(log)?;
+        }
+        self.store_commit(group, changes).await?;
+        confirmation.of_commits().wait().await
+    }
+
+    /// Like [`Node::commit`], without waiting for replicas.
+    pub async fn store_commit(&self, group: &str, changes: &[Change]) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
         let mut turns = Vec::new();
         let mut effects = Vec::new();
@@ -171,6 +186,9 @@ impl Node {
             check_undeleted(log)?;
             let drive = self.controller.drive_of(log.id())?;
             check_leader(log)?;
+            if committed.is_some() && log.stored_role().is_some() {
+                self.check_cluster_group(group, &log.id().topic)?;
+            }
             if committed.is_some()
                 && log.earliest().0 > 0
                 && let Some(unread) = self.first_unread(group, log)

@@ -129,6 +129,7 @@ impl Node {
         if session.partitions(topic)?.is_empty() {
             return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
         }
+        self.check_own_topic(topic, "set_policy")?;
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
         if consent == Consent::NamedFields {
@@ -169,28 +170,33 @@ impl Node {
             _ => {}
         }
         let mut session = self.controller.session();
+        let affected = match &change {
+            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => vec![topic.clone()],
+            PolicyChange::Define { name, .. } | PolicyChange::Delete { name, .. } => {
+                PolicyName::new(name).map(|name| self.controller.bound_to(&name)).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        affected.iter().try_for_each(|topic| self.check_own_topic(topic, "set_policy"))?;
         precondition(&self.stored_policies())?;
         if consent == Consent::NamedFields {
             self.check_policy_change(&change)?;
         }
         let changed = session.change_policy(change.clone(), actor)?;
         drop(session);
-        let topics = match change {
-            PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => vec![topic],
-            PolicyChange::Define { name, .. } => {
-                self.controller.bound_to(&PolicyName::new(&name).map_err(PolicyError::from)?)
-            }
+        match change {
+            PolicyChange::Bind { .. } | PolicyChange::Unbind { .. } | PolicyChange::Define { .. } => {}
             PolicyChange::Delete { .. } => return Ok(changed),
             _ => {
                 self.adopt_all_groups();
                 return Ok(changed);
             }
-        };
-        if let Some(topic) = topics.first() {
-            let named = Fields::from(self.stored_policies().get(topic).fields);
-            self.trust_fields(&topics, &named, consent);
         }
-        self.adopt_groups_of(topics);
+        if let Some(topic) = affected.first() {
+            let named = Fields::from(self.stored_policies().get(topic).fields);
+            self.trust_fields(&affected, &named, consent);
+        }
+        self.adopt_groups_of(affected);
         Ok(changed)
     }
 

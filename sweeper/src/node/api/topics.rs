@@ -94,6 +94,12 @@ impl Node {
 
     /// Like [`Node::find`], but creates a missing partition.
     pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
+        if self.cluster_mark(topic).is_some() {
+            if let Some(log) = self.find(topic, partition).await? {
+                return Ok(log);
+            }
+            self.check_own_topic(topic, "set_partitions")?;
+        }
         self.controller.log(LogId { topic: topic.clone(), partition }).await
     }
 
@@ -133,6 +139,7 @@ impl Node {
     pub fn check_growth(&self, topic: &Topic, partitions: u32) -> Result<Vec<RangeNumber>> {
         let existing = Some(self.controller.partitions(topic)?).filter(|existing| !existing.is_empty());
         let existing = existing.ok_or_else(|| no_such_topic(topic))?;
+        self.check_own_topic(topic, "set_partitions")?;
         self.check_partitions(existing.len(), partitions).map(|()| existing)
     }
 
@@ -220,6 +227,10 @@ impl Node {
             return Err(LogError::TooManyLogs { limit }.into());
         }
         let mut session = self.controller.change(topic)?;
+        if self.cluster_mark(topic).is_some() {
+            // The cluster's policy stays.
+            return self.ensure(&mut session, NewTopic { policy: &NewPolicy::Inherited, ..new });
+        }
         let policy = &self.first_policy(new)?;
         let logs = self.ensure(&mut session, NewTopic { policy, ..new })?;
         self.redeclare(&mut session, new);
@@ -240,6 +251,9 @@ impl Node {
             return Ok(found);
         }
         let existing = session.partitions(topic)?;
+        if !existing.is_empty() {
+            self.check_own_topic(topic, "set_partitions")?;
+        }
         audit_creation(&self.lead().store, existing.is_empty(), topic, partitions, actor, || {
             if existing.is_empty() && self.common.limits.lock().topics.is_some() {
                 self.check_new_topic(topic, partitions, policy)?;
@@ -253,6 +267,7 @@ impl Node {
     /// Makes the checks of [`Node::delete_topic`], and changes nothing.
     pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
         let logs = self.inventory_of(topic)?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        self.check_own_topic(topic, "delete_topic")?;
         // Deleting it is the last resort for an internal topic that cannot be read.
         if !(has_internal_name(topic) && self.all_drives().iter().any(|drive| drive.is_unreadable(topic))) {
             self.check_unprotected(topic)?;
@@ -340,12 +355,16 @@ impl Node {
         Ok(())
     }
 
-    /// Deletes the records before an offset, and returns the log's start. Routine trims have an audit log of their own.
+    /// Deletes the records before an offset, and returns the log's start. A leader waits for its replicas. Routine trims
+    /// have an audit log of their own.
     pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
         let topic = &log.id().topic;
         let trim = || {
             self.check_trim_to(log, before)?;
-            Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?)
+            let mut confirmation = self.replication().confirmation();
+            confirmation.add(log)?;
+            let start = block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?;
+            block_on(confirmation.of_new_commits().wait()).map(|()| start)
         };
         self.lead().store().audited(actor, trim, |_, base| AuditRecord {
             is_routine,

@@ -2,6 +2,7 @@
 
 use super::term::Wanted;
 use super::{Replication, Term, links};
+use crate::defect::Defect;
 use crate::node::error::{Reason, Result};
 use crate::node::topic::check_undeleted;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
-use strandline::{Batch, Log};
+use strandline::{Batch, Log, Offset};
 
 /// What the replicas have to confirm before a call returns. It does not keep the node open.
 #[must_use]
@@ -39,13 +40,19 @@ impl Confirmation {
         self.of(|term| Wanted::records(term.log.latest()))
     }
 
+    /// Asks for the records below `end`.
+    pub fn of_records_below(self, end: Offset) -> Confirmation {
+        self.of(|_| if Defect::AppendAlone.is_injected() { Wanted::default() } else { Wanted::records(end) })
+    }
+
     /// Asks for the commits that they have now.
     pub fn of_commits(self) -> Confirmation {
         self.of(Term::all_commits)
     }
 
-    /// Like [`Confirmation::of_commits`], with an update that is read after this call.
-    pub(in crate::node) fn of_new_commits(self) -> Confirmation {
+    /// Like [`Confirmation::of_commits`], with an update that is read after this call. That also proves that the leaders
+    /// were not replaced before it.
+    pub fn of_new_commits(self) -> Confirmation {
         for (term, _) in &self.waits {
             term.log.note_commit();
         }
@@ -57,7 +64,7 @@ impl Confirmation {
         self.of(Term::everything)
     }
 
-    fn of(mut self, want: fn(&Term) -> Wanted) -> Confirmation {
+    fn of(mut self, want: impl Fn(&Term) -> Wanted) -> Confirmation {
         for (term, wanted) in &mut self.waits {
             *wanted = want(term);
         }
@@ -161,6 +168,20 @@ impl Replication {
         let term = self.term_of(log).ok()??;
         let wanted = term.unreadable()?;
         Some(Confirmation { waits: vec![(term, wanted)], ..self.confirmation() })
+    }
+
+    /// What it takes for a read that begins now to show every acknowledged write. Fails on a replica.
+    ///
+    /// Any in-sync replica may have been elected, so each has to report after this call. It need not take new records for
+    /// that, so a full disk holds up no read.
+    pub fn until_current(self: &Arc<Self>, log: &Log) -> Result<Option<Confirmation>> {
+        let Some(term) = self.term_of(log)? else { return Ok(None) };
+        let mut wanted = term.unreadable().unwrap_or_default();
+        if !Defect::ReadAlone.is_injected() {
+            log.note_commit();
+            wanted.progress.commits = Some(log.commit_count());
+        }
+        Ok(Some(Confirmation { waits: vec![(term, wanted)], ..self.confirmation() }))
     }
 
     /// What it takes until the atomic writes that commit for a group are decided on all in-sync replicas. Fails if one

@@ -18,6 +18,10 @@ use strandline::{EncodedUpdates, Log, LogId, outlined};
 
 /// A partition that has failed joins the session again after this long.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A leader can get its role a little after its replicas, and writes wait until they have met. So it is tried more often
+/// at first.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
+const HANDOVER_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// A lane whose fetch takes this long is taken to be abandoned, with the updates on their way.
 const LANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many partitions are updated concurrently.
@@ -61,11 +65,19 @@ pub(super) struct Fetcher {
     new: Partitions,
     failed: Partitions,
     retry_at: Option<Instant>,
+    /// When a partition last began to follow the leader.
+    followed_at: Option<Instant>,
     /// When the leader last responded, or else was first followed.
     pub heard_at: Option<Instant>,
 }
 
 impl Fetcher {
+    /// Adds a partition that has got its role. Its leader may not have its own yet.
+    pub(crate) fn follow(&mut self, partition: Arc<Partition>) {
+        self.followed_at = Some(clock::now());
+        self.add(partition);
+    }
+
     pub(crate) fn add(&mut self, partition: Arc<Partition>) {
         if self.new.is_empty() && self.failed.is_empty() && self.session.slots.is_empty() {
             self.heard_at = Some(clock::now());
@@ -87,7 +99,9 @@ impl Fetcher {
     fn retry_later(&mut self, partition: Arc<Partition>) {
         self.remove(&partition);
         self.failed.insert(partition.log.handle_id(), partition);
-        self.retry_at.get_or_insert_with(|| clock::now() + RETRY_DELAY);
+        let is_handover = self.followed_at.is_some_and(|at| clock::since(at) < HANDOVER_TIME);
+        let retry_at = clock::now() + if is_handover { HANDOVER_RETRY_DELAY } else { RETRY_DELAY };
+        self.retry_at = Some(self.retry_at.map_or(retry_at, |earlier| earlier.min(retry_at)));
     }
 
     fn is_current(&self, fetch: &Fetch) -> bool {

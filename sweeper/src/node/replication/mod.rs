@@ -48,7 +48,7 @@ use antidote::Mutex;
 use futures_util::future::BoxFuture;
 use partition::Partition;
 use std::collections::HashMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline::{Log, LogId, OperationError, Policies, ReplicationError};
@@ -104,6 +104,8 @@ pub struct Replication {
     fetchers: Mutex<HashMap<u64, fetcher::Fetcher>>,
     /// The ordinary commits in flight on leaders, counted by log handle and group.
     committing: Mutex<HashMap<(usize, String), usize>>,
+    /// How often partitions have begun terms.
+    promotions: AtomicU64,
     resolver: resolver::Resolver,
     timers: timers::Timers,
 }
@@ -137,6 +139,11 @@ impl Replication {
 
     fn copies_min(&self) -> usize {
         self.copies_min.lock().unwrap_or(1)
+    }
+
+    /// Whether any partition was given a role since the node opened.
+    pub(super) fn is_used(&self) -> bool {
+        !self.partitions.lock().is_empty()
     }
 
     fn open_partitions(&self) -> Vec<Arc<Partition>> {

@@ -77,6 +77,9 @@ impl Replication {
             for_each(&new, &|candidate| boxed_send(self.unlink(&candidate.partition.log, &incomplete))).await?;
         }
         for_each(&new, &|candidate| boxed_send(self.begin_term(candidate))).await?;
+        if !new.is_empty() {
+            self.note_promotion();
+        }
         for_each(&leading, &|candidate| boxed_send(self.change_in_sync(candidate))).await?;
         for mut is_unfinished in locks {
             *is_unfinished = false;
@@ -230,7 +233,7 @@ impl Replication {
         self.drive_of(log.id())?.await_commits().await?;
         *changing = false;
         partition.state().following = Some(Following { leader, epoch, ..Following::default() });
-        self.fetchers.lock().entry(leader).or_default().add(partition.clone());
+        self.fetchers.lock().entry(leader).or_default().follow(partition.clone());
         Ok(())
     }
 
@@ -242,6 +245,15 @@ impl Replication {
             self.request_replica(&partition, epoch)?;
         }
         Ok(())
+    }
+
+    /// Ends a leader's term, so that its calls fail at once instead of waiting for replicas that follow another node. Does
+    /// not block.
+    pub fn stop_leading(&self, log: &Log) {
+        let partition = self.partition(log);
+        if partition.state().term.is_some() {
+            self.resign(&partition);
+        }
     }
 
     fn request_replica(&self, partition: &Arc<Partition>, epoch: u64) -> Result<StoredRole> {

@@ -8,6 +8,7 @@ use crate::node::error::Result;
 use antidote::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,11 @@ impl Replication {
                 // replica does.
                 yield_now().await;
                 let max_wait = max_wait.min(session.lock().wait_max());
-                let filled = poll_fn(|context| session.lock().poll_fill(self, &mut response, context));
+                let promotions = self.promotions.load(SeqCst);
+                let filled = poll_fn(|context| {
+                    let filled = session.lock().poll_fill(self, &mut response, context);
+                    if self.promotions.load(SeqCst) == promotions { filled } else { Poll::Ready(()) }
+                });
                 self.timers.within(max_wait, filled).await;
             }
         }
@@ -62,6 +67,15 @@ impl Replication {
             replaced.session.lock().end();
         }
         Some(session)
+    }
+
+    /// Ends the requests that wait, since a replica names its new partitions only in its next one.
+    pub(super) fn note_promotion(&self) {
+        self.promotions.fetch_add(1, SeqCst);
+        let sessions = Vec::from_iter(self.sessions.lock().values().map(|latest| latest.session.clone()));
+        for session in sessions {
+            session.lock().wake();
+        }
     }
 
     /// Whether a replica has fetched lately, or is doing so.

@@ -186,6 +186,11 @@ impl Session {
     /// Completes the requests that still wait, since another session has replaced this one.
     pub(crate) fn end(&mut self) {
         self.has_ended = true;
+        self.wake();
+    }
+
+    /// Polls the requests that wait.
+    pub(crate) fn wake(&self) {
         self.changes.note(None);
     }
 

@@ -1,7 +1,7 @@
 //! What an operator sees of replication.
 
 use super::Replication;
-use super::partition::Partition;
+use super::partition::{Following, Partition};
 use crate::node::clock;
 use crate::node::problem::{Problem, Problems, listed, name};
 use crate::topic_text::show;
@@ -12,6 +12,8 @@ use strandline::{Log, outlined};
 
 /// A lag or a failure that lasts this long is a problem.
 const STALL_TIME: Duration = Duration::from_secs(10);
+/// A fetch waits for less than a second, so a leader that is silent for this long is out of reach.
+const SILENCE: Duration = Duration::from_secs(2);
 
 /// What a node does for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +95,24 @@ impl Replication {
     pub fn leader_of(&self, log: &Log) -> Option<u64> {
         let partition = self.partitions.lock().get(log.id()).cloned()?;
         partition.state().following.as_ref().map(|following| following.leader)
+    }
+
+    /// Whether a log's end and commits are at most a fetch behind its leader's. Does not block.
+    pub(in crate::node) fn keeps_up(&self, log: &Log) -> bool {
+        if log.check_leader().is_ok() {
+            return true;
+        }
+        let Some(leader) = self.leader_of(log).filter(|_| log.provenance().recopy_end.is_none()) else { return false };
+        let is_copying = |following: &Following| following.incarnation.is_some() && following.failure.is_none();
+        let is_copying = self.partition(log).state().following.as_ref().is_some_and(is_copying);
+        let heard_at = self.fetchers.lock().get(&leader).and_then(|fetcher| fetcher.heard_at);
+        is_copying && heard_at.is_some_and(|at| clock::since(at) < SILENCE)
+    }
+
+    /// The state of one partition. `None` for a log without a role. Does not block.
+    #[must_use]
+    pub fn status_of(&self, log: &Log) -> Option<ReplicationStatus> {
+        self.status(log, clock::now())
     }
 
     /// `None` for a log without a role. Does not block.
