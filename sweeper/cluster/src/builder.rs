@@ -13,6 +13,7 @@ use crate::net::tls::Tls;
 use crate::server::Server;
 use crate::service::{Handler, Service, handler};
 use anyhow::{Context, Result, ensure};
+use rustls::pki_types::ServerName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub struct Builder {
     endpoint: Option<String>,
     lag_max: Duration,
     handler: Option<Handler>,
+    operators: Vec<String>,
+    connections_max: usize,
 }
 
 impl Cluster {
@@ -47,6 +50,8 @@ impl Cluster {
             endpoint: None,
             lag_max: Duration::from_secs(3),
             handler: None,
+            operators: vec!["client".to_owned()],
+            connections_max: 1_000,
         }
     }
 }
@@ -65,7 +70,9 @@ pub fn check_members(name: &str, members: &[Address]) -> Result<(), Error> {
         return Err(invalid(format!("a cluster has at most {MEMBERS_MAX} members")));
     }
     if !names.contains(name) {
-        return Err(invalid(format!("the name {name} is not one of the members")));
+        return Err(invalid(format!(
+            "the name {name} is not one of the members: add it to the list, or load the certificate of a member"
+        )));
     }
     Ok(())
 }
@@ -90,6 +97,20 @@ impl Builder {
         self
     }
 
+    /// Sets the names whose certificates may change the cluster through a [`Client`](crate::Client), as by removing a member
+    /// or accepting a loss. The default is `client`. Give every member the same names.
+    pub fn operators<'a>(mut self, names: impl IntoIterator<Item = &'a str>) -> Builder {
+        self.operators = names.into_iter().map(str::to_owned).collect();
+        self
+    }
+
+    /// Sets how many connections of clients it serves at once. A further client gets `Unavailable`. The default is 1,000.
+    /// Members and operators have connections of their own.
+    pub fn connections_max(mut self, connections: usize) -> Builder {
+        self.connections_max = connections;
+        self
+    }
+
     /// Serves the application's clients on the cluster's port.
     pub fn service(mut self, service: impl Service) -> Builder {
         self.handler = Some(handler(service));
@@ -97,7 +118,7 @@ impl Builder {
     }
 
     /// Starts the member on the current tokio runtime, where it runs until [`Cluster::stop`]. It joins in the
-    /// background: see [`Cluster::ready`].
+    /// background: see [`Cluster::ready`]. It also serves the store's [admin socket](strandline_embed::Builder::admin_socket).
     ///
     /// # Errors
     ///
@@ -107,18 +128,31 @@ impl Builder {
     }
 
     async fn launch(self) -> Result<Cluster> {
-        let Builder { store, members, tls, directory, endpoint, lag_max, handler } = self;
+        let Builder { store, members, tls, directory, endpoint, lag_max, handler, operators, connections_max } = self;
         let name = tls.name().to_owned();
         check_members(&name, &members)?;
+        tls.check_member()?;
+        for operator in &operators {
+            ServerName::try_from(operator.as_str())
+                .with_context(|| format!("the operator {operator:?} is no name of a certificate"))?;
+        }
         ensure!(lag_max >= LAG_MIN, "the maximum lag is at least {LAG_MIN:?}");
         let node = store.node()?;
         let data = std::path::absolute(&node.store().config().root)?;
         let directory = directory.unwrap_or_else(|| data.with_added_extension("raft"));
-        ensure!(!std::path::absolute(&directory)?.starts_with(&data), "the Raft directory must be outside the store's");
+        ensure!(
+            !std::path::absolute(&directory)?.starts_with(&data),
+            "the Raft directory must be outside the store's: choose another with `directory`"
+        );
         let listed = BTreeMap::from_iter(members.into_iter().map(|address| (address.name, address.endpoint)));
         let endpoint = endpoint.as_ref().unwrap_or(&listed[&name]);
-        let listener = TcpListener::bind(endpoint).await.with_context(|| format!("cannot listen on {endpoint}"))?;
+        let listener = TcpListener::bind(endpoint).await.with_context(|| format!("cannot listen on {endpoint}: stop the process that has this port, or correct the address in the list of members or in `listen`"))?;
 
+        // A member is always running, so the `strandline` command can reach its store in no other way.
+        let own = store.clone();
+        if let Err(error) = unblock(move || own.serve_admin_socket()).await {
+            tracing::warn!("the `strandline` command cannot reach this member's store while it runs: {error}");
+        }
         node.replication().set_copies_min(COPIES_MIN.min(listed.len()));
         node.replication().set_policies_agreed();
         let names = Vec::from_iter(listed.keys().cloned());
@@ -134,7 +168,10 @@ impl Builder {
         }
         peers.adopt(&metadata.roster);
         let host = Arc::new(Host::new(store, peers, saved, lag_max.as_millis().try_into().unwrap_or(u64::MAX)));
-        tokio::spawn(supervise(Server { host: host.clone(), handler }, listener));
+        tokio::spawn(supervise(
+            Server { host: host.clone(), handler, operators: operators.into(), connections_max },
+            listener,
+        ));
         Ok(Cluster::new(host))
     }
 }

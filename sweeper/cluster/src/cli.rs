@@ -4,6 +4,7 @@
 
 use crate::address::{Address, parse_name};
 use crate::client::Client;
+use crate::metadata::Limits;
 use crate::rules::status::{ClusterStatus, Health};
 use anyhow::{Result, bail};
 use std::io::Write;
@@ -38,6 +39,9 @@ pub enum Operation {
         /// The number of members that should have a copy.
         copies: usize,
     },
+    /// Change a topic on every member.
+    #[command(subcommand)]
+    Topic(TopicOperation),
     /// Succeed if a member can be stopped or replaced now, without a loss or an outage.
     CanStop {
         /// Its name.
@@ -53,6 +57,59 @@ pub enum Operation {
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// A change to one topic.
+#[derive(Clone, Debug, clap::Subcommand)]
+#[non_exhaustive]
+pub enum TopicOperation {
+    /// Replace its age, size and backlog limits. A limit that is not given no longer applies.
+    SetLimits {
+        /// The topic.
+        topic: String,
+        /// Its limits.
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// Replace a queue's consumer groups.
+    SetGroups {
+        /// The queue.
+        topic: String,
+        /// All its groups from now on.
+        #[arg(required = true)]
+        groups: Vec<String>,
+        /// Remove its other groups, and delete the records that only they have not read.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Raise its number of partitions.
+    SetPartitions {
+        /// The topic.
+        topic: String,
+        /// The new number.
+        partitions: u32,
+    },
+}
+
+impl TopicOperation {
+    async fn run(self, client: &mut Client) -> Result<()> {
+        match self {
+            TopicOperation::SetLimits { topic, limits } => client.set_limits(&topic, limits).await?,
+            TopicOperation::SetPartitions { topic, partitions } => client.set_partitions(&topic, partitions).await?,
+            TopicOperation::SetGroups { topic, groups, yes } => {
+                let mut removed =
+                    client.status().await?.topics.remove(&topic).map(|old| old.groups).unwrap_or_default();
+                removed.retain(|group| !groups.contains(group));
+                if !removed.is_empty() && !yes {
+                    bail!(
+                        "nothing was changed: this would delete the records that only the groups {removed:?} have not read. List them too, or add --yes"
+                    );
+                }
+                client.set_groups(&topic, &Vec::from_iter(groups.iter().map(String::as_str))).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The flag `--wait`.
@@ -148,6 +205,7 @@ impl Operation {
                 )?;
             }
             Operation::SetCopies { placement, copies } => client.set_copies(&placement, copies).await?,
+            Operation::Topic(operation) => operation.run(client).await?,
             Operation::CanStop { member, wait } => {
                 let is_final = |status: &ClusterStatus| {
                     status.check_dispensable(&member).is_ok() || !status.members.contains_key(&member)

@@ -2,7 +2,7 @@
 
 use crate::address::Address;
 use crate::error::{Attempts, is_final};
-use crate::metadata::{Command, Roster, TopicConfig};
+use crate::metadata::{Command, Limits, Roster, TopicChange, TopicConfig};
 use crate::net::connection::{CALL_TIMEOUT, Connection};
 use crate::net::protocol::{AdminRequest, Request};
 use crate::net::tls::Tls;
@@ -20,7 +20,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Operates a cluster, and sends requests to its [`Service`](crate::Service). Any certificate of the cluster's
-/// authority may do both.
+/// authority may send those and read the status. Changes need that of an [operator](crate::Builder::operators).
 ///
 /// It repeats each request until a member accepts it, and learns of new members from those that it was given.
 ///
@@ -122,6 +122,22 @@ impl Client {
     /// Like [`Cluster::create_topic`](crate::Cluster::create_topic).
     pub async fn create_topic(&mut self, name: &str, config: &TopicConfig) -> Result<(), Error> {
         self.decide(Command::create_topic(name, config)).await
+    }
+
+    /// Like [`Cluster::set_limits`](crate::Cluster::set_limits).
+    pub async fn set_limits(&mut self, topic: &str, limits: Limits) -> Result<(), Error> {
+        self.decide(Command::SetLimits(topic.to_owned(), limits)).await
+    }
+
+    /// Like [`Cluster::set_groups`](crate::Cluster::set_groups).
+    pub async fn set_groups(&mut self, topic: &str, groups: &[&str]) -> Result<(), Error> {
+        let groups = groups.iter().copied().map(str::to_owned).collect();
+        self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Groups(groups))).await
+    }
+
+    /// Like [`Cluster::set_partitions`](crate::Cluster::set_partitions).
+    pub async fn set_partitions(&mut self, topic: &str, partitions: u32) -> Result<(), Error> {
+        self.decide(Command::ChangeTopic(topic.to_owned(), TopicChange::Partitions(partitions))).await
     }
 
     /// Like [`Cluster::set_copies`](crate::Cluster::set_copies).

@@ -5,12 +5,14 @@ use crate::error::{Attempts, invalid, is_final, not_found, unavailable};
 use crate::member::Member;
 use crate::member::host::{Host, Order};
 use crate::member::receipts::{self, WriteId};
-use crate::metadata::{Assignments, Command, Limits, Metadata, Topic, TopicChange, TopicConfig, parse_stored_name};
+use crate::metadata::{Assignments, Command, Limits, Metadata, Topic, TopicChange, TopicConfig, declaration};
 use crate::rules::status::ClusterStatus;
+use crate::service::Caller;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline_embed::{Batch, Consumer, Error, ErrorKind, Log, Policy, Strandline, Table};
+use strandline_sweeper::node::ClusterMark;
 use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -25,6 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Cluster {
     host: Arc<Host>,
     patience: Duration,
+    caller: Option<Caller>,
 }
 
 /// Waits for changes to the topics, leaders and members.
@@ -46,12 +49,12 @@ impl Changes {
 /// Running a member.
 impl Cluster {
     pub(crate) fn new(host: Arc<Host>) -> Cluster {
-        Cluster { host, patience: PATIENCE }
+        Cluster { host, patience: PATIENCE, caller: None }
     }
 
     /// The client has its own patience. A change that this member kept retrying could overtake the client's next one.
-    pub(crate) fn for_request(host: Arc<Host>) -> Cluster {
-        Cluster { host, patience: Duration::ZERO }
+    pub(crate) fn for_request(host: Arc<Host>, caller: Caller) -> Cluster {
+        Cluster { host, patience: Duration::ZERO, caller: Some(caller) }
     }
 
     /// This member's name.
@@ -60,7 +63,14 @@ impl Cluster {
         &self.host.peers.name
     }
 
-    /// This member's store, as for [atomic writes](Strandline::write).
+    /// In [`Service::respond`](crate::Service::respond): the client that has sent the request.
+    #[must_use]
+    pub fn caller(&self) -> Option<&Caller> {
+        self.caller.as_ref()
+    }
+
+    /// This member's store, as for [atomic writes](Strandline::write). Its handles of the cluster's topics are the same as
+    /// the cluster's.
     #[must_use]
     pub fn store(&self) -> &Strandline {
         &self.host.store
@@ -98,7 +108,10 @@ impl Cluster {
         outcome.expect("it was awaited").map_err(|cause| Error::new(ErrorKind::Closed, cause))
     }
 
-    /// Stops the member, but leaves its store open. The others take over as after a failure.
+    /// Hands the partitions that it leads over to other members, and stops the member. Its store stays open.
+    ///
+    /// Writes pause only briefly, and those in flight can fail as [`Unconfirmed`](ErrorKind::Unconfirmed). Without a
+    /// majority, it stops after five seconds anyway.
     ///
     /// # Errors
     ///
@@ -169,10 +182,46 @@ impl Cluster {
         .await
     }
 
-    /// Creates a topic or a queue. It also succeeds if the topic exists with the same settings, so every member can
-    /// call it at every start.
+    /// Creates a topic or a queue. Every member can call it at every start.
+    ///
+    /// An existing topic keeps what was changed since. Of the settings that differ from the last call's, further partitions,
+    /// further groups and limits that keep more are applied. Another number of copies, or a limit that would delete more, is
+    /// reported as the problem `policy_not_applied`. In a [`Service`](crate::Service), it is an error instead.
+    ///
+    /// If one running member has records in a topic of its own with this name, the cluster adopts that topic, with its
+    /// offsets and commits. It takes writes once a second member has copied it.
     pub async fn create_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Error> {
-        self.decide(Command::create_topic(name, config)).await
+        let command = Command::create_topic(name, config);
+        command.check()?;
+        let metadata = self.retry(|member| async move { member.current_metadata().await }).await?;
+        if let Some(topic) = metadata.topics.get(name) {
+            let outcome = declaration::compare(&metadata, name, topic, config)?;
+            if let Some(setting) = outcome.unapplied {
+                if self.caller.is_some() {
+                    return Err(invalid(format!(
+                        "topic {name} exists with other settings ({setting}): change it instead"
+                    )));
+                }
+                self.host.unapplied.lock().insert(name.to_owned(), config.clone());
+            }
+            if outcome.change.is_none() || !metadata.is_upgraded() {
+                self.host.member()?.await_applied(metadata.index).await;
+                return self.await_copies(name).await;
+            }
+        }
+        self.decide(command).await?;
+        self.await_copies(name).await
+    }
+
+    /// An adopted topic takes no write until it has enough copies. A large one is not waited for to its end.
+    async fn await_copies(&self, name: &str) -> Result<(), Error> {
+        let member = self.host.member()?;
+        let has_copies = |metadata: &Arc<Metadata>| {
+            let adopted = metadata.topics.get(name).filter(|topic| topic.origin.is_some());
+            adopted.is_none_or(|topic| metadata.placements[&topic.placement].in_sync.len() >= metadata.copies_min)
+        };
+        _ = tokio::time::timeout(self.patience, member.consensus.metadata.clone().wait_for(has_copies)).await;
+        Ok(())
     }
 
     /// Replaces a topic's policy. It is refused if it omits a field whose default would endanger the topic's records,
@@ -235,12 +284,10 @@ impl Cluster {
     }
 
     /// A partition in this member's store. Every member has a handle, which stays valid across failovers. Only the
-    /// leader's takes writes, and that of a member without a [copy](Cluster::has_copy) is empty.
-    ///
-    /// Write with [`Log::append_replicated`], [`Strandline::write`] or [`Cluster::append_once`]. A plain
-    /// [`Log::append`] does not wait for the replicas, so a failover can lose it.
+    /// leader's takes writes and serves reads, and the others fail with `NotLeader`. [`Log::local`] reads this member's
+    /// [copy](Cluster::has_copy) instead.
     pub async fn log(&self, topic: &str, partition: u32) -> Result<Log, Error> {
-        Ok(self.find(topic, partition).await?.1)
+        self.retry(|member| async move { find(&member, topic, partition).await }).await
     }
 
     /// Whether this member has or is getting a copy of a topic.
@@ -256,11 +303,7 @@ impl Cluster {
     ///
     /// For a queue, `group` has to be one of its groups.
     pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Error> {
-        let (own, log) = self.find(topic, 0).await?;
-        // A mistyped group would hold the queue's records for ever.
-        if !own.groups.is_empty() && !own.groups.iter().any(|declared| declared == group) {
-            return Err(invalid(format!("{group:?} is not a group of queue {topic}")));
-        }
+        let log = self.log(topic, 0).await?;
         self.store().consumer_async(group, &log.topic()).await
     }
 
@@ -281,7 +324,7 @@ impl Cluster {
         let metadata = member.metadata();
         let mut placements = BTreeSet::new();
         for (log, batch) in &appends {
-            placements.insert(&topic_of(&metadata, log)?.placement);
+            placements.insert(&topic_of(&member, &metadata, log)?.placement);
             if batch.is_empty() {
                 return Err(invalid("an append needs at least one record"));
             }
@@ -292,25 +335,26 @@ impl Cluster {
             _ => Err(invalid("the topics of one write must be in one placement group")),
         }
     }
-
-    async fn find(&self, name: &str, partition: u32) -> Result<(Topic, Log), Error> {
-        self.retry(|member| async move { find(&member, name, partition).await }).await
-    }
 }
 
-fn topic_of<'a>(metadata: &'a Metadata, log: &Log) -> Result<&'a Topic, Error> {
-    let stored = log.topic();
-    let (name, id) =
-        parse_stored_name(&stored).ok_or_else(|| invalid(format!("topic {stored:?} is not the cluster's")))?;
-    match metadata.topics.get(name).filter(|topic| topic.id == id) {
+fn topic_of<'a>(member: &Member, metadata: &'a Metadata, log: &Log) -> Result<&'a Topic, Error> {
+    let deleted = || Error::new(ErrorKind::Deleted, format!("topic {:?} was deleted", log.topic()));
+    if log.engine().is_deleted() {
+        return Err(deleted());
+    }
+    let Some(ClusterMark { id, name: Some(name), .. }) = member.store.node()?.cluster_mark(&log.engine().id().topic)
+    else {
+        return Err(invalid(format!("topic {:?} is not the cluster's", log.topic())));
+    };
+    match metadata.topics.get(&name).filter(|topic| topic.id == id) {
         Some(topic) => Ok(topic),
-        None if id <= metadata.index => Err(Error::new(ErrorKind::Deleted, format!("topic {name:?} was deleted"))),
+        None if id <= metadata.index => Err(deleted()),
         None => Err(unavailable(format!("it does not know topic {name:?}"))),
     }
 }
 
 /// Fails until the partition has a role, since earlier writes would never be replicated.
-async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log), Error> {
+async fn find(member: &Member, name: &str, partition: u32) -> Result<Log, Error> {
     let known = || member.metadata().topics.get(name).filter(|topic| partition < topic.partitions).cloned();
     if known().is_none() {
         // That may be due to outdated metadata.
@@ -319,7 +363,7 @@ async fn find(member: &Member, name: &str, partition: u32) -> Result<(Topic, Log
     }
     let topic = known().ok_or_else(|| not_found(format!("partition {partition} of topic {name:?} does not exist")))?;
     let log = member.logs.borrow().partition(&topic, partition).filter(|log| log.role().is_some()).cloned();
-    Ok((topic, log.ok_or_else(|| unavailable("it is starting"))?))
+    log.ok_or_else(|| unavailable(format!("it has not opened topic {name:?} yet")))
 }
 
 impl std::fmt::Debug for Cluster {

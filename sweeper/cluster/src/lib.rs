@@ -46,7 +46,7 @@ pub use net::certificates::{add_certificates, generate_certificates};
 pub use net::tls::Tls;
 pub use rules::recovery::{GroupLoss, Loss, PartitionLoss};
 pub use rules::status::{ClusterStatus, GroupStatus, Health, MemberStatus};
-pub use service::{Response, Service};
+pub use service::{Caller, Response, Service};
 pub use strandline_embed::{Error, ErrorKind, Result};
 
 /// Another name of [`Error`].

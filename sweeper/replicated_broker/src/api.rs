@@ -2,13 +2,10 @@
 
 use crate::protocol::{Commit, Partition, Records, Request};
 use serde_bytes::ByteBuf;
-use std::collections::BTreeSet;
-use std::time::Duration;
+
 use strandline_cluster::{Cluster, Error, ErrorKind, Response, Service, WriteId};
 use strandline_embed::{AtomicWrite, Batch, Log, Record};
 
-/// Longer than an eviction takes, so that a read outlasts the failure of a replica.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 1 << 20;
 const READ_RECORDS_MAX: usize = 10_000;
 
@@ -18,6 +15,11 @@ impl Service for Api {
     type Request = Request;
 
     async fn respond(&self, cluster: &Cluster, request: Request) -> Result<Response, Error> {
+        if let (Request::CreateTopic(..) | Request::SetLimits(..) | Request::DeleteTopic(_), Some(caller)) =
+            (&request, cluster.caller())
+        {
+            caller.require_operator()?;
+        }
         match request {
             Request::CreateTopic(name, spec) => Response::new(cluster.create_topic(&name, &spec.into()).await?),
             Request::SetLimits(name, limits) => Response::new(cluster.set_limits(&name, limits).await?),
@@ -47,14 +49,6 @@ async fn write(
         return cluster.append_once(id, batches).await;
     };
     let source = cluster.log(topic, *partition).await?;
-    // A mistyped group would hold the queue's records for ever.
-    if cluster.topic(topic).is_some_and(|own| !own.groups.is_empty() && !own.groups.contains(group)) {
-        return Err(Error::new(ErrorKind::Invalid, format!("{group:?} is not a group of queue {topic}")));
-    }
-    let topics = appends.iter().map(|(Partition(topic, _), _)| topic).chain([topic]);
-    if BTreeSet::from_iter(topics.filter_map(|topic| cluster.topic(topic)?.placement)).len() > 1 {
-        return Err(Error::new(ErrorKind::Invalid, "the topics of one write must be in one placement group"));
-    }
     let mut write = AtomicWrite::default();
     // The expected offset keeps a repeated write from being stored twice.
     write.expect_committed(group, &source, *expected).commit(group, &source, *next);
@@ -77,15 +71,10 @@ fn batch_of(log: &Log, values: &[ByteBuf]) -> Result<Batch, Error> {
 
 async fn readable(cluster: &Cluster, Partition(topic, partition): &Partition, is_local: bool) -> Result<Log, Error> {
     let log = cluster.log(topic, *partition).await?;
-    if is_local {
-        return cluster
-            .has_copy(topic)
-            .then_some(log)
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "it has no copy"));
+    if is_local && !cluster.has_copy(topic) {
+        return Err(Error::new(ErrorKind::Unavailable, "it has no copy"));
     }
-    // This fails unless the member still leads, and makes every acknowledged write readable.
-    log.append_replicated_async(log.batch(), REPLICA_TIMEOUT).await?;
-    Ok(log)
+    Ok(if is_local { log.local() } else { log })
 }
 
 async fn read(
@@ -95,6 +84,8 @@ async fn read(
     from: Option<u64>,
     count: usize,
 ) -> Result<Records, Error> {
+    // The response has the log's end, and only a read that reaches that makes sure that it is current.
+    log.read_async(log.offsets().end, 1, 1).await?;
     let committed = match group {
         Some(group) => cluster.store().committed_async(&group, log).await?,
         None => None,

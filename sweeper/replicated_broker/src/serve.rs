@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline_cluster::{Address, Cluster, Tls, check_members};
+use strandline_cluster::{Address, Cluster, Tls, check_members, parse_name};
 use strandline_embed::Strandline;
 use strandline_embed::ops::ask::Role;
 use strandline_embed::ops::http::{Access, Budget, Token};
@@ -27,6 +27,9 @@ pub(crate) struct Options {
     /// Evict a replica that has been behind for this many milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     lag_max: u64,
+    /// The names whose certificates may change topics and members, separated by commas.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "client", value_parser = parse_name)]
+    operators: Vec<String>,
     /// Serve health, metrics and the dashboard here, over unencrypted HTTP.
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
@@ -37,7 +40,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(name: &str, members: &[Address], tls: &Tls, options: Options) -> Result<()> {
     check_members(name, members)?;
-    let mut store = Strandline::builder(options.directory.join("data")).admin_socket();
+    let mut store = Strandline::builder(options.directory.join("data"));
     if let Some(file) = &options.config {
         store = store.config_file(file);
     }
@@ -52,6 +55,7 @@ pub(crate) async fn run(name: &str, members: &[Address], tls: &Tls, options: Opt
     let mut builder = Cluster::builder(&store, members, tls)
         .directory(options.directory.join("raft"))
         .lag_max(Duration::from_millis(options.lag_max))
+        .operators(options.operators.iter().map(String::as_str))
         .service(Api);
     if let Some(endpoint) = &options.listen {
         builder = builder.listen(endpoint);

@@ -1,9 +1,11 @@
 //! This member's copy of one partition.
 
 use super::repair::corrupt_logs;
-use anyhow::Result;
-use std::collections::{BTreeMap, HashMap};
-use strandline_embed::{Log, PartitionRole, ReplicaStatus, ReplicationStatus, Strandline};
+
+use std::collections::HashMap;
+use strandline::LogId;
+use strandline_embed::{Log, PartitionRole, ReplicaStatus, ReplicationStatus};
+use strandline_sweeper::node::{CopyFault, Faults, Node};
 
 /// A replica is taken back once it is at most this far behind in every partition.
 const JOIN_LAG_MS: u64 = 500;
@@ -15,27 +17,30 @@ pub(crate) struct LocalCopy {
     pub status: Option<ReplicationStatus>,
     /// Whether a read has found corruption in it.
     pub is_corrupt: bool,
+    pub fault: Option<CopyFault>,
 }
 
-/// Adds its state to each partition of each placement group.
-pub(crate) fn inspect<'a>(
-    store: &Strandline,
-    logs: BTreeMap<&'a str, Vec<Log>>,
-) -> Result<BTreeMap<&'a str, Vec<LocalCopy>>> {
-    let statuses = store.replication_status()?.into_iter();
-    let mut statuses = HashMap::<_, _>::from_iter(statuses.map(|own| ((own.topic.clone(), own.partition), own)));
-    let corrupt = corrupt_logs(store)?;
-    let mut all = BTreeMap::new();
-    for (placement, logs) in logs {
-        let mut copies = Vec::new();
-        for log in logs {
-            let status = statuses.remove(&(log.topic(), log.partition()));
-            let is_corrupt = corrupt.get(log.engine().id()).is_some_and(|end| *end > log.offsets().start);
-            copies.push(LocalCopy { log, status, is_corrupt });
-        }
-        all.insert(placement, copies);
+/// What is wrong in a store.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Troubles {
+    faults: Faults,
+    corrupt: HashMap<LogId, u64>,
+}
+
+impl Troubles {
+    pub(crate) fn of(node: &Node) -> Troubles {
+        Troubles { faults: node.faults(), corrupt: corrupt_logs(node) }
     }
-    Ok(all)
+
+    /// Adds its state to a partition.
+    pub(crate) fn inspect(&self, node: &Node, log: &Log) -> LocalCopy {
+        LocalCopy {
+            log: log.clone(),
+            status: node.replication().status_of(log.engine()),
+            is_corrupt: self.corrupt.get(log.engine().id()).is_some_and(|end| *end > log.offsets().start),
+            fault: node.fault_of(&self.faults, log.engine()),
+        }
+    }
 }
 
 impl LocalCopy {

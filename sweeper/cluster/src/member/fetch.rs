@@ -1,7 +1,7 @@
 //! Copies the partitions that the other members lead, with their consumer offsets.
 
 use super::Member;
-use super::peers::Link;
+use super::link::Link;
 use crate::error::unavailable;
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
@@ -16,6 +16,10 @@ use strandline_embed::Error;
 const LANES: usize = 2;
 const RESPONSE_BYTES: usize = 1 << 20;
 const WAIT: Duration = Duration::from_millis(200);
+/// A replica names its new partitions only in its next request, and their writes wait for that. So for a while after a
+/// change of roles, no request waits for long.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
+const HANDOVER_WAIT: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(member: &Arc<Member>) -> Infallible {
@@ -46,5 +50,6 @@ async fn exchange(member: &Member, link: &mut Link, lane: usize) -> Result<(), E
 }
 
 pub(crate) async fn serve(member: &Member, request: &[u8]) -> Result<ByteBuf, Error> {
-    Ok(member.store.serve_fetch_async(request, RESPONSE_BYTES, WAIT).await?.into())
+    let wait = if member.decided_at.borrow().elapsed() < HANDOVER_TIME { HANDOVER_WAIT } else { WAIT };
+    Ok(member.store.serve_fetch_async(request, RESPONSE_BYTES, wait).await?.into())
 }

@@ -9,7 +9,7 @@ use super::raft::Storage;
 use super::saved::Saved;
 use super::{Member, has_hold, membership, monitor, unblock};
 use crate::error::unavailable;
-use crate::metadata::{Metadata, gate};
+use crate::metadata::{Metadata, TopicConfig, gate};
 use crate::net::protocol::{Ping, Pong, Report, Verdict};
 use crate::rules::status::{ClusterStatus, Observation, Presence};
 use anyhow::{Context, Result, bail};
@@ -35,6 +35,8 @@ pub(crate) struct Host {
     /// Set once nothing runs any more.
     pub outcome: watch::Sender<Option<Result<(), String>>>,
     pub findings: watch::Sender<Findings>,
+    /// The declarations of this process's application that were not applied whole, by topic.
+    pub unapplied: antidote::Mutex<BTreeMap<String, TopicConfig>>,
     /// Held while a loss is accepted.
     pub recovering: tokio::sync::Mutex<()>,
     lag_max_ms: u64,
@@ -60,6 +62,7 @@ impl Host {
             changes: Default::default(),
             outcome: Default::default(),
             findings: Default::default(),
+            unapplied: Default::default(),
             recovering: Default::default(),
             lag_max_ms,
             member: Default::default(),
@@ -136,7 +139,10 @@ impl Host {
             }
         }
         // Nothing interrupts the opening and closing, so no file of this node is in use when the next one starts.
-        let storage = Storage::open(&self.peers).await.context("cannot open the Raft log")?;
+        let storage = Storage::open(&self.peers).await.with_context(|| {
+    let directory = self.peers.identity.directory.display();
+    format!("cannot open the Raft log in {directory}: free space or correct its permissions, or, if it is corrupt, delete that directory while a majority of the other members run")
+})?;
         let result = self.run_raft(&storage, seed).await;
         if matches!(result, Ok(Order::Renew(_) | Order::Seed(_))) {
             _ = storage.close().await;
@@ -153,14 +159,24 @@ impl Host {
         let member = Arc::new(Member::new(self.store.clone(), consensus, self.peers.clone(), self.lag_max_ms));
         self.member.send_replace(Some(member.clone()));
         let result = tokio::select! {
-            order = self.next_order() => order,
-            order = self.follow_roster(&member) => Ok(order),
-            Err(error) = member.run(&self.changes) => Err(error),
-            never = self.saved.follow(&self.store, member.consensus.metadata.clone()) => match never {},
-        };
+                    order = self.last_order(&member) => order,
+        order = self.follow_roster(&member) => Ok(order),
+                    Err(error) = member.run(&self.changes) => Err(error),
+                    never = self.saved.follow(&self.store, member.consensus.metadata.clone()) => match never {},
+                };
         self.member.send_replace(None);
+        member.stop_leading();
         _ = timeout(CLOSE_TIME, member.consensus.raft.shutdown()).await;
         result
+    }
+
+    /// The order that ends a running node. The node keeps running while it hands over for a stop.
+    async fn last_order(&self, member: &Member) -> Result<Order> {
+        let order = self.next_order().await?;
+        if matches!(order, Order::Stop) && !*self.peers.is_removed.borrow() {
+            member.hand_over().await;
+        }
+        Ok(order)
     }
 
     async fn next_order(&self) -> Result<Order> {
@@ -223,6 +239,7 @@ impl Host {
             is_ready,
             applied: progress.applied,
             flaws: progress.flaws,
+            faults: progress.faults,
             has_quorum,
             has_hold: has_hold(&self.store),
             problems,
@@ -266,6 +283,7 @@ impl Host {
                 is_ready: report.is_ready,
                 is_healthy: pong.is_healthy,
                 flaws: report.flaws,
+                faults: report.faults,
                 problems: report.problems,
             };
             running.insert(name, presence);

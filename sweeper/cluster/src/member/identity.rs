@@ -122,7 +122,9 @@ fn create(directory: &Path, data: &Path, previous: Record) -> io::Result<Record>
         save(directory, &record)?;
         File::open(directory)?.sync_all()?;
     }
-    File::open(directory.join(".."))?.sync_all()?;
+    if let Some(parent) = std::path::absolute(directory)?.parent() {
+        File::open(parent)?.sync_all()?;
+    }
     Ok(record)
 }
 
@@ -146,7 +148,7 @@ impl Identity {
         for record in stored.iter().chain(&copy).filter(|record| record.cluster.is_some()) {
             ensure!(
                 is_own(record),
-                "this directory is that of member {} beside {:?}: correct --name, --members or --directory, or empty it",
+                "this directory is that of member {} beside {:?}: correct the member's name, its list of members or its directory, or empty that",
                 record.name,
                 record.seen.keys()
             );

@@ -1,10 +1,12 @@
 //! Runs one member: `host` lasts as long as the process, and starts a [`Member`] for each node ID that it has.
 
+mod changes;
 mod controller;
 mod copy;
 pub(crate) mod fetch;
 pub(crate) mod host;
 pub(crate) mod identity;
+mod link;
 mod machine;
 pub(crate) mod membership;
 mod monitor;
@@ -22,10 +24,10 @@ mod topics;
 
 use crate::address::Address;
 use crate::error::unavailable;
-use crate::metadata::{Command, Metadata, TopicChange, gate};
+use crate::metadata::Metadata;
 use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
-use crate::rules::Flaw;
+use crate::rules::{CopyFault, Flaw};
 use anyhow::{Context, Result};
 use controller::Controller;
 use peers::{PING_INTERVAL, Peers};
@@ -34,7 +36,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline::Fields;
+
 use strandline::policy::RETENTION_HOLD;
 use strandline_embed::{Error, ErrorKind, Leader, Strandline};
 use tokio::sync::watch;
@@ -43,6 +45,8 @@ use topics::Logs;
 
 /// A member whose controller or disk has not completed a step for this long is unhealthy.
 const STALL_TIME: Duration = Duration::from_secs(4);
+/// A member that stops waits no longer for its handover, which needs a majority.
+const HANDOVER_TIME: Duration = Duration::from_secs(5);
 
 /// One node of a member, while its Raft runs.
 pub(crate) struct Member {
@@ -57,16 +61,25 @@ pub(crate) struct Member {
     pub progress: watch::Sender<Option<Progress>>,
     /// Held while Raft's nodes are changed.
     changing_nodes: tokio::sync::Mutex<()>,
+    /// Held while a topic is changed.
+    changing_topics: tokio::sync::Mutex<()>,
+    /// Set once the member is about to stop.
+    is_stopping: watch::Sender<bool>,
     ticked_at: watch::Sender<Instant>,
+    /// When the controller last began to act on new metadata.
+    decided_at: watch::Sender<Instant>,
 }
 
 /// The result of the controller's last step.
 #[derive(Clone, Default)]
 pub(crate) struct Progress {
-    /// The index of the last metadata that it has applied without an error.
+    /// The index of the last metadata that it has acted on.
     pub applied: u64,
     /// By placement group.
     pub flaws: BTreeMap<String, Flaw>,
+    pub faults: BTreeMap<String, CopyFault>,
+    /// Whether the member is about to stop, and has nothing more to hand over.
+    has_handed_over: bool,
     /// When it ended, if it has found nothing wrong with this member.
     healthy_at: Option<Instant>,
 }
@@ -83,8 +96,7 @@ pub(crate) async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send +
 
 /// Whether nothing may expire in the store, as after a restore.
 pub(crate) fn has_hold(store: &Strandline) -> bool {
-    let policies = store.node().and_then(|node| Ok(node.policies()?));
-    policies.is_ok_and(|policies| policies.definitions.keys().any(|name| name.as_str() == RETENTION_HOLD))
+    store.node().is_ok_and(|node| node.stored_policies().definitions.contains_key(RETENTION_HOLD))
 }
 
 impl Member {
@@ -98,7 +110,10 @@ impl Member {
             logs: Default::default(),
             progress: Default::default(),
             changing_nodes: Default::default(),
+            changing_topics: Default::default(),
+            is_stopping: Default::default(),
             ticked_at: watch::Sender::new(Instant::now()),
+            decided_at: watch::Sender::new(Instant::now()),
         }
     }
 
@@ -126,12 +141,16 @@ impl Member {
     }
 
     async fn tick(&self) -> Infallible {
+        let mut has_failed = false;
         loop {
             let peers = self.peers.clone();
-            match unblock(move || peers.identity.tick()).await {
+            let ticked = unblock(move || peers.identity.tick()).await;
+            match &ticked {
                 Ok(()) => _ = self.ticked_at.send_replace(Instant::now()),
-                Err(error) => tracing::warn!(%error, "cannot write the member's identity"),
+                Err(error) if !has_failed => tracing::warn!(%error, "cannot write the member's identity"),
+                Err(_) => {}
             }
+            has_failed = ticked.is_err();
             tokio::time::sleep(PING_INTERVAL).await;
         }
     }
@@ -147,7 +166,33 @@ impl Member {
     pub(crate) fn is_healthy(&self) -> bool {
         let ticked_at = *self.ticked_at.borrow();
         let healthy_at = self.progress.borrow().as_ref().and_then(|progress| progress.healthy_at);
-        healthy_at.is_some_and(|at| at.min(ticked_at).elapsed() < STALL_TIME)
+        healthy_at.is_some_and(|at| at.min(ticked_at).elapsed() < STALL_TIME) && !*self.is_stopping.borrow()
+    }
+
+    /// Passes on the groups that it leads, and leaves the in-sync sets that can spare it, so that its stop pauses no write.
+    pub(crate) async fn hand_over(&self) {
+        self.is_stopping.send_replace(true);
+        let started_at = self.metadata().index;
+        let hand_over = async {
+            let is_done = |progress: &Option<Progress>| progress.as_ref().is_none_or(|own| own.has_handed_over);
+            _ = self.progress.subscribe().wait_for(is_done).await;
+            // Until the others have acted on it, they wait for this member's fetches and may need its vote.
+            let index = self.metadata().index;
+            while index > started_at
+                && self.peers.alive().values().any(|pong| pong.is_healthy && pong.report.applied < index)
+            {
+                tokio::time::sleep(PING_INTERVAL / 4).await;
+            }
+        };
+        _ = timeout(HANDOVER_TIME, hand_over).await;
+    }
+
+    /// Ends the terms of its partitions, whose writes no replica would confirm any more.
+    fn stop_leading(&self) {
+        let Ok(node) = self.store.node() else { return };
+        for log in self.logs.borrow().all() {
+            node.replication().stop_leading(log.engine());
+        }
     }
 
     /// The member that was last elected to lead a placement group.
@@ -169,67 +214,6 @@ impl Member {
         self.consensus.raft.metrics().borrow().current_leader
     }
 
-    /// Refuses a command that is invalid, or that a member would not understand yet.
-    async fn check(&self, command: &Command) -> Result<(), Error> {
-        command.check()?;
-        let node = self.store.node()?;
-        if let Some(policy) = command.policy() {
-            node.store().policies().check(&Fields::from(policy))?;
-        }
-        if let Command::ChangeTopic(name, TopicChange::Policy(policy)) = command
-            && let Some(topic) = self.current_metadata().await?.topics.get(name)
-        {
-            topics::check_replacement(name, topic, policy)?;
-        }
-        if let Some(novelty) = gate::novelty(command, &node.store().config().host_fields)
-            && !self.metadata().is_upgraded()
-        {
-            self.current_metadata().await?.require_upgrade(&novelty)?;
-        }
-        Ok(())
-    }
-
-    /// On Raft's leader: records the first roster, and opens the gate once every member runs this release.
-    async fn record_members(&self) -> Result<(), Error> {
-        if !self.metadata().has_roster() {
-            self.write(Command::FirstRoster(self.peers.listed.clone())).await?;
-        }
-        let mut levels = BTreeMap::from([(self.peers.name.clone(), gate::LEVEL)]);
-        levels.extend(self.peers.alive().into_iter().map(|(name, pong)| (name, pong.report.level)));
-        if let Some(command) = self.metadata().next_level(&levels) {
-            self.write(command).await?;
-        }
-        Ok(())
-    }
-
-    /// Only Raft's leader succeeds. Returns the index of the entry.
-    pub(crate) async fn commit(&self, command: Command) -> Result<u64, Error> {
-        self.record_members().await?;
-        self.check(&command).await?;
-        self.write(self.placed(command)).await
-    }
-
-    /// Adds the members that are down to a command that chooses holders. Applying it must not depend on pings.
-    fn placed(&self, command: Command) -> Command {
-        let alive = self.peers.alive();
-        let mut down = self.peers.others();
-        down.retain(|name| !alive.contains_key(name));
-        let chooses = matches!(command, Command::CreateTopic(..) | Command::SetCopies(..));
-        if !chooses || down.is_empty() {
-            return command;
-        }
-        Command::Avoiding(down, Box::new(command))
-    }
-
-    async fn write(&self, command: Command) -> Result<u64, Error> {
-        let written = timeout(CALL_TIMEOUT, self.consensus.raft.client_write(command)).await;
-        let written = written.map_err(|_| unavailable("Raft has no quorum").in_doubt())?;
-        // It may have lost the lead after it sent the entry.
-        let response = written.map_err(|_| unavailable("it does not lead Raft").in_doubt())?;
-        response.data?;
-        Ok(response.log_id.index)
-    }
-
     /// Only Raft's leader succeeds. Its metadata then has every decision so far, and this returns its index.
     pub(crate) async fn read_index(&self) -> Result<u64, Error> {
         match timeout(CALL_TIMEOUT, self.consensus.raft.ensure_linearizable()).await {
@@ -243,16 +227,6 @@ impl Member {
         let found = self.peers.alive().into_iter().find(|(_, pong)| Some(pong.node) == leader);
         let (name, pong) = found.ok_or_else(|| unavailable("Raft has no leader"))?;
         self.peers.link(&name).call(&Request::Peer(pong.node, request), CALL_TIMEOUT).await
-    }
-
-    /// Commits through Raft's leader. The command may take effect even after an error.
-    pub(crate) async fn propose(&self, command: Command) -> Result<u64, Error> {
-        if self.raft_leader() == Some(self.node) {
-            return self.commit(command).await;
-        }
-        // The leader may be of the previous release.
-        self.check(&command).await?;
-        self.call_raft_leader(PeerRequest::Propose(command)).await
     }
 
     /// Metadata with every decision so far. This needs a quorum.

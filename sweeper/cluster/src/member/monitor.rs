@@ -1,7 +1,10 @@
 //! Shows the state of the cluster and of its certificate among the store's problems and metrics.
 
+use super::controller::sweep_interval;
 use super::host::Host;
 use super::unblock;
+use crate::metadata::declaration;
+use crate::net::tls::RELOAD_INTERVAL;
 use crate::rules::status::{ClusterStatus, Health};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -12,7 +15,6 @@ use tokio::time::sleep;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Every start, election and move looks like a problem for a moment.
 const PROBLEM_DELAY: Duration = Duration::from_secs(5);
-const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of the last check.
 #[derive(Clone, Default)]
@@ -23,7 +25,7 @@ pub(crate) struct Findings {
 }
 
 /// Whether a problem is the cluster's, and says nothing about this member.
-pub(crate) fn is_of_cluster(code: &str) -> bool {
+fn is_of_cluster(code: &str) -> bool {
     code.starts_with("cluster_")
 }
 
@@ -50,6 +52,23 @@ fn state_of(status: &ClusterStatus, problems: Vec<(&'static str, String)>) -> Cl
     }
 }
 
+fn unapplied_declarations(host: &Host) -> Option<(&'static str, String)> {
+    let metadata = host.metadata();
+    let mut topics = Vec::new();
+    host.unapplied.lock().retain(|name, config| {
+        let outcome =
+            metadata.topics.get(name).and_then(|topic| declaration::compare(&metadata, name, topic, config).ok());
+        outcome
+            .and_then(|outcome| outcome.unapplied)
+            .map(|setting| topics.push(format!("{name} ({setting})")))
+            .is_some()
+    });
+    (!topics.is_empty()).then(|| ("policy_not_applied", format!(
+        "The application has passed new settings for these existing topics, and they are not applied: {}. A start never applies a limit that deletes more, or another number of copies. Use the cluster's set_policy, set_limits or set_copies.",
+        topics.join(", ")
+    )))
+}
+
 pub(crate) async fn run(host: &Host) -> Infallible {
     let mut since = BTreeMap::new();
     let mut has_had_quorum = false;
@@ -61,12 +80,13 @@ pub(crate) async fn run(host: &Host) -> Infallible {
             if !has_had_quorum && problems.is_empty() {
                 problems.push(("cluster_joining", format!("Member {} is joining its cluster.", status.reporter)));
             }
+            problems.extend(unapplied_declarations(host));
             node.set_cluster_state(Some(state_of(&status, problems)));
             let codes = BTreeSet::from_iter(node.failures().into_iter().map(|problem| problem.code));
             let problems = codes.into_iter().filter(|code| !is_of_cluster(code)).map(str::to_owned).collect();
             host.findings.send_replace(Findings { has_quorum: status.has_quorum, problems });
         }
-        sleep(INTERVAL).await;
+        sleep(INTERVAL.max(sweep_interval(&host.metadata()))).await;
     }
 }
 
@@ -79,10 +99,10 @@ pub(crate) async fn reload_certificates(host: &Host) -> Infallible {
         }
         sleep(RELOAD_INTERVAL).await;
         let reloaded = unblock(move || tls.reload()).await;
-        match &reloaded {
-            Ok(true) => tracing::info!("the certificates are reloaded"),
-            Err(error) if !has_failed => tracing::warn!("the previous certificates stay in use: {error:#}"),
-            _ => {}
+        if let Err(error) = &reloaded
+            && !has_failed
+        {
+            tracing::warn!("the previous certificates stay in use: {error:#}");
         }
         has_failed = reloaded.is_err();
     }

@@ -1,13 +1,14 @@
 //! What a member knows of the others, from pings. These need no quorum, so they also work before Raft starts.
 
 use super::identity::Identity;
+use super::link::{Idle, Link};
 use crate::address::Address;
-use crate::error::{invalid, unavailable};
+use crate::error::invalid;
 use crate::metadata::Roster;
-use crate::net::connection::{CONNECT_TIMEOUT, Connection};
+use crate::net::connection::CONNECT_TIMEOUT;
 use crate::net::protocol::{Ping, Pong, Request, Verdict};
 use crate::net::tls::Tls;
-use serde::de::DeserializeOwned;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,31 +47,7 @@ pub(crate) struct Peers {
     pub listed: BTreeMap<String, String>,
     roster: watch::Sender<Roster>,
     contacts: watch::Sender<Contacts>,
-}
-
-/// A connection to a member, which follows it to another address.
-pub(crate) struct Link {
-    pub name: String,
-    peers: Arc<Peers>,
-    connection: Option<Connection>,
-}
-
-impl Link {
-    pub(crate) async fn call<T: DeserializeOwned>(&mut self, request: &Request, limit: Duration) -> Result<T, Error> {
-        let address = self.peers.address(&self.name).ok_or_else(|| unavailable("it is no member"))?;
-        self.call_at(address, request, limit).await
-    }
-
-    async fn call_at<T: DeserializeOwned>(
-        &mut self,
-        address: Address,
-        request: &Request,
-        limit: Duration,
-    ) -> Result<T, Error> {
-        self.connection.take_if(|connection| connection.address != address);
-        let connection = self.connection.get_or_insert_with(|| Connection::new(address, self.peers.tls.clone()));
-        connection.call(request, limit).await
-    }
+    pub(super) idle: Idle,
 }
 
 impl Peers {
@@ -85,6 +62,7 @@ impl Peers {
             roster: watch::Sender::new(Roster::of(listed.clone())),
             listed,
             contacts: Default::default(),
+            idle: Idle::default(),
         }
     }
 
@@ -141,7 +119,7 @@ impl Peers {
     }
 
     pub(crate) fn link(self: &Arc<Self>, name: &str) -> Link {
-        Link { name: name.to_owned(), peers: self.clone(), connection: None }
+        Link::new(self, name)
     }
 
     /// Keeps one task running for each other member, until the future is dropped.
@@ -178,6 +156,9 @@ impl Peers {
             if let Some(endpoint) = endpoints.get(failures % endpoints.len().max(1)) {
                 let response = self.ping_once(&mut link, endpoint).await;
                 failures += usize::from(response.is_err());
+                if response.is_err() {
+                    self.idle.forget(&name);
+                }
                 if was_reachable.replace(response.is_ok()) != Some(response.is_ok()) {
                     match response {
                         Ok(node) => tracing::info!("member {name} is reachable, as node {node}"),
@@ -227,7 +208,9 @@ impl Peers {
         if self.listed.contains_key(name) {
             return Ok(());
         }
-        Err(format!("the list of members lacks member {name}: a member with an empty directory needs the whole list"))
+        Err(format!(
+            "the list of members lacks member {name}: add it, since a member with an empty directory needs the whole list"
+        ))
     }
 
     fn check_roster(&self, pong: &Pong) -> Result<(), String> {

@@ -1,12 +1,12 @@
 //! Gathers the facts about one placement group, and carries out what `rules::roles` decides from them.
 
 use super::copy::LocalCopy;
-use crate::metadata::{Assignment, Change, Command, Metadata};
+use crate::metadata::{Assignment, Change, Command, Group, Metadata, NO_LEADER};
 use crate::net::protocol::Pong;
-use crate::rules::Flaw;
 use crate::rules::roles::{Facts, Peer, Role, Step, decide};
+use crate::rules::{CopyFault, Flaw};
 use anyhow::Result;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ pub(crate) struct Local<'a> {
     pub node: u64,
     pub process: u64,
     pub is_healthy: bool,
+    pub is_stopping: bool,
     pub lag_max_ms: u64,
     /// How long a leader waits for its replicas to confirm that they have everything.
     pub confirm_timeout: Duration,
@@ -33,7 +34,7 @@ pub(crate) struct Local<'a> {
 pub(crate) struct View<'a> {
     local: &'a Local<'a>,
     name: &'a str,
-    assignment: &'a Assignment,
+    pub assignment: &'a Assignment,
     copies: Vec<LocalCopy>,
 }
 
@@ -53,13 +54,21 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
+    /// Whether it has yet to act on this assignment, or counts the time for which the leader is unhealthy.
+    pub(crate) fn is_due(&self, assignment: &Assignment) -> bool {
+        self.version != assignment.version
+            || self.unhealthy_since.is_some_and(|since| since.elapsed() < 2 * UNHEALTHY_MAX)
+    }
+
     pub(crate) async fn step(&mut self, view: View<'_>) -> Result<Option<Action>> {
         let Assignment { version, leader, .. } = *view.assignment;
         if self.version != version {
             tracing::info!("placement group {} has {}", view.name, view.describe());
+            let other = Some(leader).filter(|leader| ![NO_LEADER, view.local.node].contains(leader));
+            view.local.store.node()?.set_cluster_leader(view.name, other);
             *self = Placement { version, ..Placement::default() };
         }
-        if view.local.alive.get(&leader).is_some_and(|pong| pong.is_healthy) {
+        if leader == view.local.node || view.local.alive.get(&leader).is_some_and(|pong| view.is_healthy(pong)) {
             self.unhealthy_since = None;
         } else {
             self.unhealthy_since.get_or_insert_with(Instant::now);
@@ -131,6 +140,14 @@ impl<'a> View<'a> {
         )
     }
 
+    pub(crate) fn fault(&self) -> Option<CopyFault> {
+        self.copies.iter().filter_map(|copy| copy.fault).max()
+    }
+
+    fn is_healthy(&self, pong: &Pong) -> bool {
+        pong.is_healthy && !pong.report.faults.contains_key(self.name)
+    }
+
     pub(crate) fn flaw(&self) -> Option<Flaw> {
         // Outside the in-sync set, a copy is expected to be incomplete.
         if self.assignment.in_sync.contains(&self.local.node) && self.copies.iter().any(LocalCopy::is_incomplete) {
@@ -143,21 +160,24 @@ impl<'a> View<'a> {
     }
 
     fn facts<'b>(&'b self, proposed: &'b BTreeSet<u64>, is_leader_ailing: bool) -> Facts<'b> {
-        let holders = self.local.metadata.holders(self.name);
-        let heir = self.local.metadata.groups.get(self.name).and_then(|group| group.heir);
+        let Metadata { groups, nodes, .. } = self.local.metadata;
+        let Group { holders, heir, .. } = &groups[self.name];
+        let is_in_sync = |name: &String| self.assignment.in_sync.iter().any(|node| nodes.get(node) == Some(name));
         Facts {
             node: self.local.node,
             assignment: self.assignment,
-            holders: self.local.metadata.nodes_of(&holders),
+            holders: self.local.metadata.nodes_of(holders),
             copies: holders.len(),
             copies_min: self.local.metadata.copies_min,
-            has_all_holders: holders.is_subset(&self.local.metadata.in_sync(self.name)),
-            is_heir: heir == Some(self.local.process),
-            is_healthy: self.local.is_healthy,
+            has_all_holders: holders.iter().all(is_in_sync),
+            is_heir: *heir == Some(self.local.process),
+            is_healthy: self.local.is_healthy && self.fault().is_none(),
+            is_stopping: self.local.is_stopping,
             is_leader_ailing,
             peers: self.local.alive.iter().map(|(node, pong)| (*node, self.peer(*node, pong))).collect(),
             proposed,
             flaw: self.flaw(),
+            fault: self.fault(),
             is_empty: self.copies.iter().all(LocalCopy::is_empty),
             is_following: self.copies.iter().all(|copy| copy.has_role(PartitionRole::Replica, self.assignment.epoch)),
         }
@@ -167,7 +187,8 @@ impl<'a> View<'a> {
         let flaw = pong.report.flaws.get(self.name);
         let statuses = || self.copies.iter().flat_map(LocalCopy::replicas).filter(|replica| replica.node == node);
         Peer {
-            is_healthy: pong.is_healthy,
+            is_healthy: self.is_healthy(pong),
+            has_failed: pong.report.faults.get(self.name) == Some(&CopyFault::Failed),
             is_current: pong.report.applied >= self.assignment.version,
             is_damaged: matches!(flaw, Some(Flaw::Corrupt | Flaw::Incomplete)),
             is_near: !self.assignment.in_sync.contains(&node) && self.copies.iter().all(|copy| copy.is_near(node)),
@@ -195,8 +216,9 @@ impl<'a> View<'a> {
     async fn follow(&self) -> Result<()> {
         let Assignment { epoch, leader, .. } = *self.assignment;
         let outdated = self.copies.iter().filter(|copy| !copy.has_role(PartitionRole::Replica, epoch));
-        try_join_all(outdated.map(|copy| copy.log.become_replica_async(epoch, leader))).await?;
-        Ok(())
+        // A partition whose drive has failed must not keep the others leading.
+        let results = join_all(outdated.map(|copy| copy.log.become_replica_async(epoch, leader))).await;
+        Ok(results.into_iter().collect::<Result<(), _>>()?)
     }
 
     /// A partition without a role would take writes, so even one that never had a copy is made a replica and dropped.

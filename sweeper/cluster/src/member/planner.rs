@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(member: &Member) -> Infallible {
-    let mut planner = Planner { member, fit_since: BTreeMap::new() };
+    let mut planner = Planner { member, fit_since: BTreeMap::new(), balanced: None };
     loop {
         sleep(INTERVAL).await;
         planner.observe();
@@ -31,8 +31,10 @@ pub(crate) async fn run(member: &Member) -> Infallible {
 
 struct Planner<'a> {
     member: &'a Member,
-    /// The members that are healthy and have no corrupt copy.
+    /// The members that are healthy and have no copy that is corrupt or takes no records.
     fit_since: BTreeMap<String, Instant>,
+    /// The index of the metadata and the settled members for which nothing had to move.
+    balanced: Option<(u64, BTreeSet<String>)>,
 }
 
 fn has_corruption(flaws: &BTreeMap<String, Flaw>) -> bool {
@@ -42,10 +44,13 @@ fn has_corruption(flaws: &BTreeMap<String, Flaw>) -> bool {
 impl Planner<'_> {
     fn observe(&mut self) {
         let member = self.member;
-        let is_fit = |pong: &Pong| pong.is_healthy && !has_corruption(&pong.report.flaws);
+        let is_fit =
+            |pong: &Pong| pong.is_healthy && pong.report.faults.is_empty() && !has_corruption(&pong.report.flaws);
         let mut fit =
             BTreeSet::from_iter(member.peers.alive().into_iter().filter(|(_, pong)| is_fit(pong)).map(|own| own.0));
-        if member.is_healthy() && member.progress.borrow().as_ref().is_some_and(|own| !has_corruption(&own.flaws)) {
+        if member.is_healthy()
+            && member.progress.borrow().as_ref().is_some_and(|own| own.faults.is_empty() && !has_corruption(&own.flaws))
+        {
             fit.insert(member.peers.name.clone());
         }
         self.fit_since.retain(|name, _| fit.contains(name));
@@ -54,14 +59,18 @@ impl Planner<'_> {
         }
     }
 
-    async fn step(&self) -> Result<()> {
+    async fn step(&mut self) -> Result<()> {
         let member = self.member;
         member.record_members().await?;
         let metadata = member.metadata();
         self.change_voters(&metadata).await?;
         let settled = self.fit_since.iter().filter(|(_, since)| since.elapsed() >= SETTLING_TIME);
-        if let Some(command) = balance::next(&metadata, &settled.map(|(name, _)| name.clone()).collect()) {
-            member.commit(command).await?;
+        let state = (metadata.index, settled.map(|(name, _)| name.clone()).collect());
+        if self.balanced.as_ref() != Some(&state) {
+            match balance::next(&metadata, &state.1) {
+                Some(command) => _ = member.commit(command).await?,
+                None => self.balanced = Some(state),
+            }
         }
         Ok(())
     }

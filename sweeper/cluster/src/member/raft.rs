@@ -2,7 +2,7 @@
 
 use super::identity::{LOG, SNAPSHOTS};
 use super::machine::{Machine, SnapshotFile, set_membership};
-use super::peers::{Link, Peers};
+use super::peers::Peers;
 use super::unblock;
 use crate::metadata::Metadata;
 use crate::net::connection::CALL_TIMEOUT;
@@ -106,21 +106,29 @@ struct Network(Arc<Peers>);
 
 struct Target {
     node: u64,
-    link: Link,
+    name: String,
+    peers: Arc<Peers>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Target;
 
     async fn new_client(&mut self, node: u64, member: &BasicNode) -> Target {
-        Target { node, link: self.0.link(&member.addr) }
+        Target { node, name: member.addr.clone(), peers: self.0.clone() }
     }
 }
 
 impl Target {
-    async fn call<T: DeserializeOwned, E: std::error::Error>(&mut self, request: PeerRequest) -> Rpc<T, E> {
-        let response = self.link.call(&Request::Peer(self.node, request), CALL_TIMEOUT).await;
-        response.map_err(|error| Unreachable::new(&error).into())
+    /// openraft cancels a call sooner than a handshake may take. In a task of its own, the call still ends, and leaves its
+    /// connection for the next one.
+    async fn call<T: DeserializeOwned + Send + 'static, E: std::error::Error>(
+        &mut self,
+        request: PeerRequest,
+    ) -> Rpc<T, E> {
+        let mut link = self.peers.link(&self.name);
+        let request = Request::Peer(self.node, request);
+        let response = tokio::spawn(async move { link.call(&request, CALL_TIMEOUT).await }).await;
+        response.map_err(|error| Unreachable::new(&error))?.map_err(|error| Unreachable::new(&error).into())
     }
 }
 

@@ -67,14 +67,14 @@ pub(crate) async fn append_once(
     id: WriteId,
     appends: Vec<(Log, Batch)>,
 ) -> Result<Vec<u64>, Error> {
-    let metadata = member.metadata();
     let mut write = AtomicWrite::default();
     for (log, batch) in appends {
         write.append(&log, batch);
     }
-    let table = member.logs.borrow().receipts(&metadata, placement).cloned();
+    let table = member.logs.borrow().receipts(placement).map(Table::local);
     let table = table.filter(is_led).ok_or_else(|| member.not_leader(placement))?;
     let key = id.producer.map(u64::to_be_bytes).concat();
+    // The write checks the row again, and a repetition waits for the replicas.
     let row = table.get_async(&key).await?;
     match row.as_deref().and_then(Receipt::decode) {
         Some(receipt) if receipt.sequence > id.sequence => {
@@ -118,7 +118,7 @@ pub(crate) async fn expire(member: &Member) -> Infallible {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let metadata = member.metadata();
         for placement in metadata.placements.keys() {
-            let table = member.logs.borrow().receipts(&metadata, placement).cloned();
+            let table = member.logs.borrow().receipts(placement).map(Table::local);
             if let Some(table) = table.filter(is_led) {
                 // The next round tries again.
                 _ = delete_before(&member.store, &table, now_ms().saturating_sub(LIFETIME.as_millis() as u64)).await;

@@ -1,19 +1,23 @@
 //! Collects what the running members have, and carries out what `rules::recovery` decides from it.
 
+use super::Progress;
 use super::host::{Host, Order};
 use super::peers::PING_INTERVAL;
 use super::receipts::now_ms;
+use super::topics::identify;
+use super::unblock;
 use crate::error::{invalid, unavailable};
-use crate::metadata::{Command, Metadata, NO_LEADER, RosterEntry, TopicConfig, parse_stored_name};
+use crate::metadata::{Command, Metadata, NO_LEADER, RosterEntry, TopicConfig, numbered, parse_numbered};
 use crate::net::protocol::Request;
-use crate::rules::Flaw;
 use crate::rules::recovery::{self, Extent, Inventory, Loss, StoredTopic};
+use crate::rules::{CopyFault, Flaw};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::{LogId, Offset};
-use strandline_embed::{Error, Strandline};
+use strandline_embed::Error;
+use strandline_sweeper::node::{ClusterMark, Node};
 use tokio::time::{sleep, timeout};
 
 /// Longer than a start and an election take.
@@ -24,12 +28,16 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 pub(crate) async fn inventory(host: &Host) -> Result<Inventory, Error> {
     let metadata = Metadata::clone(&host.metadata());
     let progress = host.member().ok().and_then(|member| member.progress.borrow().clone());
-    let mut flaws = progress.unwrap_or_default().flaws;
+    let Progress { mut flaws, mut faults, .. } = progress.unwrap_or_default();
+    let node = host.store.node()?;
+    let Stored { topics, troubled } = unblock(move || stored_topics(&node)).await?;
     // Without a quorum, no controller has looked at the copies.
-    for status in host.store.replication_status()?.into_iter().filter(|status| status.recopying) {
-        if let Some(topic) = parse_stored_name(&status.topic).and_then(|(name, _)| metadata.topics.get(name)) {
+    for (stored, is_incomplete, fault) in troubled {
+        let Some(topic) = parse_numbered(&stored).and_then(|(name, _)| metadata.topics.get(name)) else { continue };
+        if is_incomplete {
             flaws.entry(topic.placement.clone()).or_insert(Flaw::Incomplete);
         }
+        faults.extend(fault.map(|fault| (topic.placement.clone(), fault)));
     }
     let identity = &host.peers.identity;
     Ok(Inventory {
@@ -40,45 +48,62 @@ pub(crate) async fn inventory(host: &Host) -> Result<Inventory, Error> {
         is_finalized: true,
         metadata,
         flaws,
-        topics: stored_topics(&host.store).await?,
+        faults,
+        topics,
     })
 }
 
-pub(crate) async fn stored_topics(store: &Strandline) -> Result<BTreeMap<String, StoredTopic>, Error> {
-    let mut topics = BTreeMap::new();
-    let groups = store.consumer_groups_async().await?;
+/// What a store has of the cluster's topics, by `NAME.ID`.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub topics: BTreeMap<String, StoredTopic>,
+    /// For each partition that is incomplete or has a fault: its topic, and which of the two.
+    troubled: Vec<(String, bool, Option<CopyFault>)>,
+}
+
+/// Blocks.
+pub(crate) fn stored_topics(node: &Node) -> Result<Stored, Error> {
+    node.require_offsets()?;
+    let groups = node.topics_by_group();
     let mut commits = HashMap::<LogId, Vec<u64>>::new();
     for group in groups.keys() {
-        for (log, committed) in store.node()?.committed_by(group) {
+        for (log, committed) in node.committed_by(group) {
             commits.entry(log.id().clone()).or_default().extend(u64::try_from(committed.offset));
         }
     }
-    for status in store.replication_status()? {
-        if parse_stored_name(&status.topic).is_none() {
-            continue;
+    let faults = node.faults();
+    let mut stored = Stored::default();
+    for (topic, entry) in node.catalog()?.topics() {
+        let Some(ClusterMark { id, name: Some(name), placement }) = identify(node, topic, entry) else { continue };
+        let key = numbered(&name, id);
+        let mut config = TopicConfig::new(0).with_policy(entry.settings.policy.fields.clone());
+        config.placement = Some(placement).filter(|placement| !placement.is_empty());
+        if config.policy.expires_consumed() == Some(true) {
+            let readers = groups.iter().filter(|(_, topics)| topics.contains(topic));
+            config.groups = readers.map(|(group, _)| group.clone()).collect();
         }
-        if !topics.contains_key(&status.topic) {
-            let mut config = TopicConfig::new(0).with_policy(store.policy_async(&status.topic).await?);
-            if config.policy.expires_consumed() == Some(true) {
-                let readers = groups.iter().filter(|(_, topics)| topics.contains(&status.topic));
-                config.groups = readers.map(|(group, _)| group.clone()).collect();
+        let mut partitions = BTreeMap::new();
+        for log in entry.partitions.values() {
+            config.partitions = log.id().partition.get() + 1;
+            let Some(status) = node.replication().status_of(log) else { continue };
+            let extent = Extent {
+                end: status.end,
+                watermark: status.high_watermark,
+                last_epoch: log.epoch_before(Offset(status.end)),
+                epoch: status.epoch,
+                is_damaged: status.damaged,
+                consumed: commits.get(log.id()).into_iter().flatten().map(|offset| status.end.min(*offset)).sum(),
+            };
+            partitions.insert(status.partition, extent);
+            let fault = node.fault_of(&faults, log);
+            if status.recopying || fault.is_some() {
+                stored.troubled.push((key.clone(), status.recopying, fault));
             }
-            topics.insert(status.topic.clone(), StoredTopic { config, partitions: BTreeMap::new() });
         }
-        let log = store.existing_log_async(&status.topic, status.partition).await?;
-        let extent = Extent {
-            end: status.end,
-            watermark: status.high_watermark,
-            last_epoch: log.engine().epoch_before(Offset(status.end)),
-            epoch: status.epoch,
-            is_damaged: status.damaged,
-            consumed: commits.get(log.engine().id()).into_iter().flatten().map(|offset| status.end.min(*offset)).sum(),
-        };
-        let topic = topics.get_mut(&status.topic).expect("it was added");
-        topic.config.partitions = topic.config.partitions.max(status.partition + 1);
-        topic.partitions.insert(status.partition, extent);
+        let has_own_name = topic.as_bytes() == name.as_bytes();
+        stored.topics.insert(key, StoredTopic { config, partitions, has_own_name });
     }
-    Ok(topics)
+    Ok(stored)
 }
 
 /// Fails if a running member gives none, since its copy might be the best.

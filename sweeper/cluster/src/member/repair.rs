@@ -8,20 +8,21 @@ use anyhow::Result;
 use std::collections::HashMap;
 use strandline::LogId;
 use strandline_embed::{Error, Log, Strandline};
+use strandline_sweeper::node::Node;
 
 const VERIFY_BYTES: usize = 16 << 20;
 const VERIFY_RECORDS: usize = 100_000;
 
 /// The logs in which a read or a scrub has found corruption, each with the end of the last corrupt region.
-pub(crate) fn corrupt_logs(store: &Strandline) -> Result<HashMap<LogId, u64>> {
+pub(crate) fn corrupt_logs(node: &Node) -> HashMap<LogId, u64> {
     let mut all = HashMap::<LogId, u64>::new();
-    for drive in store.node()?.all_drives().iter() {
+    for drive in node.all_drives().iter() {
         for (segment, to) in drive.store().corrupt_segments() {
             let end = all.entry(segment.log).or_default();
             *end = to.0.max(*end);
         }
     }
-    Ok(all)
+    all
 }
 
 fn forget_corruption(store: &Strandline, log: &LogId) -> Result<()> {
@@ -35,7 +36,7 @@ fn forget_corruption(store: &Strandline, log: &LogId) -> Result<()> {
 
 /// On the leader: reads a part of a partition, and returns the offset after it, or `None` at the end.
 pub(crate) async fn verify(member: &Member, topic: &str, partition: u32, from: u64) -> Result<Option<u64>, Error> {
-    let log = member.store.existing_log_async(topic, partition).await?;
+    let log = member.store.existing_log_async(topic, partition).await?.local();
     let readable = log.offsets();
     let entries = log.read_async(from.clamp(readable.start, readable.end), VERIFY_RECORDS, VERIFY_BYTES).await?;
     Ok(entries.last().map(|last| last.offset() + 1).filter(|next| *next < readable.end))

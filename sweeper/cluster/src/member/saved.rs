@@ -2,8 +2,9 @@
 //!
 //! Raft never reads it. It gives a member its roster before Raft starts, and is what continues after a loss.
 
+use super::controller::sweep_interval;
 use crate::metadata::encoding::{Encoded, TopicHead, TopicTail};
-use crate::metadata::{Assignment, Group, Metadata};
+use crate::metadata::{Assignment, Group, METADATA_TOPIC as TABLE, Metadata};
 use crate::net::protocol::encode;
 use anyhow::Result;
 use std::collections::BTreeMap;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use strandline_embed::{AtomicWrite, ErrorKind, Strandline};
 use tokio::sync::watch;
 
-const TABLE: &str = "cluster.metadata";
 /// The prefixes of the keys. Rows are written in this order, so each refers only to rows that are stored already.
 const GROUP: &str = "1/";
 const TOPIC: &str = "2/";
@@ -133,7 +133,8 @@ impl Saved {
                 }
                 has_failed = result.is_err();
             }
-            tokio::time::sleep(INTERVAL).await;
+            // A save encodes all rows.
+            tokio::time::sleep(INTERVAL.max(sweep_interval(&metadata))).await;
         }
     }
 }

@@ -1,212 +1,297 @@
-//! Makes the store's topics, policies and groups those of the metadata.
+//! Makes the store's topics, policies and groups those of the metadata. Its work depends only on what has changed.
 
-use super::Member;
+use super::{Member, unblock};
 use crate::error::invalid;
-use crate::metadata::{Metadata, Topic, parse_stored_name, stored_name};
+use crate::metadata::{Metadata, Topic, mark_in_name, receipts_name, stored_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline::policy::Policies;
-use strandline::{PolicyName, TopicPolicy};
-use strandline_embed::{Bound, Cleanup, Log, Policy, Result, RetentionRules, Table};
-use strandline_sweeper::node::endangering_field;
+use strandline_embed::{Bound, Cleanup, Log, Policy, Result, Table};
+use strandline_sweeper::node::{Catalog, ClusterMark, ClusterTopic, Node, TopicEntry};
 use tokio::time::timeout;
 
-const RECEIPTS_SUFFIX: &str = ".producers";
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const GROUPS_INTERVAL: Duration = Duration::from_secs(1);
 /// Removing a group waits for the replicas, which the controller may have to evict first.
 const GROUPS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is open in the store.
+/// What is open in the store, by placement group.
 #[derive(Default)]
-pub(crate) struct Logs {
+pub(crate) struct Logs(BTreeMap<String, GroupLogs>);
+
+#[derive(Default)]
+struct GroupLogs {
     /// The partitions of each topic, by its ID.
     topics: BTreeMap<u64, Vec<Log>>,
-    /// The table of each placement group's receipts, by its name in the store.
-    receipts: BTreeMap<String, Table>,
-}
-
-fn receipts_name(metadata: &Metadata, placement: &str) -> Option<String> {
-    Some(stored_name(placement, metadata.groups.get(placement)?.id) + RECEIPTS_SUFFIX)
+    receipts: Option<Table>,
 }
 
 impl Logs {
     pub(crate) fn partition(&self, topic: &Topic, partition: u32) -> Option<&Log> {
-        self.topics.get(&topic.id)?.get(partition as usize)
+        self.0.get(&topic.placement)?.topics.get(&topic.id)?.get(partition as usize)
     }
 
-    pub(crate) fn receipts(&self, metadata: &Metadata, placement: &str) -> Option<&Table> {
-        self.receipts.get(&receipts_name(metadata, placement)?)
+    pub(crate) fn receipts(&self, placement: &str) -> Option<&Table> {
+        self.0.get(placement)?.receipts.as_ref()
     }
 
-    /// The partitions of each placement group that has all of them open.
-    pub(crate) fn by_placement<'a>(&self, metadata: &'a Metadata) -> BTreeMap<&'a str, Vec<Log>> {
-        let mut all = BTreeMap::<_, Vec<Log>>::new();
-        for topic in metadata.topics.values() {
-            all.entry(topic.placement.as_str())
-                .or_default()
-                .extend(self.topics.get(&topic.id).into_iter().flatten().cloned());
+    pub(crate) fn of_group(&self, placement: &str) -> Vec<Log> {
+        let Some(group) = self.0.get(placement) else { return Vec::new() };
+        group.topics.values().flatten().cloned().chain(group.receipts.as_ref().map(Table::log)).collect()
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = Log> {
+        self.0.keys().flat_map(|placement| self.of_group(placement))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        let count = |group: &GroupLogs| {
+            group.topics.values().map(Vec::len).sum::<usize>() + usize::from(group.receipts.is_some())
+        };
+        self.0.values().map(count).sum()
+    }
+
+    fn has(&self, mark: &ClusterMark, entry: &TopicEntry) -> bool {
+        let open = match mark.name {
+            Some(_) => self.0.get(&mark.placement).and_then(|group| group.topics.get(&mark.id)).cloned(),
+            None => self.receipts(&mark.placement).map(|table| vec![table.log()]),
+        };
+        open.is_some_and(|open| {
+            open.iter().zip(entry.partitions.values()).all(|(log, listed)| log.engine().is_same(listed))
+        })
+    }
+
+    fn remove(&mut self, mark: &ClusterMark) {
+        let Some(group) = self.0.get_mut(&mark.placement) else { return };
+        match mark.name {
+            Some(_) => _ = group.topics.remove(&mark.id),
+            None => group.receipts = None,
         }
-        let weights = metadata.weights();
-        all.retain(|placement, logs| logs.len() == weights[placement] as usize);
-        all.retain(|placement, logs| self.receipts(metadata, placement).map(|table| logs.push(table.log())).is_some());
-        all
+        if group.topics.is_empty() && group.receipts.is_none() {
+            self.0.remove(&mark.placement);
+        }
     }
 }
 
-/// A policy that inherits nothing by which a member's own settings could delete or refuse records. While
-/// another member holds back retention, it has no age or size limit, since a leader's deletions reach every copy.
-fn stored_policy(topic: &Topic, is_held: bool) -> Policy {
-    let mut policy = topic.policy.clone().with_expires_consumed(!topic.groups.is_empty());
-    for bound in [&mut policy.max_age_ms, &mut policy.max_bytes] {
-        if *bound == Bound::Inherit || is_held {
-            *bound = Bound::Off;
-        }
-    }
-    if policy.backlog_max_bytes() == Bound::Inherit {
-        policy = policy.without_backlog_max_bytes();
-    }
-    policy.cleanup.get_or_insert(Cleanup::Delete);
-    if policy.rules().is_none() {
-        policy = policy.with_rules(RetentionRules::default());
-    }
-    policy
+/// What a topic of the store is to the cluster. The application's own topics have no mark and no role.
+pub(crate) fn identify(node: &Node, topic: &strandline::Topic, entry: &TopicEntry) -> Option<ClusterMark> {
+    node.cluster_mark(topic).or_else(|| {
+        let has_role = entry.partitions.values().any(|log| log.stored_role().is_some());
+        mark_in_name(str::from_utf8(topic.as_bytes()).ok().filter(|_| has_role)?)
+    })
 }
 
-/// Refuses a policy that endangers a topic's records by a field that it omits.
-pub(super) fn check_replacement(name: &str, topic: &Topic, policy: &Policy) -> Result<()> {
-    let id = strandline::Topic::new(name).map_err(|error| invalid(error.to_string()))?;
-    let with_policy = |policy: &Policy| TopicPolicy {
-        topic: id.clone(),
-        policy: PolicyName::new(name).ok(),
-        undefined: false,
-        fields: stored_policy(&Topic { policy: policy.clone(), ..topic.clone() }, false),
-        global: Policy::default(),
+/// Whether the metadata has seen the deletion of what a store has. Only one that has seen its creation can say so.
+fn is_deleted(metadata: &Metadata, mark: &ClusterMark) -> bool {
+    let current = match &mark.name {
+        Some(name) => metadata.topics.get(name).map(|topic| topic.id),
+        None => metadata.groups.get(&mark.placement).map(|group| group.id),
     };
-    match endangering_field(&with_policy(&topic.policy), &with_policy(policy), policy, Default::default()) {
-        Some(field) => Err(invalid(format!(
-            "the policy omits {field}, whose default would endanger the records of topic {name}: set that field"
-        ))),
-        None => Ok(()),
-    }
+    mark.id <= metadata.index && current != Some(mark.id)
+}
+
+/// What a store has to have: a topic, or the table of a placement group's receipts.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    Topic(String),
+    Receipts(String),
 }
 
 #[derive(Default)]
 pub(crate) struct Topics {
-    /// What the store was given, by topic ID.
-    given: BTreeMap<u64, (Topic, Policy)>,
-    /// The index of the metadata that was last applied without an error.
-    index: u64,
-    /// The store's policies when they were last compared. An operator can change them on one member.
-    policies: Arc<Policies>,
+    /// The metadata, the store's topics and the state of the hold when they were last compared.
+    metadata: Arc<Metadata>,
+    catalog: Arc<Catalog>,
     is_held: bool,
+    /// The names in the store that are to be compared with the metadata.
+    unchecked: BTreeSet<strandline::Topic>,
+    /// What could not be applied, by placement group, with the last error.
+    failed: BTreeMap<String, (BTreeSet<Item>, String)>,
+    retried_at: Option<Instant>,
     groups_checked_at: Option<Instant>,
 }
 
 impl Topics {
-    /// One topic's error does not hold up the others.
-    pub(crate) async fn apply(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
-        let policies = member.store.node()?.policies()?;
-        let is_compared = Arc::ptr_eq(&policies, &self.policies);
+    /// Why a placement group lacks something in this store.
+    pub(crate) fn error_of(&self, placement: &str) -> Option<String> {
+        self.failed.get(placement).map(|(_, error)| error.clone())
+    }
+
+    /// Returns the placement groups that it has worked on. One topic's error does not hold up the others.
+    pub(crate) async fn apply(&mut self, member: &Member, metadata: &Arc<Metadata>) -> Result<BTreeSet<String>> {
+        let node = member.store.node()?;
         let is_held = member.peers.has_hold();
-        if self.index == metadata.index && is_compared && self.is_held == is_held {
-            self.remove_groups(member, metadata).await;
-            return Ok(());
+        let may_retry = self.retried_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
+        let mut items = BTreeSet::new();
+        if !self.catalog.is_current(&node) {
+            self.note_store(&node).await?;
         }
-        let mut result = self.delete_others(member, metadata).await;
-        for (name, topic) in &metadata.topics {
-            let wanted = (topic.clone(), stored_policy(topic, is_held));
-            if !is_compared || self.given.get(&topic.id) != Some(&wanted) {
-                result = result.and(self.open(member, &stored_name(name, topic.id), wanted).await);
+        if !Arc::ptr_eq(&self.metadata, metadata) || self.is_held != is_held {
+            items = self.note_metadata(metadata, is_held);
+        } else if !may_retry && self.unchecked.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        if may_retry {
+            self.retried_at = Some(Instant::now());
+            items.extend(self.failed.values().flat_map(|(items, _)| items.iter().cloned()));
+        }
+        let mut placements = self.check_store(member, &node, &mut items).await;
+        for item in items {
+            let Some((stored, wanted)) = self.wanted(member, &item)? else { continue };
+            let placement = wanted.mark.placement.clone();
+            match open(member, &node, stored, wanted).await {
+                Ok(()) => _ = self.failed.get_mut(&placement).map(|(items, _)| items.remove(&item)),
+                Err(error) => {
+                    let (items, cause) = self.failed.entry(placement.clone()).or_default();
+                    items.insert(item);
+                    *cause = error.to_string();
+                }
             }
+            placements.insert(placement);
         }
-        for name in metadata.placements.keys().filter_map(|placement| receipts_name(metadata, placement)) {
-            if !member.logs.borrow().receipts.contains_key(&name) {
-                let opened = member.store.table_async(&name).await;
-                result = result
-                    .and(opened.map(|table| member.logs.send_modify(|logs| _ = logs.receipts.insert(name, table))));
-            }
-        }
-        result?;
-        self.index = metadata.index;
-        self.policies = policies;
-        self.is_held = is_held;
+        self.failed.retain(|placement, (items, _)| {
+            items.retain(|item| match item {
+                Item::Topic(name) => metadata.topics.get(name).is_some_and(|topic| topic.placement == *placement),
+                Item::Receipts(_) => metadata.groups.contains_key(placement),
+            });
+            !items.is_empty()
+        });
+        self.remove_groups(&node).await;
+        Ok(placements)
+    }
+
+    /// The engine's own calls can change a topic on one member, and a drive can bring one back.
+    async fn note_store(&mut self, node: &Node) -> Result<()> {
+        let own = node.clone();
+        let catalog = unblock(move || own.catalog()).await?;
+        self.unchecked.extend(node.changed_between(&self.catalog, &catalog));
+        self.catalog = catalog;
         Ok(())
     }
 
-    async fn open(&mut self, member: &Member, name: &str, (topic, policy): (Topic, Policy)) -> Result<()> {
-        let store = &member.store;
-        // An existing queue has to be one before its groups are declared.
-        let is_known = self.given.contains_key(&topic.id) || store.existing_log_async(name, 0).await.is_ok();
-        if is_known && store.policy_async(name).await? != policy {
-            store.force_policy_async(name, &policy).await?;
+    /// Returns what is new or has changed.
+    fn note_metadata(&mut self, new: &Arc<Metadata>, is_held: bool) -> BTreeSet<Item> {
+        let old = std::mem::replace(&mut self.metadata, new.clone());
+        let was_held = std::mem::replace(&mut self.is_held, is_held);
+        let mut items = BTreeSet::new();
+        let mut gone = Vec::new();
+        for (name, topic) in &new.topics {
+            if was_held != is_held || old.topics.get(name) != Some(topic) {
+                items.insert(Item::Topic(name.clone()));
+            }
         }
-        if self.given.get(&topic.id).is_none_or(|(given, _)| *given != topic) {
-            let groups = Vec::from_iter(topic.groups.iter().map(String::as_str));
-            let logs = if groups.is_empty() {
-                store.create_topic_async(name, topic.partitions, &policy).await?
-            } else {
-                store.create_queue_async(name, topic.partitions, &policy, &groups).await?
-            };
-            member.logs.send_modify(|open| _ = open.topics.insert(topic.id, logs));
+        for (name, topic) in &old.topics {
+            if new.topics.get(name).is_none_or(|own| own.id != topic.id) {
+                gone.push(stored_name(name, topic));
+            }
         }
-        self.given.insert(topic.id, (topic, policy));
-        Ok(())
+        for (name, group) in &new.groups {
+            if old.groups.get(name).is_none_or(|own| own.id != group.id) {
+                items.insert(Item::Receipts(name.clone()));
+            }
+        }
+        for (name, group) in &old.groups {
+            if new.groups.get(name).is_none_or(|own| own.id != group.id) {
+                gone.push(receipts_name(name, group));
+            }
+        }
+        self.unchecked.extend(gone.into_iter().filter_map(|name| strandline::Topic::new(name).ok()));
+        items
+    }
+
+    /// Deletes what the cluster has deleted, and adds to `items` what differs in the store. Returns the groups of the former.
+    async fn check_store(&mut self, member: &Member, node: &Node, items: &mut BTreeSet<Item>) -> BTreeSet<String> {
+        let mut placements = BTreeSet::new();
+        for topic in std::mem::take(&mut self.unchecked) {
+            let Some(entry) = self.catalog.get(&topic).cloned() else { continue };
+            let Some(mark) = identify(node, &topic, &entry) else { continue };
+            if is_deleted(&self.metadata, &mark) {
+                member.logs.send_modify(|logs| logs.remove(&mark));
+                placements.insert(mark.placement);
+                let (own, name) = (node.clone(), topic.clone());
+                if let Err(error) = unblock(move || own.delete_cluster_topic(&name)).await {
+                    tracing::debug!(%error, %topic, "cannot delete a topic yet");
+                    self.unchecked.insert(topic);
+                }
+                continue;
+            }
+            // A handle can stand in for a partition that its drive had yet to create.
+            let is_open = member.logs.borrow().has(&mark, &entry);
+            let item = mark.name.map_or(Item::Receipts(mark.placement), Item::Topic);
+            if let Ok(Some((_, wanted))) = self.wanted(member, &item)
+                && (!is_open || wanted.policy != entry.settings.policy.fields)
+            {
+                items.insert(item);
+            }
+        }
+        placements
+    }
+
+    /// An item's name and state in the store, unless it is deleted.
+    fn wanted(&self, member: &Member, item: &Item) -> Result<Option<(String, ClusterTopic)>> {
+        Ok(match item {
+            Item::Topic(name) => {
+                let Some(topic) = self.metadata.topics.get(name) else { return Ok(None) };
+                let mut policy = topic.stored_policy(name, &topic.policy)?.fields;
+                // While another member holds back retention, nothing expires, since a leader's deletions reach every copy.
+                if self.is_held {
+                    policy.max_age_ms = Bound::Off;
+                    policy.max_bytes = Bound::Off;
+                }
+                let mark = ClusterMark { id: topic.id, name: Some(name.clone()), placement: topic.placement.clone() };
+                let adopts_records = !topic.has_own_name || topic.origin.as_ref() == Some(&member.peers.name);
+                let groups = topic.groups.clone();
+                Some((
+                    stored_name(name, topic),
+                    ClusterTopic { mark, partitions: topic.partitions, policy, groups, adopts_records },
+                ))
+            }
+            Item::Receipts(placement) => self.metadata.groups.get(placement).map(|group| {
+                let mark = ClusterMark { id: group.id, name: None, placement: placement.clone() };
+                let policy = Policy::default().with_cleanup(Cleanup::Compact);
+                (
+                    receipts_name(placement, group),
+                    ClusterTopic { mark, partitions: 1, policy, groups: Vec::new(), adopts_records: true },
+                )
+            }),
+        })
     }
 
     /// A failover can bring a removed group back, so this is repeated.
-    async fn remove_groups(&mut self, member: &Member, metadata: &Metadata) {
+    async fn remove_groups(&mut self, node: &Node) {
         if self.groups_checked_at.is_some_and(|at| at.elapsed() < GROUPS_INTERVAL) {
             return;
         }
         self.groups_checked_at = Some(Instant::now());
         let mut removed = Vec::new();
-        for (name, topic) in &metadata.topics {
+        for (name, topic) in &self.metadata.topics {
             for group in &topic.removed_groups {
-                removed.push((group, stored_name(name, topic.id)));
+                removed.extend(strandline::Topic::new(stored_name(name, topic)).map(|stored| (group, stored)));
             }
         }
         if removed.is_empty() {
             return;
         }
-        let remove = async {
-            let present = member.store.consumer_groups_async().await?;
-            for (group, topic) in removed {
-                if present.get(group).is_some_and(|topics| topics.contains(&topic)) {
-                    member.store.unregister_consumer_group_async(group, &topic).await?;
-                }
-            }
-            Result::<()>::Ok(())
-        };
-        _ = timeout(GROUPS_TIMEOUT, remove).await;
+        let present = node.topics_by_group();
+        removed.retain(|(group, topic)| present.get(*group).is_some_and(|topics| topics.contains(topic)));
+        let removals = removed.iter().map(|(group, topic)| node.remove_cluster_group(group, topic));
+        _ = timeout(GROUPS_TIMEOUT, futures_util::future::join_all(removals)).await;
     }
+}
 
-    /// The application's own topics stay, since they have no role.
-    async fn delete_others(&mut self, member: &Member, metadata: &Metadata) -> Result<()> {
-        let replicated = BTreeSet::from_iter(member.store.replication_status()?.into_iter().map(|status| status.topic));
-        for stored in member.store.topics_async().await?.into_keys() {
-            let placement = stored.strip_suffix(RECEIPTS_SUFFIX);
-            let Some((name, id)) = parse_stored_name(placement.unwrap_or(&stored)) else { continue };
-            let current = match placement {
-                Some(_) => metadata.groups.get(name).map(|group| group.id),
-                None => metadata.topics.get(name).map(|topic| topic.id),
-            };
-            let is_open = match placement {
-                Some(_) => member.logs.borrow().receipts.contains_key(&stored),
-                None => member.logs.borrow().topics.get(&id).is_some_and(|logs| logs[0].topic() == stored),
-            };
-            // Only metadata that has seen a topic's creation can say that it is deleted.
-            if id > metadata.index || current == Some(id) || !(is_open || replicated.contains(&stored)) {
-                continue;
-            }
-            member.store.delete_topic_async(&stored).await?;
-            if placement.is_some() {
-                member.logs.send_modify(|logs| _ = logs.receipts.remove(&stored));
-            } else if is_open {
-                member.logs.send_modify(|logs| _ = logs.topics.remove(&id));
-                self.given.remove(&id);
-            }
-        }
-        Ok(())
+async fn open(member: &Member, node: &Node, stored: String, wanted: ClusterTopic) -> Result<()> {
+    let topic = strandline::Topic::new(&stored).map_err(invalid)?;
+    let ClusterMark { id, name, placement } = wanted.mark.clone();
+    let partitions = wanted.partitions;
+    let node = node.clone();
+    unblock(move || node.apply_cluster_topic(&topic, &wanted)).await?;
+    if name.is_none() {
+        let table = member.store.table_async(&stored).await?;
+        member.logs.send_modify(|logs| logs.0.entry(placement).or_default().receipts = Some(table));
+        return Ok(());
     }
+    // It opens the partitions, and changes nothing in a topic of the cluster.
+    let opened = member.store.create_topic_async(&stored, partitions, &Policy::default()).await?;
+    member.logs.send_modify(|logs| _ = logs.0.entry(placement).or_default().topics.insert(id, opened));
+    Ok(())
 }

@@ -3,9 +3,13 @@
 use super::topic::{GROUPS_MAX, PARTITIONS_MAX, check_policy};
 use super::{Assignment, COPIES_MIN, Change, Command, Group, Metadata, NO_LEADER};
 use super::{Topic, TopicChange, TopicConfig, migrate};
-use crate::error::{invalid, not_found};
+use crate::error::{invalid, not_found, unavailable};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use strandline_embed::{Error, ErrorKind};
+
+/// How many deletions the metadata remembers by name.
+const DELETIONS_MAX: usize = 100;
 
 impl Metadata {
     pub(crate) fn set_membership(&mut self, mut nodes: BTreeMap<u64, String>, voters: BTreeSet<u64>) {
@@ -27,6 +31,13 @@ impl Metadata {
         let index = self.index;
         match command {
             Command::CreateTopic(name, config) => self.create_topic(name, config, down)?,
+            Command::Adopt(member, name, config) => self.adopt(member, name, config, down)?,
+            Command::Several(commands) => {
+                for command in commands {
+                    // Its proposer sees in the metadata whether it is still needed.
+                    _ = self.apply_avoiding(command, down);
+                }
+            }
             Command::Avoiding(down, command) => self.apply_avoiding(*command, &down)?,
             Command::SetLimits(name, limits) => {
                 let topic = self.topic_mut(&name)?;
@@ -77,7 +88,7 @@ impl Metadata {
     }
 
     fn topic_mut(&mut self, name: &str) -> Result<&mut Topic, Error> {
-        self.topics.get_mut(name).ok_or_else(|| not_found(format!("topic {name} does not exist")))
+        self.topics.get_mut(name).map(Arc::make_mut).ok_or_else(|| not_found(format!("topic {name} does not exist")))
     }
 
     fn assignment(&mut self, placement: &str, version: u64) -> Result<&mut Assignment, Error> {
@@ -86,7 +97,7 @@ impl Metadata {
     }
 
     fn check_partitions(&self, added: u32) -> Result<(), Error> {
-        if self.weights().values().sum::<u32>() + added > PARTITIONS_MAX {
+        if self.topics.values().map(|topic| topic.partitions).sum::<u32>() + added > PARTITIONS_MAX {
             return Err(Error::new(ErrorKind::Limit, format!("the cluster has at most {PARTITIONS_MAX} partitions")));
         }
         Ok(())
@@ -94,25 +105,90 @@ impl Metadata {
 
     fn create_topic(&mut self, name: String, config: TopicConfig, down: &BTreeSet<String>) -> Result<(), Error> {
         let wanted = config.copies;
-        let new = Topic::new(&name, self.index, config);
-        let placement = &new.placement;
-        let copies = self.holders(placement).len();
-        if self.placements.contains_key(placement) && wanted.is_some_and(|wanted| wanted != copies) {
+        let mut new = Topic::new(&name, self.index, config.clone());
+        let placement = new.placement.clone();
+        let copies = self.holders(&placement).len();
+        // `set_copies` has changed the number since the application first passed it.
+        let is_known = |topic: &Arc<Topic>| {
+            topic.placement == placement && topic.declared.as_ref().is_some_and(|own| own.copies == wanted)
+        };
+        if self.placements.contains_key(&placement)
+            && wanted.is_some_and(|wanted| wanted != copies)
+            && !self.topics.values().any(is_known)
+        {
             return Err(invalid(format!(
                 "placement group {placement} has {copies} copies: use set-copies to change that"
             )));
         }
         if let Some(old) = self.topics.get(&name) {
-            if *old != (Topic { id: old.id, removed_groups: old.removed_groups.clone(), ..new }) {
+            if (old.partitions, &old.placement, &old.groups, &old.policy)
+                != (new.partitions, &placement, &new.groups, &new.policy)
+            {
                 return Err(invalid(format!("topic {name} exists with other settings")));
             }
             return Ok(());
         }
         self.check_partitions(new.partitions)?;
-        if !self.placements.contains_key(placement) {
-            self.create_group(placement, wanted, down)?;
+        if self.is_upgraded() {
+            self.check_stored_name(&name)?;
+            new.has_own_name = true;
+            new.declared = Some(config);
         }
-        self.topics.insert(name, new);
+        if !self.placements.contains_key(&placement) {
+            self.create_group(&placement, wanted, down)?;
+        }
+        // A member that has missed the deletion of a namesake must not replicate that with this one.
+        let deleted_at = self.deleted.get(&name).max(self.deleted.get("")).copied().unwrap_or(0);
+        let assignment = self.placements.get_mut(&placement).expect("it was created");
+        if assignment.epoch < deleted_at && assignment.leader != NO_LEADER {
+            assignment.apply(Change::Elect { leader: assignment.leader, keeps_predecessor: true }, self.index)?;
+        }
+        self.topics.insert(name, Arc::new(new));
+        Ok(())
+    }
+
+    /// Refuses a name that the stores use for an earlier topic.
+    fn check_stored_name(&self, name: &str) -> Result<(), Error> {
+        let Some(mark) = migrate::mark_in_name(name) else { return Ok(()) };
+        let stored = match &mark.name {
+            Some(other) => self.topics.get(other).map(|topic| migrate::stored_name(other, topic)),
+            None => self.groups.get(&mark.placement).map(|group| migrate::receipts_name(&mark.placement, group)),
+        };
+        if stored.as_deref() == Some(name) {
+            return Err(invalid(format!("the members' stores use the name {name} for another topic of the cluster")));
+        }
+        Ok(())
+    }
+
+    /// Only `member` has the topic's records, so it leads, and is the only one in sync until the others have copied them.
+    fn adopt(
+        &mut self,
+        member: String,
+        name: String,
+        config: TopicConfig,
+        down: &BTreeSet<String>,
+    ) -> Result<(), Error> {
+        let placement = config.placement_or(&name).to_owned();
+        let is_new_group = !self.placements.contains_key(&placement);
+        let mut nodes = self.nodes_of(&[member.clone()].into());
+        nodes.retain(|node| is_new_group || self.placements[&placement].in_sync.contains(node));
+        let ([node], false) = (&Vec::from_iter(nodes)[..], self.topics.contains_key(&name)) else {
+            if is_new_group || self.holders(&placement).contains(&member) {
+                return Err(unavailable(format!("member {member}, which has topic {name}, is not in sync yet")));
+            }
+            return Err(invalid(format!(
+                "member {member} has records in its own topic {name}, but no copy of placement group {placement}: give the topic a new placement group, or add copies with set-copies"
+            )));
+        };
+        let node = *node;
+        self.create_topic(name.clone(), config, down)?;
+        let holders = &mut self.group_mut(&placement).holders;
+        if is_new_group && !holders.contains(&member) {
+            holders.pop_last();
+            holders.insert(member.clone());
+        }
+        self.placements.insert(placement, Assignment::first(self.index, node, [node].into()));
+        self.topic_mut(&name)?.origin = Some(member);
         Ok(())
     }
 
@@ -128,12 +204,12 @@ impl Metadata {
         let rank = |node: &&u64| (down.contains(&self.nodes[node]), loads.led(&self.nodes[node]));
         let leader = *in_sync.iter().min_by_key(rank).ok_or_else(|| invalid("no member has joined"))?;
         self.placements.insert(placement.to_owned(), Assignment::first(self.index, leader, in_sync));
-        let group = Group { id: self.index, holders, heir: None };
+        let group = Group { id: self.index, holders, heir: None, has_own_name: self.is_upgraded() };
         self.groups.insert(placement.to_owned(), group);
         Ok(())
     }
 
-    /// Prefers the members that are running, then those that have a copy already, and then those with the fewest partitions.
+    /// Prefers the members that are healthy, then those that have a copy already, and then those with the fewest partitions.
     pub(crate) fn choose_holders(&self, placement: &str, copies: usize, down: &BTreeSet<String>) -> BTreeSet<String> {
         let loads = self.loads();
         let in_sync = self.in_sync(placement);
@@ -195,14 +271,28 @@ impl Metadata {
                 topic.removed_groups.retain(|group| !groups.contains(group));
                 topic.groups = groups;
             }
+            TopicChange::Declared { config, declared } => {
+                self.check_partitions(config.partitions.saturating_sub(topic.partitions))?;
+                topic.partitions = topic.partitions.max(config.partitions);
+                topic.removed_groups.retain(|group| !config.groups.contains(group));
+                topic.groups = config.groups;
+                topic.policy = config.policy;
+                topic.declared = Some(*declared);
+            }
         }
-        self.topics.insert(name.to_owned(), topic);
+        self.topics.insert(name.to_owned(), Arc::new(topic));
         Ok(())
     }
 
     fn delete_topic(&mut self, name: &str) {
         let Some(topic) = self.topics.remove(name) else { return };
-        if !self.weights().contains_key(topic.placement.as_str()) {
+        if topic.has_own_name {
+            if self.deleted.len() >= DELETIONS_MAX {
+                self.deleted = [(String::new(), self.index)].into();
+            }
+            self.deleted.insert(name.to_owned(), self.index);
+        }
+        if self.topics.values().all(|other| other.placement != topic.placement) {
             self.placements.remove(&topic.placement);
             self.groups.remove(&topic.placement);
         }

@@ -18,6 +18,9 @@ pub(crate) struct Group {
     pub holders: BTreeSet<String>,
     /// After a loss was accepted: the process whose copy continues.
     pub heir: Option<u64>,
+    /// Whether it was created after the upgrade, and so may have any name.
+    #[serde(default)]
+    pub has_own_name: bool,
 }
 
 /// Who has the partitions of a placement group.

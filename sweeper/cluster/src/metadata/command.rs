@@ -31,7 +31,11 @@ pub(crate) enum Command {
     },
     ChangeTopic(String, TopicChange),
     SetCopies(String, usize),
-    /// A command that chooses holders, with the members that were down when it was proposed.
+    /// Creates a topic from the one that this member has under its name.
+    Adopt(String, String, TopicConfig),
+    /// Commands that are independent of each other. One that fails does not stop the others.
+    Several(Vec<Command>),
+    /// A command that chooses holders, with the members that were down or unhealthy when it was proposed.
     Avoiding(BTreeSet<String>, Box<Command>),
     AddMember {
         name: String,
@@ -63,11 +67,16 @@ impl Command {
         Command::CreateTopic(name.to_owned(), config.clone())
     }
 
-    /// Whether a client may send it. The others are safe only as the rules propose them.
+    /// Whether an operator may send it. The others are safe only as the rules propose them.
     pub(crate) fn is_for_clients(&self) -> bool {
         matches!(
             self,
-            Command::CreateTopic(..) | Command::SetCopies(..) | Command::AddMember { .. } | Command::RemoveMember(_)
+            Command::CreateTopic(..)
+                | Command::SetLimits(..)
+                | Command::ChangeTopic(_, TopicChange::Groups(_) | TopicChange::Partitions(_))
+                | Command::SetCopies(..)
+                | Command::AddMember { .. }
+                | Command::RemoveMember(_)
         )
     }
 

@@ -3,9 +3,10 @@
 //! Release 0.1.6 wrote it without a [`Layout`], and 0.1.7 without a level. Since 0.1.6 wrote no field names, the
 //! fields keep their order. A new one comes last, and needs a default.
 
-use super::{Assignment, Group, Metadata, Roster, Topic, TopicSpec};
+use super::{Assignment, Group, Metadata, Roster, Topic, TopicConfig, TopicSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use strandline_embed::Policy;
 
 #[derive(Serialize, Deserialize)]
@@ -22,6 +23,8 @@ pub(crate) struct Encoded {
     pub layout: Option<Layout>,
     #[serde(default)]
     level: u32,
+    #[serde(default)]
+    deleted: BTreeMap<String, u64>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -47,6 +50,20 @@ pub(crate) struct TopicTail {
     /// Without it, the head's limits are the whole policy.
     policy: Option<Policy>,
     removed_groups: BTreeSet<String>,
+    #[serde(default)]
+    has_own_name: bool,
+    #[serde(default)]
+    origin: Option<String>,
+    #[serde(default)]
+    declared: Option<TopicConfig>,
+}
+
+pub(crate) fn split(topic: &Topic) -> (TopicHead, TopicTail) {
+    let Topic { id, policy, removed_groups, has_own_name, origin, declared, .. } = topic.clone();
+    (
+        TopicHead { id, spec: topic.spec() },
+        TopicTail { policy: Some(policy), removed_groups, has_own_name, origin, declared },
+    )
 }
 
 impl From<Metadata> for Encoded {
@@ -55,25 +72,29 @@ impl From<Metadata> for Encoded {
         let mut topics = BTreeMap::new();
         let mut tails = BTreeMap::new();
         for (name, topic) in metadata.topics {
-            topics.insert(name, TopicHead { id: topic.id, spec: topic.spec() });
-            tails.insert(topic.id, TopicTail { policy: Some(topic.policy), removed_groups: topic.removed_groups });
+            let (head, tail) = split(&topic);
+            topics.insert(name, head);
+            tails.insert(topic.id, tail);
         }
         let Metadata { index, cluster, level, roster, nodes, voters, retired, .. } = metadata;
-        let Metadata { default_copies, copies_min, groups, placements, .. } = metadata;
+        let Metadata { default_copies, copies_min, groups, placements, deleted, .. } = metadata;
         let layout = has_roster.then_some(Layout { roster, voters, default_copies, copies_min, groups, tails });
-        Encoded { index, cluster, nodes, retired, topics, placements, layout, level }
+        Encoded { index, cluster, nodes, retired, topics, placements, layout, level, deleted }
     }
 }
 
 impl From<Encoded> for Metadata {
-    fn from(Encoded { index, cluster, nodes, retired, topics: heads, placements, layout, level }: Encoded) -> Metadata {
+    fn from(encoded: Encoded) -> Metadata {
+        let Encoded { index, cluster, nodes, retired, topics: heads, placements, layout, level, deleted } = encoded;
         let layout = layout.unwrap_or_else(|| Layout { voters: nodes.keys().copied().collect(), ..Layout::default() });
         let Layout { roster, voters, default_copies, copies_min, groups, mut tails } = layout;
         let mut topics = BTreeMap::new();
         for (name, TopicHead { id, spec }) in heads {
-            let TopicTail { policy, removed_groups } = tails.remove(&id).unwrap_or_default();
+            let TopicTail { policy, removed_groups, has_own_name, origin, declared } =
+                tails.remove(&id).unwrap_or_default();
             let head = Topic::new(&name, id, spec.into());
-            topics.insert(name, Topic { policy: policy.unwrap_or(head.policy), removed_groups, ..head });
+            let policy = policy.unwrap_or(head.policy);
+            topics.insert(name, Arc::new(Topic { policy, removed_groups, has_own_name, origin, declared, ..head }));
         }
         Metadata {
             index,
@@ -88,6 +109,7 @@ impl From<Encoded> for Metadata {
             topics,
             groups,
             placements,
+            deleted,
         }
     }
 }

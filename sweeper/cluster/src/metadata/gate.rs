@@ -12,11 +12,11 @@
 //!
 //! After a release, raise the level with the first such change, and add the released fields to the list.
 
-use super::{Command, Metadata};
+use super::{Command, Metadata, TopicChange, migrate};
 use crate::error::invalid;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline::Fields;
-use strandline_embed::Error;
+use strandline_embed::{Error, Policy};
 
 /// What this release understands. A member that reports no level has 0.
 pub(crate) const LEVEL: u32 = 1;
@@ -42,11 +42,16 @@ const PREVIOUS_FIELDS: &[&str] = &[
 /// The part of a command that needs this level, if any. The application has declared the `own_fields` of policies.
 pub(crate) fn novelty(command: &Command, own_fields: &[String]) -> Option<String> {
     match command {
-        Command::CreateTopic(..) | Command::ChangeTopic(..) => {
-            let fields = Fields::from(command.policy()?);
-            let is_new = |name: &&str| !PREVIOUS_FIELDS.contains(name) && own_fields.iter().all(|own| own != name);
-            fields.iter().map(|(name, _)| name).find(is_new).map(|name| format!("policy field {name}"))
+        Command::CreateTopic(name, config) => {
+            let names = [name].into_iter().chain(&config.placement).chain(&config.groups);
+            new_name(names).or_else(|| new_field(&config.policy, own_fields))
         }
+        Command::ChangeTopic(_, TopicChange::Policy(policy)) => new_field(policy, own_fields),
+        Command::ChangeTopic(_, TopicChange::Groups(groups)) => new_name(groups),
+        Command::ChangeTopic(_, TopicChange::Partitions(_)) => None,
+        Command::ChangeTopic(_, TopicChange::Declared { .. }) => Some("changing a topic at a start".to_owned()),
+        Command::Adopt(..) => Some("adopting a member's topic".to_owned()),
+        Command::Several(_) => Some("deciding several things at once".to_owned()),
         Command::Avoiding(_, command) => novelty(command, own_fields),
         // It is proposed only once every member can read it.
         Command::RaiseLevel { .. } => None,
@@ -63,6 +68,15 @@ pub(crate) fn novelty(command: &Command, own_fields: &[String]) -> Option<String
         | Command::AcceptLoss { .. }
         | Command::Inherit { .. } => None,
     }
+}
+
+fn new_name<'a>(names: impl IntoIterator<Item = &'a String>) -> Option<String> {
+    names.into_iter().find(|name| !migrate::is_numberable(name)).map(|name| format!("the name {name:?}"))
+}
+
+fn new_field(policy: &Policy, own_fields: &[String]) -> Option<String> {
+    let is_new = |name: &&str| !PREVIOUS_FIELDS.contains(name) && own_fields.iter().all(|own| own != name);
+    Fields::from(policy).iter().map(|(name, _)| name).find(is_new).map(|name| format!("policy field {name}"))
 }
 
 impl Metadata {

@@ -5,6 +5,7 @@
 mod apply;
 mod assignment;
 mod command;
+pub(crate) mod declaration;
 pub(crate) mod encoding;
 pub(crate) mod gate;
 mod migrate;
@@ -16,12 +17,14 @@ mod topic;
 pub use assignment::{Assignment, Assignments};
 pub(crate) use assignment::{Change, Group, NO_LEADER};
 pub(crate) use command::Command;
+pub(crate) use migrate::{mark_in_name, numbered, parse_numbered, receipts_name, stored_name};
 pub(crate) use roster::{COPIES_MIN, MEMBERS_MAX, Roster, RosterEntry};
 pub use topic::{Limits, TopicConfig, TopicSpec};
-pub(crate) use topic::{Topic, TopicChange, parse_stored_name, stored_name};
+pub(crate) use topic::{METADATA_TOPIC, Topic, TopicChange};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "encoding::Encoded", into = "encoding::Encoded")]
@@ -43,11 +46,14 @@ pub(crate) struct Metadata {
     pub default_copies: usize,
     /// The copies that an acknowledged write has at least.
     pub copies_min: usize,
-    pub topics: BTreeMap<String, Topic>,
+    /// Each entry copies the metadata, and shares the topics with the previous copy.
+    pub topics: BTreeMap<String, Arc<Topic>>,
     /// Who should have each placement group.
     pub groups: BTreeMap<String, Group>,
     /// Who has it.
     pub placements: BTreeMap<String, Assignment>,
+    /// The index at which each of the latest topics was deleted. The empty name stands for all that are forgotten.
+    pub deleted: BTreeMap<String, u64>,
 }
 
 impl Metadata {
@@ -92,14 +98,21 @@ impl Metadata {
     pub(crate) fn loads(&self) -> Loads {
         let mut loads = Loads::default();
         for (placement, weight) in self.weights() {
-            for holder in self.holders(placement) {
-                *loads.held.entry(holder).or_default() += weight;
+            for holder in self.groups.get(placement).iter().flat_map(|group| &group.holders) {
+                add(&mut loads.held, holder, weight);
             }
             if let Some(leader) = self.placements.get(placement).and_then(|own| self.nodes.get(&own.leader)) {
-                *loads.led.entry(leader.clone()).or_default() += weight;
+                add(&mut loads.led, leader, weight);
             }
         }
         loads
+    }
+}
+
+fn add(loads: &mut BTreeMap<String, u32>, member: &str, weight: u32) {
+    match loads.get_mut(member) {
+        Some(load) => *load += weight,
+        None => _ = loads.insert(member.to_owned(), weight),
     }
 }
 

@@ -136,6 +136,10 @@ fn the_encoding_keeps_everything() {
     later.set_first_roster(later.nodes.values().map(|name| (name.clone(), format!("{name}:1"))).collect());
     later.level = gate::LEVEL;
     let policy = Policy { max_age_ms: strandline_embed::Bound::Is(1_500), ..Policy::default() };
+    for command in [Command::create_topic("gone", &queue), Command::DeleteTopic("gone".to_owned())] {
+        apply(&mut later, command).expect("applied");
+    }
+    apply(&mut later, Command::Adopt("b".to_owned(), "old.jobs".to_owned(), queue)).expect("adopted");
     for change in [TopicChange::Groups(vec!["new".to_owned()]), TopicChange::Policy(policy)] {
         apply(&mut later, Command::ChangeTopic("jobs".to_owned(), change)).expect("changed");
     }
@@ -143,4 +147,61 @@ fn the_encoding_keeps_everything() {
         let bytes = rmp_serde::to_vec_named(&metadata).expect("encoded");
         assert_eq!(rmp_serde::from_slice::<Metadata>(&bytes).expect("decoded"), metadata);
     }
+}
+
+fn upgraded(members: u8) -> Metadata {
+    Metadata { level: gate::LEVEL, ..cluster(members) }
+}
+
+#[test]
+fn a_recreated_topic_never_shares_an_epoch_with_its_predecessor() {
+    let mut metadata = upgraded(3);
+    let config = TopicConfig::new(1).with_placement("shop");
+    let mut epoch_after = |command| {
+        apply(&mut metadata, command).expect("applied");
+        metadata.placements["shop"].epoch
+    };
+    let first = epoch_after(Command::create_topic("kept", &config));
+    assert_eq!(epoch_after(Command::create_topic("jobs", &config)), first);
+    assert_eq!(epoch_after(Command::DeleteTopic("jobs".to_owned())), first);
+    assert_eq!(epoch_after(Command::create_topic("other", &config)), first);
+    let second = epoch_after(Command::create_topic("jobs", &config));
+    assert!(second > first);
+
+    epoch_after(Command::DeleteTopic("jobs".to_owned()));
+    for other in (0..200).map(|number| format!("t{number}")) {
+        epoch_after(Command::create_topic(&other, &TopicConfig::new(1)));
+        epoch_after(Command::DeleteTopic(other));
+    }
+    assert!(epoch_after(Command::create_topic("jobs", &config)) > second, "its deletion is no longer known by name");
+    assert!(metadata.deleted.len() <= 100);
+}
+
+#[test]
+fn a_topic_from_before_the_upgrade_keeps_its_name_in_the_stores() {
+    let mut metadata = cluster(3);
+    let config = TopicConfig::new(1);
+    assert!(gate::novelty(&Command::create_topic("orders.created", &config), &[]).is_some());
+    apply(&mut metadata, Command::create_topic("events", &config)).expect("created");
+    metadata.level = gate::LEVEL;
+    let old = stored_name("events", &metadata.topics["events"]);
+    for taken in [old.clone(), receipts_name("events", &metadata.groups["events"])] {
+        apply(&mut metadata, Command::create_topic(&taken, &config)).expect_err("the stores have that name");
+    }
+    apply(&mut metadata, Command::create_topic("events.1", &config)).expect("created");
+    assert_eq!((&old[..], &stored_name("events.1", &metadata.topics["events.1"])[..]), ("events.2", "events.1"));
+}
+
+#[test]
+fn only_a_member_that_has_all_of_a_group_adds_its_own_topic_to_it() {
+    let mut metadata = upgraded(3);
+    let config = TopicConfig::new(1).with_placement("shop").with_copies(2);
+    let adopt = |member: &str, topic: &str| Command::Adopt(member.to_owned(), topic.to_owned(), config.clone());
+    apply(&mut metadata, adopt("c", "jobs")).expect("adopted");
+    assert_eq!((metadata.placements["shop"].leader, metadata.in_sync("shop")), (3, ["c".to_owned()].into()));
+    assert_eq!(metadata.holders("shop"), ["a", "c"].map(str::to_owned).into());
+    let kind = |result: Result<(), Error>| result.err().map(|error| error.kind());
+    assert_eq!(kind(apply(&mut metadata, adopt("a", "results"))), Some(strandline_embed::ErrorKind::Unavailable));
+    assert_eq!(kind(apply(&mut metadata, adopt("b", "results"))), Some(strandline_embed::ErrorKind::Invalid));
+    assert_eq!(kind(apply(&mut metadata, adopt("c", "results"))), None);
 }

@@ -4,11 +4,15 @@ use crate::error::invalid;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
-use strandline_embed::{Bound, Error, Policy};
+use strandline::{PolicyName, TopicPolicy};
+use strandline_embed::{Bound, Cleanup, Error, Policy, RetentionRules};
+use strandline_sweeper::node::{INTERNAL_TOPICS, check_group_name};
 
 pub(crate) const PARTITIONS_MAX: u32 = 10_000;
 pub(crate) const GROUPS_MAX: usize = 100;
-const NAME_BYTES_MAX: usize = 100;
+/// The topics in which a member keeps the metadata, and the receipts of a placement group.
+pub(crate) const METADATA_TOPIC: &str = "cluster.metadata";
+pub(super) const RECEIPTS_PREFIX: &str = "cluster.producers.";
 
 /// The settings of a topic in a cluster.
 ///
@@ -66,12 +70,15 @@ impl TopicConfig {
         TopicConfig { policy, ..self }
     }
 
-    fn placement_or<'a>(&'a self, name: &'a str) -> &'a str {
+    pub(crate) fn placement_or<'a>(&'a self, name: &'a str) -> &'a str {
         self.placement.as_deref().unwrap_or(name)
     }
 
     pub(super) fn check(&self, name: &str) -> Result<(), Error> {
         check_name("topic", name)?;
+        if INTERNAL_TOPICS.contains(&name) || name == METADATA_TOPIC || name.starts_with(RECEIPTS_PREFIX) {
+            return Err(invalid(format!("the name {name} is reserved for an internal topic")));
+        }
         check_name("placement group", self.placement_or(name))?;
         check_size(self.partitions, &self.groups)?;
         check_policy(&self.policy, !self.groups.is_empty())
@@ -127,6 +134,12 @@ pub(crate) struct Topic {
     /// The groups that every member has to remove from its store.
     pub removed_groups: BTreeSet<String>,
     pub policy: Policy,
+    /// Whether the stores have it under its own name. See [`stored_name`](super::migrate::stored_name).
+    pub has_own_name: bool,
+    /// The member whose own topic it was, with its records.
+    pub origin: Option<String>,
+    /// What the application has last passed for it, as far as that was applied.
+    pub declared: Option<TopicConfig>,
 }
 
 impl Topic {
@@ -138,7 +151,35 @@ impl Topic {
             groups: config.groups,
             removed_groups: BTreeSet::new(),
             policy: config.policy,
+            has_own_name: false,
+            origin: None,
+            declared: None,
         }
+    }
+
+    /// The policy for the stores. It inherits nothing by which a member's own settings could delete or refuse records.
+    pub(crate) fn stored_policy(&self, name: &str, policy: &Policy) -> Result<TopicPolicy, Error> {
+        let mut fields = policy.clone().with_expires_consumed(!self.groups.is_empty());
+        for bound in [&mut fields.max_age_ms, &mut fields.max_bytes] {
+            if *bound == Bound::Inherit {
+                *bound = Bound::Off;
+            }
+        }
+        if fields.backlog_max_bytes() == Bound::Inherit {
+            fields = fields.without_backlog_max_bytes();
+        }
+        fields.cleanup.get_or_insert(Cleanup::Delete);
+        if fields.rules().is_none() {
+            fields = fields.with_rules(RetentionRules::default());
+        }
+        let topic = strandline::Topic::new(name).map_err(invalid)?;
+        Ok(TopicPolicy {
+            topic,
+            policy: PolicyName::new("own").ok(),
+            undefined: false,
+            fields,
+            global: Policy::default(),
+        })
     }
 
     /// Has only the [`Limits`] of the policy.
@@ -157,31 +198,26 @@ pub(crate) enum TopicChange {
     Policy(Policy),
     Groups(Vec<String>),
     Partitions(u32),
+    /// What follows from a [declaration](super::declaration).
+    Declared {
+        config: Box<TopicConfig>,
+        declared: Box<TopicConfig>,
+    },
 }
 
-/// A recreated topic gets another name in the store, so a member that has missed the deletion cannot confuse the two.
-pub(crate) fn stored_name(name: &str, id: u64) -> String {
-    format!("{name}.{id}")
-}
-
-pub(crate) fn parse_stored_name(stored: &str) -> Option<(&str, u64)> {
-    let (name, id) = stored.split_once('.')?;
-    Some((name, id.parse().ok()?))
-}
-
+/// A cluster takes the names that one store does.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), Error> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
-        return Ok(());
+    if name.is_empty() {
+        return Err(invalid(format!("the name of a {kind} is empty")));
     }
-    Err(invalid(format!("the name of a {kind} has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores")))
+    strandline::Topic::new(name).map(drop).map_err(|error| invalid(format!("invalid {kind}: {error}")))
 }
 
 pub(crate) fn check_size(partitions: u32, groups: &[String]) -> Result<(), Error> {
     if !(1..=PARTITIONS_MAX).contains(&partitions) || groups.len() > GROUPS_MAX {
         return Err(invalid(format!("a topic has 1 to {PARTITIONS_MAX} partitions, and up to {GROUPS_MAX} groups")));
     }
-    groups.iter().try_for_each(|group| check_name("consumer group", group))
+    Ok(groups.iter().try_for_each(|group| check_group_name(group))?)
 }
 
 /// The checks that need no store.

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use strandline_embed::Error;
+use strandline_settings::files::read_text;
 
 /// Creates a directory with a new authority, and a certificate and key for each name. The authority's key is not kept.
 ///
@@ -32,7 +33,7 @@ pub fn add_certificates(directory: &Path, names: &[String]) -> Result<(), Error>
 
 fn add(directory: &Path, names: &[String]) -> Result<()> {
     let path = directory.join(format!("{AUTHORITY}.pem"));
-    let earlier = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let earlier = read_text(&path).with_context(|| format!("cannot read {}", path.display()))?;
     for name in names {
         let path = directory.join(format!("{}.pem", parse_name(name)?));
         ensure!(!path.exists(), "{} exists: remove it to issue it again", path.display());

@@ -5,14 +5,14 @@ use super::tls::Tls;
 use crate::address::Address;
 use crate::error::{invalid, unavailable};
 use anyhow::{Context, Result};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{FutureExt, SinkExt, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use strandline_embed::{Error, ErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
+
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_util::bytes::Bytes;
@@ -34,22 +34,21 @@ pub(crate) struct Connection {
     pub address: Address,
     tls: Tls,
     stream: Option<Stream>,
-    /// A task of its own, since openraft cancels a call sooner than a handshake may take.
-    connecting: Option<JoinHandle<Result<TlsStream<TcpStream>>>>,
 }
 
-async fn connect(address: Address, tls: Tls) -> Result<TlsStream<TcpStream>> {
+async fn connect(address: &Address, tls: &Tls) -> Result<Stream> {
+    let connector = tls.connector().await;
     let handshake = async {
         let stream = TcpStream::connect(&address.endpoint).await?;
         stream.set_nodelay(true)?;
-        Ok(tls.connector().connect(address.name.clone().try_into()?, stream).await?)
+        Ok(frames(connector.connect(address.name.clone().try_into()?, stream).await?))
     };
     timeout(CONNECT_TIMEOUT, handshake).await.context("cannot connect in time")?
 }
 
 impl Connection {
     pub(crate) fn new(address: Address, tls: Tls) -> Connection {
-        Connection { address, tls, stream: None, connecting: None }
+        Connection { address, tls, stream: None }
     }
 
     /// Whether its last call had a response.
@@ -79,13 +78,14 @@ impl Connection {
     }
 
     async fn take_stream(&mut self) -> Result<Stream> {
-        if let Some(stream) = self.stream.take() {
-            return Ok(stream);
+        // Between two calls, the other end sends nothing but the end of the connection.
+        match self.stream.take_if(|stream| stream.next().now_or_never().is_none()) {
+            Some(stream) => Ok(stream),
+            None => {
+                self.stream = None;
+                connect(&self.address, &self.tls).await
+            }
         }
-        let start = || tokio::spawn(connect(self.address.clone(), self.tls.clone()));
-        let connected = self.connecting.get_or_insert_with(start).await;
-        self.connecting = None;
-        Ok(frames(connected??))
     }
 
     /// Keeps the stream only once it has a response.

@@ -4,7 +4,7 @@
 
 use crate::error::{invalid, is_final, unavailable};
 use crate::metadata::{Command, Roster};
-use crate::rules::Flaw;
+use crate::rules::{CopyFault, Flaw};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,8 @@ pub(crate) enum Request<T = ()> {
     Ping(Ping),
     /// What a member has stored. It needs no Raft.
     Inventory,
+    /// What a member says about a change to this topic. It is behind the gate.
+    Survey(String),
     /// Only the node with this ID responds. A member that has lost its disk must not act as the node that it was.
     Peer(u64, PeerRequest),
 }
@@ -76,7 +78,7 @@ pub(crate) struct Pong {
     pub node: u64,
     /// It has never been part of a cluster.
     pub is_new: bool,
-    /// It follows the metadata, and its disk takes appends.
+    /// It follows the metadata, some drive of it takes appends, and it is not about to stop.
     pub is_healthy: bool,
     pub verdict: Verdict,
     pub report: Report,
@@ -101,6 +103,8 @@ pub(crate) struct Report {
     pub applied: u64,
     /// By placement group.
     pub flaws: BTreeMap<String, Flaw>,
+    #[serde(default)]
+    pub faults: BTreeMap<String, CopyFault>,
     pub problems: Vec<String>,
 }
 

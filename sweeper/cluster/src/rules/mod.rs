@@ -1,5 +1,6 @@
 //! Every decision of a cluster, as pure functions of the metadata and of what the members report.
 
+pub(crate) mod admission;
 pub(crate) mod balance;
 pub(crate) mod recovery;
 pub(crate) mod roles;
@@ -9,6 +10,7 @@ mod tests;
 pub(crate) mod voters;
 
 use serde::{Deserialize, Serialize};
+pub(crate) use strandline_sweeper::node::CopyFault;
 
 /// What is wrong with a member's copy of a placement group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,12 +1,13 @@
 //! Chooses what continues after a loss, and says what does not.
 
-use super::Flaw;
-use crate::metadata::{Group, Metadata, NO_LEADER, Topic, TopicConfig, parse_stored_name, stored_name};
+use super::{CopyFault, Flaw};
+use crate::metadata::{Group, Metadata, NO_LEADER, Topic, TopicConfig, numbered, parse_numbered};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
-/// The placement group of a topic that only the stores know.
+/// The placement group of a topic that only the stores know, unless they know its group too.
 const RECOVERED: &str = "default";
 
 /// What a running member has.
@@ -21,14 +22,25 @@ pub(crate) struct Inventory {
     /// The last that it has applied or saved.
     pub metadata: Metadata,
     pub flaws: BTreeMap<String, Flaw>,
-    /// By their names in the store.
+    #[serde(default)]
+    pub faults: BTreeMap<String, CopyFault>,
+    /// By `NAME.ID`.
     pub topics: BTreeMap<String, StoredTopic>,
+}
+
+impl Inventory {
+    fn has_failed(&self, placement: &str) -> bool {
+        self.faults.get(placement) == Some(&CopyFault::Failed)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredTopic {
     pub config: TopicConfig,
     pub partitions: BTreeMap<u32, Extent>,
+    /// Whether the store has it under its name alone.
+    #[serde(default)]
+    pub has_own_name: bool,
 }
 
 /// How far one copy of a partition reaches.
@@ -141,14 +153,17 @@ pub(crate) fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, Stri
     metadata.set_first_roster(endpoints);
     let known = metadata.index;
     for (stored, topic) in inventories.iter().flat_map(|inventory| &inventory.topics) {
-        let Some((name, id)) = parse_stored_name(stored) else { continue };
+        let Some((name, id)) = parse_numbered(stored) else { continue };
         // An earlier topic that the metadata lacks was deleted.
         if id <= known || metadata.topics.get(name).is_some_and(|own| own.id >= id) {
             continue;
         }
-        let holders = metadata.choose_holders(RECOVERED, metadata.default_copies, &BTreeSet::new());
-        metadata.groups.entry(RECOVERED.to_owned()).or_insert(Group { id, holders, heir: None });
-        metadata.topics.insert(name.to_owned(), Topic::new(name, id, topic.config.clone().with_placement(RECOVERED)));
+        let placement = topic.config.placement.as_deref().unwrap_or(RECOVERED);
+        let holders = metadata.choose_holders(placement, metadata.default_copies, &BTreeSet::new());
+        let has_own_name = topic.has_own_name;
+        metadata.groups.entry(placement.to_owned()).or_insert(Group { id, holders, heir: None, has_own_name });
+        let recovered = Topic::new(name, id, topic.config.clone().with_placement(placement));
+        metadata.topics.insert(name.to_owned(), Arc::new(Topic { has_own_name, ..recovered }));
     }
     metadata
 }
@@ -157,7 +172,9 @@ pub(crate) fn latest(inventories: &[Inventory], endpoints: BTreeMap<String, Stri
 fn is_stuck(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> bool {
     let assignment = &metadata.placements[placement];
     let flaw = |inventory: &Inventory| inventory.flaws.get(placement).copied();
-    let can_lead = |own: &&Inventory| assignment.in_sync.contains(&own.node) && flaw(own) != Some(Flaw::Incomplete);
+    let can_lead = |own: &&Inventory| {
+        assignment.in_sync.contains(&own.node) && flaw(own) != Some(Flaw::Incomplete) && !own.has_failed(placement)
+    };
     let candidates = inventories.iter().filter(can_lead).count();
     // Too few copies are in sync to confirm the leader, and the others refuse to follow it.
     let is_disputed = !assignment.is_confirmed
@@ -181,7 +198,7 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
     let mut partitions = Vec::new();
     for (name, topic) in metadata.topics.iter().filter(|(_, topic)| topic.placement == placement) {
         for partition in 0..topic.partitions {
-            partitions.push((name, partition, extents(inventories, &stored_name(name, topic.id), partition)));
+            partitions.push((name, partition, extents(inventories, &numbered(name, topic.id), partition)));
         }
     }
     let assignment = metadata.placements.get(placement);
@@ -196,7 +213,16 @@ fn choose(metadata: &Metadata, placement: &str, inventories: &[Inventory]) -> Gr
         let is_damaged = partitions.iter().any(|(.., all)| all[*index].0.is_damaged);
         let is_corrupt = own.flaws.get(placement) == Some(&Flaw::Corrupt);
         let was_leader = assignment.is_some_and(|assignment| assignment.leader == own.node);
-        (records, !is_damaged, !is_corrupt, consumed, was_in_sync(own), was_leader, holders.contains(&own.name))
+        (
+            !own.has_failed(placement),
+            records,
+            !is_damaged,
+            !is_corrupt,
+            consumed,
+            was_in_sync(own),
+            was_leader,
+            holders.contains(&own.name),
+        )
     };
     let (index, best) = inventories.iter().enumerate().max_by_key(rank).expect("the caller is running");
     let loss = |(topic, partition, all): (&String, u32, Vec<(Extent, u64)>)| PartitionLoss {

@@ -6,14 +6,17 @@
 //!   before the leader stops waiting for it, and is added the other way round.
 //! - A node deletes its copy only outside the in-sync set, and only after that set has confirmed its leader.
 
-use super::Flaw;
+use super::{CopyFault, Flaw};
 use crate::metadata::{Assignment, Change, NO_LEADER};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Another node that responds to pings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
+    /// Whether the member is healthy, and its copy takes records.
     pub is_healthy: bool,
+    /// Whether its copy can neither be read nor written.
+    pub has_failed: bool,
     /// Whether it has acted on this version of the assignment. Until then, it may be about to delete its copy.
     pub is_current: bool,
     /// Whether its copy is corrupt or incomplete.
@@ -34,7 +37,10 @@ pub(crate) struct Facts<'a> {
     pub copies_min: usize,
     pub has_all_holders: bool,
     pub is_heir: bool,
+    /// As in [`Peer`].
     pub is_healthy: bool,
+    /// Whether the member is about to stop.
+    pub is_stopping: bool,
     /// Whether the leader has been unhealthy for a while.
     pub is_leader_ailing: bool,
     pub peers: BTreeMap<u64, Peer>,
@@ -42,6 +48,7 @@ pub(crate) struct Facts<'a> {
     pub proposed: &'a BTreeSet<u64>,
     /// The state of its own copy.
     pub flaw: Option<Flaw>,
+    pub fault: Option<CopyFault>,
     pub is_empty: bool,
     pub is_following: bool,
 }
@@ -77,7 +84,8 @@ pub(crate) fn decide(facts: &Facts<'_>) -> (Role, Option<Step>) {
     } else if *leader == facts.node {
         facts.lead()
     } else if in_sync.contains(&facts.node) {
-        (Role::Follow, facts.succeed().filter(|_| facts.is_following).map(Step::Propose))
+        let change = if facts.is_stopping { facts.leave() } else { facts.succeed().filter(|_| facts.is_following) };
+        (Role::Follow, change.map(Step::Propose))
     } else {
         facts.stand_by()
     };
@@ -102,7 +110,9 @@ impl Facts<'_> {
 
     /// Whether the other copies can go.
     fn are_holders_whole(&self) -> bool {
-        let is_fit = |node: &u64| if *node == self.node { self.flaw.is_none() } else { self.is_fit(node) };
+        let is_fit = |node: &u64| {
+            if *node == self.node { self.flaw.is_none() && self.fault.is_none() } else { self.is_fit(node) }
+        };
         self.assignment.is_confirmed && self.has_all_holders && self.holders.iter().all(is_fit)
     }
 
@@ -123,6 +133,9 @@ impl Facts<'_> {
         if self.flaw == Some(Flaw::Incomplete) {
             return (Role::Unchanged, self.successor().map(|node| Step::Propose(elect(node, false))));
         }
+        if self.fault == Some(CopyFault::Failed) {
+            return (Role::Unchanged, self.hand_over().map(Step::Propose));
+        }
         let in_sync = &self.assignment.in_sync;
         let mut joining = self.proposed.clone();
         for (node, peer) in &self.peers {
@@ -136,11 +149,31 @@ impl Facts<'_> {
         (Role::Lead(awaited), step)
     }
 
+    /// For a leader that takes no more writes. It stays in the in-sync set if that cannot do without it.
+    fn hand_over(&self) -> Option<Change> {
+        self.successor().map(|node| elect(node, !self.can_be_spared()))
+    }
+
+    /// Whether the others of the in-sync set would take writes without this copy.
+    fn can_be_spared(&self) -> bool {
+        self.assignment.in_sync.iter().filter(|node| self.is_fit(node)).count() >= self.copies_min
+    }
+
+    /// As a replica of the in-sync set that is about to stop: leaves it, so that no write has to wait for it.
+    fn leave(&self) -> Option<Change> {
+        (self.can_be_spared() && self.is_fit(&self.assignment.leader)).then(|| Change::Evict([self.node].into()))
+    }
+
     fn next_step(&self, awaited: &BTreeSet<u64>, joining: BTreeSet<u64>) -> Option<Step> {
         if let Some(successor) = self.successor().filter(|_| self.flaw.is_some()) {
             return Some(Step::Propose(elect(successor, true)));
         }
-        let is_late = |node: &u64| self.peers.get(node).is_none_or(|peer| peer.lags);
+        if (self.fault.is_some() || (self.is_stopping && self.can_be_spared()))
+            && let Some(change) = self.hand_over()
+        {
+            return Some(Step::Propose(change));
+        }
+        let is_late = |node: &u64| self.peers.get(node).is_none_or(|peer| peer.lags || peer.has_failed);
         let late = BTreeSet::from_iter(awaited.iter().copied().filter(is_late));
         let punctual = 1 + awaited.len() - late.len();
         if punctual < self.copies_min {
@@ -180,13 +213,15 @@ impl Facts<'_> {
     fn succeed(&self) -> Option<Change> {
         let Assignment { leader, in_sync, .. } = self.assignment;
         match self.flaw {
+            _ if self.fault == Some(CopyFault::Failed) => return None,
             Some(Flaw::Incomplete) => return None,
             // The leader lacks acknowledged writes, as after its drive has lost them.
             Some(Flaw::InConflict) => return Some(elect(self.node, false)),
             Some(Flaw::Corrupt) | None => {}
         }
         // A member whose own disk is full still serves reads and commits, which is better than no leader.
-        let has_failed = !self.peers.contains_key(leader) || (self.is_leader_ailing && self.is_healthy);
+        let is_worse = |leader: &Peer| self.is_leader_ailing && (self.is_healthy || leader.has_failed);
+        let has_failed = self.peers.get(leader).is_none_or(is_worse);
         has_failed.then(|| elect(self.node, in_sync.len() <= self.copies_min))
     }
 

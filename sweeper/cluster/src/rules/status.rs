@@ -1,10 +1,11 @@
 //! What an operator sees of a cluster.
 
-use super::{Flaw, balance, voters};
+use super::{CopyFault, Flaw, balance, voters};
 use crate::error::{not_found, unavailable};
-use crate::metadata::{Metadata, Roster, TopicConfig};
+use crate::metadata::{Metadata, Roster, Topic, TopicConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use strandline_embed::Error;
 
 const NAMES_MAX: usize = 10;
@@ -56,7 +57,7 @@ pub struct MemberStatus {
     pub is_running: bool,
     /// Whether that process has joined the cluster.
     pub is_ready: bool,
-    /// Whether it follows the metadata, and its disk takes appends.
+    /// Whether it follows the metadata, and all its copies take records.
     pub is_healthy: bool,
     /// Whether it votes in Raft.
     pub is_voter: bool,
@@ -80,9 +81,9 @@ pub struct GroupStatus {
     pub leader: Option<String>,
     /// How many copies it should have.
     pub copies: usize,
-    /// The running members whose copy is whole.
+    /// The running members whose copy is whole, and takes records.
     pub in_sync: BTreeSet<String>,
-    /// The members that should have a whole copy, but are down, behind or damaged.
+    /// The members that should have a whole copy, but are down, behind or damaged, or have a full or failed drive.
     pub missing: BTreeSet<String>,
     /// The members that refuse to follow the leader, because it lacks writes that they have.
     pub in_conflict: BTreeSet<String>,
@@ -95,6 +96,7 @@ pub(crate) struct Presence {
     pub is_ready: bool,
     pub is_healthy: bool,
     pub flaws: BTreeMap<String, Flaw>,
+    pub faults: BTreeMap<String, CopyFault>,
     pub problems: Vec<String>,
 }
 
@@ -148,8 +150,17 @@ impl Observation<'_> {
         }
         let Some(assignment) = self.metadata.placements.get(placement) else { return status };
         let mut writable = 0;
+        let mut is_leader_full = false;
         for node in &assignment.in_sync {
             let Some((name, presence)) = self.member_of(*node) else { continue };
+            if let Some(fault) = presence.faults.get(placement) {
+                if *node == assignment.leader && *fault == CopyFault::Full {
+                    // It still serves reads and commits.
+                    status.leader = Some(name.clone());
+                    is_leader_full = true;
+                }
+                continue;
+            }
             match presence.flaws.get(placement) {
                 None => {
                     status.in_sync.insert(name.clone());
@@ -165,7 +176,7 @@ impl Observation<'_> {
                 status.leader = Some(name.clone());
             }
         }
-        if status.leader.is_some() && writable >= self.metadata.copies_min {
+        if status.leader.is_some() && !is_leader_full && writable >= self.metadata.copies_min {
             let is_whole = status.missing.is_empty() && assignment.is_confirmed;
             status.health = if is_whole { Health::Whole } else { Health::Degraded };
         }
@@ -177,17 +188,18 @@ impl Observation<'_> {
         let voters = &self.metadata.voters;
         let mut members = BTreeMap::new();
         for (name, entry) in &self.roster.members {
-            let presence = self.running.get(name).cloned().unwrap_or_default();
+            let absent = Presence::default();
+            let presence = self.running.get(name).unwrap_or(&absent);
             let member = MemberStatus {
                 address: entry.endpoint.clone(),
                 is_running: self.running.contains_key(name),
                 is_ready: self.member_of(presence.node).is_some(),
-                is_healthy: presence.is_healthy,
+                is_healthy: presence.is_healthy && presence.faults.is_empty(),
                 is_voter: voters.iter().any(|node| self.metadata.nodes.get(node) == Some(name)),
                 is_leaving: entry.is_leaving,
                 partitions: loads.held(name),
                 leads: loads.led(name),
-                problems: presence.problems,
+                problems: presence.problems.clone(),
             };
             members.insert(name.clone(), member);
         }
@@ -227,7 +239,7 @@ impl Observation<'_> {
     }
 
     pub(crate) fn status(&self) -> ClusterStatus {
-        let config = |(name, topic): (&String, _)| (name.clone(), self.metadata.config(topic));
+        let config = |(name, topic): (&String, &Arc<Topic>)| (name.clone(), self.metadata.config(topic));
         let topics = self.metadata.topics.iter().map(config).collect();
         ClusterStatus { is_balanced: self.is_balanced(), topics, ..self.summary() }
     }
@@ -250,7 +262,7 @@ impl ClusterStatus {
         }
         all.extend(groups(|group| group.health == Health::Outage).map(|names| {
             ("cluster_unavailable", format!(
-                "These placement groups take no writes: {names}. Start or remove the members that they miss. If no in-sync copy is left, run accept-loss."
+                "These placement groups take no writes: {names}. Start or remove the members that they miss, or repair or free their drives. If no in-sync copy is left, run accept-loss."
             ))
         }));
         all.extend(groups(|group| group.health == Health::Outage && !group.in_conflict.is_empty()).map(|names| {
@@ -262,7 +274,7 @@ impl ClusterStatus {
             ("cluster_member_down", format!("These members do not respond: {names}. Start, replace or remove them."))
         }));
         all.extend(members(|member| member.is_running && !(member.is_ready && member.is_healthy)).map(|names| {
-            ("cluster_member_unhealthy", format!("These members are starting or unhealthy: {names}. See their logs."))
+            ("cluster_member_unhealthy", format!("These members are starting or unhealthy, or have a copy that takes no records: {names}. See their logs, and run `strandline doctor` on them."))
         }));
         all.extend(groups(|group| group.health != Health::Outage && !group.missing.is_empty()).map(|names| {
             ("cluster_copies_missing", format!(

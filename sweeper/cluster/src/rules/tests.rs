@@ -4,7 +4,7 @@ use super::recovery::{self, Extent, Inventory, StoredTopic};
 use super::voters::Step;
 use super::{balance, voters};
 use crate::metadata::tests::{apply, cluster};
-use crate::metadata::{Command, Metadata, NO_LEADER, TopicConfig, stored_name};
+use crate::metadata::{Command, Metadata, NO_LEADER, TopicConfig, numbered};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_testkit::{Random, seeds};
 
@@ -70,7 +70,7 @@ fn at_most_five_nodes_vote_and_no_change_loses_the_majority() {
 }
 
 fn inventory(metadata: &Metadata, node: u64, stored: &str, extent: Extent) -> Inventory {
-    let topic = StoredTopic { config: TopicConfig::new(1), partitions: [(0, extent)].into() };
+    let topic = StoredTopic { config: TopicConfig::new(1), partitions: [(0, extent)].into(), has_own_name: false };
     Inventory {
         name: metadata.nodes[&node].clone(),
         process: 100 + node,
@@ -79,6 +79,7 @@ fn inventory(metadata: &Metadata, node: u64, stored: &str, extent: Extent) -> In
         is_finalized: true,
         metadata: metadata.clone(),
         flaws: BTreeMap::new(),
+        faults: BTreeMap::new(),
         topics: [(stored.to_owned(), topic)].into(),
     }
 }
@@ -87,7 +88,7 @@ fn inventory(metadata: &Metadata, node: u64, stored: &str, extent: Extent) -> In
 fn a_deposed_leader_counts_only_with_its_acknowledged_records() {
     let mut metadata = cluster(3);
     apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
-    let stored = stored_name("t", metadata.topics["t"].id);
+    let stored = numbered("t", metadata.topics["t"].id);
     let deposed = Extent { end: 90, watermark: 10, last_epoch: 2, epoch: 2, ..Extent::default() };
     let later = Extent { end: 20, watermark: 20, last_epoch: 5, epoch: 5, ..Extent::default() };
     let inventories = [inventory(&metadata, 1, &stored, deposed), inventory(&metadata, 2, &stored, later)];
@@ -116,7 +117,7 @@ fn a_topic_that_is_later_than_all_saved_metadata_is_kept() {
 fn of_copies_with_the_same_records_the_one_with_the_later_commits_is_kept() {
     let mut metadata = cluster(3);
     apply(&mut metadata, Command::create_topic("t", &TopicConfig::new(1))).expect("created");
-    let stored = stored_name("t", metadata.topics["t"].id);
+    let stored = numbered("t", metadata.topics["t"].id);
     let copy = |node, consumed| inventory(&metadata, node, &stored, Extent { end: 5, consumed, ..Extent::default() });
     let loss = recovery::assess(&metadata, &[copy(1, 0), copy(2, 5), copy(3, 0)], false);
     assert_eq!(loss.placements["t"].member, "b");

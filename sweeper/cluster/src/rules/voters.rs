@@ -23,6 +23,9 @@ pub(crate) fn next(metadata: &Metadata, leader: u64, running: &BTreeSet<u64>) ->
     let mut drained = BTreeSet::from_iter(metadata.roster.members.keys().cloned());
     drained.retain(|name| metadata.roster.is_leaving(name));
     for (placement, group) in &metadata.groups {
+        if drained.is_empty() {
+            break;
+        }
         let in_sync = metadata.in_sync(placement);
         // While a holder lacks its copy, a member that is leaving may have the best one.
         let is_needed = |name: &String| {

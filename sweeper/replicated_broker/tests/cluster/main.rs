@@ -201,7 +201,7 @@ async fn bad_requests_and_foreign_certificates_change_nothing() {
     let both = ["t", "other"].map(|topic| (partition(topic), vec![b"v".to_vec()])).to_vec();
     let results = [
         client.create_topic("t", spec("q")).await,
-        client.create_topic("a.b", spec("p")).await,
+        client.create_topic("", spec("p")).await,
         client.create_topic("none", TopicSpec { partitions: 0, ..spec("p") }).await,
         client.delete_topic(&"x".repeat(2 << 20)).await,
         client.set_limits("missing", Limits::default()).await,
@@ -242,7 +242,7 @@ async fn a_client_certificate_does_not_make_a_member() {
     let is_refused = async |cluster: &Cluster| {
         std::fs::read_to_string(cluster.directory(2).with_extension("log"))
             .expect("read")
-            .contains("is not that of the member")
+            .contains("c.pem is not for the DNS name c")
     };
     cluster.until("it is refused", is_refused).await;
     assert_eq!(cluster.client(Some(0), WAIT_MAX).status().await.expect("it responds").members, before.members);

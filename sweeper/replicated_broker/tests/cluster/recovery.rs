@@ -248,7 +248,7 @@ async fn a_member_that_has_lost_only_its_raft_log_joins_as_a_new_node() {
 fn corrupt(data: &Path, start: &[u8]) -> bool {
     let list = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let segments =
-        list(data).filter(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"t.")));
+        list(data).filter(|path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"t-r0")));
     for path in Vec::from_iter(segments).iter().flat_map(|segment| list(segment)) {
         let bytes = std::fs::read(&path).unwrap_or_default();
         if let Some(at) = bytes.windows(start.len()).position(|window| window == start) {

@@ -18,14 +18,14 @@ async fn a_write_is_stored_at_most_once_through_retries_and_a_failover() {
     cluster.start(one);
     cluster.start(other);
     let leader = cluster.leader("p").await;
+    // The failed write can take effect until a later one is acknowledged.
+    let mut producer = cluster.client(None, WAIT_MAX);
+    append(&mut producer, "t", "first").await.expect("acknowledged");
     let mut stored = values(&mut client, "t").await;
-    assert!(stored.len() <= 1, "{stored:?}");
+    assert!(stored == ["first"] || stored == ["failed", "first"], "{stored:?}");
 
     // One replica gets the write, and the leader dies while it waits for the other.
     let [fast, slow] = [1, 2].map(|step| (leader + step) % 3);
-    let mut producer = cluster.client(None, WAIT_MAX);
-    stored.push("first".to_owned());
-    append(&mut producer, "t", "first").await.expect("acknowledged");
     cluster.kill(slow);
     let retried = tokio::spawn(async move { append(&mut producer, "t", "retried").await });
     tokio::time::sleep(Duration::from_millis(500)).await;

@@ -1,6 +1,6 @@
 //! One member of the seeded test: a real store, and the state of its controller.
 
-use crate::member::copy;
+use crate::member::copy::Troubles;
 use crate::member::placement::{Action, Local, Placement, View};
 use crate::metadata::{Command, Metadata, stored_name};
 use crate::net::protocol::{Pong, Report, Verdict};
@@ -59,8 +59,8 @@ impl Node {
         let store = builder.options(|options| options.journal_bytes(1 << 20)).open_async().await.expect("opened");
         let mut logs = BTreeMap::new();
         for (name, topic) in &metadata.topics {
-            let created = store.create_topic_async(&stored_name(name, topic.id), 1, &Policy::default()).await;
-            logs.insert(name.clone(), created.expect("created").remove(0));
+            let created = store.create_topic_async(&stored_name(name, topic), 1, &Policy::default()).await;
+            logs.insert(name.clone(), created.expect("created").remove(0).local());
         }
         self.process = process;
         let report = Report { is_ready: true, ..Report::default() };
@@ -93,15 +93,17 @@ impl Node {
             node: self.id,
             process: self.process,
             is_healthy: true,
+            is_stopping: false,
             lag_max_ms: u64::MAX,
             confirm_timeout: CONFIRM_TIMEOUT,
             metadata,
             alive,
         };
-        let logs = logs.iter().map(|(name, log)| (name.as_str(), vec![log.clone()])).collect();
+        let node = store.node().expect("open");
         let mut proposals = Vec::new();
         report.flaws.clear();
-        for (name, mut copies) in copy::inspect(store, logs).expect("listed") {
+        for (name, log) in &*logs {
+            let mut copies = vec![Troubles::of(&node).inspect(&node, log)];
             if copies[0].is_empty() {
                 self.corrupt.remove(name);
             }

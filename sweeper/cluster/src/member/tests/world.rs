@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use crate::member::recovery::stored_topics;
-use crate::metadata::{Command, Metadata, TopicConfig, stored_name};
+use crate::metadata::{Command, Metadata, TopicConfig, numbered};
 use crate::rules::recovery::{GroupLoss, Inventory};
 use crate::rules::status::{ClusterStatus, Health, Observation, Presence};
 use crate::rules::voters::Step;
@@ -376,7 +376,7 @@ impl World {
             if let Some(own) = node.reachable() {
                 let flaws = own.report.flaws.clone();
                 let presence =
-                    Presence { node: node.id, is_ready: true, is_healthy: true, flaws, problems: Vec::new() };
+                    Presence { node: node.id, is_ready: true, is_healthy: true, flaws, ..Presence::default() };
                 running.insert(name.clone(), presence);
             }
         }
@@ -398,7 +398,8 @@ impl World {
                 is_finalized: true,
                 metadata: Metadata::default(),
                 flaws: running.report.flaws.clone(),
-                topics: stored_topics(&running.store).await.expect("listed"),
+                faults: BTreeMap::new(),
+                topics: stored_topics(&running.store.node().expect("open")).expect("listed").topics,
             });
         }
         all
@@ -406,7 +407,7 @@ impl World {
 
     /// Forgets the records that the report of a loss gives up. No running member may have had more of them.
     pub(crate) fn give_up(&mut self, group: &str, loss: &GroupLoss, inventories: &[Inventory]) {
-        let stored = stored_name(group, self.metadata().topics[group].id);
+        let stored = numbered(group, self.metadata().topics[group].id);
         let end = loss.partitions[0].end;
         for extent in inventories.iter().filter_map(|own| own.topics.get(&stored)?.partitions.get(&0)) {
             assert!(extent.watermark.min(extent.end) <= end, "a better copy of {group} is left: {extent:?}, {loss:?}");

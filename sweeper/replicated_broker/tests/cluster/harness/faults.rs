@@ -23,9 +23,11 @@ pub(crate) enum Fault {
     /// It cannot reach one other member.
     CutLink,
     FullDisk,
+    /// Every request to its file system fails, until the machine restarts.
+    FailingDisk,
 }
 
-pub(crate) const FAULTS: [Fault; 8] = [
+pub(crate) const FAULTS: [Fault; 9] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Wipe,
@@ -34,6 +36,7 @@ pub(crate) const FAULTS: [Fault; 8] = [
     Fault::Isolate,
     Fault::CutLink,
     Fault::FullDisk,
+    Fault::FailingDisk,
 ];
 
 pub(crate) fn clear(directory: &Path) {
@@ -86,6 +89,7 @@ pub(crate) async fn inject(
         Fault::Isolate => hosts::isolate(NAMES[index], true),
         Fault::CutLink => hosts::cut(NAMES[index], other, true),
         Fault::FullDisk => fill(&directory),
+        Fault::FailingDisk => hosts::fail(&directory),
     }
     let started = std::time::Instant::now();
     cluster
@@ -107,6 +111,11 @@ pub(crate) async fn inject(
         Fault::Isolate => hosts::isolate(NAMES[index], false),
         Fault::CutLink => hosts::cut(NAMES[index], other, false),
         Fault::FullDisk => std::fs::remove_file(directory.join("filler")).expect("removed"),
+        Fault::FailingDisk => {
+            cluster.kill(index);
+            hosts::remount(&directory);
+            cluster.start(index);
+        }
     }
     let is_replaced = cluster.settle().await.members[NAMES[index]] != node;
     assert_eq!(is_replaced, matches!(fault, Fault::Wipe | Fault::Restore), "the node ID after {fault:?}");

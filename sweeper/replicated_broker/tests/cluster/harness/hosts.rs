@@ -61,6 +61,27 @@ pub(crate) fn create(index: usize, name: &str, directory: &Path) {
     run(&format!("mount -o loop {directory}.image {directory}"));
 }
 
+/// Shuts a host's file system down, as XFS does after an I/O error in its log.
+pub(crate) fn fail(directory: &Path) {
+    run(&format!("xfs_io -x -c shutdown {}", directory.display()));
+}
+
+pub(crate) fn remount(directory: &Path) {
+    let directory = directory.display();
+    // The kernel may still be closing the rings of the process that has ended.
+    let is_unmounted =
+        || Command::new("umount").arg(directory.to_string()).output().is_ok_and(|output| output.status.success());
+    let wait = || std::thread::sleep(std::time::Duration::from_millis(100));
+    assert!(
+        (0..600).any(|_| is_unmounted() || {
+            wait();
+            false
+        }),
+        "{directory} stays busy"
+    );
+    run(&format!("mount -o loop {directory}.image {directory}"));
+}
+
 /// Silently drops all packets of a host, or lets them pass again.
 pub(crate) fn isolate(name: &str, is_isolated: bool) {
     run(&format!("ip link set to-{name} {}", if is_isolated { "nomaster" } else { "master hub" }));

@@ -1,108 +1,10 @@
 //! What an application does with the library, with all members in one process.
 
+use crate::members::{Members, NAMES, batch, kind, until};
 use std::time::{Duration, Instant};
-use strandline_cluster::{
-    Address, Client, Cluster, Error, ErrorKind, Health, Response, Service, Tls, TopicConfig, WriteId,
-    generate_certificates,
-};
-use strandline_embed::{AtomicWrite, Batch, Bound, Cleanup, Log, Policy, Record, Strandline};
-use tempfile::TempDir;
-use tokio::net::TcpSocket;
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
-
-struct Members {
-    all: Vec<Cluster>,
-    addresses: Vec<Address>,
-    /// While these are bound, no other test gets the ports.
-    _reserved: Vec<TcpSocket>,
-    place: TempDir,
-}
-
-/// Appends a record to the topic that the request names.
-struct Append;
-
-impl Service for Append {
-    type Request = String;
-
-    async fn respond(&self, cluster: &Cluster, topic: String) -> Result<Response, Error> {
-        let log = cluster.log(&topic, 0).await?;
-        Response::new(cluster.append_once(WriteId::first(), vec![(log.clone(), batch(&log, "job"))]).await?)
-    }
-}
-
-impl Members {
-    async fn start() -> Members {
-        let place = tempfile::tempdir().expect("a directory");
-        generate_certificates(&place.path().join("tls"), &NAMES.map(str::to_owned)).expect("generated");
-        let mut addresses = Vec::new();
-        let mut reserved = Vec::new();
-        for name in NAMES {
-            let socket = TcpSocket::new_v4().expect("a socket");
-            socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("bound");
-            addresses.push(format!("{name}={}", socket.local_addr().expect("bound")).parse().expect("valid"));
-            reserved.push(socket);
-        }
-        let mut members = Members { all: Vec::new(), addresses, _reserved: reserved, place };
-        for name in NAMES {
-            let store = Strandline::builder(members.place.path().join(name)).configure(|config| {
-                config.shards = 1;
-                config.segment_bytes = 2 << 20;
-                config.manifest_bytes = 1 << 20;
-            });
-            let store = store.options(|options| options.journal_bytes(1 << 20)).open_async().await.expect("opened");
-            // The application has a topic of its own, whose name looks like one of the cluster's.
-            store.log_async("local.1", 0).await.expect("created").append_async(name).await.expect("appended");
-            members.all.push(members.join(&store, name).await);
-        }
-        for member in &members.all {
-            member.ready().await.expect("it joins");
-        }
-        members
-    }
-
-    async fn join(&self, store: &Strandline, name: &str) -> Cluster {
-        let tls = Tls::load(&self.place.path().join("tls"), name).expect("loaded");
-        Cluster::builder(store, &self.addresses, &tls).service(Append).start().await.expect("started")
-    }
-
-    /// The position of a topic's leader, once the cluster is whole.
-    async fn leader(&self, topic: &str) -> usize {
-        until(async || self.all[0].status().await.health == Health::Whole).await;
-        let leader = self.all[0].leader(topic, 0).expect("it has a leader");
-        self.addresses.iter().position(|address| *address == leader).expect("a member")
-    }
-
-    async fn stop(self) {
-        for member in &self.all {
-            member.stop().await.expect("stopped");
-            member.store().clone().close_async().await.expect("closed");
-        }
-    }
-}
-
-#[track_caller]
-fn until(is_done: impl AsyncFn() -> bool) -> impl Future<Output = ()> {
-    let caller = std::panic::Location::caller();
-    let started = Instant::now();
-    async move {
-        while !is_done().await {
-            assert!(started.elapsed() < Duration::from_secs(120), "timed out at {caller}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-}
-
-/// The kind of a call's error.
-fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {
-    result.err().map(|error| error.kind())
-}
-
-fn batch(log: &Log, value: &str) -> Batch {
-    let mut batch = log.batch();
-    batch.push(&Record::new(value)).expect("it fits");
-    batch
-}
+use strandline_cluster::{Address, Client, Cluster, Error, ErrorKind, Tls, TopicConfig, WriteId};
+use strandline_embed::engine::Topic;
+use strandline_embed::{AtomicWrite, Bound, Cleanup, Policy};
 
 /// Repeats the write on each member, as a client would.
 async fn append_once(members: &[Cluster], id: WriteId, topic: &str) -> Result<Vec<u64>, Error> {
@@ -163,7 +65,7 @@ async fn a_queue_continues_on_the_next_leader_with_one_result_for_each_job() {
     // It joins again with the store that is still open, and with the consumer that it had.
     members.all.push(members.join(stopped.store(), stopped.name()).await);
     for member in &members.all {
-        let results = member.log("results", 0).await.expect("it exists");
+        let results = member.log("results", 0).await.expect("it exists").local();
         until(async || results.offsets().end >= 11).await;
         let read = results.read_async(0, 100, 1 << 20).await.expect("read");
         let values = read.iter().map(|entry| String::from_utf8_lossy(entry.value().expect("a value")).into_owned());
@@ -189,8 +91,15 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
         let stored = member.log("jobs", 1).await.expect("it exists").topic();
         let store = member.store();
         until(async || store.consumer_groups_async().await.is_ok_and(|groups| groups.keys().eq(["kept", "new"]))).await;
-        // An operator's change on one member is reverted.
-        store.update_policy_async(&stored, |policy| policy.with_max_bytes(1 << 20)).await.expect("changed");
+        let refused = store.update_policy_async(&stored, |policy| policy.with_max_bytes(1 << 20)).await;
+        assert_eq!(kind(refused), Some(ErrorKind::Invalid));
+        // Only the engine's own call gets past that, and it is reverted.
+        let unbind = strandline::PolicyChange::Unbind { topic: Topic::new(&stored).expect("a name") };
+        store
+            .with_async(|engine, _| engine.policies().change(unbind, "test").wait())
+            .await
+            .expect("open")
+            .expect("changed");
         let limits = async || store.policy_async(&stored).await.map(|policy| (policy.max_age_ms, policy.max_bytes));
         until(async || limits().await.is_ok_and(|limits| limits == (hour.max_age_ms, Bound::Off))).await;
     }
@@ -201,7 +110,7 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
     let leader = members.leader("owners").await;
     let table = members.all[leader].table("owners").await.expect("opened");
     table.put_async("key", "value").await.expect("acknowledged");
-    let replica = members.all[(leader + 1) % 3].table("owners").await.expect("opened");
+    let replica = members.all[(leader + 1) % 3].table("owners").await.expect("opened").local();
     until(async || replica.get_async("key").await.is_ok_and(|value| value.is_some())).await;
 
     for topic in ["jobs", "owners"] {
@@ -209,8 +118,14 @@ async fn every_member_applies_the_changes_of_a_topic_and_keeps_its_own_topics() 
     }
     for member in &members.all {
         let topics = async || member.store().topics_async().await.expect("listed");
-        until(async || topics().await.keys().filter(|name| name.contains('.')).eq(["cluster.metadata", "local.1"]))
-            .await;
+        until(async || {
+            topics()
+                .await
+                .keys()
+                .filter(|name| name.contains('.') || ["jobs", "owners"].contains(&&name[..]))
+                .eq(["cluster.metadata", "local.1"])
+        })
+        .await;
         assert!(member.log("jobs", 0).await.is_err_and(|error| error.kind() == ErrorKind::NotFound));
     }
     members.stop().await;
