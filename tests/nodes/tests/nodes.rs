@@ -25,9 +25,15 @@ fn histories_are_clean_and_every_feature_meets_every_fault() {
 }
 
 #[test]
+fn histories_of_a_cluster_are_clean() {
+    let Some(text) = simulate("run --cluster --histories 6") else { return };
+    assert!(text.contains("6 histories of a cluster: 0 failed"), "{text}");
+}
+
+#[test]
 fn every_defect_is_found() {
     let Some(text) = simulate("controls") else { return };
-    assert_eq!(text.matches(" is found by seed ").count(), 12, "{text}");
+    assert_eq!(text.matches(" is found by seed ").count(), 14, "{text}");
 }
 
 #[test]
@@ -41,9 +47,9 @@ fn a_seed_repeats_its_history_whether_or_not_it_is_printed() {
 }
 
 #[test]
-fn full_queues_and_disks_drain() {
+fn the_scenarios_of_full_disks_and_of_clusters_pass() {
     let Some(names) = simulate("scenario") else { return };
-    assert!(names.lines().count() >= 13, "{names}");
+    assert!(names.lines().count() >= 33, "{names}");
     for name in names.lines() {
         simulate(&format!("scenario {name} --seed 1"));
     }

@@ -1,8 +1,8 @@
-//! The system calls for time, waiting and the process. Every other call goes to `file_calls`.
+//! The system calls for time, waiting and the process. Every other call goes to `net` or `file_calls`.
 
 use super::descriptors::{self, Object};
 use super::scheduler::{self, Event};
-use super::{Global, Result, file_calls};
+use super::{Global, Process, Result, epoll, file_calls, net};
 use std::ffi::CStr;
 use std::time::Duration;
 
@@ -54,6 +54,20 @@ impl Argument {
     pub(crate) fn first_buffer<'a>(self) -> &'a [u8] {
         let first = self.read::<libc::iovec>().expect("a buffer");
         Argument(first.iov_base as i64).bytes(first.iov_len)
+    }
+
+    /// The buffers of an array of `iovec`.
+    pub(crate) fn buffers<'a>(self, count: usize) -> Vec<&'a [u8]> {
+        self.items_mut::<libc::iovec>(count)
+            .iter()
+            .map(|one| Argument(one.iov_base as i64).bytes(one.iov_len))
+            .collect()
+    }
+
+    /// The buffers of a `msghdr`.
+    pub(crate) fn message<'a>(self) -> Vec<&'a [u8]> {
+        let message = self.read::<libc::msghdr>().expect("a message");
+        Argument(message.msg_iov as i64).buffers(message.msg_iovlen)
     }
 
     pub(crate) fn path<'a>(self) -> Result<&'a str> {
@@ -122,9 +136,38 @@ pub(crate) fn simulate(number: i64, args: [Argument; 6]) -> Result {
             descriptors::set(a.int(), Object::Timer(due));
         }
 
+        libc::SYS_epoll_create1 => return Ok(epoll::create()),
+        libc::SYS_epoll_ctl => epoll::control(a, b.int(), c.int(), d)?,
+        libc::SYS_epoll_wait => return epoll::wait(a, b.items_mut(c.size()), d.int()),
+        libc::SYS_socket if a.int() == libc::AF_INET => return Ok(net::create()),
+        // All of tokio's runtimes share one pair for signals, which never come.
+        libc::SYS_socketpair => {
+            *d.output() = [(); 2].map(|()| descriptors::insert_for(Process::HOST, Object::Counter(0)) as i32)
+        }
+        libc::SYS_bind
+        | libc::SYS_listen
+        | libc::SYS_connect
+        | libc::SYS_accept4
+        | libc::SYS_getsockopt
+        | libc::SYS_setsockopt
+        | libc::SYS_recvfrom
+        | libc::SYS_sendto
+        | libc::SYS_sendmsg
+        | libc::SYS_writev
+        | libc::SYS_shutdown => {
+            let Object::Socket(socket) = descriptors::get(a.int())? else { return Err(libc::ENOTSOCK) };
+            return net::simulate(socket, number, args);
+        }
         libc::SYS_read | libc::SYS_write => {
-            let Object::Counter(count) = descriptors::get(a.int())? else { return file_calls::simulate(number, args) };
-            return access_counter(a.int(), count, b, number == libc::SYS_write);
+            return match descriptors::get(a.int())? {
+                Object::Counter(count) => access_counter(a.int(), count, b, number == libc::SYS_write),
+                Object::Socket(socket) => net::simulate(socket, number, args),
+                file => {
+                    // A killed thread must not keep the file open.
+                    drop(file);
+                    file_calls::simulate(number, args)
+                }
+            };
         }
         libc::SYS_close => descriptors::close(a.int())?,
         libc::SYS_fcntl if b.int() == libc::F_DUPFD_CLOEXEC => {

@@ -2,7 +2,7 @@
 
 use super::drive::{self, Place};
 use super::scheduler::{self, Event, Process};
-use super::{Global, Result};
+use super::{Global, Result, epoll, net};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -32,14 +32,20 @@ pub(crate) enum Object {
     Counter(u64),
     Timer(Option<Duration>),
     File(Rc<Open>),
+    Socket(usize),
+    Epoll(usize),
 }
 
 static TABLE: Global<BTreeMap<i32, (Process, Object)>> = Global::new(BTreeMap::new());
 
 pub(crate) fn insert(object: Object) -> i64 {
+    insert_for(Process::current(), object)
+}
+
+pub(crate) fn insert_for(owner: Process, object: Object) -> i64 {
     TABLE.with(|table| {
         let number = table.last_key_value().map_or(FIRST, |(last, _)| last + 1);
-        table.insert(number, (Process::current(), object));
+        table.insert(number, (owner, object));
         number.into()
     })
 }
@@ -56,10 +62,16 @@ pub(crate) fn file(number: i32) -> Result<Rc<Open>> {
 pub(crate) fn set(number: i32, object: Object) {
     TABLE.with(|table| table.get_mut(&number).expect("it is open").1 = object);
     scheduler::wake(Event::Descriptor(number), usize::MAX);
+    epoll::notify(number);
 }
 
 pub(crate) fn close(number: i32) -> Result<()> {
-    TABLE.with(|table| table.remove(&number)).map(drop).ok_or(libc::EBADF)
+    let (_, object) = TABLE.with(|table| table.remove(&number)).ok_or(libc::EBADF)?;
+    epoll::forget(number);
+    if let Object::Socket(socket) = object {
+        net::close(socket);
+    }
+    Ok(())
 }
 
 pub(crate) fn of(process: Process) -> Vec<i32> {

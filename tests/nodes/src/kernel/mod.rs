@@ -1,8 +1,8 @@
 //! A simulated kernel, on which unchanged programs run deterministically inside one real process.
 //!
 //! [`run`] redirects the system calls of its thread. Threads become coroutines that a seeded scheduler runs one at a
-//! time, the clocks jump to the next deadline, and files live on [drives](mount) in memory. Each thread belongs to a
-//! [`Process`], which can be killed at any point.
+//! time, the clocks jump to the next deadline, files live on [drives](mount) in memory, and sockets on a [network](net). Each thread belongs to a
+//! [`Process`], which can be paused or killed at any point.
 //!
 //! This module replaces several functions of glibc, so the program cannot start real threads.
 
@@ -10,9 +10,11 @@ mod calls;
 mod descriptors;
 mod drive;
 mod entry;
+mod epoll;
 mod file;
 mod file_calls;
 mod heap;
+pub(crate) mod net;
 mod scheduler;
 mod thread_locals;
 pub(crate) mod xfs;

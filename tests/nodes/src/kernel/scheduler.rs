@@ -5,7 +5,7 @@ use super::{Global, descriptors, entry, heap};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind};
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,6 +23,8 @@ pub(super) enum Event {
     Exit(usize),
     Descriptor(i32),
     Drive(usize),
+    Epoll(usize),
+    Network,
 }
 
 /// A group of threads, with their descriptors and memory.
@@ -50,6 +52,8 @@ struct Scheduler {
     threads: Vec<Option<Box<Thread>>>,
     current: usize,
     ready: Vec<usize>,
+    /// The paused processes, each with its threads that could run.
+    paused: BTreeMap<Process, Vec<usize>>,
     waiting: BTreeSet<(Event, usize)>,
     deadlines: BTreeSet<(Duration, usize)>,
     stacks: Vec<DefaultStack>,
@@ -79,7 +83,7 @@ impl Scheduler {
             self.deadlines.remove(&(deadline, id));
         }
         thread.is_woken = is_woken;
-        self.ready.push(id);
+        self.paused.get_mut(&thread.process).unwrap_or(&mut self.ready).push(id);
     }
 
     fn choose(&mut self) -> &mut Thread {
@@ -114,6 +118,7 @@ pub(crate) fn run<T: 'static>(seed: u64, main: impl FnOnce() -> T + 'static) -> 
         threads: Vec::new(),
         current: 0,
         ready: Vec::new(),
+        paused: BTreeMap::new(),
         waiting: BTreeSet::new(),
         deadlines: BTreeSet::new(),
         stacks: Vec::new(),
@@ -282,14 +287,27 @@ impl Process {
                 is_woken: false,
                 destructors: Vec::new(),
             })));
-            scheduler.ready.push(thread);
+            scheduler.paused.get_mut(&self).unwrap_or(&mut scheduler.ready).push(thread);
             Task { thread, result }
         })
+    }
+
+    /// Runs none of its threads until it is resumed, while its clocks go on.
+    pub(crate) fn pause(self) {
+        with(|Scheduler { ready, threads, paused, .. }| {
+            let is_own = |id: &mut usize| threads[*id].as_ref().is_some_and(|thread| thread.process == self);
+            paused.entry(self).or_default().extend(ready.extract_if(.., is_own));
+        });
+    }
+
+    pub(crate) fn resume(self) {
+        with(|scheduler| scheduler.ready.extend(scheduler.paused.remove(&self).into_iter().flatten()));
     }
 
     /// Stops its threads where they are, and closes its descriptors. No other process may use its values afterwards.
     pub(crate) fn kill(self) {
         assert!(self != Process::current() && self != Process::HOST, "{self:?} cannot be killed");
+        self.resume();
         with(|scheduler| scheduler.processes[self.0] = false);
         for id in self.thread_ids() {
             with(|scheduler| {

@@ -25,6 +25,9 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
     (Defect::IgnoreMembers, &[Rule::EarlyDeletion]),
     (Defect::ExpireWithoutLeading, &[Rule::EarlyDeletion]),
 ];
+/// The same for the histories of `strandline-cluster`.
+const CLUSTER_CONTROLS: [(Defect, &[Rule]); 2] =
+    [(Defect::ReadAlone, &[Rule::StaleRead]), (Defect::AppendAlone, &[Rule::LostRecord, Rule::StaleRead])];
 /// From this many histories on, every feature must have met every fault.
 const COVERING_HISTORIES: u64 = 160;
 /// From there on, each check must also have had one chance to fail in this many histories.
@@ -33,8 +36,8 @@ const HISTORIES_PER_CHANCE: u64 = 25;
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) fn parse_defect(name: &str) -> Result<Defect, String> {
-    let all = CONTROLS.map(|(defect, _)| defect);
-    all.into_iter().find(|defect| format!("{defect:?}") == name).ok_or_else(|| format!("use one of {all:?}"))
+    let all = Vec::from_iter(CONTROLS.iter().chain(&CLUSTER_CONTROLS).map(|(defect, _)| *defect));
+    all.iter().copied().find(|defect| format!("{defect:?}") == name).ok_or_else(|| format!("use one of {all:?}"))
 }
 
 impl Case {
@@ -48,6 +51,9 @@ impl Case {
         }
         if let Some(drill) = self.drill {
             all.push(format!("--drill={drill}"));
+        }
+        if self.cluster {
+            all.push("--cluster".to_owned());
         }
         if let Some(steps) = &self.steps {
             all.push("--steps".to_owned());
@@ -139,28 +145,32 @@ fn broken_rule(outcome: &Outcome) -> Option<&str> {
 }
 
 /// Returns whether all histories are clean.
-pub(crate) fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static str>) -> io::Result<bool> {
+pub(crate) fn run(seeds: Range<u64>, keep_going: bool, kind: &Case) -> io::Result<bool> {
     let started = Instant::now();
     let count = seeds.end - seeds.start;
     let mut failures = 0;
     let mut counts = BTreeMap::<String, u64>::new();
-    let failed =
-        find(seeds.map(|seed| Case { seed, steps: None, defect: None, lie: None, drill }), |case, outcome| {
-            match outcome {
-                Ok(text) => {
-                    for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
-                        *counts.entry(name.to_owned()).or_default() += count.parse().unwrap_or(0);
-                    }
-                }
-                Err(violation) => {
-                    println!("seed {}: {violation}", case.seed);
-                    failures += 1;
+    let failed = find(seeds.map(|seed| Case { seed, ..kind.clone() }), |case, outcome| {
+        match outcome {
+            Ok(text) => {
+                for (name, count) in text.lines().filter_map(|line| line.rsplit_once(": ")) {
+                    *counts.entry(name.to_owned()).or_default() += count.parse().unwrap_or(0);
                 }
             }
-            failures > 0 && !keep_going
-        })?;
+            Err(violation) => {
+                println!("seed {}: {violation}", case.seed);
+                failures += 1;
+            }
+        }
+        failures > 0 && !keep_going
+    })?;
     if let Some(case) = failed {
         return shrink(case).and(Ok(false));
+    }
+    if kind.cluster {
+        counts.retain(|_, count| *count > 0);
+        println!("{counts:?}\n{count} histories of a cluster: {failures} failed");
+        return Ok(failures == 0);
     }
     let count_of = |name: &str| counts.get(name).copied().unwrap_or(0);
     let mut unmet = 0;
@@ -182,7 +192,7 @@ pub(crate) fn run(seeds: Range<u64>, keep_going: bool, drill: Option<&'static st
     println!(
         "{count} histories of {STEPS} steps at {rate:.0} a minute: {failures} failed, {unmet} pairs never met, {rare} checks too rare"
     );
-    Ok(failures == 0 && (unmet + rare == 0 || count < COVERING_HISTORIES || drill.is_some()))
+    Ok(failures == 0 && (unmet + rare == 0 || count < COVERING_HISTORIES || kind.drill.is_some()))
 }
 
 /// Whether a seed draws the smallest cluster that has the defect's code. Its steps do not matter.
@@ -195,14 +205,11 @@ fn is_cheap_for(defect: Defect, seed: u64) -> bool {
 /// Returns whether every defect was found.
 pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
     let mut has_found_all = true;
-    for (defect, rules) in CONTROLS {
-        let cases = (0..).filter(|seed| is_cheap_for(defect, *seed)).take(histories).map(|seed| Case {
-            seed,
-            steps: None,
-            defect: Some(defect),
-            lie: None,
-            drill: None,
-        });
+    let controls =
+        CONTROLS.map(|control| (control, false)).into_iter().chain(CLUSTER_CONTROLS.map(|control| (control, true)));
+    for ((defect, rules), cluster) in controls {
+        let seeds = (0..).filter(|seed| cluster || is_cheap_for(defect, *seed)).take(histories);
+        let cases = seeds.map(|seed| Case { seed, defect: Some(defect), cluster, ..Case::default() });
         let found = find(cases, |case, outcome| {
             let shows = rules.iter().any(|rule| broken_rule(&outcome) == Some(&format!("{rule:?}")));
             if shows && let Err(violation) = outcome {
@@ -216,8 +223,7 @@ pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
         }
     }
     for lie in [Lie::Flush, Lie::Commit] {
-        let cases =
-            (0..histories as u64).map(|seed| Case { seed, steps: None, defect: None, lie: Some(lie), drill: None });
+        let cases = (0..histories as u64).map(|seed| Case { seed, lie: Some(lie), ..Case::default() });
         let found =
             find(cases, |_, outcome| broken_rule(&outcome).is_some_and(|rule| !["Crash", "Panic"].contains(&rule)))?;
         match &found {

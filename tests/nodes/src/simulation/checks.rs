@@ -43,7 +43,7 @@ impl Application {
         let end = log.offsets().end;
         let mut commits = BTreeMap::new();
         for group in self.cluster.snapshot().groups_of(partition.topic) {
-            let committed = self.store()?.committed(&group, &log);
+            let committed = self.store()?.committed(&group, &log.local());
             commits.insert(group.clone(), self.report(format_args!("committed({group:?}, {partition:?})"), committed)?);
         }
         if partition.topic == Topic::State {
@@ -61,7 +61,7 @@ impl Application {
         }
         self.report("write()", store.write(Default::default()))?;
         for log in self.all_logs()? {
-            log.flush().map_err(|error| format!("node {}: {error}", self.node))?;
+            log.local().flush().map_err(|error| format!("node {}: {error}", self.node))?;
             if log.engine().reservation() == strandline::Reservation::Blocked {
                 return Err(format!("node {}: {} waits for an atomic write", self.node, log.topic()));
             }

@@ -64,14 +64,18 @@ impl Application {
         let log = self.log(partition)?;
         let ids = Vec::from_iter((0..=random.below(3)).map(|_| self.cluster.next_id()));
         let version = self.version.get();
-        let result =
-            impatiently(random, log.append_replicated_async(self.batch(partition, &log, &ids, bytes), REPLICA_TIMEOUT));
+        let batch = self.batch(partition, &log, &ids, bytes);
+        let result = if ids.len() == 1 {
+            impatiently(random, log.append_batch_async(batch))
+        } else {
+            impatiently(random, log.append_replicated_async(batch, REPLICA_TIMEOUT))
+        };
         if matches!(result, Err(Error::NotLeader(_) | Error::BacklogFull(_))) {
             for id in &ids {
                 self.cluster.oracle().note_refused(partition, *id);
             }
         }
-        let offsets = self.report(format_args!("{partition:?}.append_replicated({ids:?} of {bytes} B)"), result)?;
+        let offsets = self.report(format_args!("{partition:?}.append({ids:?} of {bytes} B)"), result)?;
         for (offset, id) in offsets.clone().zip(&ids) {
             self.cluster.oracle().note_record(partition, offset, *id);
         }
@@ -171,7 +175,7 @@ impl Application {
         let decode = |rows: BTreeMap<Vec<u8>, Vec<u8>>| {
             Records::from_iter(rows.iter().map(|(key, value)| (key[0].into(), id_of(value))))
         };
-        let rows = self.report("state.rows()", self.open_table()?.rows().map(decode))?;
+        let rows = self.report("state.local().rows()", self.open_table()?.local().rows().map(decode))?;
         if self.is_current(STATE, epoch) {
             for key in 0..KEYS {
                 self.cluster.oracle().check_row(key, rows.get(&key.into()).copied(), started);
@@ -189,7 +193,7 @@ impl Application {
         let from = from.max(offsets.start);
         self.cluster.oracle().check_start(partition, offsets.start, now());
         let mut records = Records::new();
-        let scanned = log.records(from).take(count).try_for_each(|record| {
+        let scanned = log.local().records(from).take(count).try_for_each(|record| {
             record.map(|record| _ = records.insert(record.offset(), id_of(record.value().unwrap_or_default())))
         });
         let mut end = records.last_key_value().map_or(from, |(offset, _)| offset + 1);
@@ -258,7 +262,7 @@ impl Application {
         let log = self.log(partition)?;
         let epoch = self.led_epoch(partition);
         let committed =
-            self.report(format_args!("committed({group:?}, {partition:?})"), store.committed(group, &log))?;
+            self.report(format_args!("committed({group:?}, {partition:?})"), store.committed(group, &log.local()))?;
         let position = committed.unwrap_or(0);
         let (records, end) = self.read(partition, position, count)?;
         if epoch.is_none() || epoch != self.led_epoch(partition) {

@@ -89,7 +89,7 @@ impl super::application::Application {
         let log = self.log(partition)?;
         let _overtaken = self.readers.borrow_mut().remove(&(group.to_owned(), partition));
         let committed =
-            self.report(format_args!("committed({group:?}, {partition:?})"), store.committed(group, &log))?;
+            self.report(format_args!("committed({group:?}, {partition:?})"), store.committed(group, &log.local()))?;
         let position = committed.unwrap_or(0);
         let end = end.max(position);
         self.cluster.oracle().of(partition).group(group).attempt(end);

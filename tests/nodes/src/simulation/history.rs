@@ -30,6 +30,9 @@ pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         ENGINE_DEFECT.get_or_init(|| strandline::config::Sabotage::ExpireWithoutLeading);
     }
     let counts = crate::kernel::run(case.seed, move || {
+        if case.cluster {
+            return super::members::run(&case);
+        }
         // Drive 0 holds the settings, the key and the backups.
         mount(1 << 40, Duration::from_micros(10));
         let key = format!("{:016x}", Random::salted(case.seed, 3).bits()).repeat(4);

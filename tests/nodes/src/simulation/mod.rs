@@ -3,6 +3,8 @@
 //! A `plan` lists a history's steps. They act on a `cluster`, whose nodes each run the `application` with its `clients`
 //! and `network`, and suffer `faults` and `disasters`. The `oracle` judges what the clients and the `checks` see.
 //! Before that, a history runs `drills` on nodes of their own. `coverage` counts what could have failed.
+//!
+//! The histories of `members` run `strandline-cluster` in place of that application.
 
 #[macro_use]
 mod trace;
@@ -19,6 +21,7 @@ mod drills;
 mod faults;
 mod flood;
 mod history;
+mod members;
 mod metadata;
 mod network;
 mod oracle;
@@ -47,6 +50,9 @@ enum Command {
         /// Run only this drill of each seed.
         #[arg(long, value_parser = drills::parse_name)]
         drill: Option<&'static str>,
+        /// Run histories of strandline-cluster instead.
+        #[arg(long, conflicts_with = "drill")]
+        cluster: bool,
     },
     /// Inject each defect, and run ordinary histories until one shows it.
     Controls {
@@ -64,7 +70,7 @@ enum Command {
     },
     /// Leave out the steps that a failing history does not need, and replay the rest.
     Shrink(Case),
-    /// Run a fixed history of a full queue or disk.
+    /// Run a fixed history of a full queue or disk, or of a cluster.
     Scenario {
         /// Without one, the names are listed.
         name: Option<String>,
@@ -75,7 +81,7 @@ enum Command {
 }
 
 /// One history.
-#[derive(Clone, clap::Args)]
+#[derive(Clone, Default, clap::Args)]
 struct Case {
     /// It determines the configuration, the steps and all timing.
     seed: u64,
@@ -91,6 +97,9 @@ struct Case {
     /// Run only this drill.
     #[arg(long, value_parser = drills::parse_name)]
     drill: Option<&'static str>,
+    /// It is a history of strandline-cluster.
+    #[arg(long, conflicts_with_all = ["drill", "lie"])]
+    cluster: bool,
 }
 
 /// Starts the program again with the same addresses as in every other run, since a node hashes and compares some.
@@ -106,8 +115,9 @@ fn replay(case: Case, is_quiet: bool) -> std::io::Result<()> {
 
 pub(crate) fn main() -> ExitCode {
     let result = match Command::parse() {
-        Command::Run { histories, first, keep_going, drill } => {
-            campaign::run(u64::from(first)..u64::from(first) + u64::from(histories), keep_going, drill)
+        Command::Run { histories, first, keep_going, drill, cluster } => {
+            let seeds = u64::from(first)..u64::from(first) + u64::from(histories);
+            campaign::run(seeds, keep_going, &Case { drill, cluster, ..Case::default() })
         }
         Command::Controls { histories } => campaign::run_controls(histories as usize),
         Command::Replay { case, quiet } => replay(case, quiet).map(|()| true),

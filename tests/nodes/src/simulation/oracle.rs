@@ -23,6 +23,10 @@ pub(crate) enum Rule {
     LateDeletion,
     /// A leader's scan has all that was acknowledged before it.
     ShortScan,
+    /// A read of a cluster shows all that was acknowledged or read before it, on whichever member.
+    StaleRead,
+    /// A cluster is not called whole while it takes no writes.
+    WrongHealth,
     /// A leader that was replaced confirms nothing.
     DeposedLeader,
     LostCommit,

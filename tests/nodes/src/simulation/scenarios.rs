@@ -1,6 +1,7 @@
 //! Fixed histories, mostly of full queues and disks, with the default settings and more data than a random history has.
 
 use super::cluster::{PATIENCE, finish};
+use super::members;
 use super::oracle::Rule;
 use crate::kernel::{Process, mount, now, sleep, with_drive};
 use std::io;
@@ -51,17 +52,20 @@ scenarios! {
 /// A failure ends the process.
 pub(crate) fn run(name: Option<String>, seed: u64) -> io::Result<()> {
     let Some(name) = name else {
-        for (name, _) in SCENARIOS {
+        for name in SCENARIOS.iter().map(|(name, _)| name).chain(members::SCENARIOS.iter().map(|(name, _)| name)) {
             println!("{name}");
         }
         return Ok(());
     };
+    super::trace::start(true);
+    std::panic::set_hook(Box::new(|panic| Rule::Panic.fail(panic)));
+    if let Some((_, scenario)) = members::SCENARIOS.iter().find(|(own, _)| *own == name) {
+        return crate::kernel::run(seed, scenario);
+    }
     let (_, scenario) = SCENARIOS
         .iter()
         .find(|(own, _)| *own == name)
         .ok_or_else(|| io::Error::other(format!("no scenario {name:?}")))?;
-    super::trace::start(true);
-    std::panic::set_hook(Box::new(|panic| Rule::Panic.fail(panic)));
     crate::kernel::run(seed, move || {
         mount(DRIVE_BYTES, Duration::from_micros(50));
         mount(16 * DRIVE_BYTES, Duration::from_micros(50));

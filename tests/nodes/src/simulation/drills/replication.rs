@@ -38,7 +38,7 @@ fn only_the_leader_deletes(mut trio: Trio, random: &mut Random) {
     trio.rest(&trio.replicas());
     trio.check(replica, 0..0, end, "under a limit of its own");
     let start = random.below_u64(3);
-    trio.nodes[0].call(move |store| NAME.log(store)?.trim(start));
+    trio.nodes[0].call(move |store| NAME.log(store)?.local().trim(start));
     trio.rest(&trio.replicas());
     trio.check(replica, start..start, end, "after the leader's trim");
     match random.below(4) {
@@ -118,7 +118,7 @@ fn failover(mut trio: Trio, random: &mut Random) {
         }
         let successor = random.pick(&replicas);
         if random.one_in(2) {
-            trio.nodes[trio.leader].call(|store| NAME.log(store)?.append(value_of(1, 16)));
+            trio.nodes[trio.leader].call(|store| NAME.log(store)?.local().append(value_of(1, 16)));
             trio.fetch_by(&[3 - trio.leader - successor]);
         }
         for rig in &mut trio.nodes {

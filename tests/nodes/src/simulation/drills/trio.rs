@@ -188,7 +188,7 @@ impl Trio {
     }
 
     pub(crate) fn check_committed(&self, node: usize, group: &'static str, expected: u64) {
-        let found = self.nodes[node].call(move |store| store.committed(group, &NAME.log(store)?));
+        let found = self.nodes[node].call(move |store| store.committed(group, &NAME.log(store)?.local()));
         if found != Some(expected) {
             Rule::LostCommit.fail(format!("{group} has {found:?} on node {node}, after {expected}"));
         }

@@ -126,7 +126,7 @@ impl Watched {
                 let time = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later") - draft.backdated;
                 batch.push(&record.with_timestamp_ms(time.as_millis() as i64))?;
             }
-            log.append_batch(batch)
+            log.local().append_batch(batch)
         })?;
         trace!("  {name:?} takes {drafts:?} at {offsets:?}");
         if offsets.start != self.end() {
@@ -188,7 +188,7 @@ impl Watched {
         let name = self.name;
         let found = rig.try_call(move |store| {
             let mut found = Vec::new();
-            for record in name.log(store)?.records(from).take(count) {
+            for record in name.log(store)?.local().records(from).take(count) {
                 let record = record?;
                 found.push((record.offset(), record.key().map(<[u8]>::to_vec), record.value().map(id_of)));
             }

@@ -9,7 +9,7 @@ use crate::simulation::drills::Drill;
 use crate::simulation::drills::rig::Rig;
 use crate::simulation::drills::watched::{Draft, Name};
 use crate::simulation::oracle::Rule;
-use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Policy, Record, Result, Strandline};
+use strandline_embed::{AtomicWrite, Batch, ErrorKind, Log, Policy, Record, Result, Strandline};
 use strandline_testkit::Random;
 
 pub(crate) const SCRIPTS: &[Drill] = &[
@@ -75,7 +75,7 @@ fn pipelined_appends(random: &mut Random) {
         for _ in 0..CALLS {
             pending.push(log.submit_batch(job(&log)?)?);
         }
-        Ok(Vec::from_iter(pending.into_iter().map(|append| append.wait().map_err(Error::from))))
+        Ok(Vec::from_iter(pending.into_iter().map(|append| append.wait())))
     });
     check_filled(rig, before, &results);
 }

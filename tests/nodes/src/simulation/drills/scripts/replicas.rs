@@ -84,7 +84,7 @@ fn removed_group(random: &mut Random) {
     trio.fetch_all();
     for node in 0..3 {
         for group in ["audit", "billing"] {
-            let found = trio.nodes[node].call(move |store| store.committed(group, &NAME.log(store)?));
+            let found = trio.nodes[node].call(move |store| store.committed(group, &NAME.log(store)?.local()));
             require(found.is_none(), Rule::UnequalCopies, &format!("node {node} has removed {group}"));
         }
         trio.check_committed(node, "workers", 1);
@@ -126,7 +126,7 @@ fn too_few_copies(random: &mut Random) {
         require(is_refused, Rule::WrongRole, "a write needs the minimum of copies");
     }
     succeed(trio.commit(&[], "workers", 1));
-    trio.nodes[0].call(|store| NAME.log(store)?.append("plain"));
+    trio.nodes[0].call(|store| NAME.log(store)?.local().append("plain"));
 }
 
 /// A replica compacts only once its leader has responded, and no compared field differs.

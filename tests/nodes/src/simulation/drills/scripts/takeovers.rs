@@ -84,7 +84,7 @@ fn recreated_topic(random: &mut Random) {
     trio.nodes[0].call(|store| store.create_topic(NAME.0, 1, &Policy::default()).map(drop));
     trio.elect(0);
     for _ in 0..random.pick(&[0, 8]) {
-        trio.nodes[0].call(|store| NAME.log(store)?.append("new"));
+        trio.nodes[0].call(|store| NAME.log(store)?.local().append("new"));
     }
     expect_conflict(&trio, 1);
     trio.check(1, 0..0, 6, "under a recreated topic");
