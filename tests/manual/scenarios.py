@@ -394,9 +394,10 @@ def cluster(sh: Terminal) -> None:
     installed(sh, "replicated-broker")
     sh.block("cargo install")
     assert "0 first\n1 second" in sh.block("$client create")
-    sh.run("$client create orders --placement shop && $client produce orders kept")
+    sh.run("$client create orders --group billing --placement shop && $client produce orders kept")
     sh.page = "cluster"
     assert '"health": "whole"' in sh.block("$client status  ")
+    sh.block("topic set-partitions")
     sh.block("can-stop a")
     sh.block("add-member d")
     sh.block("remove-member a")

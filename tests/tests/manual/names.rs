@@ -104,6 +104,10 @@ fn log(log: &strandline_embed::Log) {
     let _ = Log::offsets;
     let _ = Log::offset_at;
     let _ = Log::trim;
+    let _ = Log::local;
+    let _ = Log::lag;
+    let _ = strandline_embed::Table::local;
+    let _: Option<strandline_embed::Appending> = None;
     let _ = Log::engine;
     let _ = Log::wait_for_room;
     let _ = Log::read;
@@ -221,6 +225,11 @@ fn cluster<S: strandline_cluster::Service>(new: fn() -> strandline_cluster::Buil
     let _ = Cluster::consumer;
     let _ = Cluster::table;
     let _ = Cluster::append_once;
+    let _ = Cluster::stop;
+    let _ = Cluster::caller;
+    let _ = strandline_cluster::Caller::require_operator;
+    let _ = Builder::operators(new(), ["client"]);
+    let _ = Builder::connections_max;
     let _ = Builder::directory(new(), Path::new("raft"));
     let _ = Builder::service(new(), service);
     let _ = async |client: &mut Client| Client::call::<()>(client, &()).await;
