@@ -32,6 +32,8 @@ pub(crate) fn enter(arguments: &[String]) -> Option<TempDir> {
     if let Ok(place) = std::env::var(INSIDE) {
         run("mount -t tmpfs tmpfs /run");
         run(&format!("mount -t tmpfs -o size=6g tmpfs {place}"));
+        // Each member gets a copy of the mounts, which would otherwise keep a failed file system of another.
+        run(&format!("mount --make-shared {place}"));
         run("ip link add hub type bridge");
         run("ip address add 10.77.0.254/24 dev hub");
         run("ip link set hub up");
