@@ -9,12 +9,15 @@ use crate::id::Topic;
 /// The topic with the records of atomic writes that may be unfinished.
 pub const ATOMIC_TOPIC: &str = "strandline:atomic";
 
+/// Precedes a queue's name in that of the table with its unfinished jobs.
+pub const JOBS_PREFIX: &str = "strandline:jobs:";
+
 /// What a write is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claimant {
     /// New records, and a replica's copies of them.
     Producer,
-    /// An atomic write that consumes at least what it adds, or only deletes rows.
+    /// An atomic write that consumes at least what it adds, or only deletes rows, and the state of a queue's jobs.
     Worker,
     /// Consumer offsets, a broker's state, and all that an atomic write stores once it is admitted.
     Bookkeeping,
@@ -25,7 +28,13 @@ impl Claimant {
     #[must_use]
     pub fn of(topic: &Topic) -> Claimant {
         let is_bookkeeping = crate::policy::has_internal_name(topic) || topic.as_bytes() == ATOMIC_TOPIC.as_bytes();
-        if is_bookkeeping { Claimant::Bookkeeping } else { Claimant::Producer }
+        if is_bookkeeping {
+            Claimant::Bookkeeping
+        } else if topic.as_bytes().starts_with(JOBS_PREFIX.as_bytes()) {
+            Claimant::Worker
+        } else {
+            Claimant::Producer
+        }
     }
 
     /// The free space below which it is refused.

@@ -70,6 +70,12 @@ impl SharedSlice {
     }
 }
 
+impl From<Vec<u8>> for SharedSlice {
+    fn from(bytes: Vec<u8>) -> SharedSlice {
+        SharedSlice { range: 0..bytes.len(), owner: Arc::new(ReadBytes(Held::Own { bytes, home: None })) }
+    }
+}
+
 impl Deref for SharedSlice {
     type Target = [u8];
 

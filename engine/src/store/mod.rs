@@ -53,7 +53,7 @@ pub use follower::Follower;
 pub use log::{Appending, Log, ReadOptions, Reading, Seeking};
 pub use memory::MemoryBounds;
 pub use multi::MultiAppend;
-pub use node::ATOMIC_TOPIC;
+pub use node::{ATOMIC_TOPIC, JOBS_PREFIX};
 pub use operations::{PendingOperation, Pin};
 pub use orphans::{ListedSegments, RootEntry, WaitingOrphan};
 pub use policies::PolicyAdmin;

@@ -22,7 +22,7 @@ pub(super) const ENTRIES_PER_COMMIT: usize = 64;
 /// Checks with the node whether a store may open or create a log. `None` allows it at once.
 type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
 
-pub use crate::claimant::ATOMIC_TOPIC;
+pub use crate::claimant::{ATOMIC_TOPIC, JOBS_PREFIX};
 
 /// Takes a snapshot with this name and actor, between two atomic writes. `None` leaves it to the store.
 type TakeSnapshot = fn(&Store, &str, &str) -> Option<Result<Audited<Snapshot>, SnapshotError>>;

@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline_embed::{Batch, Consumer, Error, ErrorKind, Log, Policy, Strandline, Table};
+use strandline_embed::{Queue, QueueConfig};
 use strandline_sweeper::node::ClusterMark;
+use strandline_sweeper::node::jobs::{self, DEAD_LETTERS_GROUP};
 use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -305,6 +307,34 @@ impl Cluster {
     pub async fn consumer(&self, group: &str, topic: &str) -> Result<Consumer, Error> {
         let log = self.log(topic, 0).await?;
         self.store().consumer_async(group, &log.topic()).await
+    }
+
+    /// Like [`Strandline::queue`]. Every member can call it at every start, and run the queue's workers, which get jobs
+    /// whenever their member leads it. The queue's table and its dead letters join its placement group.
+    pub async fn queue(&self, name: &str, config: &QueueConfig) -> Result<Queue, Error> {
+        let dead_letters = config.check(name)?;
+        let metadata = self.retry(|member| async move { member.current_metadata().await }).await?;
+        if !metadata.is_upgraded() {
+            return Err(unavailable("a queue with workers needs every member to run this release"));
+        }
+        let known = metadata.topics.get(name).map(|topic| topic.placement.as_str());
+        let placement = config.placement.as_deref().or(known).unwrap_or(name);
+        let one = TopicConfig::new(1).with_placement(placement);
+        let mut letters = one.clone().with_groups([DEAD_LETTERS_GROUP]);
+        if let Some(existing) = metadata.topics.get(&dead_letters) {
+            // Its limits are the application's.
+            letters.policy = existing.declared.as_ref().map_or(&existing.policy, |declared| &declared.policy).clone();
+            declaration::compare(&metadata, &dead_letters, existing, &letters)?;
+        }
+        let groups = config.groups.clone();
+        let topic = TopicConfig { partitions: config.partitions, groups, policy: config.policy.clone(), ..one.clone() };
+        self.create_topic(name, &topic).await?;
+        self.create_topic(&dead_letters, &letters).await?;
+        let stored = self.log(name, 0).await?.topic();
+        let table = jobs::table_name(&stored);
+        self.create_topic(&table, &one.with_policy(jobs::table_policy())).await?;
+        self.log(&table, 0).await?;
+        self.store().existing_queue(&stored, &self.log(&dead_letters, 0).await?.topic(), config).await
     }
 
     /// Opens a topic as a table. It needs one partition, and a policy that compacts.

@@ -102,7 +102,7 @@ impl AtomicWrite {
         appended.chain(tables).chain(committed).chain(expected_ends).chain(expected_commits)
     }
 
-    fn into_changes(self) -> Result<AtomicChanges> {
+    pub(crate) fn into_changes(self) -> Result<AtomicChanges> {
         let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = self;
         let mut changes =
             AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };

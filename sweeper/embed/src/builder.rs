@@ -281,6 +281,7 @@ impl Plan {
             }
         };
         Ok(Services {
+            pools: Default::default(),
             #[cfg(feature = "ops")]
             admin,
             exporters: Default::default(),

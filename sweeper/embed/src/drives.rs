@@ -32,7 +32,7 @@ impl Strandline {
     pub fn with_drive_of<T>(&self, topic: &str, partition: u32, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
         let log = LogId { topic: topic_of(topic)?, partition: partition_of(partition)? };
-        call_on(&services.node.drive_of(&log).unwrap_or_else(|_| services.node.lead()), call)
+        services.announcing(|| call_on(&services.node.drive_of(&log).unwrap_or_else(|_| services.node.lead()), call))
     }
 
     /// Like [`Strandline::with_drive_of`], on another thread.

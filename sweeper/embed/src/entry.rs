@@ -3,7 +3,7 @@
 use crate::Result;
 use std::ops::Range;
 use strandline::format::record::{RECORD_HEADER_BYTES, Records};
-use strandline::{Header, Offset, SharedSlice, StoredBatch};
+use strandline::{Header, Offset, SharedSlice, StoredBatch, StoredRecord};
 
 /// A decoded record, without its bytes.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +19,17 @@ struct Fields {
 }
 
 impl Fields {
+    #[inline]
+    fn of(record: &StoredRecord<'_>, start: usize, append_time_ms: i64) -> Fields {
+        Fields {
+            offset: record.offset.0,
+            timestamp_ms: record.timestamp_ms.unwrap_or(append_time_ms),
+            start,
+            key_bytes: record.key.map_or(-1, |key| key.len() as isize),
+            value_bytes: record.value.map_or(-1, |value| value.len() as isize),
+        }
+    }
+
     #[inline]
     fn key(&self) -> Option<Range<usize>> {
         let start = self.start + RECORD_HEADER_BYTES;
@@ -83,6 +94,22 @@ impl Entry {
         let mut records = Records::new(&self.payload[self.fields.start..], Offset(0), Offset(u64::MAX), 1);
         records.next().and_then(|record| record.ok()).expect("the record was decoded before").headers()
     }
+
+    /// Its bytes in its batch.
+    pub(crate) fn encoded(&self) -> &[u8] {
+        let rest = &self.payload[self.fields.start..];
+        let mut records = Records::new(rest, Offset(0), Offset(u64::MAX), 1);
+        records.next();
+        &rest[..rest.len() - records.left()]
+    }
+
+    /// Reverses [`Entry::encoded`].
+    pub(crate) fn from_encoded(bytes: Vec<u8>, offset: u64, timestamp_ms: i64) -> Result<Entry> {
+        let mut records = Records::new(&bytes, Offset(0), Offset(u64::MAX), 1);
+        let record = records.next().expect("a record or an error")?;
+        let fields = Fields { offset, ..Fields::of(&record, 0, timestamp_ms) };
+        Ok(Entry { payload: bytes.into(), fields })
+    }
 }
 
 /// The records of one batch, as an iterator. Those outside the range that was read are left out.
@@ -109,13 +136,7 @@ impl Entries {
                 return Ok(Entries { payload, fields: fields.into_iter() });
             };
             if offsets.contains(&record.offset.0) {
-                fields.push(Fields {
-                    offset: record.offset.0,
-                    timestamp_ms: record.timestamp_ms.unwrap_or(batch.store_time_ms() as i64),
-                    start,
-                    key_bytes: record.key.map_or(-1, |key| key.len() as isize),
-                    value_bytes: record.value.map_or(-1, |value| value.len() as isize),
-                });
+                fields.push(Fields::of(&record, start, batch.store_time_ms() as i64));
             }
         }
     }

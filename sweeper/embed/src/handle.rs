@@ -18,6 +18,7 @@ use strandline_sweeper::schedule::Sweeper;
 /// The parts of an open store. They stop in the order of the fields.
 #[derive(Debug)]
 pub(crate) struct Services {
+    pub pools: crate::pool::Runner,
     #[cfg(feature = "ops")]
     pub admin: crate::admin::Admin,
     pub exporters: Exporters,
@@ -25,6 +26,16 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// Runs a call of the engine, which may create partitions that consumers wait for.
+    pub(crate) fn announcing<T>(&self, call: impl FnOnce() -> T) -> T {
+        let version = self.node.version();
+        let result = call();
+        if self.node.version() != version {
+            self.node.announce_partitions();
+        }
+        result
+    }
+
     fn is_on_shard_thread(&self) -> bool {
         self.node.all_drives().iter().any(|drive| drive.store().is_on_shard_thread())
     }
@@ -95,7 +106,7 @@ impl Strandline {
     /// [`Strandline::with_drive_of`] or [`Strandline::with_each_drive`].
     pub fn with<T>(&self, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
-        Ok(call(services.node.store(), services.node.sweeper().expect("the builder starts it")))
+        Ok(services.announcing(|| call(services.node.store(), services.node.sweeper().expect("the builder starts it"))))
     }
 
     /// Like [`Strandline::with`], on another thread. Up to 32 such calls run at once.

@@ -117,7 +117,8 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | create a queue with its groups | [`Strandline::create_queue`] |
+//! | share its jobs among workers, with retries and dead letters | [`Strandline::queue`], [`Workers`], [`Job`] |
+//! | create a queue for consumers that read it in order | [`Strandline::create_queue`] |
 //! | reject appends while the consumers are too far behind | [`Policy::with_backlog_max_bytes`], [`Log::wait_for_room`] |
 //! | add or remove a group | [`Strandline::register_consumer_group`], [`Strandline::unregister_consumer_group`] |
 //! | turn an existing topic into a queue | [`Policy::with_expires_consumed`] |
@@ -177,6 +178,7 @@ mod monitoring;
 mod multi;
 mod operations;
 mod policies;
+mod pool;
 mod queues;
 mod read;
 mod records;
@@ -192,7 +194,7 @@ pub use appending::Appending;
 pub use atomic::AtomicWrite;
 pub use batch::Batch;
 pub use builder::Builder;
-pub use consumer::{Consumer, ConsumerRecord};
+pub use consumer::{Consumer, ConsumerRecord, ConsumerStream, Seek};
 pub use consumers::Lag;
 pub use entry::{Entries, Entry};
 pub use error::{Error, ErrorKind, ErrorReport, Leader, Redirect, Result};
@@ -201,6 +203,7 @@ pub use exports::ops;
 pub use exports::{encryption, engine, kafka, sweeper};
 pub use handle::Strandline;
 pub use log::Log;
+pub use pool::{Job, Queue, QueueConfig, Workers};
 pub use records::{Follow, Records};
 pub use roles::Role;
 pub use snapshots::{PartialCopy, SnapshotInfo, SnapshotReport};
@@ -215,6 +218,6 @@ pub use strandline_ops::settings::{ChangedSetting, Reloaded};
 pub use strandline_remote::Remote;
 pub use strandline_sweeper::decide::LogExplained;
 pub use strandline_sweeper::node::{DriveInfo, DriveStatus, PartitionRole, ReplicaStatus, ReplicationStatus};
-pub use strandline_sweeper::node::{PolicyPreview, Problem};
+pub use strandline_sweeper::node::{JobCounts, PolicyPreview, Problem};
 pub use subscription::Subscription;
 pub use table::Table;

@@ -64,7 +64,7 @@ impl Strandline {
         Ok(self.unblock_locked(name, create).await?.into_iter().map(|log| self.wrap(log)).collect())
     }
 
-    fn check_queue(&self, name: &str, policy: &Policy) -> Result<()> {
+    pub(crate) fn check_queue(&self, name: &str, policy: &Policy) -> Result<()> {
         let node = self.node()?;
         let topic = topic_of(name)?;
         if node.settings_with(&topic, policy.clone()).effective.cleanup.value.compacts() {

@@ -6,9 +6,9 @@ let subject = "", detail = null;
 let latestRefresh = 0, latestRead = 0, timer = 0;
 
 const PAGES = new Map(Object.entries({
-  overview: { parts: [warn, figures, drives, replication, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
+  overview: { parts: [warn, figures, drives, replication, jobs, throughput, latencyChart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
   topics: { parts: [topics, replication] },
-  groups: { parts: [allGroups], path: () => "groups" },
+  groups: { parts: [allGroups, jobs], path: () => "groups" },
   policies: { parts: [policies] },
   storage: { parts: [diskSpace, passes, orphans] },
   topic: { parts: [topicPage], path: () => `overview/topic?name=${encodeURIComponent(subject)}` },
@@ -18,6 +18,17 @@ const PAGES = new Map(Object.entries({
 function allGroups() {
   groupTable("groups", matching("group-filter", detail, (row) => row.group));
   table("consumers", ["Group", ...LAG_TITLES], store.consumers, (row) => [make("td", {}, groupLink(row.group)), ...lagCells(row)]);
+}
+
+/// The queues that have workers, the oldest job first.
+function jobs() {
+  const rows = page === "overview" ? store.queues.slice(0, OVERVIEW_ROWS) : store.queues;
+  if (!changed("jobs", rows)) return;
+  const titles = ["Queue", "Group", "#Waiting", "#In flight", "#Delayed", "#Dead", "#Oldest"];
+  const cells = (row) => [make("td", {}, topicLink(row.queue)), make("td", { data: "Group" }, groupLink(row.group)),
+    numberCell("Waiting", row.waiting), numberCell("In flight", row.in_flight), numberCell("Delayed", row.delayed),
+    numberCell("Dead", row.dead), numberCell("Oldest", row.oldest_ms === null ? null : time(row.oldest_ms))];
+  $("jobs").replaceChildren(...(rows.length ? [make("h2", {}, "Jobs of workers"), tableOf(titles, rows, cells)] : []));
 }
 
 /// The overview shows the first few partitions, and internal ones only if they are in trouble.

@@ -8,11 +8,13 @@ mod api;
 pub mod atomic;
 mod background;
 mod catalog;
+mod claims;
 mod clock;
 mod controller;
 mod drive;
 mod endangering;
 mod error;
+pub mod jobs;
 #[doc(hidden)]
 pub mod layout;
 mod markers;
@@ -32,7 +34,9 @@ pub use api::{AtomicChanges, ClusterState, NameGuard, QueuedCreation, QueuedDele
 pub use api::{ClusterTopic, CopyFault, Faults, Redeclared, check_group_name, redeclare};
 pub use api::{Consent, Deleted, DriveInfo, DriveStatus, GroupOffset, Node, Table, TopicLimits};
 pub use api::{DefinitionPreview, PolicyPreview, TopicPreview};
+pub use api::{FinishedJob, JobCounts};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
+pub use claims::{Claim, Ending, Move, News};
 pub use controller::{Discovery, SavedLayout, create_empty, decode_layout, encode_layout};
 pub use drive::{Committed, Rolling};
 pub use drive::{Drive, is_unfinished, reencode_intent};

@@ -286,6 +286,7 @@ impl Metadata {
 
     fn delete_topic(&mut self, name: &str) {
         let Some(topic) = self.topics.remove(name) else { return };
+        self.delete_topic(&strandline_sweeper::node::jobs::table_name(&super::migrate::stored_name(name, &topic)));
         if topic.has_own_name {
             if self.deleted.len() >= DELETIONS_MAX {
                 self.deleted = [(String::new(), self.index)].into();

@@ -99,6 +99,11 @@ impl Command {
             Command::ChangeTopic(name, TopicChange::Partitions(count)) => {
                 check_name("topic", name).and(check_size(*count, &[]))
             }
+            Command::ChangeTopic(name, _) | Command::DeleteTopic(name) if name.starts_with(strandline::JOBS_PREFIX) => {
+                Err(crate::error::invalid(format!(
+                    "topic {name} has the unfinished jobs of a queue: change or delete that queue"
+                )))
+            }
             Command::ChangeTopic(name, _) | Command::DeleteTopic(name) => check_name("topic", name),
             Command::SetCopies(placement, _) => check_name("placement group", placement),
             Command::AddMember { name, endpoint } => format!("{name}={endpoint}").parse::<Address>().map(drop),

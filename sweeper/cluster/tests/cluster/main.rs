@@ -4,3 +4,4 @@ mod application;
 mod certificates;
 mod members;
 mod topics;
+mod workers;

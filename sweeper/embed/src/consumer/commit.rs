@@ -1,7 +1,8 @@
 //! Commits a consumer's positions, alone or with the application's output.
 
+use super::Consumer;
 use super::resume::Patience;
-use super::{Consumer, Output};
+use super::state::{Output, State};
 use crate::{AtomicWrite, Error, ErrorKind, Result};
 use std::ops::Range;
 use strandline::pending::block_on;
@@ -27,14 +28,15 @@ impl Consumer {
 
     /// The non-blocking form of [`Consumer::commit`].
     pub async fn commit_async(&mut self) -> Result<()> {
-        if self.output.is_unwritten {
+        self.check_claim()?;
+        if self.output.is_unwritten() {
             return Err(self.conflict("the write of their output has failed"));
         }
         self.settle().await?;
         // A partition that cannot commit holds up no other.
         let mut result = Ok(());
         let mut partitions = Vec::new();
-        for partition in self.advanced.clone() {
+        for partition in self.with_uncommitted() {
             let Err(error) = self.prepare(partition).await else {
                 partitions.push(partition);
                 continue;
@@ -86,14 +88,15 @@ impl Consumer {
     /// The non-blocking form of [`Consumer::commit_with`].
     pub fn commit_with_async(&mut self, write: AtomicWrite) -> impl Future<Output = Result<Vec<Range<u64>>>> + Send {
         // Not in the future, which may be dropped with the output before it is polled.
-        self.output.is_unwritten = true;
+        self.output.note_write();
         async move {
+            self.check_claim()?;
             self.settle().await?;
-            let partitions = Vec::from_iter(self.advanced.iter().copied());
+            let partitions = self.with_uncommitted();
             for partition in &partitions {
                 self.prepare(*partition).await?;
             }
-            if self.output.is_outdated || self.output.is_rewound {
+            if self.output == Output::Void {
                 return Err(self.conflict("some were truncated, committed or rewound since they were delivered"));
             }
             let offsets = self.commit_partitions(partitions, Some(write)).await?;
@@ -118,7 +121,7 @@ impl Consumer {
         if !position.is_current() || !position.log.inner.is_available() {
             self.pause(partition);
         }
-        if self.paused.contains(&partition) {
+        if !self.state(partition).is_read() {
             self.resume(partition, Patience::Wait).await?;
         }
         Ok(())
@@ -140,10 +143,9 @@ impl Consumer {
         let result = self.store.write_async(write).await;
         match &result {
             Ok(_) => {
-                for partition in std::mem::take(&mut self.in_doubt) {
+                for partition in Vec::from_iter(self.in_state(State::InDoubt)) {
                     self.position(partition).note_committed();
-                    self.advanced.remove(&partition);
-                    self.uncommitted.remove(&partition);
+                    self.set_state(partition, State::Committed);
                 }
             }
             Err(error) if error.kind() == ErrorKind::Unconfirmed => {}
@@ -157,10 +159,9 @@ impl Consumer {
     fn starts_to_record(&self) -> Vec<u32> {
         let is_due = |partition: &u32| {
             let position = &self.partitions[partition];
-            let is_ready = !self.paused.contains(partition) && position.is_current();
-            is_ready && position.log.inner.is_available() && position.committed.is_none() && !position.has_uncommitted()
+            position.is_current() && position.log.inner.is_available() && position.committed.is_none()
         };
-        self.uncommitted.iter().copied().filter(is_due).take(STARTS_MAX).collect()
+        self.in_state(State::Unrecorded).filter(is_due).take(STARTS_MAX).collect()
     }
 
     /// Adds the commits of these partitions to `write`, and puts them in doubt. `is_alone` says that it has no output.
@@ -169,6 +170,8 @@ impl Consumer {
         starts.retain(|start| !partitions.contains(start));
         partitions.extend(starts);
         for partition in &partitions {
+            assert!(self.state(*partition).is_read(), "only a position that is up to date is committed");
+            self.set_state(*partition, State::InDoubt);
             let position = self.partitions.get_mut(partition).expect("partitions are never removed");
             position.attempted = is_alone.then_some(position.next);
             write.expect_committed(&self.group, &position.log, position.committed);
@@ -180,6 +183,5 @@ impl Consumer {
                 node.announce_clean_end(&self.group, &position.log.inner, position.next, clean_end);
             }
         }
-        self.in_doubt = partitions;
     }
 }

@@ -5,6 +5,7 @@
 
 use super::Consumer;
 use super::resume::{Patience, is_temporary};
+use super::state::State;
 use crate::{AtomicWrite, Error, Result};
 use std::time::{Duration, Instant};
 use strandline::OperationError;
@@ -63,7 +64,9 @@ impl Consumer {
         position.next = end;
         let log = position.log.clone();
         self.reader.insert(partition, &log, end);
-        self.advanced.insert(partition);
+        if self.position(partition).has_uncommitted() {
+            self.set_state(partition, State::Advanced);
+        }
         if !had_uncommitted {
             // Otherwise a program that exits on the error would never get past it. The next commit repeats a failed one.
             let mut write = AtomicWrite::default();

@@ -5,20 +5,31 @@
 
 mod commit;
 mod gaps;
+mod moves;
 mod position;
 mod receive;
 mod resumable;
 mod resume;
+mod state;
+mod stream;
+
+pub use moves::Seek;
+pub(crate) use moves::check_claim;
+pub(crate) use position::Basis;
+pub(crate) use resume::{check_undeleted, is_temporary};
+pub use stream::ConsumerStream;
 
 use crate::{Entries, Entry, Error, Log, Result, Strandline, Subscription};
 use futures_util::future::BoxFuture;
 use position::Position;
 use resumable::Resumable;
+use state::{Output, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 use strandline::pending::block_on;
+use strandline_sweeper::node::Claim;
 
 /// Reads a partition or a whole topic for a consumer group, starting at the group's committed offsets.
 ///
@@ -39,8 +50,9 @@ use strandline::pending::block_on;
 /// It stays usable after any error or cancellation, and finds its place again after a truncation or a failover. On a
 /// replicated topic it reads the partitions that this node leads, whenever it leads them. Dropping it commits nothing.
 ///
-/// A partition should have one consumer for each group. If two read it, each commit of the slower one fails with
-/// [`Conflict`](crate::ErrorKind::Conflict), and it continues from the other's.
+/// A partition has one consumer for each group. Opening another ends the earlier one with
+/// [`Fenced`](crate::ErrorKind::Fenced), so use a queue's [`Workers`](crate::Workers) to share a partition. If the group is
+/// reset, the consumer continues there. If it is deleted, the consumer ends with [`Deleted`](crate::ErrorKind::Deleted).
 pub struct Consumer {
     store: Strandline,
     group: String,
@@ -51,7 +63,9 @@ pub struct Consumer {
     version: u64,
     listing: Resumable<u64, Result<Vec<strandline::Log>>>,
     partitions: BTreeMap<u32, Position>,
-    paused: BTreeSet<u32>,
+    /// Finds the partitions by their positions' states.
+    by_state: BTreeSet<(State, u32)>,
+    claim: Arc<Claim>,
     /// When the paused partitions are tried again.
     check_at: Instant,
     /// Has the partitions that are not paused.
@@ -59,12 +73,6 @@ pub struct Consumer {
     /// Those that wait for their turn to be read.
     ready: VecDeque<u32>,
     buffer: Option<Buffer>,
-    /// Those that may have positions to commit.
-    advanced: BTreeSet<u32>,
-    /// Those in which a consumer of a whole topic has found no commit.
-    uncommitted: BTreeSet<u32>,
-    /// Those of a commit that may still take effect.
-    in_doubt: Vec<u32>,
     settling: Resumable<(), Result<()>>,
     output: Output,
     /// The commit past a gap that was reported.
@@ -79,17 +87,6 @@ struct Buffer {
     batches: VecDeque<Entries>,
     /// The offset after the read, which may lie past a gap.
     end: u64,
-}
-
-/// What is known about the application's output for the records that were delivered since the last commit.
-#[derive(Clone, Copy, Debug, Default)]
-struct Output {
-    /// Its write has not succeeded, so no commit may pass those records without it.
-    is_unwritten: bool,
-    /// Some of those records were truncated or committed since, so it must not be written.
-    is_outdated: bool,
-    /// The caller has rewound past its records, and has not received since.
-    is_rewound: bool,
 }
 
 /// A record that a [`Consumer`] has delivered. It has the methods of an [`Entry`].
@@ -173,6 +170,9 @@ impl Consumer {
         version: u64,
         logs: Vec<strandline::Log>,
     ) -> Result<Consumer> {
+        let name = group.to_owned();
+        let assigned = logs.clone();
+        store.call(|node| async move { Ok(node.register_assignment(&name, assigned).await?) }).await?;
         let mut consumer = Consumer {
             store: store.clone(),
             group: group.to_owned(),
@@ -181,14 +181,12 @@ impl Consumer {
             version,
             listing: Resumable::default(),
             partitions: BTreeMap::new(),
-            paused: BTreeSet::new(),
+            by_state: BTreeSet::new(),
+            claim: store.node()?.claim(group, &logs[0].id().topic, only),
             check_at: Instant::now(),
             reader: Subscription::new(),
             ready: VecDeque::new(),
             buffer: None,
-            advanced: BTreeSet::new(),
-            uncommitted: BTreeSet::new(),
-            in_doubt: Vec::new(),
             settling: Resumable::default(),
             output: Output::default(),
             skipping: None,
@@ -196,9 +194,9 @@ impl Consumer {
         };
         consumer.add_partitions(&logs);
         // An earlier consumer may have been dropped with a commit in flight.
-        consumer.in_doubt = consumer.partitions.keys().copied().collect();
-        let group = group.to_owned();
-        store.call(|node| async move { Ok(node.register_assignment(&group, logs).await?) }).await?;
+        for partition in Vec::from_iter(consumer.in_state(State::Paused)) {
+            consumer.set_state(partition, State::InDoubt);
+        }
         Ok(consumer)
     }
 
@@ -210,13 +208,11 @@ impl Consumer {
 
     /// Delivers the records since the group's last commit again, as after failing to process them.
     pub fn rewind(&mut self) {
-        let mut is_rewound = self.output.is_rewound;
-        for partition in std::mem::take(&mut self.advanced) {
-            is_rewound |= self.position(partition).has_uncommitted();
-            self.position(partition).rewind();
-            self.pause(partition);
+        let mut is_rewound = matches!(self.output, Output::Rewound | Output::Void);
+        for partition in self.with_uncommitted() {
+            is_rewound |= self.start_over(partition);
         }
-        self.output = Output { is_rewound, ..Output::default() };
+        self.output = if is_rewound { Output::Rewound } else { Output::Valid };
     }
 
     fn position(&mut self, partition: u32) -> &mut Position {

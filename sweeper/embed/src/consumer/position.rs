@@ -1,13 +1,14 @@
 //! Where a consumer is in one partition.
 
 use super::resumable::Resumable;
+use super::state::State;
 use crate::{Log, Result, Role, Strandline};
 use std::sync::Arc;
 use strandline::{LogInfo, OperationError};
 
 /// The state of a log for which a position holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Basis {
+pub(crate) struct Basis {
     role: Option<Role>,
     cuts: u64,
 }
@@ -20,6 +21,8 @@ impl Basis {
 
 pub(super) struct Position {
     pub log: Arc<Log>,
+    /// Only `Consumer::set_state` changes it.
+    pub state: State,
     /// `None` until the group's commit was read.
     basis: Option<Basis>,
     /// The group's commit when it was last read or made.
@@ -47,6 +50,7 @@ impl Position {
         Position {
             has_start: log.inner.is_available(),
             log: Arc::new(log),
+            state: State::Paused,
             basis: None,
             committed: None,
             start,
@@ -65,6 +69,11 @@ impl Position {
 
     pub(crate) fn has_uncommitted(&self) -> bool {
         self.next != self.start
+    }
+
+    /// Whether a commit of `offset` is that which it knows, or covers only records that it has delivered since.
+    pub(crate) fn has_passed(&self, offset: i64) -> bool {
+        u64::try_from(offset).is_ok_and(|offset| (self.start..=self.next).contains(&offset))
     }
 
     pub(crate) fn tombstone_floor(&self) -> u64 {

@@ -1,10 +1,12 @@
 //! Delivers records, taking the partitions in turn.
 
 use super::resume::{CHECK_INTERVAL, is_temporary};
-use super::{Buffer, Consumer, ConsumerRecord, Output};
+use super::state::{Output, State};
+use super::{Buffer, Consumer, ConsumerRecord};
 use crate::{Entries, Result};
 use futures_util::FutureExt;
 use futures_util::future::{Either, select, try_join_all};
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use strandline::pending::{block_on, block_until};
@@ -19,9 +21,10 @@ impl Consumer {
     ///   [`Error::Expired`](crate::Error::Expired) has their offsets, and says whether the group has missed tombstones and
     ///   must reload. The next call continues after them, and so does a new consumer unless this one has earlier records
     ///   to commit.
-    /// - [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data, until that is repaired.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) at corrupt data, until that is repaired or the group commits past it.
     /// - [`OutOfRange`](crate::ErrorKind::OutOfRange) if the group has committed an offset past the log's end.
-    /// - [`Closed`](crate::ErrorKind::Closed) and [`Deleted`](crate::ErrorKind::Deleted), which are final.
+    /// - [`Closed`](crate::ErrorKind::Closed), [`Deleted`](crate::ErrorKind::Deleted) and
+    ///   [`Fenced`](crate::ErrorKind::Fenced), which are final.
     #[inline]
     pub fn recv(&mut self) -> Result<ConsumerRecord> {
         let received = block_on(self.recv_async());
@@ -41,6 +44,21 @@ impl Consumer {
         }
     }
 
+    /// Like [`Consumer::recv`], but also returns the following records of that partition which it has read already, up to
+    /// `count_max` in all. It returns at least one.
+    #[inline]
+    pub fn recv_many(&mut self, count_max: usize) -> Result<Vec<ConsumerRecord>> {
+        let received = block_on(self.recv_many_async(count_max));
+        self.after_skipping(received)
+    }
+
+    /// The non-blocking form of [`Consumer::recv_many`]. Cancel-safe.
+    pub async fn recv_many_async(&mut self, count_max: usize) -> Result<Vec<ConsumerRecord>> {
+        let mut records = vec![self.recv_async().await?];
+        records.extend(std::iter::from_fn(|| self.take_buffered()).take(count_max.saturating_sub(1)));
+        Ok(records)
+    }
+
     /// Like [`Consumer::recv`], but returns `None` if no record arrives within `timeout`.
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<ConsumerRecord>> {
         let deadline = Instant::now().checked_add(timeout);
@@ -50,7 +68,7 @@ impl Consumer {
                 return Ok(Some(record));
             }
             if block_until(self.until_ready(), deadline).transpose()?.is_none() {
-                self.note_returned();
+                self.output.note_returned();
                 return Ok(None);
             }
         }
@@ -81,7 +99,7 @@ impl Consumer {
             }
             if !self.resume_any().await? {
                 self.confirm_ends().await?;
-                self.note_returned();
+                self.output.note_returned();
                 return Ok(None);
             }
         }
@@ -89,46 +107,55 @@ impl Consumer {
 
     /// A leader that was replaced without knowing it has read to ends that are outdated.
     async fn confirm_ends(&mut self) -> Result<()> {
-        let led = self
-            .partitions
-            .iter()
-            .filter(|(partition, position)| !self.paused.contains(partition) && position.log.role().is_some());
-        let logs = Vec::from_iter(led.map(|(_, position)| position.log.clone()));
+        let led = self.partitions.values().filter(|position| position.state.is_read() && position.log.role().is_some());
+        let logs = Vec::from_iter(led.map(|position| position.log.clone()));
         try_join_all(logs.iter().map(|log| log.await_current())).await.map(drop)
     }
 
-    /// The caller now knows that the consumer has rewound.
-    fn note_returned(&mut self) {
-        if self.output.is_unwritten || self.output.is_rewound {
-            self.output = Output::default();
-        }
-    }
-
+    /// Sets a timer only if something has to be tried again.
     async fn until_ready(&mut self) -> Result<()> {
-        let ready = pin!(self.reader.ready_async());
-        if self.only.is_some() && self.paused.is_empty() {
-            self.ready.extend(ready.await);
-            return Ok(());
-        }
-        let check = pin!(self.store.node()?.sleep(CHECK_INTERVAL));
-        if let Either::Left((partitions, _)) = select(ready, check).await {
-            self.ready.extend(partitions);
+        let needs_check = self.has_any(State::Paused) || self.needs_listing()?;
+        let has_replicas = self.has_any(State::Replica);
+        let Consumer { store, claim, reader, .. } = self;
+        let check = pin!(async {
+            if needs_check {
+                let sleeping = store.node()?.sleep(CHECK_INTERVAL);
+                sleeping.await;
+                Ok(())
+            } else if has_replicas {
+                // No read would notice a close.
+                store
+                    .call(|node| async move {
+                        let _open = node;
+                        pending().await
+                    })
+                    .await
+            } else {
+                pending().await
+            }
+        });
+        let news = poll_fn(|context| claim.poll_news(context));
+        match select(pin!(reader.ready_async()), select(news, check)).await {
+            Either::Left((partitions, _)) => self.ready.extend(partitions),
+            Either::Right((Either::Left(_), _)) => {}
+            Either::Right((Either::Right((checked, _)), _)) => checked?,
         }
         Ok(())
     }
 
     /// The next record of the partitions that can be read now.
     async fn next_available(&mut self) -> Result<Option<ConsumerRecord>> {
-        if self.output.is_unwritten {
+        if self.output.is_unwritten() {
             self.rewind();
-            self.output = Output { is_unwritten: true, is_outdated: true, is_rewound: true };
+            self.output = Output::Void;
         }
+        self.follow_news()?;
         self.settle().await?;
         // A partition whose read fails stays ready, so each gets one more turn at most.
         let mut has_refilled = false;
         loop {
             if let Some(record) = self.take_buffered() {
-                self.note_returned();
+                self.output.note_returned();
                 return Ok(Some(record));
             }
             if Instant::now() >= self.check_at {
@@ -148,26 +175,29 @@ impl Consumer {
         let buffer = self.buffer.as_mut()?;
         let partition = buffer.partition;
         let position = self.partitions.get_mut(&partition).expect("partitions are never removed");
-        if !position.is_current() {
+        if !position.is_current() || position.next < position.log.inner.earliest().0 {
             self.pause(partition);
             return None;
         }
-        self.advanced.insert(partition);
-        while let Some(batch) = buffer.batches.front_mut() {
+        let entry = loop {
+            let Some(batch) = buffer.batches.front_mut() else { break None };
             if let Some(entry) = batch.next() {
-                position.next = entry.offset() + 1;
-                return Some(ConsumerRecord { entry, log: position.log.clone() });
+                break Some(entry);
             }
             buffer.batches.pop_front();
+        };
+        position.next = entry.as_ref().map_or(position.next.max(buffer.end), |entry| entry.offset() + 1);
+        let record = entry.map(|entry| ConsumerRecord { entry, log: position.log.clone() });
+        if position.state != State::Advanced && position.has_uncommitted() {
+            self.set_state(partition, State::Advanced);
         }
-        position.next = position.next.max(buffer.end);
-        self.buffer = None;
-        None
+        self.buffer.take_if(|_| record.is_none());
+        record
     }
 
     /// Fills the buffer from a partition. Returns whether that or the partition's position has changed anything.
     async fn read(&mut self, partition: u32) -> Result<bool> {
-        if self.paused.contains(&partition) {
+        if !self.state(partition).is_read() {
             return Ok(false);
         }
         let from = self.position(partition).next;

@@ -2,6 +2,7 @@
 
 use super::Consumer;
 use super::position::{Basis, Position};
+use super::state::State;
 use crate::roles::not_readable;
 use crate::{AtomicWrite, Error, ErrorKind, Log, Result};
 use futures_util::FutureExt;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::ReadError;
 
-/// How often a paused partition is tried again, and a topic is checked for new partitions.
+/// How often a paused partition is tried again.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether to wait for a leader's replicas.
@@ -19,12 +20,12 @@ pub(super) enum Patience {
     Skip,
 }
 
-pub(super) fn check_undeleted(log: &Log) -> Result<()> {
+pub(crate) fn check_undeleted(log: &Log) -> Result<()> {
     if log.inner.is_deleted() { Err(ReadError::Deleted { log: log.inner.id().clone() }.into()) } else { Ok(()) }
 }
 
 /// Whether the error may end without any action of the consumer's caller.
-pub(super) fn is_temporary(error: &Error) -> bool {
+pub(crate) fn is_temporary(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::NotLeader
 }
 
@@ -40,9 +41,14 @@ impl Consumer {
             {
                 continue;
             }
-            self.output.is_outdated |= known.is_some_and(Position::has_uncommitted);
+            if known.is_some_and(Position::has_uncommitted) {
+                self.output.note_outdated();
+            }
             let position = Position::new(self.store.wrap(log.clone()), is_open && known.is_none());
-            self.partitions.insert(partition, position);
+            if let Some(replaced) = self.partitions.insert(partition, position) {
+                self.by_state.remove(&(replaced.state, partition));
+            }
+            self.by_state.insert((State::Paused, partition));
             self.pause(partition);
         }
     }
@@ -50,14 +56,16 @@ impl Consumer {
     pub(super) fn pause(&mut self, partition: u32) {
         self.reader.remove(&partition);
         self.buffer.take_if(|buffer| buffer.partition == partition);
-        self.paused.insert(partition);
+        if self.state(partition) != State::InDoubt {
+            self.set_state(partition, State::Paused);
+        }
         self.check_at = Instant::now();
     }
 
     /// Waits until the last commit can no longer take effect unseen.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.finish_skipping().await;
-        if !self.in_doubt.is_empty() {
+        if self.has_any(State::InDoubt) {
             let store = self.store.clone();
             self.settling.run((), async move { store.write_async(AtomicWrite::default()).await.map(drop) }).await?;
             self.pause_doubted();
@@ -66,14 +74,20 @@ impl Consumer {
     }
 
     pub(super) fn pause_doubted(&mut self) {
-        for partition in std::mem::take(&mut self.in_doubt) {
+        for partition in Vec::from_iter(self.in_state(State::InDoubt)) {
+            self.set_state(partition, State::Paused);
             self.pause(partition);
         }
     }
 
-    async fn list_partitions(&mut self) -> Result<()> {
+    /// Whether the topic may have partitions or handles that it lacks.
+    pub(super) fn needs_listing(&self) -> Result<bool> {
+        Ok(self.store.node()?.version() != self.version && (self.only.is_none() || self.has_any(State::Paused)))
+    }
+
+    pub(super) async fn list_partitions(&mut self) -> Result<()> {
         let version = self.store.node()?.version();
-        if version == self.version || (self.only.is_some() && self.paused.is_empty()) {
+        if !self.needs_listing()? {
             return Ok(());
         }
         let store = self.store.clone();
@@ -91,7 +105,7 @@ impl Consumer {
     /// Resumes the paused partitions that need no waiting. Fails if one has a lasting error.
     pub(super) async fn resume_all(&mut self) -> Result<()> {
         let mut errors = Vec::from_iter(self.list_partitions().await.err());
-        for partition in self.paused.clone() {
+        for partition in Vec::from_iter(self.in_state(State::Paused)) {
             errors.extend(self.resume(partition, Patience::Skip).await.err());
         }
         self.check_at = Instant::now() + CHECK_INTERVAL;
@@ -110,9 +124,10 @@ impl Consumer {
         for partition in outdated {
             self.pause(partition);
         }
-        let leads_none = self.paused.len() == self.partitions.len();
+        let unread = Vec::from_iter(self.in_state(State::Paused).chain(self.in_state(State::Replica)));
+        let leads_none = unread.len() == self.partitions.len();
         let mut result = Ok(false);
-        for partition in self.paused.clone() {
+        for partition in unread {
             match self.resume(partition, Patience::Wait).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.kind() != ErrorKind::NotLeader || (leads_none && result.is_ok()) => {
@@ -126,6 +141,8 @@ impl Consumer {
 
     /// Brings a paused partition's position up to date, and reads on from there.
     pub(super) async fn resume(&mut self, partition: u32, patience: Patience) -> Result<()> {
+        assert!(matches!(self.state(partition), State::Paused | State::Replica), "its last commit is settled");
+        self.set_state(partition, State::Paused);
         let log = self.position(partition).log.clone();
         check_undeleted(&log)?;
         let basis = Basis::of(&log);
@@ -133,7 +150,10 @@ impl Consumer {
             self.store.node()?;
             return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
         }
-        log.inner.check_leader().map_err(|error| log.redirect(error))?;
+        if let Err(error) = log.inner.check_leader() {
+            self.set_state(partition, State::Replica);
+            return Err(log.redirect(error));
+        }
         let store = self.store.clone();
         let loaded = log.clone();
         self.position(partition).loading.run(basis, async move { store.load_offsets_async(&loaded).await }).await?;
@@ -148,6 +168,8 @@ impl Consumer {
             Patience::Wait => lookup.await?,
             Patience::Skip => lookup.now_or_never().ok_or_else(undecided)??,
         };
+        // A deletion ends the claim before it deletes the commit.
+        self.check_claim()?;
         let node = self.store.node()?;
         let first_unread = node.first_unread(&self.group, &log.inner);
         let clean_end = node.committed(&self.group, log.inner.id()).and_then(|row| row.clean_end());
@@ -158,12 +180,18 @@ impl Consumer {
         position.log = log.clone();
         let is_outdated = position.resume(basis, committed, first_unread, clean_end);
         let next = position.next;
-        self.output.is_outdated |= is_outdated;
-        if self.only.is_none() && first_unread.is_none() {
-            self.uncommitted.insert(partition);
+        let state = if position.has_uncommitted() {
+            State::Advanced
+        } else if self.only.is_none() && first_unread.is_none() {
+            State::Unrecorded
+        } else {
+            State::Committed
+        };
+        if is_outdated {
+            self.output.note_outdated();
         }
         self.reader.insert(partition, &log, next);
-        self.paused.remove(&partition);
+        self.set_state(partition, state);
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ pub enum ErrorKind {
     BacklogFull,
     /// Stored data is corrupt. It needs a repair.
     Corrupt,
-    /// The topic of this handle was deleted. The handle never works again.
+    /// The topic or the consumer group of this handle was deleted. The handle never works again.
     Deleted,
     /// No such topic, partition or policy exists.
     NotFound,
@@ -43,6 +43,8 @@ pub enum ErrorKind {
     Key,
     /// The store is closed, or the cluster's member has stopped. Stop using it.
     Closed,
+    /// A newer [`Consumer`](crate::Consumer) or [`Workers`](crate::Workers) of the group has taken over. Stop using this one.
+    Fenced,
     /// An argument or a setting is invalid. Repeating the call fails again.
     Invalid,
     /// Anything else: report it. A later release may give such an error a kind of its own.

@@ -24,7 +24,7 @@ pub enum Error {
     /// A name, number or setting is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The topic was deleted.
+    /// The topic or the consumer group was deleted.
     #[error("{0}")]
     Deleted(String),
     /// There are too many topics or consumer groups.

@@ -10,18 +10,18 @@ use std::pin::pin;
 use strandline::Offset;
 use strandline_embed::{AtomicWrite, Consumer, Error, ErrorKind, Log, Policy, Record, Strandline};
 
-fn open(host: &Host, partitions: u32) -> (Strandline, Vec<Log>) {
+pub(crate) fn open(host: &Host, partitions: u32) -> (Strandline, Vec<Log>) {
     let node = host.open(&["a"]);
     let logs = node.create_topic("t", partitions, &Policy::default()).expect("created");
     (node, logs)
 }
 
-fn next(consumer: &mut Consumer) -> Option<u64> {
+pub(crate) fn next(consumer: &mut Consumer) -> Option<u64> {
     consumer.try_recv().expect("received").map(|record| record.offset())
 }
 
 /// The partitions and offsets of all that is readable, sorted.
-fn drain(consumer: &mut Consumer) -> Vec<(u32, u64)> {
+pub(crate) fn drain(consumer: &mut Consumer) -> Vec<(u32, u64)> {
     let mut all = Vec::new();
     while let Some(record) = consumer.try_recv().expect("received") {
         all.push((record.partition(), record.offset()));
@@ -30,7 +30,7 @@ fn drain(consumer: &mut Consumer) -> Vec<(u32, u64)> {
     all
 }
 
-fn output(log: &Log, value: &str) -> AtomicWrite {
+pub(crate) fn output(log: &Log, value: &str) -> AtomicWrite {
     let mut write = AtomicWrite::default();
     write.append(log, batch(log, value));
     write
@@ -213,22 +213,21 @@ fn a_member_opens_without_a_majority_of_the_drives() {
 }
 
 #[test]
-fn a_record_that_another_consumer_has_committed_is_neither_lost_nor_written_twice() {
+fn a_record_that_something_else_has_committed_is_neither_lost_nor_written_twice() {
     let host = Host::new();
     let node = host.open(&["a"]);
     let logs = node.create_queue("t", 1, &Policy::default(), &["g"]).expect("created");
     let results = node.log("results", 0).expect("created");
-    let mut consumers = [0, 1, 2].map(|_| logs[0].consumer("g").expect("opened"));
-    assert_eq!(next(&mut consumers[2]), None);
+    let mut consumer = logs[0].consumer("g").expect("opened");
     logs[0].append("job").expect("stored");
-    assert_eq!([0, 1].map(|index| next(&mut consumers[index])), [Some(0); 2]);
-    consumers[0].commit_with(output(&results, "first")).expect("written");
+    assert_eq!(next(&mut consumer), Some(0));
+    node.write(output(&results, "first").commit("g", &logs[0], 1).clone()).expect("written");
     for _ in 0..2 {
-        assert!(consumers[1].commit_with(output(&results, "second")).expect_err("refused").is_conflict());
+        assert!(consumer.commit_with(output(&results, "second")).expect_err("refused").is_conflict());
     }
     assert_eq!(starts(&node, &logs), [1]);
     logs[0].append("job").expect("stored");
-    assert_eq!(consumers.each_mut().map(next), [Some(1); 3]);
+    assert_eq!(next(&mut consumer), Some(1));
     assert_eq!(values(&results), ["first"]);
 }
 

@@ -11,6 +11,7 @@ use crate::store_handle::{StoreHandle, check_store};
 use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
 use serde::Serialize;
+use strandline_sweeper::node::JobCounts;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum GroupCommand {
@@ -20,6 +21,9 @@ pub(crate) enum GroupCommand {
         /// Group name.
         group: Option<String>,
     },
+    /// List the waiting, in-flight, delayed and dead jobs of the queues that have workers.
+    #[command(after_help = "Example:\n  strandline group jobs")]
+    Jobs,
     /// Delete a group that has no members, with its committed offsets.
     #[command(after_help = "Example:\n  strandline group delete billing")]
     Delete {
@@ -63,6 +67,7 @@ impl GroupCommand {
         match self {
             GroupCommand::List { group: None } => list(globals, &client),
             GroupCommand::List { group: Some(group) } => list_one(globals, &client, &name(&group)?),
+            GroupCommand::Jobs => list_jobs(globals, &client),
             GroupCommand::Delete { group, topic: Some(topic), yes } => {
                 prompt::require(
                     yes,
@@ -133,6 +138,23 @@ fn list_one(globals: &Globals, client: &Client, group: &str) -> Result<(), OpsEr
         ]
     };
     output(globals, &lags, &titled(["TOPIC", "PARTITION", "COMMITTED", "LAG"], lags.iter().map(row)))
+}
+
+fn list_jobs(globals: &Globals, client: &Client) -> Result<(), OpsError> {
+    let all: Vec<JobCounts> = client.call("GET /queues", &())?;
+    let row = |counts: &JobCounts| {
+        [
+            counts.queue.clone(),
+            show_bytes(counts.group.as_bytes()),
+            counts.waiting.to_string(),
+            counts.in_flight.to_string(),
+            counts.delayed.to_string(),
+            counts.dead.to_string(),
+            or_dash(counts.oldest_ms.map(strandline_sweeper::units::duration)),
+        ]
+    };
+    let titles = ["QUEUE", "GROUP", "WAITING", "IN FLIGHT", "DELAYED", "DEAD", "OLDEST"];
+    output(globals, &all, &titled(titles, all.iter().map(row)))
 }
 
 fn moves(reset: &OffsetsReset) -> String {

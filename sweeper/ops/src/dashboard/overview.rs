@@ -17,6 +17,7 @@ use std::time::Duration;
 use strandline::policy::Policies;
 use strandline::{Fields, LogInfo, Pressure, Topic};
 use strandline_sweeper::decide::{LogExplained, Setting};
+use strandline_sweeper::node::JobCounts;
 use strandline_sweeper::node::{INTERNAL_TOPICS, ReplicationStatus};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
@@ -25,6 +26,7 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The most orphans that are listed.
 const ORPHANS_MAX: usize = 200;
+const QUEUES_MAX: usize = 100;
 const CONSUMERS_MAX: usize = 20;
 const REPLICATED_MAX: usize = 20;
 
@@ -67,6 +69,8 @@ struct OverviewResponse<'a> {
     consumers: Vec<crate::service::ConsumerLag>,
     groups: Vec<crate::service::Group>,
     groups_in_all: usize,
+    /// Those with the oldest jobs.
+    queues: Vec<JobCounts>,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
     replication: Vec<ReplicationStatus>,
     replicated_in_all: usize,
@@ -161,6 +165,7 @@ impl Overview {
             replication: replication.into_iter().take(REPLICATED_MAX).collect(),
             throughput: self.pulse.throughput(),
             groups_in_all: groups.len(),
+            queues: queues(service),
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
             consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
@@ -192,6 +197,14 @@ impl Overview {
 }
 
 /// Partitions in trouble come first, and the others of internal topics last.
+fn queues(service: &AdminService) -> Vec<JobCounts> {
+    // An offline drive shows among the warnings.
+    let mut all = Vec::from_iter(service.node().all_job_counts().into_iter().flat_map(|(_, counts)| counts).flatten());
+    all.sort_by_key(|counts| std::cmp::Reverse(counts.oldest_ms));
+    all.truncate(QUEUES_MAX);
+    all
+}
+
 fn replication(service: &AdminService) -> Vec<ReplicationStatus> {
     let mut all = service.node().replication_status().unwrap_or_default();
     all.sort_by_key(|status| {

@@ -110,6 +110,7 @@ pub(super) fn all() -> Router<HttpApi> {
             "/groups",
             get(async |session: Session| session.0.call(|service| Ok(service.groups(&service.all_consumers()?))).await),
         )
+        .route("/queues", get(async |session: Session| session.0.call(|service| service.queues()).await))
         .route("/groups/reset", post(reset_offsets))
         .route("/orphans", read(AdminRequest::Orphans {}))
         .route(

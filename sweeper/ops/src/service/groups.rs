@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use strandline::audit::{self, AuditRecord};
 use strandline::pending::block_on;
 use strandline::{Audited, Log, Time, Topic};
-use strandline_sweeper::node::audit_event;
+use strandline_sweeper::node::{JobCounts, audit_event};
 
 /// A consumer group.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,6 +58,15 @@ impl AdminService {
         let mut groups: Vec<_> = groups.into_iter().map(|(group, sum)| Group { group, ..sum }).collect();
         groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
         groups
+    }
+
+    /// The jobs of the queues that have workers. It fails if those of one are unknown.
+    pub(crate) fn queues(&self) -> Result<Vec<JobCounts>, OpsError> {
+        let mut all = Vec::new();
+        for (_, counts) in self.node().all_job_counts() {
+            all.extend(counts?);
+        }
+        Ok(all)
     }
 
     pub(super) fn reset_offsets(&self, reset: &Reset, actor: &str) -> Result<OffsetsReset, OpsError> {
@@ -123,7 +132,7 @@ impl AdminService {
             return application.commit_offsets(group, topic, offsets);
         }
         let node = self.node();
-        Ok(block_on(node.commit(group, &node.offset_changes(topic, offsets)?))?)
+        Ok(block_on(node.reset(group, &node.offset_changes(topic, offsets)?))?)
     }
 
     fn check_resettable(&self, group: &str) -> Result<(), OpsError> {

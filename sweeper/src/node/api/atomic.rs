@@ -39,6 +39,19 @@ pub struct AtomicChanges {
     pub expected_commits: Vec<ExpectedCommit>,
     /// A row that records where the appends went.
     pub receipt: Option<Receipt>,
+    /// The job that the write finishes. Like a commit, that pays for output to a full queue or disk.
+    pub finished_job: Option<FinishedJob>,
+}
+
+/// A job that a worker has finished.
+#[derive(Clone, Debug)]
+pub struct FinishedJob {
+    /// The worker's group.
+    pub group: String,
+    /// The job's partition.
+    pub log: Log,
+    /// The size of its record.
+    pub bytes: u64,
 }
 
 /// A row whose value is `prefix`, followed by the first offset of each of the write's appends as 8 big-endian bytes.
@@ -286,7 +299,7 @@ impl Node {
             done: Box::new(drop),
             caller,
         };
-        self.submit_write(write, &conditions, &changes.commits, &notified).await
+        self.submit_write(write, &conditions, &changes.commits, changes.finished_job.as_ref(), &notified).await
     }
 
     /// Repeats a write until a round has decided it. The replicas of the `notified` logs then get their offsets.
@@ -295,6 +308,7 @@ impl Node {
         mut write: Write,
         conditions: &Conditions,
         commits: &[(String, Log, i64)],
+        job: Option<&FinishedJob>,
         notified: &[Log],
     ) -> Result<Vec<Range<u64>>> {
         loop {
@@ -321,7 +335,7 @@ impl Node {
                     write = *refused;
                     if write.credit.is_empty() {
                         let bytes = write.parts.iter().map(|(_, batch)| batch.payload().len() as u64).sum();
-                        write.credit = self.credit_for(commits, bytes).await;
+                        write.credit = self.credit_for(commits, job, bytes).await;
                         if !write.credit.is_empty() {
                             continue;
                         }

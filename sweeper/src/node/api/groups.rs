@@ -2,6 +2,7 @@
 
 use super::Node;
 use super::offsets::Change;
+use crate::node::claims::Claim;
 use crate::node::controller::Joining;
 use crate::node::drive::{Committed, Drive};
 use crate::node::error::{NodeError, Reason, Result};
@@ -9,6 +10,7 @@ use crate::node::members::{self, OWN_NO_OFFSET, Roster};
 use crate::node::replication::Confirmation;
 use crate::node::topic::{check_leader, no_such_topic};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use strandline::pending::block_on;
 use strandline::policy::LOST_OFFSETS;
 use strandline::{Log, Topic};
@@ -66,6 +68,18 @@ impl Node {
             }
         }
         result
+    }
+
+    /// Makes the caller a group's reader of one partition or of all, and fences the earlier ones. Does not block.
+    #[must_use]
+    pub fn claim(&self, group: &str, topic: &Topic, only: Option<u32>) -> Arc<Claim> {
+        self.controller.claims.add(group, topic, only)
+    }
+
+    /// Whether a topic keeps its records for a group. Does not block.
+    #[must_use]
+    pub fn is_member(&self, group: &str, topic: &Topic) -> bool {
+        members::contains(&self.stored_policies(), topic, group)
     }
 
     /// Call it after a commit.
@@ -214,6 +228,9 @@ impl Node {
             check_leader(log)?;
         }
 
+        for topic in self.controller.claims.topics().iter().filter(|topic| is_wanted(topic)) {
+            self.controller.claims.note_deletion(group, topic, None);
+        }
         let mut confirmation = self.replication().confirmation();
         let mut has_led = false;
         for log in affected.values().filter(|log| log.check_leader().is_ok()) {
@@ -226,6 +243,7 @@ impl Node {
         // The rows go first, or the group would be adopted again.
         self.commit_in_chunks(group, &Vec::from_iter(led.into_iter().map(|(log, _)| (log, None)))).await?;
         for log in &leaving {
+            self.delete_jobs(group, &log.id().topic).await?;
             self.controller.remove_member(log, group).await?;
         }
         // Otherwise the group may have committed on a later leader of any partition.

@@ -243,6 +243,7 @@ impl Node {
         self.publish_replication();
         self.publish_cluster();
         self.publish_queues();
+        self.publish_jobs();
         if let Some(at_ms) = *self.common.certificate_expiry_ms.lock() {
             series::CERTIFICATE_LEFT.set(at_ms.saturating_sub(self.store().now().wall_ms) / 1_000, &[]);
         }

@@ -1,6 +1,7 @@
 //! Consumer offsets and partition state. Each drive keeps those of its partitions.
 
 use super::Node;
+use crate::node::claims::Move;
 use crate::node::drive::{Author, Committed, Drive};
 use crate::node::error::{Reason, Result};
 use crate::node::members;
@@ -120,17 +121,33 @@ impl Node {
     ///
     /// Leaders wait for their replicas.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        self.commit_as(group, changes, Move::Commit).await
+    }
+
+    /// Like [`Node::commit`]. The group's running consumer continues at these positions, wherever it is.
+    pub async fn reset(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        self.commit_as(group, changes, Move::Reset).await
+    }
+
+    async fn commit_as(&self, group: &str, changes: &[Change], kind: Move) -> Result<()> {
         let mut confirmation = self.replication().confirmation();
         for (log, _) in changes {
             confirmation.add(log)?;
         }
-        self.store_commit(group, changes).await?;
+        self.store_as(group, changes, kind).await?;
         confirmation.of_commits().wait().await
     }
 
     /// Like [`Node::commit`], without waiting for replicas.
     pub async fn store_commit(&self, group: &str, changes: &[Change]) -> Result<()> {
+        self.store_as(group, changes, Move::Commit).await
+    }
+
+    async fn store_as(&self, group: &str, changes: &[Change], kind: Move) -> Result<()> {
         let by_drive = self.check_commit(group, changes)?;
+        for (log, _) in changes.iter().filter(|(_, new)| new.is_none()) {
+            self.controller.claims.note_deletion(group, &log.id().topic, Some(log.id().partition.get()));
+        }
         let mut turns = Vec::new();
         let mut effects = Vec::new();
         for (log, new) in changes {
@@ -147,6 +164,10 @@ impl Node {
         for ((_, changes), result) in by_drive.values().zip(results) {
             if result.is_err() {
                 effects.retain(|effect| changes.iter().all(|(log, _)| !effect.is_in(log)));
+            } else {
+                for (log, _) in changes {
+                    self.controller.claims.note_move(Some(group), log, kind);
+                }
             }
             stored = stored.and(result);
         }

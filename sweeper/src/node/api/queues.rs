@@ -1,6 +1,6 @@
 //! Orders commits with retention by consumption, and lets producers and workers into full queues.
 
-use super::Node;
+use super::{FinishedJob, Node};
 use crate::defect::Defect;
 use crate::node::atomic::Credit;
 use crate::node::drive::{Drive, may_be_queue};
@@ -49,6 +49,12 @@ fn record_sizes(batch: &StoredBatch, offsets: &Range<Offset>) -> Vec<u64> {
     sizes
 }
 
+/// Whether no other group is behind this one.
+fn is_slowest(drive: &Drive, group: &str, log: &Log) -> bool {
+    drive.committed(group, log.id()).map_or(0, |row| row.offset)
+        <= (drive.consumed_records(log) + log.earliest().0) as i64
+}
+
 impl Node {
     /// Call it before the commit. `offset` is `None` for a deletion.
     pub(super) fn queue_effect(&self, group: &str, log: &Log, offset: Option<i64>) -> QueueEffect {
@@ -91,9 +97,19 @@ impl Node {
         joined
     }
 
-    /// Measures what these commits would consume, up to about `bytes_max` of each partition.
-    pub(super) async fn credit_for(&self, commits: &[(String, Log, i64)], bytes_max: u64) -> Credit {
+    /// Measures what these commits and this job would consume, up to about `bytes_max` of each partition.
+    pub(super) async fn credit_for(
+        &self,
+        commits: &[(String, Log, i64)],
+        job: Option<&FinishedJob>,
+        bytes_max: u64,
+    ) -> Credit {
         let mut credit = Credit::default();
+        if let Some(FinishedJob { group, log, bytes }) = job
+            && let Ok(drive) = self.controller.drive_of(log.id())
+        {
+            credit.add(&log.id().topic, &[*bytes], is_slowest(&drive, group, log), drive.store.pressure().stage);
+        }
         // A partition counts once, by its last commit.
         let last = BTreeMap::from_iter(commits.iter().map(|commit| (commit.1.id(), commit)));
         for (id, (group, log, offset)) in last {
@@ -102,7 +118,7 @@ impl Node {
             }
             let Ok(drive) = self.controller.drive_of(id) else { continue };
             let stored = drive.committed(group, id).map_or(0, |row| row.offset);
-            let is_slowest = stored <= (drive.consumed_records(log) + log.earliest().0) as i64;
+            let is_slowest = is_slowest(&drive, group, log);
             let old = self.replication().last_commit(log, group).unwrap_or(stored);
             let mut sizes = Vec::new();
             let mut offsets = Offset(old.max(0) as u64).max(log.earliest())..Offset((*offset).max(0) as u64);

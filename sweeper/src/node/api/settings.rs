@@ -98,6 +98,7 @@ impl Node {
         actor: &str,
     ) -> Result<()> {
         let session = self.controller.change(topic)?;
+        self.check_not_jobs(topic)?;
         self.check_unprotected(topic)?;
         let current = self.settings(topic)?.policy;
         if let Some(name) = current.policy.filter(|_| current.undefined) {

@@ -89,19 +89,23 @@ impl Node {
             .ensure(&mut session, NewTopic::new(topic, 1, &policy, actor))?
             .pop()
             .ok_or_else(|| no_such_topic(topic))?;
-        let table = {
-            let mut tables = self.common.tables.0.lock();
-            if tables.len() == tables.capacity() {
-                tables.retain(|_, table| table.strong_count() > 0);
-            }
-            let open = tables.get(topic).and_then(Weak::upgrade).filter(|table| table.log.is_same(&log));
-            let table = open.unwrap_or_else(|| Materialized::new(log));
-            tables.insert(topic.clone(), Arc::downgrade(&table));
-            table
-        };
+        let table = self.table_of(log);
         drop(session);
-        strandline::pending::block_on(table.catch_up())?;
-        Ok(Table(table))
+        strandline::pending::block_on(table.0.catch_up())?;
+        Ok(table)
+    }
+
+    /// Reads nothing yet.
+    pub(super) fn table_of(&self, log: Log) -> Table {
+        let mut tables = self.common.tables.0.lock();
+        if tables.len() == tables.capacity() {
+            tables.retain(|_, table| table.strong_count() > 0);
+        }
+        let topic = log.id().topic.clone();
+        let open = tables.get(&topic).and_then(Weak::upgrade).filter(|table| table.log.is_same(&log));
+        let table = open.unwrap_or_else(|| Materialized::new(log));
+        tables.insert(topic, Arc::downgrade(&table));
+        Table(table)
     }
 
     /// Whether a [`Table`] of this topic is in use.

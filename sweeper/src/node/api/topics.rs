@@ -52,6 +52,13 @@ impl Node {
         self.controller.version().iter().sum()
     }
 
+    /// Wakes every consumer to look for new partitions. Call it after creating some directly in a store. Does not block.
+    pub fn announce_partitions(&self) {
+        for topic in self.controller.claims.topics() {
+            self.controller.claims.note_topic(&topic);
+        }
+    }
+
     /// The catalog, with every change that was complete before this call.
     pub fn catalog(&self) -> Result<Arc<Catalog>> {
         self.controller.catalog()
@@ -272,6 +279,7 @@ impl Node {
         if !(has_internal_name(topic) && self.all_drives().iter().any(|drive| drive.is_unreadable(topic))) {
             self.check_unprotected(topic)?;
         }
+        self.check_not_jobs(topic)?;
         Ok(Deleted { partitions: logs.len() as u64, bytes: logs.iter().map(LogInfo::byte_size).sum() })
     }
 
@@ -296,6 +304,7 @@ impl Node {
         if log.is_replica() && log.id().topic.as_bytes() == OFFSETS_TOPIC.as_bytes() {
             return Err(Reason::InternalTopic.because(format!("{} holds the leader's consumer offsets", log.id())));
         }
+        self.check_not_jobs(&log.id().topic)?;
         self.check_unprotected(&log.id().topic)
     }
 
@@ -316,6 +325,14 @@ impl Node {
 
     /// The blocking part of [`Node::delete_topic`].
     pub fn delete_queued(&self, queued: &QueuedDeletion) -> Result<Audited<Deleted>> {
+        let deleted = self.delete_requested(queued)?;
+        let OldTopic { topic, actor } = queued.request();
+        // What a crash leaves here is deleted before a queue of this name is created.
+        self.delete_orphaned_jobs(topic, actor)?;
+        Ok(deleted)
+    }
+
+    fn delete_requested(&self, queued: &QueuedDeletion) -> Result<Audited<Deleted>> {
         if let Some(deleted) = self.delete_grouped(queued) {
             return Ok(deleted);
         }
@@ -352,6 +369,9 @@ impl Node {
             log.mark_deleted();
         }
         self.replication().forget(&logs);
+        for OldTopic { topic, .. } in topics {
+            self.controller.claims.note_topic(topic);
+        }
         Ok(())
     }
 

@@ -71,7 +71,11 @@ pub(super) struct Part<'a> {
 
 impl Part<'_> {
     fn is_data(&self) -> bool {
-        Claimant::of(&self.log.id().topic) == Claimant::Producer
+        self.claimant() != Claimant::Bookkeeping
+    }
+
+    fn claimant(&self) -> Claimant {
+        Claimant::of(&self.log.id().topic)
     }
 
     fn amount(&self) -> Amount {
@@ -93,7 +97,10 @@ pub(super) struct Admission {
 impl Admission {
     pub(crate) fn check(&self, parts: &[Part<'_>], credit: &Credit, only_deletes: bool) -> Result<(), AppendError> {
         let data = || parts.iter().filter(|part| part.is_data());
-        let is_worker = only_deletes || credit.covers(|own| own.is_slowest && own.is_short_of_space, data());
+        let output = || data().filter(|part| part.claimant() == Claimant::Producer);
+        let is_worker = only_deletes
+            || output().next().is_none()
+            || credit.covers(|own| own.is_slowest && own.is_short_of_space, output());
         let claimant = if is_worker { Claimant::Worker } else { Claimant::Producer };
         let mut needed = BTreeMap::<usize, u64>::new();
         for part in data() {

@@ -67,6 +67,7 @@ impl Controller {
 
     /// Durably removes a group from the topic of `log`. Once polled, it finishes even if the future is dropped.
     pub(crate) async fn remove_member(&self, log: &Log, group: &str) -> Result<()> {
+        self.claims.note_deletion(group, &log.id().topic, None);
         let log = log.clone();
         let group = group.to_owned();
         self.change_members(move |controller| {

@@ -117,6 +117,10 @@ impl Controller {
             Some(drive) if drive.is_changing(&id.topic) || self.is_elsewhere(&id) => None,
             Some(drive) => {
                 let log = drive.store.log_async(&id.topic, id.partition).await?;
+                // This call may have created it, or one that was cancelled.
+                if log.latest().0 == 0 {
+                    self.claims.note_topic(&id.topic);
+                }
                 (!drive.is_changing(&id.topic)).then_some(log)
             }
             None => self.view().open(&id)?,

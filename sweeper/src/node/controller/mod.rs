@@ -94,6 +94,7 @@ pub(super) struct Controller {
     atomic: crate::node::atomic::Coordinator,
     /// The topics that are assigned to each group's members.
     pub assigned: Mutex<BTreeMap<String, BTreeSet<Topic>>>,
+    pub claims: super::claims::Claims,
     pub replication: Arc<super::replication::Replication>,
 }
 

@@ -62,6 +62,12 @@ impl Host for Weak<Controller> {
         boxed_send(async move { controller.ok_or(OperationError::Closed)?.remove_member(&log, &group).await })
     }
 
+    fn note_promotion(&self, log: &Log) {
+        if let Some(controller) = self.upgrade() {
+            controller.claims.note_move(None, log, crate::node::Move::Promotion);
+        }
+    }
+
     fn between_rounds(&self, work: &mut dyn FnMut()) {
         if let Some(controller) = self.upgrade() {
             let _paused = controller.atomic.pause(self);

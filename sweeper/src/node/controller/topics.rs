@@ -37,7 +37,11 @@ impl Session<'_> {
     pub(crate) fn create_all(&mut self, topics: &[NewTopic<'_>]) -> Result<Vec<Result<()>>> {
         if let Some(drive) = &self.local {
             self.check_not_elsewhere(topics.iter().flat_map(NewTopic::logs))?;
-            return Ok(drive.create(topics));
+            let results = drive.create(topics);
+            for new in topics {
+                self.claims.note_topic(new.topic);
+            }
+            return Ok(results);
         }
         let mut change = self.begin()?;
         let layout = self.layout();
@@ -101,7 +105,9 @@ impl Session<'_> {
     pub(super) fn create_wanted(&mut self, mut all: Vec<Wanted>, own: Wanted) -> Result<()> {
         if let Some(drive) = &self.local {
             self.check_not_elsewhere([own.id.clone()].into_iter())?;
-            return drive.open_all([(own.id, own.options)]).map(drop);
+            let opened = drive.open_all([(own.id.clone(), own.options)]);
+            self.claims.note_topic(&own.id.topic);
+            return opened.map(drop);
         }
         all.retain(|wanted| !self.is_reserved(&wanted.id.topic));
         if all.len() > 1 {

@@ -84,7 +84,7 @@ impl Session<'_> {
         });
         let mut next = View::clone(&old);
         let mut catalog = Catalog::clone(&old.catalog);
-        for topic in dirty {
+        for topic in dirty.iter().cloned() {
             let entry = match has_internal_name(&topic) {
                 true => self.internal_entry(&mut next, &topic, defaults),
                 false => self.entry(&mut next, &self.layout(), &topic, defaults),
@@ -94,6 +94,9 @@ impl Session<'_> {
         catalog.version = Some([self.changes.count(), next.base]);
         catalog.defaults = defaults;
         *self.view.lock() = Arc::new(View { catalog: Arc::new(catalog), ..next });
+        for topic in &dirty {
+            self.claims.note_topic(topic);
+        }
     }
 
     /// The entry of an internal topic. Also adds its policy to the layout's policies, in memory only.

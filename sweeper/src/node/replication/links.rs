@@ -89,26 +89,26 @@ pub(super) fn gap(drive: &Drive, log: &Log, previous: &Link) -> Gap {
 }
 
 impl Replication {
-    /// On a replica that is short of space: the end of the records that a commit in a queue waits for.
+    /// On a replica that is short of space: the end of the records that a queue's worker waits for.
     pub(super) fn worker_end(&self, log: &Log) -> Result<Offset> {
         let drive = self.drive_of(log.id())?;
         if drive.store.pressure().stage == strandline::Stage::Calm {
             return Ok(Offset(0));
         }
-        let last = all(&drive, log.id())
-            .into_iter()
-            .rfind(|link| link.appends() && self.commits_in_queue(log.id(), link.write));
+        let last =
+            all(&drive, log.id()).into_iter().rfind(|link| link.appends() && self.is_workers(log.id(), link.write));
         Ok(Offset(last.map_or(0, |link| link.end)))
     }
 
-    /// Follows a write's links, as far as this node has them.
-    fn commits_in_queue(&self, first: &LogId, write: WriteId) -> bool {
+    /// Whether a write commits in a queue or changes its jobs. It follows the write's links, as far as this node has them.
+    fn is_workers(&self, first: &LogId, write: WriteId) -> bool {
         let policies = self.host().policies();
         let mut visited = HashSet::new();
         let mut next = Some(first.clone());
         while let Some(log) = next.filter(|log| visited.insert(log.clone())) {
             let Some(link) = self.drive_of(&log).ok().and_then(|drive| find(&drive, &log, write)) else { break };
-            if link.commits().next().is_some() && policies.is_queue(&log.topic) {
+            let commits_in_queue = link.commits().next().is_some() && policies.is_queue(&log.topic);
+            if commits_in_queue || strandline::Claimant::of(&log.topic) == strandline::Claimant::Worker {
                 return true;
             }
             next = next_log(&link);

@@ -83,6 +83,9 @@ pub(super) trait Host: Send + Sync {
 
     fn remove_member(&self, log: &Log, group: &str) -> BoxFuture<'static, Result<()>>;
 
+    /// Wakes the readers of a partition that has begun to lead.
+    fn note_promotion(&self, log: &Log);
+
     /// Runs `work` between two rounds of atomic writes.
     fn between_rounds(&self, work: &mut dyn FnMut());
 }

@@ -211,6 +211,7 @@ impl Replication {
         }
         self.resolver.signal.wake();
         log.set_leading(true);
+        self.host().note_promotion(log);
         Ok(())
     }
 

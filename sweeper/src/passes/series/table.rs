@@ -105,6 +105,9 @@ series! {
     EXPIRED_UNREAD: Counter "strandline_consumer_expired_offsets_total" [] "Offsets that were deleted before a group had committed them.";
     QUEUE_HELD: Gauge "strandline_queue_held_bytes" ["group", "topic"] "Logical bytes of a queue that wait for its slowest group, for the 1,000 largest.";
     QUEUE_BACKLOG: Gauge "strandline_queue_backlog_percent" ["topic"] "Percentage of backlog.max_bytes that a queue's slowest group has yet to read in its fullest partition, for the 1,000 fullest.";
+    JOBS: Gauge "strandline_queue_jobs" ["group", "topic", "state"] "Unfinished jobs of a queue's workers that are `waiting`, `in_flight` or `delayed`, for up to 1,000 groups.";
+    OLDEST_JOB: Gauge "strandline_queue_oldest_job_seconds" ["group", "topic"] "The age of the oldest of those jobs, or 0.";
+    DEAD_LETTERS: Gauge "strandline_queue_dead_letters" ["topic"] "Dead letters of a queue that were not sent back.";
     GROUPS: Gauge "strandline_consumer_groups" [] "Groups that have committed offsets or belong to a topic.";
     GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit on consumer groups.";
     ROLE: Gauge "strandline_partition_role" ["topic", "partition"] "1 on the leader, 2 on a replica, and 0 until the role is given again after a restart.";
