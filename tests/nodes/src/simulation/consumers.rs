@@ -1,6 +1,6 @@
-//! Drives the facade's `Consumer`, which lives as long as its process, and checks that it neither skips nor repeats.
+//! Drives the facade's `Consumer`, which lives as long as its process and its group, and checks that it neither skips nor repeats.
 //!
-//! The application has no rule for resuming: after any error, it just calls the same consumer again.
+//! The application has no rule for resuming: after any error that is not final, it just calls the same consumer again.
 
 use super::application::Application;
 use super::clients::{id_of, impatiently};
@@ -17,6 +17,8 @@ pub(crate) struct Reader {
     floor: u64,
     /// The epoch and the count of lost commits for which `floor` holds.
     term: (Option<u64>, u64),
+    /// Its group was deleted, or another thread has opened a consumer meanwhile.
+    has_ended: bool,
 }
 
 impl Application {
@@ -35,11 +37,11 @@ impl Application {
             None => {
                 let opened = impatiently(random, self.log(partition)?.consumer_async(group));
                 let consumer = self.report(format_args!("{partition:?}.consumer({group:?})"), opened)?;
-                Reader { consumer, furthest: 0, floor: 0, term: (None, 0) }
+                Reader { consumer, furthest: 0, floor: 0, term: (None, 0), has_ended: false }
             }
         };
         let result = self.receive_and_commit(&mut reader, partition, count, random);
-        if self.log(partition).is_ok() && !random.one_in(30) {
+        if !reader.has_ended && self.log(partition).is_ok() && !random.one_in(30) {
             let _replaced = self.readers.borrow_mut().insert(key, reader);
         }
         result
@@ -114,6 +116,10 @@ impl Application {
                     self.note_skip(reader, partition, offsets.end);
                 }
                 Ok(Some(record)) => break record,
+                Err(error) if matches!(error.kind(), ErrorKind::Deleted | ErrorKind::Fenced) => {
+                    reader.has_ended = true;
+                    return self.report(call, Err(error));
+                }
                 other => return self.report(call, other.map(|_| None)),
             }
         };

@@ -2,6 +2,7 @@
 
 use super::oracle::Oracle;
 use super::rig::Member;
+use super::workers::{OUTPUT, Pool};
 use crate::kernel::{now, sleep};
 use crate::simulation::oracle::Rule;
 use std::cell::RefCell;
@@ -24,7 +25,8 @@ pub(super) fn topics(copies: usize) -> Vec<(&'static str, TopicConfig)> {
         ("events", plain.clone()),
         ("state", plain.with_policy(Policy::default().with_cleanup(Cleanup::Compact))),
         ("jobs", shop.clone().with_groups([WORKERS])),
-        ("results", shop),
+        ("results", shop.clone()),
+        (OUTPUT, shop),
     ]
 }
 
@@ -51,6 +53,7 @@ pub(super) struct Client {
     state: Table,
     jobs: Log,
     results: Log,
+    pool: Pool,
 }
 
 impl Client {
@@ -67,6 +70,7 @@ impl Client {
                 state,
                 jobs: cluster.log("jobs", 0).await?,
                 results: cluster.log("results", 0).await?,
+                pool: Pool::open(member, oracle).await?,
             })
         };
         loop {
@@ -79,7 +83,7 @@ impl Client {
 
     /// Starts threads that call until the process ends or `is_done`.
     pub(super) fn start(self, seed: u64, is_done: &'static std::cell::Cell<bool>) {
-        let calls: [fn(&Client, &mut Random) -> Result<()>; 7] = [
+        let calls: [fn(&Client, &mut Random) -> Result<()>; 8] = [
             Client::append,
             Client::scan,
             Client::put,
@@ -87,6 +91,7 @@ impl Client {
             Client::commit,
             Client::read_commit,
             Client::submit_job,
+            |client, random| client.pool.send(random),
         ];
         for (salt, call) in (0..).zip(calls) {
             let client = self.clone();
@@ -95,6 +100,16 @@ impl Client {
                 while !is_done.get() {
                     client.report(call(&client, random));
                     sleep(Duration::from_millis(random.below_u64(600)));
+                }
+            });
+        }
+        for salt in 8..11 {
+            let client = self.clone();
+            self.member.process.spawn(move || {
+                let random = &mut Random::salted(seed, salt);
+                loop {
+                    client.report(client.pool.work(random));
+                    sleep(Duration::from_millis(random.below_u64(100)));
                 }
             });
         }
@@ -257,7 +272,7 @@ impl Client {
         let outcomes = [
             self.scan_from(0, false).and_then(|()| self.read_commit(random)).is_ok(),
             self.get(random).is_ok(),
-            results().unwrap_or(false),
+            results().unwrap_or(false) && self.pool.check_outcomes().unwrap_or(false),
         ];
         WRITTEN.into_iter().zip(outcomes).filter(|(_, is_checked)| *is_checked).map(|(topic, _)| topic).collect()
     }

@@ -76,6 +76,7 @@ impl Register {
 pub(super) struct Oracle {
     pub events: LogHistory,
     pub jobs: LogHistory,
+    pub tasks: super::workers::Tasks,
     pub row: Register,
     pub commit: Register,
     /// When a write to each topic last succeeded.
