@@ -26,7 +26,7 @@ EXEMPT = [
     ("embedding", "compare_and_set", "is a doctest of sweeper/ops/src/manual.rs"),
     ("embedding", "AtomicWrite", "is a doctest of sweeper/ops/src/manual.rs"),
     ("queues", "worker.try_recv", "is a doctest of sweeper/ops/src/manual.rs"),
-    ("queues", "AtomicWrite", "is a doctest of sweeper/ops/src/manual.rs"),
+    ("queues", "QueueConfig", "is a doctest of sweeper/ops/src/manual.rs"),
     ("queues", "update_policy", "is a doctest of sweeper/ops/src/manual.rs"),
     ("cluster", "tokio::main", "is a doctest of sweeper/cluster/src/lib.rs"),
     ("replicated-broker", "cargo run", "builds an example, which .ci/run runs"),

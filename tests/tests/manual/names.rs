@@ -308,6 +308,35 @@ fn engine_errors(error: &strandline::AppendError) {
     let _ = |error| matches!(error, ReplicationError::Diverged { .. });
 }
 
+fn workers(queue: &strandline_embed::Queue, job: strandline_embed::Job) {
+    use strandline_embed::{Consumer, ErrorKind, Job, Queue, QueueConfig, Seek, Strandline, Workers};
+    let _ = Strandline::queue;
+    let _ = strandline_cluster::Cluster::queue;
+    let _ = Queue::counts;
+    let _ = Queue::dead_letters;
+    let _ = Queue::send_back;
+    let _ = Queue::logs(queue);
+    let _ = Workers::next;
+    let _ = Job::ack_with;
+    let _ = Job::extend;
+    let _ = |job: Job| job.reject("");
+    let _ = job.retry_after(Default::default(), "");
+    let _ = QueueConfig::new(["group"]).with_backoff([]);
+    let _ = QueueConfig::with_lease;
+    let _ = QueueConfig::with_attempts;
+    let _ = QueueConfig::with_dead_letters;
+    let _ = QueueConfig::with_ordered_keys;
+    let _ = QueueConfig::with_in_flight_max;
+    let _ = QueueConfig::with_send_timeout;
+    let _ = QueueConfig::with_partitions;
+    let _ = QueueConfig::with_policy;
+    let _ = QueueConfig::with_placement;
+    let _ = Consumer::recv_many;
+    let _ = Consumer::into_stream;
+    let _ = |consumer: &mut Consumer| consumer.seek(Seek::End);
+    let _ = ErrorKind::Fenced;
+}
+
 fn sweeper() {
     use strandline_sweeper::node::Node;
     use strandline_sweeper::pass::Sweep;
