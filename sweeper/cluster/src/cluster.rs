@@ -19,6 +19,8 @@ use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A member that stops waits this long for the end of its jobs' leases to be stored.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
 
 /// One member of a cluster. Cheap to clone.
 ///
@@ -119,6 +121,7 @@ impl Cluster {
     ///
     /// The member has failed before, as in [`Cluster::stopped`].
     pub async fn stop(&self) -> Result<(), Error> {
+        _ = tokio::time::timeout(RELEASE_TIME, self.store().release_jobs()).await;
         self.host.order(Order::Stop);
         self.outcome().await
     }

@@ -12,7 +12,8 @@ use strandline::{AppendError, BatchError, Offset, OperationError, Overloaded, Re
 ///
 /// If the partition is [replicated](Log::role), as in a cluster, its calls keep their meaning. A write succeeds once the
 /// in-sync replicas have it, and a read shows every such write. Both need the leader, and otherwise fail with
-/// [`NotLeader`](crate::ErrorKind::NotLeader). Only [`Log::offsets`] and [`Log::follow`] work on any copy.
+/// [`NotLeader`](crate::ErrorKind::NotLeader). Only [`Log::offsets`], [`Log::follow`] and a
+/// [`Subscription`](crate::Subscription) work on any copy.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub(crate) inner: strandline::Log,

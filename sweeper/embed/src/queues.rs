@@ -152,6 +152,6 @@ impl Log {
     /// The non-blocking form of [`Log::wait_for_room`]. Cancel-safe.
     pub async fn wait_for_room_async(&self, timeout: Duration) -> Result<()> {
         let waiting = self.store()?.node()?.await_room(self.inner.clone(), timeout);
-        Ok(waiting.await?)
+        waiting.await.map_err(|error| self.redirect(error))
     }
 }

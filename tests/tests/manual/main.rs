@@ -8,13 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Words of the pages that only look like names of this project.
-const FOREIGN: [&str; 16] = [
+const FOREIGN: [&str; 17] = [
     // Other crates and the examples' own types
     "Bytes::from_owner",
     "Client::write",
     "None",
     "anyhow::Error",
     "Raft::new",
+    "Stream",
     "Stream::settle",
     "Stream::write",
     "Vec",

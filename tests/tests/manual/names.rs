@@ -317,6 +317,9 @@ fn workers(queue: &strandline_embed::Queue, job: strandline_embed::Job) {
     let _ = Queue::send_back;
     let _ = Queue::logs(queue);
     let _ = Workers::next;
+    let _ = Queue::send;
+    let _ = Job::ack;
+    let _ = |job: Job| job.retry("");
     let _ = Job::ack_with;
     let _ = Job::extend;
     let _ = |job: Job| job.reject("");

@@ -206,6 +206,7 @@ fn survey(
         let mut survey = Survey {
             logs_max: open + node.partitions_left_for_cluster(),
             groups_max: node.groups_max().saturating_sub(own_groups),
+            logs: open,
             own: None,
         };
         if let Some(entry) = node.topic(&topic)?

@@ -92,17 +92,19 @@ impl Command {
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Command::CreateTopic(name, config) => config.check(name),
+            Command::SetLimits(name, _) | Command::ChangeTopic(name, _) | Command::DeleteTopic(name)
+                if name.starts_with(strandline::JOBS_PREFIX) =>
+            {
+                Err(crate::error::invalid(format!(
+                    "topic {name} has the unfinished jobs of a queue: change or delete that queue"
+                )))
+            }
             Command::SetLimits(name, limits) => check_name("topic", name).and(limits.check()),
             Command::ChangeTopic(name, TopicChange::Groups(groups)) => {
                 check_name("topic", name).and(check_size(1, groups))
             }
             Command::ChangeTopic(name, TopicChange::Partitions(count)) => {
                 check_name("topic", name).and(check_size(*count, &[]))
-            }
-            Command::ChangeTopic(name, _) | Command::DeleteTopic(name) if name.starts_with(strandline::JOBS_PREFIX) => {
-                Err(crate::error::invalid(format!(
-                    "topic {name} has the unfinished jobs of a queue: change or delete that queue"
-                )))
             }
             Command::ChangeTopic(name, _) | Command::DeleteTopic(name) => check_name("topic", name),
             Command::SetCopies(placement, _) => check_name("placement group", placement),

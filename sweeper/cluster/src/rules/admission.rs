@@ -1,6 +1,6 @@
 //! Refuses a change to the topics that some member could not apply, and finds the records that a new topic begins with.
 
-use crate::error::invalid;
+use crate::error::{invalid, unavailable};
 use crate::metadata::{Command, Metadata, TopicConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,8 @@ pub(crate) struct Survey {
     /// The logs and consumer groups that its store's limits leave for the cluster, including those in use.
     pub logs_max: usize,
     pub groups_max: usize,
+    /// How many of the cluster's logs it has opened. While it opens more, `logs_max` is too low.
+    pub logs: usize,
     /// The topic with that name in its store, unless that is the cluster's or has never had a record.
     pub own: Option<OwnTopic>,
 }
@@ -48,6 +50,12 @@ pub(crate) fn check_limits(old: &Metadata, new: &Metadata, surveys: &BTreeMap<St
             _ => Ok(()),
         }
     };
+    let is_unsure = |survey: &Survey| survey.logs != logs(old) && survey.logs_max < logs(new) && logs(new) > logs(old);
+    if let Some((member, _)) = surveys.iter().find(|(_, survey)| is_unsure(survey)) {
+        return Err(unavailable(format!(
+            "member {member} may lack space for more logs, and has yet to apply an earlier change"
+        )));
+    }
     check("logs", "logs_max", logs, |survey| survey.logs_max)?;
     check("consumer groups", "groups_max", |metadata| groups(metadata).len(), |survey| survey.groups_max)
 }

@@ -201,6 +201,10 @@ impl Book {
         });
     }
 
+    pub(super) fn release(&mut self, id: JobId) {
+        self.edit(id, |job| job.phase = Phase::Waiting);
+    }
+
     pub(super) fn reject(&mut self, id: JobId, reason: String) {
         self.edit(id, |job| job.phase = Phase::Failed(reason));
     }

@@ -232,6 +232,7 @@ impl Cycle<'_> {
             Outcome::Retry(delay, reason) => book.retry(id, *delay, reason.clone(), config, self.now_ms),
             Outcome::Reject(reason) => book.reject(id, reason.clone()),
             Outcome::TakeBack(delay) => book.take_back(id, *delay, self.now_ms),
+            Outcome::Release => book.release(id),
         }
         self.finishes.push(finish);
     }
@@ -265,7 +266,7 @@ impl Cycle<'_> {
     /// Returns false if there is none.
     async fn begin_job(&mut self) -> Result<bool> {
         match self.loaded.feed.next().await? {
-            Next::Job(partition, entry) if letters::is_for(&entry, &self.context.group) => {
+            Next::Job(partition, entry) if letters::is_for(&entry, self.context) => {
                 let job = Job {
                     partition,
                     offset: entry.offset(),

@@ -188,6 +188,7 @@ impl Driver {
         self.check_replicated_like_table(&first_partition.inner)?;
         self.check_replicated_like_table(&dead_letters.inner)?;
         pool.withdraw_report();
+        pool.lock().is_releasing = false;
         let head = Head::new(dead_letters.topic());
         let row = (table.clone(), (Key::Head.encode(group), Some(jobs::encode(&head))));
         self.context.write(AtomicChanges { rows: vec![row], ..AtomicChanges::default() }).await?;
@@ -275,10 +276,13 @@ impl Driver {
     /// Tells the workers who wait for an outcome that it is not stored, and pauses. It is stored later if its lease lasts.
     async fn recover(&mut self, error: Error) {
         let Context { pool, table, first_partition, node, .. } = &self.context;
+        // A node that does not lead has no next attempt.
+        let error = table.log().check_leader().err().map_or(error, Error::from);
         let mut replies = Vec::new();
         {
             let mut inbox = pool.lock();
             inbox.expire(Instant::now());
+            inbox.released.clear();
             // A conflict has written nothing, and ends with the next attempt.
             for finish in inbox.finishes.iter_mut().filter(|_| !error.is_conflict()) {
                 let is_refused = matches!(finish.outcome, Outcome::AckWith(_));

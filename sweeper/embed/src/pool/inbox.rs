@@ -6,6 +6,7 @@ use crate::{Entry, Error, ErrorReport, Result};
 use antidote::{Mutex, MutexGuard};
 use event_listener::Event;
 use futures_channel::oneshot;
+use futures_util::FutureExt;
 use futures_util::task::AtomicWaker;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -28,6 +29,8 @@ pub(super) enum Outcome {
     Reject(String),
     /// The attempt does not count, and the job runs again after this delay.
     TakeBack(Duration),
+    /// A planned stop has ended the attempt. It counts, but says nothing about the job.
+    Release,
 }
 
 /// An outcome that has yet to be stored.
@@ -77,11 +80,18 @@ pub(super) struct Inbox {
     notice: Option<Error>,
     end: Option<ErrorReport>,
     has_requests: bool,
+    /// Whether every lease ends at once, and no job is leased.
+    pub is_releasing: bool,
+    /// Dropped once no lease is left, or that has failed.
+    pub released: Vec<oneshot::Sender<()>>,
 }
 
 impl Inbox {
     /// How many more jobs the workers want.
     pub(super) fn take_demand(&mut self) -> usize {
+        if self.is_releasing {
+            return 0;
+        }
         let in_flight = self.leases.values().filter(|lease| lease.stage != Stage::Finishing).count();
         let wanted = self.waiting.max(std::mem::take(&mut self.is_asked).into()).saturating_sub(self.offers.len());
         wanted.min(self.config.in_flight_max.saturating_sub(in_flight))
@@ -97,6 +107,9 @@ impl Inbox {
 
     pub(super) fn remove_lease(&mut self, token: u64) {
         self.leases.remove(&token);
+        if self.leases.is_empty() {
+            self.released.clear();
+        }
     }
 
     /// Releases the gate for the leases that no worker has any more.
@@ -125,7 +138,10 @@ impl Inbox {
 
     /// Ends the leases whose time is over.
     pub(super) fn expire(&mut self, now: Instant) {
-        let is_over = |lease: &Lease| lease.deadline.is_some_and(|deadline| deadline <= now);
+        let is_over = |lease: &Lease| match lease.stage {
+            Stage::Offered | Stage::Held => self.is_releasing || lease.deadline.is_some_and(|deadline| deadline <= now),
+            Stage::Storing | Stage::Finishing => false,
+        };
         let over = self.leases.iter().filter(|(_, lease)| is_over(lease));
         let mut over = Vec::from_iter(over.map(|(token, lease)| (*token, lease.stage)));
         over.sort_unstable_by_key(|(token, _)| *token);
@@ -133,6 +149,8 @@ impl Inbox {
             if stage == Stage::Offered {
                 self.offers.retain(|offer| offer.token != token);
                 self.finish(token, Outcome::TakeBack(Duration::ZERO), None);
+            } else if self.is_releasing {
+                self.finish(token, Outcome::Release, None);
             } else {
                 self.finish(token, Outcome::Retry(Some(Duration::ZERO), "its lease ended".to_owned()), None);
             }
@@ -200,6 +218,8 @@ impl Pool {
             notice: None,
             end: None,
             has_requests: false,
+            is_releasing: false,
+            released: Vec::new(),
         };
         Pool { claim, table, dead_letters, inbox: Mutex::new(inbox), driver: AtomicWaker::new(), offered: Event::new() }
     }
@@ -294,12 +314,26 @@ impl Pool {
         self.lock().notice.take_if(|error| !matches!(error, Error::Expired { .. }));
     }
 
+    /// Ends all leases before a planned stop, and leases no job until the rows are read again. The future ends once that is stored
+    /// or has failed.
+    pub(super) fn release(&self) -> impl Future<Output = ()> + use<> {
+        let (sender, released) = oneshot::channel();
+        self.request(|inbox| {
+            inbox.is_releasing = true;
+            if !inbox.leases.is_empty() {
+                inbox.released.push(sender);
+            }
+        });
+        released.map(drop)
+    }
+
     /// Makes every call fail from now on.
     pub(super) fn end(&self, error: &Error) {
         let mut inbox = self.lock();
         inbox.end.get_or_insert_with(|| error.into());
         inbox.leases.clear();
         inbox.offers.clear();
+        inbox.released.clear();
         let finishes = std::mem::take(&mut inbox.finishes);
         drop(inbox);
         drop(finishes);

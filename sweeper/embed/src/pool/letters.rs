@@ -2,7 +2,8 @@
 
 use super::driver::Context;
 use super::queue::Queue;
-use crate::{AtomicWrite, Batch, ConsumerRecord, Entry, ErrorKind, Header, Log, Record, Result};
+use crate::topics::topic_of;
+use crate::{AtomicWrite, Batch, ConsumerRecord, Entry, Error, ErrorKind, Header, Log, Record, Result};
 use std::time::Instant;
 use strandline::pending::block_on;
 use strandline_sweeper::node::jobs::{DEAD_LETTERS_GROUP, Job, Phase};
@@ -32,8 +33,16 @@ fn own_headers(entry: &Entry) -> Vec<Header<'_>> {
     entry.headers().filter(|header| !is_added(header)).collect()
 }
 
-pub(super) fn is_for(entry: &Entry, group: &str) -> bool {
-    header(entry, ONLY_GROUP).is_none_or(|only| only == group.as_bytes())
+/// What precedes the group in the header [`ONLY_GROUP`]. A worker may copy its job's headers to other jobs, which every group
+/// has to run.
+fn scope(queue: &str, timestamp_ms: i64) -> Vec<u8> {
+    format!("{queue}@{timestamp_ms} ").into_bytes()
+}
+
+pub(super) fn is_for(entry: &Entry, context: &Context) -> bool {
+    let only =
+        header(entry, ONLY_GROUP).and_then(|only| only.strip_prefix(&*scope(&context.queue, entry.timestamp_ms())));
+    only.is_none_or(|only| only == context.group.as_bytes())
 }
 
 /// The append of a failed job's dead letter. It may exceed the batch limits by its headers.
@@ -68,11 +77,12 @@ impl Queue {
     }
 
     /// Turns up to `count_max` dead letters into new jobs, the oldest first, and returns their number. Only the group that
-    /// failed a job gets it again. If several queues share the topic, each letter returns to its own.
+    /// failed a job gets it again, unless that was deleted. If several queues share the topic, each letter returns to its own.
     ///
     /// # Errors
     ///
-    /// Those of [`Queue::send`]. Each letter is moved atomically, so the call can be repeated.
+    /// Those of [`Queue::send`]. Each letter is moved atomically, so the call can be repeated. Of two concurrent calls, the earlier
+    /// ends with [`Fenced`](ErrorKind::Fenced).
     #[inline]
     pub fn send_back(&self, count_max: usize) -> Result<usize> {
         block_on(self.send_back_async(count_max))
@@ -110,7 +120,15 @@ impl Queue {
 
     async fn job_of(&self, letter: &ConsumerRecord) -> Result<(Log, Batch)> {
         let text = |name| header(letter, name).map(String::from_utf8_lossy);
+        let node = self.0.store.node()?;
         let logs = match text(QUEUE).filter(|queue| *queue != self.0.name) {
+            Some(queue) if !node.stored_policies().is_queue(&topic_of(&queue)?) => {
+                let message = format!(
+                    "dead letter {} is of queue {queue:?}, which does not exist: create that, or trim the letter",
+                    letter.offset()
+                );
+                return Err(Error::new(ErrorKind::NotFound, message));
+            }
             Some(queue) => {
                 self.0.store.partitions_of(&queue).await?.into_iter().map(|log| self.0.store.wrap(log)).collect()
             }
@@ -125,11 +143,20 @@ impl Queue {
         };
         let log = Log { inner: logs[partition].inner.for_stored_records(), ..logs[partition].clone() };
         let mut headers = own_headers(letter);
-        if let Some(group) = header(letter, GROUP) {
-            headers.push(Header { name: ONLY_GROUP.as_bytes(), value: Some(group) });
+        let now_ms = node.store().now().wall_ms as i64;
+        // If its group is gone, the current ones get it.
+        let group = text(GROUP).filter(|group| node.is_member(group, &log.inner.id().topic));
+        let only = group.map(|group| [&scope(&log.topic(), now_ms), group.as_bytes()].concat());
+        if only.is_some() {
+            headers.push(Header { name: ONLY_GROUP.as_bytes(), value: only.as_deref() });
         }
         let mut batch = log.batch();
-        batch.push(&Record { key: letter.key(), value: letter.value(), headers: &headers, timestamp_ms: None })?;
+        batch.push(&Record {
+            key: letter.key(),
+            value: letter.value(),
+            headers: &headers,
+            timestamp_ms: Some(now_ms),
+        })?;
         Ok((log, batch))
     }
 }

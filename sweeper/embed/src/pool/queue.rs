@@ -39,7 +39,7 @@ pub(super) struct Inner {
     table: Table,
     /// With the node's version when they were listed.
     partitions: Mutex<(u64, Arc<[Log]>)>,
-    /// Counts the jobs without a key.
+    /// Chooses the partition of a job without a key.
     turn: AtomicUsize,
 }
 
@@ -119,18 +119,25 @@ impl Queue {
     /// The non-blocking form of [`Queue::send`]. Concurrent calls share their disk writes.
     pub async fn send_async(&self, job: &Record<'_>) -> Result<(u32, u64)> {
         let started = Instant::now();
+        let first = self.0.turn.fetch_add(1, Ordering::Relaxed);
+        let mut refusals = 0;
         loop {
             let logs = self.partitions().await?;
             let log = match job.key {
                 Some(key) => &logs[partition_of(key, logs.len())],
                 None => {
-                    let (before, after) = logs.split_at(self.0.turn.fetch_add(1, Ordering::Relaxed) % logs.len());
+                    let (before, after) = logs.split_at(first.wrapping_add(refusals) % logs.len());
                     after.iter().chain(before).find(|log| log.inner.is_available()).unwrap_or(&after[0])
                 }
             };
-            match log.append_record_async(job).await {
+            let error = match log.append_record_async(job).await {
                 Ok(offset) => return Ok((log.partition(), offset)),
-                Err(error) => self.await_room(log, error, started).await?,
+                Err(error) => error,
+            };
+            refusals += 1;
+            let has_untried = job.key.is_none() && refusals < logs.len();
+            if !(has_untried && error.kind() == ErrorKind::BacklogFull) {
+                self.await_room(log, error, started).await?;
             }
         }
     }

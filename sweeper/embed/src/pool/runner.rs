@@ -1,16 +1,20 @@
 //! Runs the drivers of a store's pools on one thread, and lets a job run without any other.
 
 use super::inbox::Pool;
-use crate::Result;
+use crate::{Result, Strandline};
 use antidote::Mutex;
 use futures_channel::mpsc::{UnboundedSender, unbounded};
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, abortable, join_all};
 use futures_util::{FutureExt, StreamExt};
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use strandline::pending::block_on;
+use std::time::{Duration, Instant};
+use strandline::pending::{block_on, block_until};
+
+/// A close waits this long for the pools to end their leases. Those that are left count as cut short.
+const RELEASE_TIME: Duration = Duration::from_secs(2);
 
 /// Counts at the [`Gate`] until it is dropped.
 pub(super) struct Permit {
@@ -99,14 +103,30 @@ impl Runner {
     }
 }
 
+impl Strandline {
+    /// Before this node stops leading: ends the leases of its replicated queues, so that their jobs are not suspected of a
+    /// crash. Those queues lease no job until they are promoted again.
+    #[doc(hidden)]
+    pub async fn release_jobs(&self) {
+        let Ok(services) = self.services() else { return };
+        let mut pools = Vec::from_iter(services.pools.state.lock().pools.values().cloned());
+        drop(services);
+        pools.retain(|pool| pool.table.stored_role().is_some());
+        join_all(pools.iter().map(|pool| pool.release())).await;
+    }
+}
+
 impl Drop for Runner {
     fn drop(&mut self) {
-        let Some(Thread { abort, handle, .. }) = self.state.get_mut().thread.take() else { return };
-        abort.abort();
+        let State { thread, pools } = self.state.get_mut();
+        let Some(Thread { abort, handle, .. }) = thread.take() else { return };
         // A waker that the thread has called may have dropped the store's last handle.
-        if handle.thread().id() != std::thread::current().id() {
-            _ = handle.join();
+        if handle.thread().id() == std::thread::current().id() {
+            return abort.abort();
         }
+        block_until(join_all(pools.values().map(|pool| pool.release())), Some(Instant::now() + RELEASE_TIME));
+        abort.abort();
+        _ = handle.join();
     }
 }
 

@@ -83,7 +83,9 @@ impl Job {
 
     /// Makes its lease end `time` from now. Does not block.
     pub fn extend(&self, time: Duration) -> Result<()> {
-        self.workers.pool.request(|inbox| {
+        let Workers { store, pool } = &self.workers;
+        pool.table.check_leader().map_err(|error| store.redirect(&pool.table, error))?;
+        pool.request(|inbox| {
             let is_held = inbox.is_held(self.offer.token)?;
             is_held.then(|| inbox.hold(self.offer.token, time)).ok_or_else(|| lease_ended(self.offer.id))
         })

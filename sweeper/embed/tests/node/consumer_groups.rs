@@ -74,6 +74,16 @@ fn it_ends_when_its_group_is_deleted_in_any_way() {
 }
 
 #[test]
+fn it_ends_on_a_replica_when_its_group_is_deleted_on_the_leader() {
+    let pair = Pair::new(1);
+    pair.fill(0, 2);
+    let mut consumer = pair.nodes[1].consumer("g", "t").expect("opened");
+    replicating(&pair.nodes, 0, pair.nodes[0].commit_async("g", &pair.logs[0][0], 2));
+    replicating(&pair.nodes, 0, pair.nodes[0].delete_consumer_group_async("g"));
+    assert_eq!(kind(consumer.try_recv()), Some(ErrorKind::Deleted));
+}
+
+#[test]
 fn a_newer_consumer_fences_the_older_ones_of_its_group_and_partitions() {
     let host = Host::new();
     let (node, logs) = open(&host, 2);

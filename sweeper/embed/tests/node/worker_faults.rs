@@ -4,7 +4,7 @@ use crate::common::until;
 use crate::consumer::output;
 use crate::consumer_groups::{corrupt, kind};
 use crate::host::{ALL, Host, is_online, values};
-use crate::replication::{LONG, assign, replicating};
+use crate::replication::{LONG, SHORT, assign, poll, replicating};
 use crate::workers::{DAY, config, counts, expect, expect_none, headers, open, take, text};
 use std::process::{Command, Stdio};
 use strandline_embed::{ErrorKind, Record, Strandline};
@@ -25,11 +25,34 @@ fn attempts_delays_and_parked_jobs_survive_a_restart() {
     drop((node, queue, workers, held));
 
     let (queue, workers) = open(&host.open(&["a"]), &config(), &[]);
-    for (value, attempt) in [("held", 2), ("failed", 2), ("new", 1)] {
+    for (value, attempt) in [("failed", 2), ("held", 2), ("new", 1)] {
         expect(&workers, value, attempt).ack().expect("stored");
     }
     expect_none(&workers);
     assert_eq!(counts(&queue), [0, 0, 1, 0]);
+}
+
+#[test]
+fn a_close_stores_the_pending_outcomes_and_blames_no_job() {
+    let host = Host::new();
+    let config = config().with_attempts(2).with_backoff([DAY]);
+    for attempt in 1..=4 {
+        let node = host.open(&["a"]);
+        let (_, workers) = open(&node, &config, if attempt == 1 { &["a", "b", "dropped", "unseen"] } else { &[] });
+        let _held = ["a", "b"].map(|value| expect(&workers, value, attempt));
+        if attempt == 1 {
+            drop(expect(&workers, "dropped", 1));
+        }
+        let mut cancelled = Box::pin(workers.next_async());
+        if poll(cancelled.as_mut()).is_some() {
+            return;
+        }
+        std::thread::sleep(SHORT);
+        node.close().expect("closed");
+    }
+    let (queue, workers) = open(&host.open(&["a"]), &config, &[]);
+    assert_eq!(counts(&queue), [3, 0, 1, 0]);
+    let _held = [("a", 5), ("b", 5), ("unseen", 1)].map(|(value, attempt)| expect(&workers, value, attempt));
 }
 
 /// Set in a copy of this program, to the store that it works on.
@@ -95,10 +118,10 @@ fn the_next_leader_counts_the_attempt_and_the_old_one_stores_no_outcome() {
     let logs = [0, 1].map(|node| [queues[node].logs(), vec![results[node].clone()]].concat());
     assign(1, 0, &logs[0], &logs[1]);
     let pools = queues.each_ref().map(|queue| queue.workers("g").expect("a group"));
-    for value in ["first", "second"] {
+    for value in ["first", "second", "third"] {
         replicating(&nodes, 0, queues[0].send_async(&Record::new(value)));
     }
-    let [first, second] = [0, 1].map(|_| replicating(&nodes, 0, pools[0].next_async()));
+    let [first, second, third] = [0, 1, 2].map(|_| replicating(&nodes, 0, pools[0].next_async()));
     expect_none(&pools[1]);
     assert_eq!(kind(queues[1].counts("g")), Some(ErrorKind::NotLeader));
 
@@ -110,7 +133,8 @@ fn the_next_leader_counts_the_attempt_and_the_old_one_stores_no_outcome() {
     assign(3, 1, &logs[1], &logs[0]);
     let again = replicating(&nodes, 1, pools[1].next_async());
     assert_eq!((text(&again), again.attempt()), ("first", 2));
-    assert_eq!(kind(first.ack_with(output(&results[0], "late"))), Some(ErrorKind::NotLeader));
+    let late = [kind(third.extend(DAY)), kind(third.ack()), kind(first.ack_with(output(&results[0], "late")))];
+    assert_eq!(late, [Some(ErrorKind::NotLeader); 3]);
     replicating(&nodes, 1, again.ack_with_async(output(&results[1], "first")));
     assert_eq!(values(&results[1].local()), ["second", "first"]);
 }

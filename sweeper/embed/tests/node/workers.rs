@@ -162,6 +162,35 @@ fn a_job_is_retried_after_its_backoff_and_then_becomes_a_dead_letter_that_can_be
 }
 
 #[test]
+fn a_job_that_was_sent_back_hides_no_other_and_outlives_its_group() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let (queue, workers) = open(&node, &config(), &["job"]);
+    take(&workers).reject("once").expect("stored");
+    queue.send_back(1).expect("sent");
+    let job = take(&workers);
+    let next = node.queue("next", &QueueConfig::new(["upload"])).expect("opened");
+    next.send(&Record::new("copy").with_headers(&Vec::from_iter(job.headers()))).expect("sent");
+    expect(&next.workers("upload").expect("a group"), "copy", 1).ack().expect("stored");
+
+    job.reject("twice").expect("stored");
+    node.register_consumer_group("renamed", "t").expect("added");
+    node.commit("renamed", &queue.logs()[0], 2).expect("committed");
+    node.delete_consumer_group("g").expect("deleted");
+    queue.send_back(1).expect("sent");
+    drop(expect(&queue.workers("renamed").expect("a group"), "job", 1));
+}
+
+#[test]
+fn a_job_without_a_key_goes_to_a_partition_with_room() {
+    let host = Host::new();
+    let config = config().with_partitions(2).with_policy(Policy::default().with_backlog_max_bytes(100_000));
+    let (queue, _) = open(&host.open(&["a"]), &config.with_send_timeout(Duration::ZERO), &[]);
+    queue.logs()[0].append([0; 200_000]).expect("stored");
+    assert_eq!([0, 1].map(|_| queue.send(&Record::new("job")).expect("sent")), [(1, 0), (1, 1)]);
+}
+
+#[test]
 fn finished_jobs_make_room_although_older_ones_are_unfinished() {
     let host = Host::new();
     let node = host.open(&["a"]);

@@ -68,6 +68,12 @@ impl Host for Weak<Controller> {
         }
     }
 
+    fn note_deletion(&self, log: &Log, group: &str) {
+        if let Some(controller) = self.upgrade() {
+            controller.claims.note_deletion(group, &log.id().topic, Some(log.id().partition.get()));
+        }
+    }
+
     fn between_rounds(&self, work: &mut dyn FnMut()) {
         if let Some(controller) = self.upgrade() {
             let _paused = controller.atomic.pause(self);

@@ -86,6 +86,9 @@ pub(super) trait Host: Send + Sync {
     /// Wakes the readers of a partition that has begun to lead.
     fn note_promotion(&self, log: &Log);
 
+    /// Ends the reader of a group that a partition's leader has deleted.
+    fn note_deletion(&self, log: &Log, group: &str);
+
     /// Runs `work` between two rounds of atomic writes.
     fn between_rounds(&self, work: &mut dyn FnMut());
 }

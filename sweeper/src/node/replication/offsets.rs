@@ -63,6 +63,12 @@ async fn store(replication: &Replication, log: &Log, changes: &OffsetChanges, is
     outlined::sort_by_key(&mut due, |(order, _)| *order);
     let due = Vec::from_iter(due.into_iter().map(|(_, change)| change));
     let removed = membership::removed_groups(&drive, log, changes, &due);
+    for (group, _) in due.iter().filter(|(group, row)| row.is_none() && !is_reserved_group(group)) {
+        // Otherwise the leader may only lack a first commit that was never acknowledged.
+        if changes.removed.contains(group) {
+            replication.host().note_deletion(log, group);
+        }
+    }
     // Members go before their rows, or a crash would leave one that no update removes.
     replication.remove_members(log, &removed).await;
     drive.change_groups(log, due.clone()).await?;
