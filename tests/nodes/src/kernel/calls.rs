@@ -135,29 +135,6 @@ pub(crate) fn simulate(number: i64, args: [Argument; 6]) -> Result {
             let due = c.read::<libc::itimerspec>().map(|timer| duration(timer.it_value));
             descriptors::set(a.int(), Object::Timer(due));
         }
-
-        libc::SYS_epoll_create1 => return Ok(epoll::create()),
-        libc::SYS_epoll_ctl => epoll::control(a, b.int(), c.int(), d)?,
-        libc::SYS_epoll_wait => return epoll::wait(a, b.items_mut(c.size()), d.int()),
-        libc::SYS_socket if a.int() == libc::AF_INET => return Ok(net::create()),
-        // All of tokio's runtimes share one pair for signals, which never come.
-        libc::SYS_socketpair => {
-            *d.output() = [(); 2].map(|()| descriptors::insert_for(Process::HOST, Object::Counter(0)) as i32)
-        }
-        libc::SYS_bind
-        | libc::SYS_listen
-        | libc::SYS_connect
-        | libc::SYS_accept4
-        | libc::SYS_getsockopt
-        | libc::SYS_setsockopt
-        | libc::SYS_recvfrom
-        | libc::SYS_sendto
-        | libc::SYS_sendmsg
-        | libc::SYS_writev
-        | libc::SYS_shutdown => {
-            let Object::Socket(socket) = descriptors::get(a.int())? else { return Err(libc::ENOTSOCK) };
-            return net::simulate(socket, number, args);
-        }
         libc::SYS_read | libc::SYS_write => {
             return match descriptors::get(a.int())? {
                 Object::Counter(count) => access_counter(a.int(), count, b, number == libc::SYS_write),
@@ -201,6 +178,37 @@ pub(crate) fn simulate(number: i64, args: [Argument; 6]) -> Result {
         | libc::SYS_sendfile
         | libc::SYS_splice => {
             return Err(libc::ENOSYS);
+        }
+        _ => return simulate_network(number, args),
+    }
+    Ok(0)
+}
+
+/// Passes any other call on to the files.
+fn simulate_network(number: i64, args: [Argument; 6]) -> Result {
+    let [a, b, c, d, ..] = args;
+    match number {
+        libc::SYS_epoll_create1 => return Ok(epoll::create()),
+        libc::SYS_epoll_ctl => epoll::control(a, b.int(), c.int(), d)?,
+        libc::SYS_epoll_wait => return epoll::wait(a, b.items_mut(c.size()), d.int()),
+        libc::SYS_socket if a.int() == libc::AF_INET => return Ok(net::create()),
+        // All of tokio's runtimes share one pair for signals, which never come.
+        libc::SYS_socketpair => {
+            *d.output() = [(); 2].map(|()| descriptors::insert_for(Process::HOST, Object::Counter(0)) as i32)
+        }
+        libc::SYS_bind
+        | libc::SYS_listen
+        | libc::SYS_connect
+        | libc::SYS_accept4
+        | libc::SYS_getsockopt
+        | libc::SYS_setsockopt
+        | libc::SYS_recvfrom
+        | libc::SYS_sendto
+        | libc::SYS_sendmsg
+        | libc::SYS_writev
+        | libc::SYS_shutdown => {
+            let Object::Socket(socket) = descriptors::get(a.int())? else { return Err(libc::ENOTSOCK) };
+            return net::simulate(socket, number, args);
         }
         libc::SYS_socket => return Err(libc::ENOENT),
         _ => return file_calls::simulate(number, args),

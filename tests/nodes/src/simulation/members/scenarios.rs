@@ -233,12 +233,25 @@ fn a_queue_that_fills_the_disks_drains() {
                 assert_eq!(jobs.lag_async("workers").await?, acknowledged - first);
                 let mut consumer = cluster.consumer("workers", "jobs").await?;
                 // Once there is space again, the replicas take the last write too.
-                for offset in first..=acknowledged {
-                    assert_eq!(consumer.recv_async().await?.offset(), offset);
-                    consumer
-                        .commit_with_async(AtomicWrite::default().append(&results, batch(&results, offset)).clone())
-                        .await?;
+                let started = now();
+                let earlier = results.offsets().end;
+                let mut done = first;
+                while done <= acknowledged {
+                    let offset = consumer.recv_async().await?.offset();
+                    let write = AtomicWrite::default().append(&results, batch(&results, offset)).clone();
+                    match consumer.commit_with_async(write).await {
+                        Ok(_) => done = offset + 1,
+                        // A replica that is short of space can leave the in-sync set for a moment.
+                        Err(error) if error.is_retryable() || error.kind() == ErrorKind::Unconfirmed => {
+                            assert!(now() < started + 120 * SECOND, "{error}");
+                            tokio::time::sleep(SECOND / 10).await;
+                            done =
+                                cluster.store().committed_async("workers", &jobs).await.ok().flatten().unwrap_or(done);
+                        }
+                        Err(error) => return Err(error),
+                    }
                 }
+                assert_eq!(results.offsets().end - earlier, done - first, "each job has one result");
                 Ok(())
             })
             .expect("the workers drain it");
