@@ -1,13 +1,13 @@
 //! The handle of a running member.
 
 use crate::address::Address;
+use crate::caller::Caller;
 use crate::error::{Attempts, invalid, is_final, not_found, unavailable};
 use crate::member::Member;
 use crate::member::host::{Host, Order};
 use crate::member::receipts::{self, WriteId};
 use crate::metadata::{Assignments, Command, Limits, Metadata, Topic, TopicChange, TopicConfig, declaration};
 use crate::rules::status::ClusterStatus;
-use crate::service::Caller;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

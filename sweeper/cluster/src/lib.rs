@@ -22,6 +22,7 @@
 
 mod address;
 mod builder;
+mod caller;
 pub mod cli;
 mod client;
 mod cluster;
@@ -38,6 +39,7 @@ mod service;
 
 pub use address::{Address, parse_name};
 pub use builder::{Builder, check_members};
+pub use caller::Caller;
 pub use client::Client;
 pub use cluster::{Changes, Cluster};
 pub use member::receipts::WriteId;
@@ -46,7 +48,7 @@ pub use net::certificates::{add_certificates, generate_certificates};
 pub use net::tls::Tls;
 pub use rules::recovery::{GroupLoss, Loss, PartitionLoss};
 pub use rules::status::{ClusterStatus, GroupStatus, Health, MemberStatus};
-pub use service::{Caller, Response, Service};
+pub use service::{Response, Service};
 pub use strandline_embed::{Error, ErrorKind, Result};
 
 /// Another name of [`Error`].

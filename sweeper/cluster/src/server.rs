@@ -1,5 +1,6 @@
 //! Accepts connections, and lets only members and operators make their requests.
 
+use crate::caller::Caller;
 use crate::cluster::Cluster;
 use crate::error::{invalid, unavailable, unknown_request};
 use crate::member::host::Host;
@@ -8,7 +9,7 @@ use crate::metadata::Command;
 use crate::net::connection::{CALL_TIMEOUT, frames};
 use crate::net::protocol::{AdminRequest, Envelope, PeerRequest, Request, encode_error, reply};
 use crate::net::tls::{Trust, expiry_ms, is_for, name_in};
-use crate::service::{Caller, Handler};
+use crate::service::Handler;
 use anyhow::{Context, Result};
 use futures_util::{SinkExt, StreamExt};
 use rustls::pki_types::CertificateDer;

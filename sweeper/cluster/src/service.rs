@@ -1,7 +1,7 @@
 //! The application's own protocol, served on the cluster's port.
 
 use crate::cluster::Cluster;
-use crate::error::{invalid, unknown_request};
+use crate::error::unknown_request;
 use crate::net::protocol::{Request, reply};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -25,36 +25,6 @@ pub trait Service: Send + Sync + 'static {
         cluster: &Cluster,
         request: Self::Request,
     ) -> impl Future<Output = Result<Response, Error>> + Send;
-}
-
-/// The client that has sent a request, as its certificate names it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
-    pub(crate) name: String,
-    pub(crate) is_operator: bool,
-}
-
-impl Caller {
-    /// The first DNS name of its certificate. It is empty if that has none.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Fails unless it is one of this member's [operators](crate::Builder::operators).
-    ///
-    /// # Errors
-    ///
-    /// `Invalid`, with its name.
-    pub fn require_operator(&self) -> Result<(), Error> {
-        if self.is_operator {
-            return Ok(());
-        }
-        Err(invalid(format!(
-            "the certificate of {:?} is not an operator's: use one that the members list as operators",
-            self.name
-        )))
-    }
 }
 
 /// The encoded result of a request.

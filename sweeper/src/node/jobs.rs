@@ -3,8 +3,6 @@
 //! In each partition, a group has finished every job below its [`Cursor`] that has no [`Job`] row. Its commit is the first
 //! offset that it still needs in the log. Rows are numbered by *slots* that are reused, so compaction keeps few keys.
 
-use super::error::{Reason, Result};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
 use std::ops::Range;
@@ -69,7 +67,7 @@ impl Key {
         [&(group.len() as u16).to_be_bytes(), group.as_bytes(), &[kind], &number.to_be_bytes()].concat()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Key> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Key> {
         let [kind, number @ ..] = *bytes.last_chunk::<5>()?;
         let number = u32::from_be_bytes(number);
         match kind {
@@ -170,31 +168,4 @@ pub struct GroupRows {
     pub cursors: Vec<(u32, Cursor)>,
     /// Each with its slot.
     pub jobs: Vec<(u32, Job)>,
-}
-
-impl GroupRows {
-    /// Reads them from a queue's table.
-    pub async fn read(table: &super::Table, group: &str) -> Result<GroupRows> {
-        use std::ops::Bound::{Excluded, Included};
-        let first = Key::Cursor(0).encode(group);
-        let end = Key::Record(0).encode(group);
-        let mut rows = GroupRows::default();
-        for (key, value) in table.range(Included(&first), Excluded(&end)).await? {
-            match Key::decode(&key) {
-                Some(Key::Head) => rows.head = Some(decode(table, &value)?),
-                Some(Key::Cursor(partition)) => rows.cursors.push((partition, decode(table, &value)?)),
-                Some(Key::Job(slot)) => rows.jobs.push((slot, decode(table, &value)?)),
-                Some(Key::Record(_)) | None => {}
-            }
-        }
-        Ok(rows)
-    }
-}
-
-fn decode<T: DeserializeOwned>(table: &super::Table, value: &[u8]) -> Result<T> {
-    rmp_serde::from_slice(value).map_err(|error| {
-        let topic = &table.log().id().topic;
-        Reason::NotATable
-            .because(format!("topic {topic} has a row that no worker has written ({error}): delete the group"))
-    })
 }

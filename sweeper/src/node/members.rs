@@ -4,7 +4,6 @@
 //! member before its first commit is acknowledged.
 
 use super::markers::{self, hash, marker_of, put_text, text, topic_of, with_prefix};
-use super::topic::NewTopic;
 use std::collections::BTreeMap;
 use strandline::format::manifest::PolicyEdit;
 use strandline::policy::{GROUP_MARKER, HOST_VALUE_BYTES_MAX};
@@ -181,8 +180,13 @@ pub(super) fn copy(policies: &Policies, topic: &Topic) -> Vec<PolicyEdit> {
 }
 
 /// The edits that give a new topic just its own markers. Deleting its predecessor without the node leaves others.
-pub(super) fn for_new_topic(policies: &Policies, new: &NewTopic<'_>) -> Vec<PolicyEdit> {
-    let NewTopic { topic, groups, declared, mark, .. } = *new;
+pub(super) fn for_new_topic(
+    policies: &Policies,
+    topic: &Topic,
+    groups: &[String],
+    declared: Option<&Policy>,
+    mark: Option<&markers::ClusterMark>,
+) -> Vec<PolicyEdit> {
     let mut edits = removal_of_all(policies, topic);
     edits.extend(mark.map(|mark| markers::set_cluster_mark(topic, mark)));
     if let Some(limits) = declared.filter(|limits| **limits != Policy::default()) {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use strandline::pending::{block_on, block_until};
 
 /// A close waits this long for the pools to end their leases. Those that are left count as cut short.
-const RELEASE_TIME: Duration = Duration::from_secs(2);
+const RELEASE_TIME: Duration = Duration::from_secs(10);
 
 /// Counts at the [`Gate`] until it is dropped.
 pub(super) struct Permit {

@@ -25,8 +25,11 @@ fn attempts_delays_and_parked_jobs_survive_a_restart() {
     drop((node, queue, workers, held));
 
     let (queue, workers) = open(&host.open(&["a"]), &config(), &[]);
-    for (value, attempt) in [("failed", 2), ("held", 2), ("new", 1)] {
-        expect(&workers, value, attempt).ack().expect("stored");
+    let mut jobs = [take(&workers), take(&workers), take(&workers)];
+    jobs.sort_by_key(|job| job.offset());
+    for (job, expected) in jobs.into_iter().zip([("held", 2), ("failed", 2), ("new", 1)]) {
+        assert_eq!((text(&job), job.attempt()), expected);
+        job.ack().expect("stored");
     }
     expect_none(&workers);
     assert_eq!(counts(&queue), [0, 0, 1, 0]);

@@ -17,7 +17,7 @@ const SETTINGS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Series that a healthy store without backups, consumers or replication does not publish.
-const SILENT: [&str; 18] = [
+const SILENT: [&str; 21] = [
     "strandline_cluster_quorum",
     "strandline_cluster_members",
     "strandline_cluster_members_down",
@@ -25,6 +25,9 @@ const SILENT: [&str; 18] = [
     "strandline_cluster_groups_unavailable",
     "strandline_queue_backlog_percent",
     "strandline_queue_held_bytes",
+    "strandline_queue_jobs",
+    "strandline_queue_oldest_job_seconds",
+    "strandline_queue_dead_letters",
     "strandline_certificate_remaining_seconds",
     "strandline_partition_role",
     "strandline_partition_leader_epoch",

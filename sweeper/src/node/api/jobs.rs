@@ -1,4 +1,4 @@
-//! Counts the jobs of queues that have workers, and deletes their rows with their group or queue.
+//! Reads and counts the jobs of queues that have workers, and deletes their rows with their group or queue.
 
 use super::{AtomicChanges, Node, Table};
 use crate::node::error::{Reason, Result};
@@ -6,6 +6,7 @@ use crate::node::jobs::{self, DEAD_LETTERS_GROUP, GroupRows, Key, Phase};
 use crate::node::members;
 use crate::passes::series;
 use crate::topic_text::{label, show};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Bound::{Excluded, Included};
@@ -34,6 +35,32 @@ pub struct JobCounts {
     pub dead: u64,
     /// The age of the oldest unfinished job in milliseconds, by its timestamp.
     pub oldest_ms: Option<u64>,
+}
+
+impl GroupRows {
+    /// Reads them from a queue's table.
+    pub async fn read(table: &Table, group: &str) -> Result<GroupRows> {
+        let first = Key::Cursor(0).encode(group);
+        let end = Key::Record(0).encode(group);
+        let mut rows = GroupRows::default();
+        for (key, value) in table.range(Included(&first), Excluded(&end)).await? {
+            match Key::decode(&key) {
+                Some(Key::Head) => rows.head = Some(decode(table, &value)?),
+                Some(Key::Cursor(partition)) => rows.cursors.push((partition, decode(table, &value)?)),
+                Some(Key::Job(slot)) => rows.jobs.push((slot, decode(table, &value)?)),
+                Some(Key::Record(_)) | None => {}
+            }
+        }
+        Ok(rows)
+    }
+}
+
+fn decode<T: DeserializeOwned>(table: &Table, value: &[u8]) -> Result<T> {
+    rmp_serde::from_slice(value).map_err(|error| {
+        let topic = &table.log().id().topic;
+        Reason::NotATable
+            .because(format!("topic {topic} has a row that no worker has written ({error}): delete the group"))
+    })
 }
 
 fn readable_end(log: &Log) -> u64 {

@@ -64,7 +64,7 @@ impl Host for Weak<Controller> {
 
     fn note_promotion(&self, log: &Log) {
         if let Some(controller) = self.upgrade() {
-            controller.claims.note_move(None, log, crate::node::Move::Promotion);
+            controller.claims.note_move(None, log, crate::node::claims::Move::Promotion);
         }
     }
 

@@ -60,7 +60,13 @@ impl Session<'_> {
                 change.policies.extend(self.policy_edits(new)?);
             }
             if !layout.topics.contains_key(new.topic) {
-                change.policies.extend(members::for_new_topic(&layout.policies, new));
+                change.policies.extend(members::for_new_topic(
+                    &layout.policies,
+                    new.topic,
+                    new.groups,
+                    new.declared,
+                    new.mark,
+                ));
             }
         }
         drop(layout);

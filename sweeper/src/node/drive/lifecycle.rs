@@ -200,7 +200,8 @@ impl Exclusive<'_> {
         Intent::Create(Creation::of(new)).record(&self.store, new.topic).await?;
         let mut edits = Vec::new();
         if new.existing.is_empty() {
-            edits = members::for_new_topic(&self.store.policies().stored(), new);
+            edits =
+                members::for_new_topic(&self.store.policies().stored(), new.topic, new.groups, new.declared, new.mark);
         }
         let define = async {
             let NewPolicy::Own(fields) = new.policy else { return Ok(()) };
