@@ -8,7 +8,7 @@ use strandline_sweeper::node::{check_group_name, jobs};
 /// A group begins no further job while it has this many that are unfinished.
 pub(super) const BEGUN_MAX: usize = 100_000;
 
-/// The settings of a [`Queue`]. Those of its workers are not stored, so a program passes them at every start.
+/// The settings of a [`Queue`](crate::Queue). Those of its workers are not stored, so a program passes them at every start.
 ///
 /// ```
 /// # use std::time::Duration;
