@@ -19,7 +19,7 @@ pub enum Move {
     Reset,
 }
 
-/// Why a reader must stop for good.
+/// Why a reader must stop permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// A newer reader has claimed one of its partitions.

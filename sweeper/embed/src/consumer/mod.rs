@@ -16,7 +16,7 @@ mod stream;
 pub use moves::Seek;
 pub(crate) use moves::check_claim;
 pub(crate) use position::Basis;
-pub(crate) use resume::{check_undeleted, is_temporary};
+pub(crate) use resume::{check_undeleted, drive_offline, is_temporary};
 pub use stream::ConsumerStream;
 
 use crate::{Entries, Entry, Error, Log, Result, Strandline, Subscription};

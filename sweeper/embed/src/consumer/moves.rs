@@ -1,6 +1,7 @@
 //! Follows what moves a group or ends its consumer: a reset, a seek, a deletion and a newer consumer.
 
 use super::Consumer;
+use super::resume::drive_offline;
 use super::state::{Output, State};
 use crate::{Error, ErrorKind, Log, Result};
 use std::time::{Instant, SystemTime};
@@ -30,7 +31,7 @@ impl Seek {
     async fn resolve(self, log: &Log) -> Result<u64> {
         log.await_current().await?;
         if !log.inner.has_current_bounds() {
-            return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
+            return Err(drive_offline(&log.inner));
         }
         let offsets = log.offsets();
         match self {
@@ -46,7 +47,7 @@ impl Seek {
     }
 }
 
-/// Fails for good once a reader has lost its group.
+/// Fails permanently once a reader has lost its group.
 #[inline]
 pub(crate) fn check_claim(claim: &Claim, group: &str, topic: &str) -> Result<()> {
     match claim.ending() {

@@ -24,6 +24,10 @@ pub(crate) fn check_undeleted(log: &Log) -> Result<()> {
     if log.inner.is_deleted() { Err(ReadError::Deleted { log: log.inner.id().clone() }.into()) } else { Ok(()) }
 }
 
+pub(crate) fn drive_offline(log: &strandline::Log) -> Error {
+    Error::DriveOffline(format!("the drive of partition {} is offline", log.id()))
+}
+
 /// Whether the error may end without any action of the consumer's caller.
 pub(crate) fn is_temporary(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::NotLeader
@@ -148,7 +152,7 @@ impl Consumer {
         let basis = Basis::of(&log);
         if !log.inner.is_available() {
             self.store.node()?;
-            return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.inner.id())));
+            return Err(drive_offline(&log.inner));
         }
         if let Err(error) = log.inner.check_leader() {
             self.set_state(partition, State::Replica);

@@ -226,8 +226,11 @@ impl Driver {
         let Context { node, group, pool, .. } = &self.context;
         loaded.feed.resume()?;
         for (partition, (log, rows)) in std::mem::take(&mut loaded.unopened) {
-            let finding = Start::find(node, group, &log, rows.cursor.as_ref(), self.resets.contains(&partition));
-            match async { self.check_replicated_like_table(&log.inner).map(|()| finding)?.await }.await {
+            let found = match self.check_replicated_like_table(&log.inner) {
+                Ok(()) => Start::find(node, group, &log, rows.cursor.as_ref(), self.resets.contains(&partition)).await,
+                Err(error) => Err(error),
+            };
+            match found {
                 Ok(start) => self.open(loaded, log, rows, &start),
                 Err(error) if error.is_closed() => return Err(error),
                 Err(error) => {

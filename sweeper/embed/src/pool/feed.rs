@@ -2,7 +2,7 @@
 
 use super::JobId;
 use super::book::Book;
-use crate::consumer::{Basis, check_undeleted};
+use crate::consumer::{Basis, check_undeleted, drive_offline};
 use crate::{Entries, Entry, Error, ErrorKind, Log, Result, Subscription};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,7 +42,7 @@ impl Start {
         let basis = Basis::of(log);
         let log = &log.inner;
         if !log.is_available() {
-            return Err(Error::DriveOffline(format!("the drive of partition {} is offline", log.id())));
+            return Err(drive_offline(log));
         }
         log.check_leader()?;
         if node.try_require_offsets_of(log.id()).transpose()?.is_none() {
