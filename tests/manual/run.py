@@ -21,7 +21,6 @@ EXEMPT = [
     ("deploy", "docker build", "needs a container engine; the scenario `container` runs the image's commands"),
     ("backup", "strandline-backup.timer", "needs systemd's timers; tests/ops/backup_routine.rs runs their command"),
     ("embedding", "[dependencies]", "is no command, but a part of the reader's Cargo.toml"),
-    ("embedding", "target_os", "is no command, but a part of the reader's Cargo.toml"),
     ("embedding", "create_topic", "is a doctest of sweeper/ops/src/manual.rs"),
     ("embedding", "compare_and_set", "is a doctest of sweeper/ops/src/manual.rs"),
     ("embedding", "AtomicWrite", "is a doctest of sweeper/ops/src/manual.rs"),
@@ -29,9 +28,6 @@ EXEMPT = [
     ("queues", "QueueConfig", "is a doctest of sweeper/ops/src/manual.rs"),
     ("queues", "update_policy", "is a doctest of sweeper/ops/src/manual.rs"),
     ("cluster", "tokio::main", "is a doctest of sweeper/cluster/src/lib.rs"),
-    ("replicated-broker", "cargo run", "builds an example, which .ci/run runs"),
-    ("replication", "--example work_queue", "builds an example, which .ci/run runs"),
-    ("replication", "recv_async", "is a doctest of sweeper/ops/src/manual.rs"),
     ("replication", "fn catch_up", "is a doctest of sweeper/ops/src/manual.rs"),
 ]
 # Blocks of from-kafka.md that only `.ci/manual --full` runs, because Kafka and MirrorMaker are slow to start.

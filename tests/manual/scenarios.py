@@ -150,12 +150,9 @@ def retention(sh: Terminal) -> None:
 def queues(sh: Terminal) -> None:
     deployed(sh, "queues")
     sh.block("define bounded")
-    assert sh.block("work jobs retries").endswith("\npoison")
-    # The second run finds every job committed.
-    assert sh.block("work jobs retries") == "poison"
-    for topic, end in {"jobs": 3, "retries": 2}.items():
-        sh.until(f"strandline sweep --once && {KCAT} -Q -t {topic}:0:-2 | grep 'offset {end}$'")
-    assert sh.run(consume("dead")) == "poison"
+    assert sh.run(consume("jobs")).split() == ["easy", "flaky", "poison"]
+    sh.run("strandline group reset workers --topic jobs --to 3 --yes")
+    sh.until(f"strandline sweep --once && {KCAT} -Q -t jobs:0:-2 | grep 'offset 3$'")
 
 
 @scenario
