@@ -328,7 +328,7 @@ fn a_group_has_a_lag_before_its_first_commit() {
     assert_eq!(client.request(5, &sync).expect("a response").error_code, 0);
     let lags = broker.get("/consumers");
     assert!(lags.contains(r#""lag":3"#), "{lags}");
-    assert!(broker.get("/overview/topic?name=t").contains(r#""partitions":0,"lag":3"#));
+    assert!(broker.get("/overview/topic?name=t").contains(r#""partitions":1,"lag":3"#));
 
     // It starts at `latest`, and what it has skipped is deleted.
     fetch(client, "t", 3);
@@ -357,8 +357,9 @@ fn groups_that_start_together_are_distinguished_by_their_client_ids() {
         )
     });
     let started = std::time::Instant::now();
-    let has_lag =
-        |groups: &str, group, lag| groups.contains(&format!(r#""{group}","members":1,"partitions":0,"lag":{lag}"#));
+    let has_lag = |groups: &str, group, lag: u32| {
+        groups.contains(&format!(r#""{group}","members":1,"partitions":{},"lag":{lag}"#, u32::from(lag > 0)))
+    };
     // Both show no lag until they have their assignment.
     let mut stable_polls = 0;
     while stable_polls < 20 {

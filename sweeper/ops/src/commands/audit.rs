@@ -3,13 +3,13 @@
 use crate::cli::Globals;
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
+use crate::service::{AuditRecords, merged_by_time};
 use crate::target::{Target, present};
 use crate::text::{escaped, instant};
 use clap::Args;
 use serde_json::{Map, Value};
-use std::collections::BTreeSet;
 use std::path::Path;
-use strandline_sweeper::audit::{Content, KINDS, Line};
+use strandline_sweeper::audit::Line;
 
 /// Arguments of `audit`.
 #[derive(Args)]
@@ -22,76 +22,23 @@ pub(crate) struct Audit {
     event: Option<String>,
 }
 
-/// The records in one directory.
-#[derive(Default)]
-struct Records {
-    /// Those that the store has written, in order.
-    own: Vec<Line>,
-    copies: Vec<Line>,
-    is_damaged: bool,
-}
-
-impl Records {
-    fn read(root: &Path) -> Result<Records, OpsError> {
-        let is_backup = root.join(strandline::layout::SNAPSHOT_FILE).exists();
-        if !is_backup {
-            crate::store_handle::check_store(root)?;
-        }
-        let path = |name| escaped(&root.join(strandline::layout::AUDIT_DIRECTORY).join(name).to_string_lossy());
-        let read = |name| {
-            Content::read(root, name)
-                .map_err(|error| OpsError::new(Exit::Failed, "disk", format!("{}: {error}", path(name))))
-        };
-        let mut records = Records::default();
-        for files in KINDS {
-            let mut own = Vec::new();
-            for name in files.own.into_iter().chain([files.copy]) {
-                let is_copy = name == files.copy;
-                for line in read(name)?.lines() {
-                    match line {
-                        Some(line) if is_copy => records.copies.push(line),
-                        Some(line) => own.push(line),
-                        // A store appends a torn copy again, so only a backup has lost it.
-                        None if is_copy && !is_backup => {}
-                        None => {
-                            eprintln!("{}: skipped a torn or corrupt record", path(name));
-                            records.is_damaged = true;
-                        }
-                    }
-                }
-            }
-            own.sort_by_key(|line| line.seq);
-            records.own = merged(records.own, own);
-        }
-        Ok(records)
-    }
-}
-
 impl Audit {
     /// Prints the trail of the whole node, or with `all_drives` that of each drive in turn.
     pub(super) fn run(&self, globals: &Globals, target: &Target) -> Result<Exit, OpsError> {
         let drives = target.drives().unwrap_or_default();
-        let mut all = Vec::from_iter(present(&drives).map(|root| (root, Records::read(root))));
+        let mut all = Vec::from_iter(present(&drives).map(|root| (root, read(root))));
         if all.is_empty() {
-            all.push((globals.root()?, Records::read(globals.root()?)));
+            all.push((globals.root()?, read(globals.root()?)));
         }
-        let readable = || all.iter().flat_map(|(_, records)| records);
-        let mut inherited = BTreeSet::from_iter(readable().flat_map(|records| records.copies.clone()));
-        for line in readable().flat_map(|records| &records.own) {
-            inherited.remove(line);
-        }
-        // The records that exist only as copies are listed with the first drive.
-        if let Some(first) = all.iter_mut().flat_map(|(_, records)| records).next() {
-            first.own = merged(Vec::from_iter(inherited), std::mem::take(&mut first.own));
-        }
+        AuditRecords::adopt_copies(all.iter_mut().flat_map(|(_, records)| records).collect());
         let print = |only: Option<&Path>| {
             let mut lines = Vec::new();
             let mut exit = Ok(Exit::Well);
             for (_, records) in all.iter().filter(|(root, _)| only.is_none_or(|only| only == *root)) {
                 match records {
                     Ok(records) => {
-                        lines = merged(lines, records.own.clone());
-                        if records.is_damaged {
+                        lines = merged_by_time(lines, records.own.clone());
+                        if !records.skipped.is_empty() {
                             exit = exit.and(Ok(Exit::Found));
                         }
                     }
@@ -121,21 +68,21 @@ impl Audit {
     }
 }
 
+fn read(root: &Path) -> Result<AuditRecords, OpsError> {
+    if !root.join(strandline::layout::SNAPSHOT_FILE).exists() {
+        crate::store_handle::check_store(root)?;
+    }
+    let records = AuditRecords::read(root)?;
+    for message in &records.skipped {
+        eprintln!("{message}");
+    }
+    Ok(records)
+}
+
 fn line(mut record: Map<String, Value>) -> String {
     let [_, time, columns @ ..] =
         ["seq", "time_ms", "event", "outcome", "actor"].map(|key| record.remove(key).unwrap_or_default());
     let columns = columns.map(|value| escaped(value.as_str().unwrap_or("?"))).join("\t");
     let details: Vec<_> = record.iter().map(|(key, value)| escaped(&format!("{key}={value}"))).collect();
     format!("{}\t{columns}\t{}\n", instant(time.as_u64().unwrap_or(0)), details.join(" "))
-}
-
-/// Interleaves two logs by time. Each keeps its own order, even where the clock went back.
-fn merged(first: Vec<Line>, second: Vec<Line>) -> Vec<Line> {
-    let mut second = second.into_iter().peekable();
-    let mut all = Vec::new();
-    for line in first {
-        all.extend(std::iter::from_fn(|| second.next_if(|next| next.time_ms < line.time_ms)));
-        all.push(line);
-    }
-    all.into_iter().chain(second).collect()
 }

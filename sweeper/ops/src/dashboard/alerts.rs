@@ -1,11 +1,15 @@
 //! Ranks the node's warnings by how soon an operator has to act.
 
-use crate::advice::Advice;
+use crate::service::Findings;
+use crate::topic_text::show;
 use serde::Serialize;
-use std::collections::BTreeSet;
-use strandline::LogInfo;
+use std::collections::HashSet;
+use std::mem::discriminant;
+use strandline::{LogInfo, Policies};
 use strandline_sweeper::decide::{LogExplained, Warning};
-use strandline_sweeper::node::Problem;
+
+/// The code of warnings about a topic's policy.
+const POLICY: &str = "policy";
 
 /// The code of advice about the machine.
 const HOST: &str = "host";
@@ -51,48 +55,62 @@ pub(super) struct Alert {
     message: String,
 }
 
-/// Tells apart the problems that share a code.
-#[derive(Debug, Default)]
-pub(super) struct Circumstances {
-    has_full_queue: bool,
-    /// The texts of those policy warnings under which data never expires.
-    never_expiring: BTreeSet<String>,
-}
-
-impl Circumstances {
-    pub(super) fn new(logs: &[(LogInfo, LogExplained)], has_full_queue: bool) -> Circumstances {
-        let mut never_expiring = BTreeSet::new();
-        for warning in logs.iter().flat_map(|(_, log)| &log.warnings) {
-            if matches!(warning, Warning::Unresolved | Warning::NeverRolls { .. }) {
-                never_expiring.insert(warning.to_string());
-            }
-        }
-        Circumstances { has_full_queue, never_expiring }
-    }
-
-    /// A code that is not listed is a warning, so that a new one is never hidden among the notes.
-    fn severity(&self, code: &str, message: &str) -> Severity {
-        match code {
-            _ if CRITICAL_CODES.contains(&code) => Severity::Critical,
-            "queue_held" if self.has_full_queue => Severity::Critical,
-            "policy" if !self.never_expiring.iter().any(|text| message.ends_with(text)) => Severity::Note,
-            _ => Severity::Warning,
-        }
+/// A code that is not listed is a warning, so that a new one is never hidden among the notes.
+fn severity_of(code: &str, has_full_queue: bool) -> Severity {
+    if CRITICAL_CODES.contains(&code) || (code == "queue_held" && has_full_queue) {
+        Severity::Critical
+    } else {
+        Severity::Warning
     }
 }
 
-/// Sorts by severity, and otherwise keeps the order.
-pub(super) fn rank(problems: Vec<Problem>, advice: &[Advice], circumstances: &Circumstances) -> Vec<Alert> {
+/// A policy needs attention if data never expires under it.
+fn severity_of_policy(warning: &Warning) -> Severity {
+    match warning {
+        Warning::RollLongAgainstMaxAge { .. } | Warning::RollNearWriteRhythm { .. } | Warning::ManySegments { .. } => {
+            Severity::Note
+        }
+        Warning::Unresolved | Warning::NeverRolls { .. } => Severity::Warning,
+    }
+}
+
+/// One alert for each topic and kind of warning, however many partitions have it.
+pub(super) fn of_policies(logs: &[(LogInfo, LogExplained)], policies: &Policies) -> Vec<Alert> {
+    let mut seen = HashSet::new();
     let mut alerts = Vec::new();
-    for problem in problems {
-        let severity = if problem.is_critical() {
-            Severity::Critical
-        } else {
-            circumstances.severity(problem.code, &problem.message)
-        };
+    for (_, log) in logs {
+        let topic = &log.log.topic;
+        for warning in log.warnings.iter().filter(|warning| seen.insert((topic, discriminant(*warning)))) {
+            let name = show(topic);
+            let message = match (warning, policies.bindings.get(topic)) {
+                (Warning::Unresolved, Some(policy)) => {
+                    let fate = match log.effective.max_age_ms.value {
+                        Some(_) => "Its data expires only by `retention.backstop_max_age`",
+                        None => "Its data is being kept",
+                    };
+                    format!(
+                        "Topic {name} is bound to undefined policy {policy}. {fate}. Define that policy, or bind another."
+                    )
+                }
+                _ => format!("Topic {name}: {warning}"),
+            };
+            alerts.push(Alert { severity: severity_of_policy(warning), code: POLICY, message });
+        }
+    }
+    alerts
+}
+
+/// Sorts by severity, and otherwise keeps the order. The alerts of [`of_policies`] replace the findings about policies,
+/// which are only text.
+pub(super) fn rank(findings: Findings, of_policies: Vec<Alert>, has_full_queue: bool) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    for problem in findings.problems.into_iter().filter(|problem| problem.code != POLICY) {
+        let severity =
+            if problem.is_critical() { Severity::Critical } else { severity_of(problem.code, has_full_queue) };
         alerts.push(Alert { severity, code: problem.code, message: problem.message });
     }
-    for advice in advice {
+    alerts.extend(of_policies);
+    for advice in findings.advice {
         let severity = if advice.risks_records() { Severity::Warning } else { Severity::Note };
         alerts.push(Alert { severity, code: HOST, message: advice.line() });
     }
@@ -107,24 +125,20 @@ mod tests {
 
     #[test]
     fn a_held_queue_is_critical_only_once_it_is_full() {
-        let full = Circumstances { has_full_queue: true, ..Circumstances::default() };
-        assert_eq!(full.severity("queue_held", ""), Severity::Critical);
-        assert_eq!(Circumstances::default().severity("queue_held", ""), Severity::Warning);
+        assert_eq!(severity_of("queue_held", true), Severity::Critical);
+        assert_eq!(severity_of("queue_held", false), Severity::Warning);
     }
 
     #[test]
     fn a_policy_is_a_warning_only_if_data_never_expires() {
-        let never_expiring = [Warning::Unresolved.to_string()].into();
-        let circumstances = Circumstances { never_expiring, ..Circumstances::default() };
-        let severity = |warning: Warning| circumstances.severity("policy", &format!("clicks-r0: {warning}"));
-        assert_eq!(severity(Warning::Unresolved), Severity::Warning);
-        assert_eq!(severity(Warning::ManySegments { per_day: 500, kept: None }), Severity::Note);
+        assert_eq!(severity_of_policy(&Warning::Unresolved), Severity::Warning);
+        assert_eq!(severity_of_policy(&Warning::ManySegments { per_day: 500, kept: None }), Severity::Note);
     }
 
     #[test]
     fn an_unknown_code_is_a_warning() {
-        assert_eq!(Circumstances::default().severity("new_code", ""), Severity::Warning);
-        assert_eq!(Circumstances::default().severity("drive_offline", ""), Severity::Critical);
+        assert_eq!(severity_of("new_code", false), Severity::Warning);
+        assert_eq!(severity_of("drive_offline", false), Severity::Critical);
     }
 
     #[test]
@@ -133,8 +147,8 @@ mod tests {
         capabilities.direct.effective = true;
         capabilities.warnings.push("The file system is mounted with `discard`.".to_owned());
         let severities = |capabilities: &Capabilities| {
-            let alerts = rank(Vec::new(), &crate::advice::for_host(capabilities), &Circumstances::default());
-            Vec::from_iter(alerts.iter().map(|alert| alert.severity))
+            let findings = Findings { problems: Vec::new(), advice: crate::advice::for_host(capabilities) };
+            Vec::from_iter(rank(findings, Vec::new(), false).iter().map(|alert| alert.severity))
         };
         assert_eq!(severities(&capabilities), [Severity::Note]);
         capabilities.filesystem.kind = "tmpfs".to_owned();

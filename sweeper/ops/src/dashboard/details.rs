@@ -4,6 +4,46 @@ use crate::error::OpsError;
 use crate::service::{AdminService, ConsumerLag, Group, GroupMember, no_such_group};
 use crate::wire;
 use serde::Serialize;
+use strandline::Topic;
+use strandline_sweeper::node::INTERNAL_TOPICS;
+
+/// The most partitions that the list of groups has.
+const LAGS_MAX: usize = 1_000;
+
+/// The table in which a member keeps its cluster's metadata. Unlike the cluster's other topics, it has no mark.
+const CLUSTER_METADATA: &str = "cluster.metadata";
+
+/// What sets a topic's policy, if an operator of this node cannot.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Manager {
+    Node,
+    Cluster,
+}
+
+pub(super) fn manager(service: &AdminService, topic: &Topic) -> Option<Manager> {
+    let is_named = |name: &str| name.as_bytes() == topic.as_bytes();
+    let is_metadata = is_named(CLUSTER_METADATA) && service.node().stored_policies().cleanup(topic).compacts();
+    if is_metadata || INTERNAL_TOPICS.into_iter().any(is_named) {
+        return Some(Manager::Node);
+    }
+    service.node().cluster_mark(topic).map(|_| Manager::Cluster)
+}
+
+/// Whether the node or its cluster keeps its own state in this topic.
+pub(super) fn is_internal(service: &AdminService, topic: &Topic) -> bool {
+    matches!(manager(service, topic), Some(Manager::Node))
+        || service.node().cluster_mark(topic).is_some_and(|mark| mark.name.is_none())
+}
+
+/// Why the lags that this node knows may be too low.
+pub(super) fn lag_gap(service: &AdminService) -> Option<&'static str> {
+    if service.node().require_all_drives().is_err() {
+        return Some("A drive is offline, so the lag of its partitions is missing or outdated.");
+    }
+    let is_current = service.node().find_outdated_copy().is_ok_and(|outdated| outdated.is_none());
+    (!is_current).then_some("This node has no current copy of some partitions, so only their leaders know their lag.")
+}
 
 #[derive(Serialize)]
 pub(crate) struct TopicPage {
@@ -42,6 +82,16 @@ struct Partition {
     segments: usize,
     bytes: u64,
     failed: Option<String>,
+    /// Whether its drive is offline, so that the numbers are unknown.
+    is_offline: bool,
+}
+
+#[derive(Serialize)]
+pub(crate) struct GroupsPage {
+    groups: Vec<Group>,
+    /// Those with the largest lags.
+    partitions: Vec<ConsumerLag>,
+    partitions_in_all: usize,
 }
 
 #[derive(Serialize)]
@@ -55,7 +105,10 @@ pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, Ops
     let mut lags = service.consumers();
     lags.retain(|lag| lag.topic == topic.topic);
     let mut groups = service.groups(&lags);
-    groups.retain(|group| group.partitions > 0 || group.lag > 0);
+    groups.retain(|group| group.partitions > 0);
+    let entry = service.node().topic(&crate::service::topic(name)?)?;
+    let logs = entry.iter().flat_map(|entry| entry.partitions.values());
+    let offline = Vec::from_iter(logs.filter(|log| !log.is_available()).map(|log| log.id().partition.get()));
     let partitions = topic.ranges.into_iter().map(|log| Partition {
         partition: log.range,
         start: log.start,
@@ -63,6 +116,7 @@ pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, Ops
         segments: log.segments.len(),
         bytes: log.segments.iter().map(|segment| segment.logical_bytes).sum(),
         failed: log.failed,
+        is_offline: offline.contains(&log.range),
     });
     let queue = queue(service, name)?;
     Ok(TopicPage { partitions: partitions.collect(), settings: service.topic_policy(name)?, groups, queue })
@@ -85,6 +139,18 @@ fn queue(service: &AdminService, name: &str) -> Result<Option<Queue>, OpsError> 
     }
     let has_groups = node.topics_by_group().values().any(|topics| topics.contains(&topic));
     Ok(Some(Queue { backlog_max_bytes: policies.backlog_max_bytes(&topic), has_groups, backlog }))
+}
+
+/// The groups whose names contain `filter`, in any case.
+pub(crate) fn groups(service: &AdminService, filter: &str) -> GroupsPage {
+    let filter = filter.to_lowercase();
+    let mut partitions = service.consumers();
+    let mut groups = service.groups(&partitions);
+    groups.retain(|group| group.group.to_lowercase().contains(&filter));
+    partitions.retain(|lag| lag.group.to_lowercase().contains(&filter));
+    let partitions_in_all = partitions.len();
+    partitions.truncate(LAGS_MAX);
+    GroupsPage { groups, partitions, partitions_in_all }
 }
 
 pub(crate) fn group(service: &AdminService, name: &str) -> Result<GroupPage, OpsError> {

@@ -1,6 +1,7 @@
 //! Collects the data of the dashboard's main page, cached across viewers.
 
-use super::alerts::{self, Alert, Circumstances};
+use super::alerts::{self, Alert};
+use super::details::{self, Manager};
 use super::governor::Governor;
 use super::horizon::Horizon;
 use super::passes::{self, WorkerStatus};
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::policy::Policies;
 use strandline::{Fields, LogInfo, Pressure, Topic};
-use strandline_sweeper::decide::{LogExplained, Setting};
+use strandline_sweeper::decide::{Effective, LogExplained, Setting};
 use strandline_sweeper::node::JobCounts;
 use strandline_sweeper::node::{INTERNAL_TOPICS, ReplicationStatus};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
@@ -69,6 +70,8 @@ struct OverviewResponse<'a> {
     consumers: Vec<crate::service::ConsumerLag>,
     groups: Vec<crate::service::Group>,
     groups_in_all: usize,
+    /// Why the lags may be too low.
+    lag_gap: Option<&'static str>,
     /// Those with the oldest jobs.
     queues: Vec<JobCounts>,
     drives: Vec<strandline_sweeper::node::DriveInfo>,
@@ -76,6 +79,8 @@ struct OverviewResponse<'a> {
     replicated_in_all: usize,
     policies: Vec<PolicySummary<'a>>,
     global: Fields,
+    /// The age limit of topics whose policy is undefined.
+    backstop_max_age_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<crate::wire::Tiers>,
 }
@@ -86,9 +91,12 @@ struct TopicSummary {
     policy: Option<String>,
     is_undefined: bool,
     is_internal: bool,
+    managed_by: Option<Manager>,
     ranges: usize,
     segments: usize,
     failed: usize,
+    /// The partitions on offline drives, whose sizes are unknown. They count as `failed` too.
+    offline: usize,
     bytes: u64,
     file_bytes: u64,
     max_age_ms: Option<EffectiveLimit>,
@@ -131,7 +139,12 @@ impl Overview {
     /// # Errors
     /// The store, or the application that keeps its policy bindings, is unavailable.
     pub fn read(&self, service: &AdminService) -> Result<Bytes, OpsError> {
-        self.cache.read(|| self.collect_json(service).map(Bytes::from))
+        self.read_with_age(service).map(|(json, _)| json)
+    }
+
+    /// Like [`Overview::read`], with the time for which the response has been cached.
+    pub(crate) fn read_with_age(&self, service: &AdminService) -> Result<(Bytes, Duration), OpsError> {
+        self.cache.read_with_age(|| self.collect_json(service).map(Bytes::from))
     }
 
     /// Invalidates the cache.
@@ -159,12 +172,13 @@ impl Overview {
         let replication = replication(service);
         let topics = topics(service, &logs, &policies, now_ms);
         let findings = service.findings(&logs, quarantined.len());
-        let circumstances = Circumstances::new(&logs, topics.iter().any(|topic| topic.is_full));
+        let has_full_queue = topics.iter().any(|topic| topic.is_full);
         let summary = OverviewResponse {
             replicated_in_all: replication.len(),
             replication: replication.into_iter().take(REPLICATED_MAX).collect(),
             throughput: self.pulse.throughput(),
             groups_in_all: groups.len(),
+            lag_gap: details::lag_gap(service),
             queues: queues(service),
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
             consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
@@ -173,7 +187,7 @@ impl Overview {
             drives: service.node().drives(),
             backend: &capabilities.backend,
             warnings: findings.lines(),
-            alerts: alerts::rank(findings.problems, &findings.advice, &circumstances),
+            alerts: alerts::rank(findings, alerts::of_policies(&logs, &policies), has_full_queue),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
@@ -190,13 +204,13 @@ impl Overview {
             topics,
             policies: policy_summaries(&policies),
             global: Fields::from(&policies.global),
+            backstop_max_age_ms: service.schedule().retention.limits.backstop_max_age_ms,
             remote: service.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };
         serde_json::to_vec(&summary).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
     }
 }
 
-/// Partitions in trouble come first, and the others of internal topics last.
 fn queues(service: &AdminService) -> Vec<JobCounts> {
     // An offline drive shows among the warnings.
     let mut all = Vec::from_iter(service.node().all_job_counts().into_iter().flat_map(|(_, counts)| counts).flatten());
@@ -205,6 +219,7 @@ fn queues(service: &AdminService) -> Vec<JobCounts> {
     all
 }
 
+/// Partitions in trouble come first, and the others of internal topics last.
 fn replication(service: &AdminService) -> Vec<ReplicationStatus> {
     let mut all = service.node().replication_status().unwrap_or_default();
     all.sort_by_key(|status| {
@@ -242,7 +257,7 @@ fn topics(
 ) -> Vec<TopicSummary> {
     let mut topics = BTreeMap::<Topic, TopicSummary>::new();
     for (info, explained) in logs {
-        let topic = add_log(&mut topics, info, policies);
+        let topic = add_log(&mut topics, info, service, policies);
         if service.sweeper.is_some() {
             topic.explain(info, explained, now_ms);
         }
@@ -250,7 +265,9 @@ fn topics(
     if let Ok(catalog) = service.node().catalog() {
         let offline =
             catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
-        offline.for_each(|log| _ = add_log(&mut topics, &log.offline_info(), policies));
+        for log in offline {
+            add_log(&mut topics, &log.offline_info(), service, policies).offline += 1;
+        }
     }
     for held in service.node().held_queues() {
         if let Some(topic) = topics.get_mut(&held.topic) {
@@ -267,20 +284,24 @@ fn topics(
 fn add_log<'a>(
     topics: &'a mut BTreeMap<Topic, TopicSummary>,
     info: &LogInfo,
+    service: &AdminService,
     policies: &Policies,
 ) -> &'a mut TopicSummary {
     let topic = &info.id.topic;
     let summary = topics.entry(topic.clone()).or_insert_with(|| {
         let bound = policies.bindings.get(topic);
-        TopicSummary {
+        let mut summary = TopicSummary {
             topic: topic_text::show(topic),
             policy: bound.map(ToString::to_string),
             is_undefined: bound.is_some_and(|name| !policies.definitions.contains_key(name)),
-            is_internal: INTERNAL_TOPICS.iter().any(|name| name.as_bytes() == topic.as_bytes()),
+            is_internal: details::is_internal(service, topic),
+            managed_by: details::manager(service, topic),
             is_queue: policies.is_queue(topic),
             backlog_max_bytes: policies.backlog_max_bytes(topic),
             ..TopicSummary::default()
-        }
+        };
+        summary.set_limits(&service.effective(policies, topic));
+        summary
     });
     summary.ranges += 1;
     summary.segments += info.segments.len();
@@ -291,11 +312,15 @@ fn add_log<'a>(
 }
 
 impl TopicSummary {
-    fn explain(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64) {
+    fn set_limits(&mut self, effective: &Effective) {
         let limit = |Setting { value, origin }: Setting| Some(EffectiveLimit { value, origin: origin.to_string() });
-        self.max_age_ms = limit(explained.effective.max_age_ms);
-        self.max_bytes = limit(explained.effective.max_bytes);
-        self.cleanup = explained.effective.cleanup.value.to_string();
+        self.max_age_ms = limit(effective.max_age_ms);
+        self.max_bytes = limit(effective.max_bytes);
+        self.cleanup = effective.cleanup.value.to_string();
+    }
+
+    fn explain(&mut self, info: &LogInfo, explained: &LogExplained, now_ms: u64) {
+        self.set_limits(&explained.effective);
         self.horizon.get_or_insert_default().add(info, explained, now_ms);
         self.forecast.get_or_insert_default().add_expected(info, explained, now_ms);
     }

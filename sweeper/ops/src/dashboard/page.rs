@@ -8,12 +8,28 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
-const FRAME: &str = include_str!("../../assets/dashboard.html");
-const STYLE: &str = include_str!("../../assets/dashboard.css");
+const FRAME: &str = include_str!("../../assets/dashboard/page.html");
+const STYLE: &str = include_str!("../../assets/dashboard/page.css");
+/// The files share one scope. The last one starts the page.
 const SCRIPT: &str = concat!(
-    include_str!("../../assets/dashboard.js"),
-    include_str!("../../assets/editor.js"),
-    include_str!("../../assets/pages.js")
+    "\"use strict\";\n",
+    include_str!("../../assets/dashboard/format.js"),
+    include_str!("../../assets/dashboard/elements.js"),
+    include_str!("../../assets/dashboard/session.js"),
+    include_str!("../../assets/dashboard/feed.js"),
+    include_str!("../../assets/dashboard/status.js"),
+    include_str!("../../assets/dashboard/charts.js"),
+    include_str!("../../assets/dashboard/overview.js"),
+    include_str!("../../assets/dashboard/topics.js"),
+    include_str!("../../assets/dashboard/topic.js"),
+    include_str!("../../assets/dashboard/groups.js"),
+    include_str!("../../assets/dashboard/storage.js"),
+    include_str!("../../assets/dashboard/policies.js"),
+    include_str!("../../assets/dashboard/dialog.js"),
+    include_str!("../../assets/dashboard/editor.js"),
+    include_str!("../../assets/dashboard/binding.js"),
+    include_str!("../../assets/dashboard/audit.js"),
+    include_str!("../../assets/dashboard/pages.js"),
 );
 
 struct Page {

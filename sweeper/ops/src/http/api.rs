@@ -1,17 +1,18 @@
 //! The routers and their shared state. An application mounts them, or `strandline serve` serves them.
 
-use super::access::{Access, Tokens};
+use super::access::{Access, Token, Tokens};
 use super::guard::{self, Caller};
 use super::refusal::{HttpError, json};
 use super::routes;
 use super::scrape::Scrape;
 use crate::dashboard::{Overview, page};
-use crate::request::{AdminRequest, Effect};
+use crate::request::{AdminRequest, Effect, Role};
 use crate::service::AdminService;
+use crate::wire::Done;
 use axum::Router;
 use axum::body::Bytes;
-use axum::http::StatusCode;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{from_fn, from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::get;
 use std::sync::Arc;
@@ -28,6 +29,9 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Names the drive of a response that covers only one of several.
 const DRIVE_HEADER: axum::http::HeaderName = axum::http::HeaderName::from_static("strandline-drive");
 
+/// Differs after each start, so that a client whose token is refused can tell a restart from a revocation.
+const INSTANCE_HEADER: &str = "strandline-instance";
+
 /// The HTTP service for one store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct HttpApi(Arc<ApiState>, Arc<AdminService>);
@@ -35,6 +39,7 @@ pub struct HttpApi(Arc<ApiState>, Arc<AdminService>);
 #[derive(Debug)]
 struct ApiState {
     access: Arc<Tokens>,
+    instance: HeaderValue,
     permits: Arc<Semaphore>,
     overview: Overview,
     scrape: Scrape,
@@ -44,15 +49,16 @@ impl HttpApi {
     /// Creates the service and starts sampling commit latency.
     ///
     /// # Errors
-    /// The sampling thread could not be started.
+    /// The sampling thread could not be started, or the system has no random numbers.
     pub fn open(service: AdminService, access: Access) -> std::io::Result<HttpApi> {
         let application = service.application.clone();
         let pulse =
             Arc::new(service.node().pulse(service.sampling_interval, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
+        let instance = HeaderValue::from_str(Token::random()?.reveal()).map_err(std::io::Error::other)?;
         Ok(HttpApi(
-            Arc::new(ApiState { access: Arc::new(Tokens::new(access)), permits, overview, scrape }),
+            Arc::new(ApiState { access: Arc::new(Tokens::new(access)), instance, permits, overview, scrape }),
             Arc::new(service),
         ))
     }
@@ -73,7 +79,12 @@ impl HttpApi {
         let guarded = routes::all().layer(from_fn_with_state(self.0.access.clone(), guard::by_token));
         let open = Router::new().route("/", get(page)).route("/health", get(routes::health));
         let open = open.method_not_allowed_fallback(routes::method_not_allowed);
-        guarded.merge(open).fallback(routes::not_found).with_state(self.clone())
+        let instance = self.0.instance.clone();
+        let name_instance = map_response(move |mut response: Response| {
+            response.headers_mut().insert(INSTANCE_HEADER, instance.clone());
+            std::future::ready(response)
+        });
+        guarded.merge(open).fallback(routes::not_found).layer(name_instance).with_state(self.clone())
     }
 
     /// Returns the routes for the admin socket. They require no token: never serve them over TCP.
@@ -113,10 +124,22 @@ impl HttpApi {
         Ok(response)
     }
 
-    /// The dashboard's data, as JSON.
-    pub(super) async fn overview(&self) -> Result<Bytes, HttpError> {
+    /// Makes a change on behalf of an administrator. `work` gets the caller's name for the audit log.
+    pub(super) async fn change(
+        &self,
+        caller: Caller,
+        work: impl FnOnce(&AdminService, &str) -> Result<Done, crate::error::OpsError> + Send + 'static,
+    ) -> Result<Response, HttpError> {
+        caller.check(Role::Administrator)?;
+        let response = self.call(move |service| work(service, &caller.actor)).await;
+        self.0.overview.forget();
+        response
+    }
+
+    /// The dashboard's data, as JSON, and its age.
+    pub(super) async fn overview(&self) -> Result<(Bytes, Duration), HttpError> {
         let state = self.0.clone();
-        Ok(self.run_blocking(move |service| state.overview.read(service)).await??)
+        Ok(self.run_blocking(move |service| state.overview.read_with_age(service)).await??)
     }
 
     /// The metrics, in Prometheus text format.
@@ -132,7 +155,7 @@ impl HttpApi {
 
     /// Runs `work` on a blocking thread, within the concurrency limit. Once started, it runs to completion even if the
     /// client disconnects.
-    async fn run_blocking<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&AdminService) -> T + Send + 'static,
     ) -> Result<T, HttpError> {

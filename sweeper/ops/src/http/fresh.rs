@@ -21,20 +21,25 @@ impl ResponseCache {
     /// Returns the cached response, refreshing it if it has expired. During a refresh other callers get the stale
     /// response, so an unresponsive application blocks only one thread.
     pub(crate) fn read<E>(&self, refresh: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
+        self.read_with_age(refresh).map(|(response, _)| response)
+    }
+
+    /// Like [`ResponseCache::read`], with the time since the response was completed.
+    pub(crate) fn read_with_age<E>(&self, refresh: impl FnOnce() -> Result<Bytes, E>) -> Result<(Bytes, Duration), E> {
         let last = self.last().clone();
         if let Some((at, response)) = &last
             && at.elapsed() < self.ttl
         {
-            return Ok(response.clone());
+            return Ok((response.clone(), at.elapsed()));
         }
         let _refreshing = match (self.refreshing.try_lock(), last) {
-            (Err(_), Some((_, response))) => return Ok(response),
+            (Err(_), Some((at, response))) => return Ok((response, at.elapsed())),
             (Err(_), None) => self.refreshing.lock(),
             (Ok(guard), _) => guard,
         };
         let response = refresh()?;
         *self.last() = Some((Instant::now(), response.clone()));
-        Ok(response)
+        Ok((response, Duration::ZERO))
     }
 
     /// Discards the cached response after a change to the store.

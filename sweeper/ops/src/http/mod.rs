@@ -28,15 +28,18 @@ mod access;
 mod api;
 mod body;
 mod budget;
+mod dashboard_routes;
 mod fresh;
 mod guard;
 pub mod listen;
 mod parts;
+mod policy_routes;
 mod refusal;
 mod routes;
 mod scrape;
 mod server;
 mod socket;
+mod typed_fields;
 
 pub use access::{Access, AccessError, Holder, Token};
 pub use api::HttpApi;

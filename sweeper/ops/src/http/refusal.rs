@@ -12,13 +12,38 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct HttpError {
     status: StatusCode,
-    refusal: Refusal,
+    body: Box<ErrorBody>,
     retry_after: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct ErrorBody {
+    #[serde(flatten)]
+    refusal: Refusal,
+    #[serde(flatten)]
+    invalid: Option<InvalidField>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct InvalidField {
+    field: String,
+    /// What is wrong, without the field's name.
+    reason: String,
 }
 
 impl HttpError {
     pub(super) fn new(status: StatusCode, error: &str, message: impl Into<String>) -> HttpError {
-        HttpError { status, refusal: Refusal { error: error.to_owned(), message: message.into() }, retry_after: None }
+        HttpError::of(status, Refusal { error: error.to_owned(), message: message.into() })
+    }
+
+    fn of(status: StatusCode, refusal: Refusal) -> HttpError {
+        HttpError { status, body: Box::new(ErrorBody { refusal, invalid: None }), retry_after: None }
+    }
+
+    /// Names the policy field that is invalid.
+    pub(super) fn about_field(mut self, field: &str, reason: String) -> HttpError {
+        self.body.invalid = Some(InvalidField { field: field.to_owned(), reason });
+        self
     }
 
     /// Adds a `Retry-After` header.
@@ -51,13 +76,13 @@ impl From<OpsError> for HttpError {
             ("manifest" | "shard_gone", _) | (_, Exit::Failed) => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::BAD_REQUEST,
         };
-        HttpError { status, refusal: error.refusal(), retry_after: None }
+        HttpError::of(status, error.refusal())
     }
 }
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response<Body> {
-        let mut response = json(self.status, &self.refusal);
+        let mut response = json(self.status, &self.body);
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

@@ -2,49 +2,23 @@
 
 use super::api::HttpApi;
 use super::guard::Caller;
-use super::parts::{
-    DryRun, Force, NoParams, Params, PartitionParam, PathName, PolicyParam, TrimParams, json_body, query,
-};
+use super::parts::{DryRun, NoParams, Params, PartitionParam, PathName, TrimParams, json_body, query};
 use super::refusal::{HttpError, json, typed};
-use crate::dashboard::details;
 use crate::request::{AdminRequest, Role};
-use crate::service::Browse;
+use crate::service::{AuditQuery, Browse};
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use serde::Deserialize;
 use serde_json::json;
-use strandline::Fields;
 
-type ApiResult = Result<Response, HttpError>;
-
-/// Reports the token's role to the dashboard.
-const ROLE_HEADER: &str = "strandline-role";
-
-/// An example policy body, for error messages.
-const POLICY_EXAMPLE: &str = "`{\"fields\": {\"retention.max_age_ms\": 3600000}}`";
-
-/// The body that defines a policy.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PolicyBody {
-    fields: Fields,
-}
-
-/// The body that defines or previews a named policy.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DefinitionBody {
-    fields: Fields,
-    /// The stored version on which the fields are based.
-    version: Option<String>,
-}
+pub(super) type ApiResult = Result<Response, HttpError>;
 
 /// The service together with the authenticated caller.
-struct Session(HttpApi, Caller);
+pub(super) struct Session(pub(super) HttpApi, pub(super) Caller);
 
 impl FromRequestParts<HttpApi> for Session {
     type Rejection = axum::extract::rejection::ExtensionRejection;
@@ -56,12 +30,16 @@ impl FromRequestParts<HttpApi> for Session {
 }
 
 impl Session {
-    async fn execute(self, request: AdminRequest) -> ApiResult {
+    pub(super) async fn execute(self, request: AdminRequest) -> ApiResult {
         self.0.execute(self.1, request).await
     }
 
     /// Reads the body of a request that only an administrator may send.
-    async fn body<T: serde::de::DeserializeOwned>(&self, request: Request, expected: &str) -> Result<T, HttpError> {
+    pub(super) async fn body<T: serde::de::DeserializeOwned>(
+        &self,
+        request: Request,
+        expected: &str,
+    ) -> Result<T, HttpError> {
         self.1.check(Role::Administrator)?;
         json_body(request, expected).await
     }
@@ -79,9 +57,9 @@ pub(super) fn all() -> Router<HttpApi> {
     };
     let replication = async |session: Session| session.0.call(|service| Ok(service.node().replication_status()?)).await;
     drive_routes()
-        .route("/overview", get(overview))
-        .route("/overview/topic", get(topic_page))
-        .route("/overview/group", get(group_page))
+        .merge(super::dashboard_routes::all())
+        .merge(super::policy_routes::all())
+        .route("/audit", get(audit))
         .route("/records", get(records))
         .route("/metrics", get(metrics))
         .route("/capabilities", read(AdminRequest::Capabilities {}))
@@ -92,12 +70,6 @@ pub(super) fn all() -> Router<HttpApi> {
         .route("/topics/{topic}/segments", get(segments))
         .route("/topics/{topic}/explain", get(explain))
         .route("/topics/{topic}/trim", post(trim))
-        .route("/topics/{topic}/policy", get(topic_policy).put(bind).delete(unbind))
-        .route("/topics/{topic}/policy/preview", get(preview))
-        .route("/policies", read(AdminRequest::Policies {}))
-        .route("/policies/{name}", get(stored_policy).put(define).delete(delete_policy))
-        .route("/policies/{name}/preview", post(preview_definition))
-        .route("/global", put(set_global))
         .route("/sweep", get(passes).post(pass(|dry_run| AdminRequest::Sweep { dry_run })))
         .route("/compact", post(pass(|dry_run| AdminRequest::Compact { dry_run })))
         .route(
@@ -203,34 +175,16 @@ async fn drives(State(api): State<HttpApi>) -> ApiResult {
     api.call(|service| Ok(json!({ "drives": service.node().drives() }))).await
 }
 
-async fn overview(State(api): State<HttpApi>, Extension(caller): Extension<Caller>) -> ApiResult {
-    let mut response = typed(StatusCode::OK, "application/json", api.overview().await?);
-    let role = HeaderValue::from_static(super::access::role_name(caller.role));
-    response.headers_mut().insert(ROLE_HEADER, role);
-    Ok(response)
-}
-
-/// A topic or group name. It is a query parameter because a path cannot hold names such as `..`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Subject {
-    name: String,
-}
-
-async fn topic_page(State(api): State<HttpApi>, uri: Uri) -> ApiResult {
-    let Subject { name } = query(&uri)?;
-    api.call(move |service| details::topic(service, &name)).await
-}
-
-async fn group_page(State(api): State<HttpApi>, uri: Uri) -> ApiResult {
-    let Subject { name } = query(&uri)?;
-    api.call(move |service| details::group(service, &name)).await
-}
-
 async fn records(Session(api, caller): Session, uri: Uri) -> ApiResult {
     caller.check(Role::Administrator)?;
     let request: Browse = query(&uri)?;
     api.call(move |service| service.browse(&request)).await
+}
+
+async fn audit(Session(api, caller): Session, uri: Uri) -> ApiResult {
+    caller.check(Role::Administrator)?;
+    let request: AuditQuery = query(&uri)?;
+    api.call(move |service| Ok(service.audit(&request))).await
 }
 
 async fn metrics(State(api): State<HttpApi>) -> ApiResult {
@@ -269,58 +223,6 @@ async fn trim(
     Params(TrimParams { range, before }): Params<TrimParams>,
 ) -> ApiResult {
     session.execute(AdminRequest::Trim { topic, range, before }).await
-}
-
-async fn topic_policy(session: Session, PathName(topic): PathName) -> ApiResult {
-    session.execute(AdminRequest::TopicPolicy { topic }).await
-}
-
-async fn preview(session: Session, PathName(topic): PathName, uri: Uri) -> ApiResult {
-    let PolicyParam { policy } = query(&uri)?;
-    session.execute(AdminRequest::PreviewPolicy { topic, policy }).await
-}
-
-async fn bind(session: Session, PathName(topic): PathName, mut request: Request) -> ApiResult {
-    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
-    let PolicyParam { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
-    session.execute(AdminRequest::BindPolicy { topic, policy, force }).await
-}
-
-async fn unbind(session: Session, PathName(topic): PathName, Params(Force { force }): Params<Force>) -> ApiResult {
-    session.execute(AdminRequest::UnbindPolicy { topic, force }).await
-}
-
-async fn stored_policy(State(api): State<HttpApi>, PathName(name): PathName) -> ApiResult {
-    api.call(move |service| service.stored_policy(&name)).await
-}
-
-async fn preview_definition(State(api): State<HttpApi>, PathName(name): PathName, request: Request) -> ApiResult {
-    let DefinitionBody { fields, version } = json_body(request, POLICY_EXAMPLE).await?;
-    api.call(move |service| service.preview_definition(&name, &fields, version.as_deref())).await
-}
-
-async fn define(session: Session, PathName(name): PathName, mut request: Request) -> ApiResult {
-    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
-    let DefinitionBody { fields, version } = session.body(request, POLICY_EXAMPLE).await?;
-    let request = match version {
-        Some(version) => AdminRequest::ReplacePolicy { name, fields, version, force },
-        None => AdminRequest::DefinePolicy { name, fields, force },
-    };
-    session.execute(request).await
-}
-
-async fn set_global(session: Session, mut request: Request) -> ApiResult {
-    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
-    let PolicyBody { fields } = session.body(request, POLICY_EXAMPLE).await?;
-    session.execute(AdminRequest::SetGlobal { fields, force }).await
-}
-
-async fn delete_policy(
-    session: Session,
-    PathName(name): PathName,
-    Params(Force { force }): Params<Force>,
-) -> ApiResult {
-    session.execute(AdminRequest::DeletePolicy { name, force }).await
 }
 
 async fn passes(State(api): State<HttpApi>) -> ApiResult {

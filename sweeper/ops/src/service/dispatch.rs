@@ -58,11 +58,11 @@ impl AdminService {
             AdminRequest::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
             AdminRequest::DefinePolicy { name, fields, force } => Done(self.define(&name, fields, force, actor)?),
             AdminRequest::SetGlobal { fields, force } => Done(self.set_global(fields, force, actor)?),
-            AdminRequest::DeletePolicy { name, force } => Done(self.delete_policy(&name, force, actor)?),
+            AdminRequest::DeletePolicy { name, force } => Done(self.delete_policy(&name, None, force, actor)?),
             AdminRequest::BindPolicy { topic, policy, force } => {
-                Done(self.bind(&topic, Some(&policy), force, actor)?)
+                Done(self.bind(&topic, Some(&policy), None, force, actor)?)
             }
-            AdminRequest::UnbindPolicy { topic, force } => Done(self.bind(&topic, None, force, actor)?),
+            AdminRequest::UnbindPolicy { topic, force } => Done(self.bind(&topic, None, None, force, actor)?),
             AdminRequest::ReplacePolicy { name, fields, version, force } => {
                 Done(self.replace_policy(&name, fields, &version, force, actor)?)
             }

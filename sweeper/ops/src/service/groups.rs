@@ -20,9 +20,9 @@ pub(crate) struct Group {
     pub group: String,
     /// `None` if the application does not report it.
     pub members: Option<usize>,
-    /// Partitions with a committed offset.
+    /// Partitions in which it has a committed offset or a lag.
     pub partitions: usize,
-    /// Total lag over the topics in which the group has committed.
+    /// Total lag over those partitions.
     pub lag: u64,
 }
 
@@ -51,9 +51,10 @@ impl AdminService {
                 groups.entry(group).or_default();
             }
         }
-        for ConsumerLag { group, lag, is_assumed, .. } in lags {
+        for ConsumerLag { group, lag, .. } in lags {
             let sum = groups.entry(group.clone()).or_default();
-            (sum.partitions, sum.lag) = (sum.partitions + usize::from(!is_assumed), sum.lag.saturating_add(*lag));
+            sum.partitions += 1;
+            sum.lag = sum.lag.saturating_add(*lag);
         }
         let mut groups: Vec<_> = groups.into_iter().map(|(group, sum)| Group { group, ..sum }).collect();
         groups.sort_by_key(|group| std::cmp::Reverse(group.lag));

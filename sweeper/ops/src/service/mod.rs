@@ -1,9 +1,12 @@
 //! The admin service, which validates and executes requests from every interface.
 
 mod application;
+mod audit;
+mod binding_edits;
 mod consumers;
 mod dispatch;
 mod drives;
+mod field_values;
 mod groups;
 mod inventory;
 mod log;
@@ -19,14 +22,17 @@ mod topics;
 mod warnings;
 
 pub use application::{Application, GroupMember};
+pub(crate) use audit::{AuditQuery, AuditRecords, merged_by_time};
 pub use consumers::ConsumerLag;
 pub(crate) use drives::OnDrive;
+pub(crate) use field_values::read_field;
 pub(crate) use groups::{Group, OffsetsReset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
 pub(crate) use orphan_breaker::UnconfirmedOrphans;
 pub(crate) use policies::{of_topic, policies_to_wire};
 pub(crate) use records::{Browse, RecordsRead};
+pub(crate) use warnings::Findings;
 
 use crate::error::{Exit, OpsError};
 use crate::request::AdminRequest;

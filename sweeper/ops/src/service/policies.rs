@@ -1,5 +1,7 @@
 //! Defines, deletes, binds and lists policies.
 
+use super::binding_edits::{binding_change, check_binding_version};
+use super::policy_edits::check_version;
 use super::{AdminService, no_such_topic, topic};
 use crate::error::OpsError;
 use crate::topic_text::show;
@@ -9,7 +11,7 @@ use strandline::policy::{BACKLOG_FIELD, CONSUMED_FIELD, DefaultRetention, RULES_
 use strandline::{Changed, Fields, Policies, PolicyChange, Topic, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::in_force;
-use strandline_sweeper::node::{Consent, is_marker};
+use strandline_sweeper::node::{Consent, NodeError, is_marker};
 use strandline_sweeper::schedule::Schedule;
 
 pub(super) fn replaced_fields(before: Fields, after: Fields) -> String {
@@ -56,8 +58,21 @@ impl AdminService {
         force: bool,
         actor: &str,
     ) -> Result<Done, OpsError> {
+        self.change_if(target, summary, (change, force), actor, |_| Ok(()))
+    }
+
+    /// Like [`AdminService::change`], if `precondition` accepts the stored policies.
+    fn change_if(
+        &self,
+        target: Target<'_>,
+        summary: String,
+        (change, force): (PolicyChange, bool),
+        actor: &str,
+        precondition: impl FnOnce(&Policies) -> Result<(), NodeError>,
+    ) -> Result<Done, OpsError> {
         let before = self.node().stored_policies();
-        let Changed { unaudited } = self.node().change_policy(change, Consent::from_force(force), actor)?;
+        let Changed { unaudited } =
+            self.node().change_policy_if(change, Consent::from_force(force), actor, precondition)?;
         Ok(super::done(summary + &replaced(&before, &self.node().stored_policies(), target), unaudited))
     }
 
@@ -71,28 +86,42 @@ impl AdminService {
         self.change(Target::Global, summary, PolicyChange::SetGlobal { fields }, force, actor)
     }
 
-    pub(super) fn delete_policy(&self, name: &str, force: bool, actor: &str) -> Result<Done, OpsError> {
+    /// With a `version`, it fails unless the policy still has that version.
+    pub(crate) fn delete_policy(
+        &self,
+        name: &str,
+        version: Option<&str>,
+        force: bool,
+        actor: &str,
+    ) -> Result<Done, OpsError> {
         let summary = format!("policy {name} is deleted");
-        self.change(
-            Target::Policy(name),
-            summary,
-            PolicyChange::Delete { name: name.to_owned(), forced: force },
-            force,
-            actor,
-        )
+        let change = PolicyChange::Delete { name: name.to_owned(), forced: force };
+        self.change_if(Target::Policy(name), summary, (change, force), actor, |all| {
+            version.map_or(Ok(()), |version| check_version(all, name, version))
+        })
     }
 
-    /// Binds a topic to `policy`, or unbinds it if that is `None`.
-    pub(super) fn bind(&self, text: &str, policy: Option<&str>, force: bool, actor: &str) -> Result<Done, OpsError> {
+    /// Binds a topic to `policy`, or unbinds it if that is `None`. With the `version` of a preview, it fails unless that
+    /// preview still holds.
+    pub(crate) fn bind(
+        &self,
+        text: &str,
+        policy: Option<&str>,
+        version: Option<&str>,
+        force: bool,
+        actor: &str,
+    ) -> Result<Done, OpsError> {
         let topic = topic(text)?;
-        if let Some(policy) = policy {
-            let summary = format!("topic {text} is bound to policy {policy}");
-            let change = PolicyChange::Bind { topic: topic.clone(), name: policy.to_owned() };
-            return self.change(Target::Binding(&topic), summary, change, force, actor);
-        }
-        self.check_topic(&topic, &*self.node().policies()?)?;
-        let summary = format!("topic {text} is unbound: the global values apply");
-        self.change(Target::Binding(&topic), summary, PolicyChange::Unbind { topic: topic.clone() }, force, actor)
+        let summary = match policy {
+            Some(policy) => format!("topic {text} is bound to policy {policy}"),
+            None => {
+                self.check_topic(&topic, &*self.node().policies()?)?;
+                format!("topic {text} is unbound: the global values apply")
+            }
+        };
+        self.change_if(Target::Binding(&topic), summary, (binding_change(&topic, policy), force), actor, |all| {
+            version.map_or(Ok(()), |version| check_binding_version(all, &topic, policy, version))
+        })
     }
 
     /// Changes some of a topic's settings, and keeps the others.
@@ -142,13 +171,20 @@ impl AdminService {
     pub(crate) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
         let (topic, all) = (topic(text)?, self.node().policies()?);
         self.check_topic(&topic, &all)?;
-        Ok(of_topic(
-            &all,
-            &topic,
-            self.store.segment_max_age_ms(),
-            &self.schedule(),
-            (self.store.policies().default_retention(), self.settings().as_ref()),
-        ))
+        Ok(self.policy_under(&all, &topic))
+    }
+
+    /// The effective policy that a topic has under these policies.
+    pub(super) fn policy_under(&self, all: &Policies, topic: &Topic) -> wire::TopicPolicy {
+        let settings = self.settings();
+        let defaults = (self.store.policies().default_retention(), settings.as_ref());
+        of_topic(all, topic, self.store.segment_max_age_ms(), &self.schedule(), defaults)
+    }
+
+    /// Like [`AdminService::policy_under`], as the passes see it.
+    pub(crate) fn effective(&self, all: &Policies, topic: &Topic) -> Effective {
+        let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
+        in_force(all, topic, defaults, self.schedule().retention.limits.backstop_max_age_ms)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Serves an editor of policies: it reads a policy with its version, previews new fields, and replaces that version.
 
 use super::AdminService;
-use super::policies::{of_topic, replaced_fields};
+use super::policies::replaced_fields;
 use crate::error::OpsError;
 use crate::topic_text::show;
 use crate::wire::{DefinitionPreview, Done, Field, StoredPolicy, TopicPreview};
@@ -11,18 +11,26 @@ use sha2::{Digest, Sha256};
 use strandline::{Changed, Fields, Policies, PolicyChange, PolicyError, PolicyName};
 use strandline_sweeper::node::{self, Consent, NodeError, Reason, is_marker};
 
+/// The version of a policy that is not defined.
+const NEW: &str = "new";
+
+pub(super) fn digest(content: &serde_json::Value) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(content.to_string().as_bytes()))
+}
+
 /// A digest of all that decides which records a new definition deletes, so that a confirmed preview still holds when the
 /// definition is saved. `None` if the policy is not defined.
 fn version_of(all: &Policies, name: &str) -> Option<String> {
     let (name, policy) = all.definitions.get_key_value(name)?;
     let topics = Vec::from_iter(all.bound_to(name).iter().map(show));
-    let content = serde_json::json!([Fields::from(policy), Fields::from(&all.global), topics]);
-    Some(BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(content.to_string().as_bytes())))
+    Some(digest(&serde_json::json!([Fields::from(policy), Fields::from(&all.global), topics])))
 }
 
-fn check_version(all: &Policies, name: &str, version: &str) -> Result<(), NodeError> {
+pub(super) fn check_version(all: &Policies, name: &str, version: &str) -> Result<(), NodeError> {
     let message = match version_of(all, name) {
         Some(stored) if stored == version => return Ok(()),
+        None if version == NEW => return Ok(()),
+        Some(_) if version == NEW => format!("policy {name:?} exists already: choose another name, or edit it"),
         Some(_) => {
             format!("policy {name:?}, its topics or the global values have changed since it was read: read it again")
         }
@@ -60,7 +68,8 @@ impl AdminService {
             check_version(all, name, version)
         })?;
         let changes = replaced_fields(before, fields_in(&self.node().stored_policies()));
-        Ok(super::done(format!("policy {name} is replaced: it applies from the next pass{changes}"), unaudited))
+        let outcome = if version == NEW { "defined" } else { "replaced" };
+        Ok(super::done(format!("policy {name} is {outcome}: it applies from the next pass{changes}"), unaudited))
     }
 
     pub(crate) fn preview_definition(
@@ -88,9 +97,7 @@ impl AdminService {
 
     fn topic_preview(&self, proposed: &Policies, preview: &node::TopicPreview) -> TopicPreview {
         let node::TopicPreview { topic, risks, records, deleted, .. } = preview;
-        let settings = self.settings();
-        let defaults = (self.store.policies().default_retention(), settings.as_ref());
-        let effective = of_topic(proposed, topic, self.store.segment_max_age_ms(), &self.schedule(), defaults).fields;
+        let effective = self.policy_under(proposed, topic).fields;
         // Some fields are listed only if something sets them.
         let value_of = |name: &&str| match effective.iter().find(|field| field.field == *name) {
             Some(field) => field.clone(),

@@ -129,6 +129,41 @@ impl Browser {
         }
     }
 
+    /// Waits until the element with this ID shows `text`.
+    pub(crate) fn wait_for_text(&mut self, id: &str, text: &str) {
+        let part = format!("document.getElementById('{id}')");
+        self.wait_for(&format!("{part}.checkVisibility() && {part}.innerText.includes({})", json!(text)));
+    }
+
+    /// Waits until the elements that the selector matches have exactly these texts.
+    pub(crate) fn wait_for_texts(&mut self, selector: &str, texts: &[&str]) {
+        let found = format!("[...document.querySelectorAll({})].map((part) => part.textContent)", json!(selector));
+        self.wait_for(&format!("JSON.stringify({found}) === JSON.stringify({})", json!(texts)));
+    }
+
+    /// Waits until the header has this class: `good`, `warning`, `bad` or `stale`.
+    pub(crate) fn wait_for_state(&mut self, state: &str) {
+        self.wait_for(&format!("document.getElementById('state').className === '{state}'"));
+    }
+
+    /// Waits until a script finds a visible element, and clicks it. Unlike the mouse, this cannot miss during a redraw.
+    pub(crate) fn activate(&mut self, element: &str) {
+        self.wait_for(&format!("((found) => found.checkVisibility() && !found.disabled && !found.click())({element})"));
+    }
+
+    /// Replaces the text of the input with this ID, as typing or pasting does.
+    pub(crate) fn type_into(&mut self, id: &str, text: &str) {
+        let input = format!("document.getElementById('{id}')");
+        self.wait_for(&format!("({input}.focus(), {input}.select(), document.activeElement === {input})"));
+        self.call("Input.insertText", json!({ "text": text }));
+    }
+
+    /// The browser logs each request that is refused or fails, which is no error of the page.
+    #[track_caller]
+    pub(crate) fn assert_no_errors(&self) {
+        assert!(self.errors.iter().all(|error| error.contains("Failed to load resource")), "{:?}", self.errors);
+    }
+
     /// Clicks the middle of an element with the mouse, which a disabled or covered element does not receive.
     pub(crate) fn click(&mut self, selector: &str) {
         let middle = self.evaluate(&format!(

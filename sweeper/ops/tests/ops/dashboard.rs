@@ -152,14 +152,14 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.wait_for("document.querySelector('#policies td')");
     browser.evaluate("location.hash = 'storage'");
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
-    let state = browser.evaluate("document.querySelector('#state').innerText");
     let warnings = browser.evaluate("document.querySelectorAll('#alerts li.warning').length");
-    assert!(state.as_str().is_some_and(|state| state.contains(&format!("{warnings} warnings at"))), "{state}");
+    browser.wait_for_text("state", &format!("{warnings} warning"));
     assert_eq!(
         browser.evaluate("document.querySelectorAll('#orphans button, #policies button').length"),
         0,
         "a reader changes nothing"
     );
+    browser.click("#sign-out");
     browser.evaluate(&enter(&server.administrator));
     browser.wait_for("document.querySelector('#orphans button')");
     browser.evaluate("document.querySelector('#orphans button').click()");
@@ -169,7 +169,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.evaluate("location.hash = 'policies'");
     browser.wait_for("document.querySelector('#policies button')");
     browser.evaluate(change);
-    browser.wait_for("document.querySelector('#editor').open");
+    browser.wait_for("draft.step === 'editing'");
     browser.screenshot("editor");
     let set = |field: &str, state: &str, value: &str| {
         format!(
@@ -179,7 +179,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     };
     browser.evaluate(&set("retention.segment_max_age_ms", "is", "5 s"));
     browser.evaluate("document.querySelector('#save').click()");
-    browser.wait_for("document.querySelector('#refusal').innerText.includes('60000')");
+    browser.wait_for_text("refusal", "Segment roll time: it must be at least 1m, or off.");
     browser.evaluate(&set("retention.segment_max_age_ms", "is", "2 Hours"));
     browser.evaluate(&set("retention.max_age_ms", "off", ""));
     browser.evaluate(&set("retention.max_bytes", "inherits", ""));
@@ -310,7 +310,7 @@ fn an_administrator_reads_records_by_offset_or_time_as_text() {
     assert_eq!(get(server.address, "/records?topic=..&partition=0", &server.reader).status, 403);
     browser.set_viewport(1_400, 900, "light");
     browser.navigate(&format!("http://{}/#token={}&topic=..", server.address, server.administrator));
-    browser.wait_for("document.querySelector('#settings').innerText.includes('retention.max_age_ms')");
+    browser.wait_for("document.querySelector('#settings').innerText.includes('Retention time')");
     let starts_at = |offset: u64| format!("document.querySelector('#records td').innerText === '{offset}'");
     for (from, first) in [("", 30), ("1970-01-11", 10), ("7", 7)] {
         browser.evaluate(&format!(
@@ -408,7 +408,7 @@ fn discard_is_a_note_that_leaves_the_header_green_and_nobarrier_is_a_warning() {
 
         let Some(mut browser) = Browser::start() else { continue };
         load(&mut browser, &server);
-        assert_eq!(browser.evaluate("document.querySelector('#state').className"), header, "{overview}");
+        browser.wait_for_state(header);
         let code = texts(&mut browser, &format!("#alerts li.{severity} code"));
         assert!(code.as_array().expect("a list").contains(&json!(option)), "{code}");
         assert_eq!(browser.evaluate("document.querySelector('#notes').open"), false);
@@ -437,7 +437,7 @@ fn a_full_queue_is_critical_and_comes_first_and_its_names_stay_text() {
     browser.navigate(&format!("http://{address}/#token={}", token.reveal()));
     browser.wait_for("document.querySelector('#warnings li.critical')");
     browser.screenshot("critical");
-    assert_eq!(browser.evaluate("document.querySelector('#state').className"), "bad");
+    browser.wait_for_state("bad");
     assert_eq!(texts(&mut browser, "#topics td:first-child"), json!(["jobs full: rejects appends", "larger"]));
     assert_eq!(texts(&mut browser, "#topics td:last-child")[0], "once consumed");
     let code = json!(["<img src=x onerror=alert(1)>", "strandline group delete GROUP --topic TOPIC"]);

@@ -5,6 +5,7 @@ mod browser;
 mod common;
 mod host;
 mod program;
+mod served;
 mod server;
 
 mod backup_routine;
@@ -15,6 +16,10 @@ mod cli_write;
 mod corruption;
 mod daily_tasks;
 mod dashboard;
+mod dashboard_changes;
+mod dashboard_facts;
+mod dashboard_faults;
+mod dashboard_outages;
 mod derived_roll;
 mod drive_backups;
 mod encryption;

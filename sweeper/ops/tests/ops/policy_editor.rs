@@ -3,166 +3,11 @@
 
 use crate::browser::Browser;
 use crate::common::until;
-use crate::server::http_request;
+use crate::served::{AGE, DAY_MS, MIB, SIZE, Served, deleted};
 use serde_json::{Value, json};
-use std::net::SocketAddr;
 use std::sync::Barrier;
 use std::time::Duration;
-use strandline_embed::{Log, Policy, Record, Strandline};
-use strandline_ops::http::{Access, Budget, Token};
-use strandline_ops::request::Role;
-use tempfile::TempDir;
-
-const AGE: &str = "retention.max_age_ms";
-const SIZE: &str = "retention.max_bytes";
-const DAY_MS: u64 = 86_400_000;
-const MIB: u64 = 1 << 20;
-
-/// A node that serves the dashboard. Its policy `logs` keeps 30 days or 100 MiB.
-struct Served {
-    node: Strandline,
-    address: SocketAddr,
-    administrator: Token,
-    reader: Token,
-    _directory: TempDir,
-}
-
-impl Served {
-    fn new(drives: usize) -> Served {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("an address");
-        let administrator = Token::random().expect("a token");
-        let reader = Token::random().expect("a token");
-        let lines = [administrator.line("bo", Role::Administrator), reader.line("ann", Role::Reader)].join("\n");
-        let access = Access::parse(&lines, Budget::default()).expect("access");
-        let mut builder = Strandline::builder(directory.path().join("0")).http(listener, access);
-        for drive in 1..drives {
-            builder = builder.drive(directory.path().join(drive.to_string()));
-        }
-        let node = builder.options(|options| options.journal_bytes(4 * MIB)).open().expect("opened");
-        let served = Served { node, address, administrator, reader, _directory: directory };
-        served.ok("PUT /policies/logs", json!({ "fields": { AGE: 30 * DAY_MS, SIZE: 100 * MIB } }));
-        served
-    }
-
-    fn send_as(&self, token: &Token, route: &str, body: Value) -> (u16, Value) {
-        let (method, path) = route.split_once(' ').expect("method and path");
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = http_request(self.address, method, path, token.reveal(), body.as_bytes());
-        (response.status, serde_json::from_str(&response.body).expect("JSON"))
-    }
-
-    #[track_caller]
-    fn ok(&self, route: &str, body: Value) -> Value {
-        let (status, response) = self.send_as(&self.administrator, route, body);
-        assert_eq!(status, 200, "{route}: {response}");
-        response
-    }
-
-    #[track_caller]
-    fn assert_refused(&self, route: &str, body: Value, status: u16, code: &str) {
-        let (got, response) = self.send_as(&self.administrator, route, body);
-        assert_eq!((got, response["error"].as_str()), (status, Some(code)), "{route}: {response}");
-    }
-
-    /// The stored fields of a policy, or null.
-    fn fields(&self, name: &str) -> Value {
-        self.ok("GET /policies", Value::Null)["policies"][name]["fields"].clone()
-    }
-
-    /// Creates a topic of the policy `logs`. Each partition gets `batches` batches of ten values of one key, of 4 KiB each.
-    fn topic(&self, name: &str, partitions: u32, batches: usize) -> Vec<Log> {
-        self.ok(&format!("PUT /topics/{name}?policy=logs&partitions={partitions}"), Value::Null);
-        let logs = Vec::from_iter((0..partitions).map(|number| self.node.existing_log(name, number).expect("a log")));
-        for log in &logs {
-            for _ in 0..batches {
-                let mut batch = log.batch();
-                for _ in 0..10 {
-                    let record = Record { key: Some(b"key"), value: Some(&[7; 4096]), ..Record::default() };
-                    batch.push(&record).expect("space");
-                }
-                log.append_batch(batch).expect("durable");
-            }
-        }
-        logs
-    }
-
-    /// Runs enough retention passes to seal, expire and shorten all that is due.
-    fn sweep(&self) {
-        for _ in 0..4 {
-            self.ok("POST /sweep", Value::Null);
-        }
-    }
-
-    /// A browser in which the editor of this policy is open.
-    fn editor(&self, policy: &str) -> Option<Editor> {
-        let mut browser = Browser::start()?;
-        browser.set_viewport(1_000, 800, "dark");
-        browser.navigate(&format!("http://{}/#token={}&policies", self.address, self.administrator.reveal()));
-        let mut editor = Editor(browser);
-        editor.open(policy);
-        Some(editor)
-    }
-}
-
-struct Editor(Browser);
-
-impl Editor {
-    fn open(&mut self, policy: &str) {
-        let row = format!(
-            "[...document.querySelectorAll('#policies tr')].find((row) => row.cells[0].innerText === '{policy}')"
-        );
-        self.0.wait_for(&row);
-        self.0.evaluate(&format!("{row}.querySelector('button').click()"));
-        self.0.wait_for("$('editor').open");
-    }
-
-    fn input(field: &str) -> String {
-        format!("$('field-{field}').nextElementSibling.firstChild")
-    }
-
-    fn choose(&mut self, field: &str, state: &str) {
-        self.0.evaluate(&format!("$('field-{field}').value = '{state}'; $('field-{field}').onchange()"));
-    }
-
-    /// Types a value, and leaves the focus in its input.
-    fn set(&mut self, field: &str, value: &str) {
-        self.choose(field, "is");
-        self.0.evaluate(&format!("{0}.focus(); {0}.select()", Editor::input(field)));
-        self.0.call("Input.insertText", json!({ "text": value }));
-    }
-
-    fn value(&mut self, field: &str) -> Value {
-        self.0.evaluate(&format!("{}.value", Editor::input(field)))
-    }
-
-    fn wait_for_text(&mut self, text: &str) {
-        self.0.wait_for(&format!("$('editor').open && $('editor').innerText.includes({})", json!(text)));
-    }
-
-    fn wait_until_closed(&mut self) {
-        self.0.wait_for("!$('editor').open");
-    }
-
-    /// Makes requests with this method wait in the page until it calls `release()`, as a slow network would.
-    fn delay(&mut self, method: &str) {
-        self.0.evaluate(&format!(
-            "{{ const real = fetch; window.release = null; window.fetch = (url, options) => options.method !== '{method}' \
-             ? real(url, options) : new Promise((go) => {{ release = () => {{ fetch = real; const sent = real(url, options); \
-             go(sent); return sent.then(() => null, () => null) }} }}) }}"
-        ));
-    }
-
-    /// The browser logs each refused request, which is no error of the page.
-    fn assert_no_errors(&self) {
-        assert!(self.0.errors.iter().all(|error| error.contains("Failed to load resource")), "{:?}", self.0.errors);
-    }
-}
-
-fn deleted(logs: &[Log]) -> u64 {
-    logs.iter().map(|log| log.offsets().start).sum()
-}
+use strandline_embed::Policy;
 
 #[test]
 fn a_preview_of_unsaved_fields_counts_what_saving_them_deletes() {
@@ -306,7 +151,7 @@ fn a_lower_limit_shows_what_it_deletes_and_is_saved_only_once_confirmed() {
     let shown = editor.0.evaluate(&format!("({}).toLocaleString()", deleted(&clicks)));
     let (shown, deleted_now) = (shown.as_str().expect("text"), row[2].as_str().expect("text"));
     assert!(row[0] == "clicks" && deleted_now.starts_with(shown) && deleted_now.ends_with("MiB)"), "{shown}: {row}");
-    editor.assert_no_errors();
+    editor.0.assert_no_errors();
 }
 
 #[test]
@@ -332,7 +177,7 @@ fn letting_a_table_inherit_its_cleanup_shows_that_its_keys_expire() {
     editor.0.click("#cancel");
     editor.wait_until_closed();
     assert_eq!(served.fields("topic:<img src=x>"), before);
-    editor.assert_no_errors();
+    editor.0.assert_no_errors();
 }
 
 #[test]
@@ -343,12 +188,12 @@ fn a_refusal_that_a_confirmation_overrides_is_shown_and_only_then_forced() {
     let Some(mut editor) = served.editor("topic:rows") else { return };
     editor.choose("cleanup", "inherits");
     editor.0.click("#save");
-    editor.wait_for_text("cleanup of rows");
+    editor.wait_for_text("Cleanup policy of rows. Set that field explicitly, or confirm.");
     assert_eq!(served.fields("topic:rows")["cleanup"], "compact");
     editor.0.click("#confirm");
     editor.wait_until_closed();
     assert!(served.fields("topic:rows")["cleanup"].is_null());
-    editor.assert_no_errors();
+    editor.0.assert_no_errors();
 }
 
 #[test]
@@ -378,8 +223,8 @@ fn a_second_editor_neither_undoes_the_first_nor_recreates_a_deleted_policy() {
     first.wait_for_text("Not saved. This policy was deleted meanwhile.");
     assert_eq!(first.0.evaluate("$('save').disabled"), true);
     assert!(served.fields("logs").is_null());
-    first.assert_no_errors();
-    second.assert_no_errors();
+    first.0.assert_no_errors();
+    second.0.assert_no_errors();
 }
 
 #[test]
@@ -389,7 +234,7 @@ fn enter_saves_and_a_cancelled_editor_never_does() {
     let Some(mut editor) = served.editor("logs") else { return };
     editor.set(AGE, "soon");
     editor.0.press_enter();
-    editor.wait_for_text("soon is not a valid duration");
+    editor.wait_for_text("Retention time: cannot parse \"soon\"");
     editor.set(AGE, "60 d");
     editor.0.press_enter();
     editor.wait_until_closed();
@@ -423,5 +268,5 @@ fn enter_saves_and_a_cancelled_editor_never_does() {
     editor.0.evaluate("release()");
     editor.wait_until_closed();
     assert_eq!(served.fields("logs"), json!({ AGE: 60 * DAY_MS, SIZE: 1_024 * MIB }));
-    editor.assert_no_errors();
+    editor.0.assert_no_errors();
 }

@@ -144,6 +144,14 @@ impl Drop for TestServer {
     }
 }
 
+/// A loopback address that no other test gets while the socket exists. A server can still listen on it.
+pub(crate) fn reserve_port() -> (tokio::net::TcpSocket, SocketAddr) {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("bound");
+    let address = socket.local_addr().expect("an address");
+    (socket, address)
+}
+
 pub(crate) fn topic(name: &str) -> Topic {
     Topic::new(name).expect("short")
 }
