@@ -6,7 +6,7 @@
 mod node;
 mod world;
 
-use crate::metadata::Command;
+use crate::metadata::{Command, NO_LEADER};
 use crate::rules::recovery;
 use std::collections::BTreeMap;
 use strandline_testkit::{Random, seeds};
@@ -96,6 +96,9 @@ async fn lose_all_in_sync(world: &mut World, group: &str, behind: &str) {
         let heir = recovery::heir(own, &inventories);
         assert!(world.commit(Command::AcceptLoss { placement: placement.clone(), version, heir }));
     }
+    // `accept-loss` waits for this too. An heir that restarts before its claim leaves the group without a leader.
+    let is_claimed = |world: &World| world.metadata().placements.values().all(|own| own.leader != NO_LEADER);
+    assert!(world.run_until(is_claimed).await, "an heir does not claim its group");
 }
 
 #[tokio::test]
