@@ -20,7 +20,7 @@ pub(crate) struct Lane {
     /// The rate that it gets even if that delays appends; `None` if it is not paced.
     pub rate_min: Option<u64>,
     rate_max: Option<u64>,
-    /// Whether `rate_max` applies only without a deficit.
+    /// Whether `rate_max` applies only beside appends, and without a deficit.
     has_soft_cap: bool,
     /// See [`Backlog::deficit`](super::backlog::Backlog::deficit).
     deficit: u64,
@@ -115,6 +115,11 @@ impl Lane {
     /// Whether it is near enough to its cap to make up for a further wait.
     pub(super) fn is_near_cap(&self, now_ns: u64) -> bool {
         self.cap().is_some() && now_ns < self.capped_until_ns + self.arrears_ns_max() / 2
+    }
+
+    /// Whether a drive without appends leaves it uncapped.
+    pub(super) fn has_soft_cap(&self) -> bool {
+        self.has_soft_cap
     }
 
     /// Returns when the cap lets this piece start, which may be in the past.

@@ -398,7 +398,10 @@ impl Scheduler {
         is_urgent: impl Fn() -> bool,
     ) -> Permit<D> {
         let now_ns = disk.now().boot_ns;
-        let capped_ns = self.state().lane(class, now_ns).charge_cap(bytes, now_ns);
+        let capped_ns = match self.state().lane(class, now_ns) {
+            lane if lane.has_soft_cap() && !self.is_busy(now_ns) => now_ns,
+            lane => lane.charge_cap(bytes, now_ns),
+        };
         // The rest of the wait for the cap is part of the wait for a gap, which saves a wakeup.
         let near_ns = capped_ns.saturating_sub(gap::WAIT_NS_MAX);
         let mut now_ns = sleep_until(disk, now_ns, near_ns, |_| is_urgent()).await;

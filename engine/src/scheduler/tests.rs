@@ -52,6 +52,19 @@ fn pieces_start_in_gaps_and_reach_their_cap_with_or_without_them() {
 }
 
 #[test]
+fn without_appends_only_a_chosen_cap_slows_compaction() {
+    for (cap, is_capped) in [(COMPACTION_RATE_DEFAULT, false), (COMPACTION_RATE_DEFAULT + MIB, true)] {
+        let (scheduler, disk) = busy(&Config { compaction_bytes_per_second: Some(cap), ..Config::new("store") });
+        scheduler.busy_until_ns.store(0, Relaxed);
+        let started_ns = disk.now().boot_ns;
+        for _ in 0..3 {
+            drop(drive(&disk, scheduler.admit(&disk, Class::Compaction, cap, || false)));
+        }
+        assert_eq!(disk.now().boot_ns - started_ns >= 2_000 * MS, is_capped, "at {cap} bytes a second");
+    }
+}
+
+#[test]
 fn a_piece_waits_out_congestion_but_not_a_lull_or_a_lasting_load() {
     for (commits_for_us, expected_ms) in [(0, 1), (1_500, 3), (99_000, 4)] {
         let (scheduler, disk) = busy(&Config::new("store"));
