@@ -7,6 +7,7 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
+use crate::page_cache::PageCache;
 use crate::placement::{Extents, SyncGap};
 use crate::position::Position;
 use crate::slot::InFlight;
@@ -391,6 +392,19 @@ pub trait Disk: Clone + 'static {
     fn unshare(&self, _file: &File) -> Result<(), DiskError> {
         Ok(())
     }
+
+    /// Whether [`Disk::page_cache`] is available.
+    fn has_page_cache(&self) -> bool {
+        false
+    }
+
+    /// Lets other threads read the cached pages of a [buffered](Access::Buffered) file, until that is closed.
+    fn page_cache(&self, _file: &File) -> Option<PageCache> {
+        None
+    }
+
+    /// Drops a file's cached pages, which direct writes would otherwise have to wait for. Blocks briefly.
+    fn forget_pages(&self, _file: &File) {}
 
     /// The root directory.
     fn root(&self) -> Directory;

@@ -3,7 +3,8 @@
 //! In-flight operations hold a clone, so a descriptor is never closed before its last completion is reaped.
 
 use crate::placement::Placement;
-use std::cell::{Cell, RefCell};
+use std::any::Any;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,12 +59,14 @@ struct OpenHandle {
     path: Arc<str>,
     handles: Handles,
     placement: Placement,
+    attachment: OnceCell<Rc<dyn Any>>,
 }
 
 impl OpenHandle {
     fn new(number: u32, path: Arc<str>, handles: &Handles) -> Rc<OpenHandle> {
         handles.0.open.set(handles.0.open.get() + 1);
-        Rc::new(OpenHandle { number, path, handles: handles.clone(), placement: Placement::default() })
+        let handles = handles.clone();
+        Rc::new(OpenHandle { number, path, handles, placement: Placement::default(), attachment: OnceCell::new() })
     }
 }
 
@@ -159,6 +162,16 @@ impl File {
     #[must_use]
     pub fn is_covered_by_barriers(&self) -> bool {
         self.uses_barriers() && self.placement().is_durable()
+    }
+
+    /// The caller's own state, which all clones share and which is dropped with the last of them.
+    ///
+    /// # Panics
+    /// If the file has an attachment of another type.
+    #[must_use]
+    pub fn attachment<T: Default + 'static>(&self) -> Rc<T> {
+        let attachment = self.inner.attachment.get_or_init(|| Rc::new(T::default()));
+        attachment.clone().downcast().expect("a file has one type of attachment")
     }
 
     pub(crate) fn placement(&self) -> &Placement {

@@ -8,8 +8,7 @@ use crate::host::{
 };
 use crate::posix::PosixDisk;
 use crate::uring::UringDisk;
-use rustix::fd::BorrowedFd;
-use rustix::io::Errno;
+use rustix::fd::OwnedFd;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -126,14 +125,10 @@ impl OnHost for RealDisk {
         }
     }
 
-    fn with_descriptor<R>(
-        &self,
-        number: u32,
-        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
-    ) -> Result<R, Errno> {
+    fn descriptor(&self, number: u32) -> Option<Arc<OwnedFd>> {
         match &self.0 {
-            AnyDisk::Uring(disk) => disk.with_descriptor(number, action),
-            AnyDisk::Posix(disk) => disk.with_descriptor(number, action),
+            AnyDisk::Uring(disk) => disk.descriptor(number),
+            AnyDisk::Posix(disk) => disk.descriptor(number),
         }
     }
 }

@@ -29,6 +29,7 @@ mod state;
 mod successor;
 pub(crate) mod tail_cache;
 pub(crate) mod unstamped;
+mod views;
 pub(crate) mod waiters;
 
 pub use flight::{AppendPosition, Level, Receipt};

@@ -2,9 +2,12 @@
 
 use super::pins::Pins;
 use super::tail_cache::TailCache;
+use super::views::Views;
 use super::waiters::{Waiters, WakeList};
 use crate::batch::StoredBatch;
 use crate::id::{LogId, Offset};
+use crate::segment::lookup::{LOOKUP_BYTES_MAX, SegmentView};
+use crate::segment::time::Time;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use strandline_disk::prefetch::prefetch_for_write;
 
@@ -44,6 +47,7 @@ pub struct SharedLog {
     pub access: super::access::Access,
     pub pins: Pins,
     pub eviction: super::eviction::Eviction,
+    pub(crate) views: Views,
     pub(crate) lineage: super::lineage::Lineage,
     pub(crate) unstamped: super::unstamped::Searches,
     /// The topic's key for appends, which outlives the log.
@@ -70,6 +74,7 @@ impl SharedLog {
             pins: Pins::default(),
             eviction: Default::default(),
             replica: Default::default(),
+            views: Views::default(),
             lineage: Default::default(),
             unstamped: Default::default(),
             key: Default::default(),
@@ -159,7 +164,14 @@ impl SharedLog {
     /// Drops the pages of a shard that has stopped.
     pub fn forget_cache(&self) {
         self.was_read.store(false, Ordering::Relaxed);
-        self.tail.invalidate(None);
+        self.invalidate(None);
+    }
+
+    /// Stops serving the batches below `end`, or all, without the shard. Every change to stored records other than an
+    /// append must call this before it is acknowledged.
+    pub fn invalidate(&self, end: Option<Offset>) {
+        self.tail.invalidate(end);
+        self.views.invalidate(end);
     }
 
     /// Whether a recovered log of this name is the same log.
@@ -196,5 +208,25 @@ impl SharedLog {
         }
         let read = self.tail.read(offset..end, bytes);
         read.filter(|_| self.cuts.load(Ordering::Acquire) == cuts)
+    }
+
+    /// Reads about `bytes` from the page cache, if that is a small read. `None` on a miss.
+    pub(crate) fn look_up(&self, offset: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {
+        if bytes > LOOKUP_BYTES_MAX {
+            return None;
+        }
+        let view = self.views.at(offset)?;
+        view.read(offset, bytes).filter(|_| self.still_has(&view, offset))
+    }
+
+    /// The log's first batch at or after `time`, from the page cache. `None` on a miss.
+    pub(crate) fn look_up_time(&self, time: Time) -> Option<StoredBatch> {
+        let view = self.views.at_time(time)?;
+        view.find(time).filter(|batch| self.still_has(&view, batch.first()))
+    }
+
+    /// Call it after reading `offset` through the view, so that it sees a truncation during the read.
+    fn still_has(&self, view: &SegmentView, offset: Offset) -> bool {
+        self.is_open() && view.cuts == self.cuts() && self.bounds().start <= offset
     }
 }

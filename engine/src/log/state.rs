@@ -292,7 +292,7 @@ impl<A> Log<A> {
 
     /// Moves the end to `end`. Later offsets will be assigned again, so their receipts are void.
     fn rewind(&mut self, end: Offset) {
-        self.shared.tail.invalidate(None);
+        self.shared.invalidate(None);
         self.appends.void_receipts(end);
         self.appends.reset_to(end);
         // A dropped timestamp far ahead of the clock must not let the next one fall below those that remain.

@@ -69,9 +69,8 @@ impl TailCache {
         (0..index.map_or(0, |index| index + 1)).filter_map(|_| pages.pop()).for_each(free);
     }
 
-    /// Stops serving batches with an offset below `end`, or all that it has. Every change to stored records other than
-    /// an append must call this before it is acknowledged.
-    pub fn invalidate(&self, end: Option<Offset>) {
+    /// Stops serving batches with an offset below `end`, or all that it has.
+    pub(super) fn invalidate(&self, end: Option<Offset>) {
         let mut pages = self.lock();
         match end {
             Some(end) => pages.valid_from = pages.valid_from.max(end),

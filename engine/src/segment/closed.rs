@@ -16,6 +16,7 @@ use crate::format::segment::SegmentFooter;
 use crate::id::{Generation, Offset, SegmentId, Uid};
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use strandline_disk::{BLOCK, Disk, DiskError, Errno, OpenFile, Position};
 
 #[derive(Clone, Debug)]
@@ -52,7 +53,7 @@ pub struct Closed {
 /// The index of an unsealed segment, kept when its file was closed or loaded from a checkpoint.
 #[derive(Clone, Debug)]
 pub struct Known {
-    pub index: Rc<SegmentIndex>,
+    pub index: Arc<SegmentIndex>,
     /// The end of the data, if the index covers all of it.
     pub end: Option<Position>,
     /// The checksum of the last block up to that end, if this process wrote it.
@@ -63,7 +64,7 @@ pub struct Known {
 #[derive(Debug)]
 pub struct Loaded {
     pub file: Backing,
-    pub index: Rc<SegmentIndex>,
+    pub index: Arc<SegmentIndex>,
     pub data_end: Position,
     /// Whether the index and the damage come from a scan of all the data.
     pub is_scanned: bool,
@@ -74,13 +75,13 @@ pub struct Loaded {
 
 impl Loaded {
     #[must_use]
-    pub fn new(file: impl Into<Backing>, index: Rc<SegmentIndex>, data_end: Position) -> Loaded {
+    pub fn new(file: impl Into<Backing>, index: Arc<SegmentIndex>, data_end: Position) -> Loaded {
         Loaded { file: file.into(), index, data_end, is_scanned: false, damage: Vec::new(), used_ns: Cell::new(0) }
     }
 
     #[must_use]
     pub fn scanned(file: impl Into<Backing>, Scanned { index, start, end, damage, .. }: Scanned) -> Loaded {
-        Loaded { is_scanned: start.0 == BLOCK as u64, damage, ..Loaded::new(file, Rc::new(index), end) }
+        Loaded { is_scanned: start.0 == BLOCK as u64, damage, ..Loaded::new(file, Arc::new(index), end) }
     }
 
     #[must_use]
@@ -125,7 +126,7 @@ impl Closed {
             (active.logical_bytes(), active.allocated(), Latest::of_index(&active.index));
         let (data_end, tail_checksum, mut index) = (active.staged_end(), active.tail_checksum(), active.index);
         index.set_entries_max(index.entries_max());
-        let known = Known { index: Rc::new(index), end: Some(data_end), tail_checksum };
+        let known = Known { index: Arc::new(index), end: Some(data_end), tail_checksum };
         Closed { end, logical_bytes, allocated, latest, known: Some(Rc::new(known)), ..empty }
     }
 
@@ -185,7 +186,7 @@ impl Closed {
         if self.sealed {
             match self.read_index(&source).await? {
                 Ok((index, footer)) => {
-                    let index = Rc::new(SegmentIndex::sealed(index, &footer, entries_max));
+                    let index = Arc::new(SegmentIndex::sealed(index, &footer, entries_max));
                     return Ok(Loaded::new(source.file, index, footer.data_end));
                 }
                 Err(reason) => tracing::warn!(segment = %self.id, reason, "rebuilding the index from segment data"),

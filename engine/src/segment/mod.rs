@@ -14,6 +14,7 @@ pub(crate) mod export;
 pub(crate) mod filter;
 pub(crate) mod group;
 pub(crate) mod index;
+pub(crate) mod lookup;
 pub(crate) mod pacer;
 pub(crate) mod reader;
 pub(crate) mod remote;

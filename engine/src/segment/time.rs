@@ -59,6 +59,18 @@ impl Latest {
         Latest { store_ms: Some(index.store_times_ms().1), client_ms: Some(index.client_time_max_ms()) }
     }
 
+    /// That of segments without records.
+    pub const NONE: Latest = Latest { store_ms: Some(0), client_ms: Some(None) };
+
+    /// The latest timestamps of both together.
+    #[must_use]
+    pub fn with(self, other: Latest) -> Latest {
+        Latest {
+            store_ms: self.store_ms.zip(other.store_ms).map(|(own, other)| own.max(other)),
+            client_ms: self.client_ms.zip(other.client_ms).map(|(own, other)| own.max(other)),
+        }
+    }
+
     /// Whether the segment has anything at or after `time`, if that is known.
     #[must_use]
     pub fn reaches(&self, time: Time) -> Option<bool> {

@@ -14,7 +14,7 @@ use crate::log::{AppendPosition, Level, Receipt, SharedLog};
 use crate::pending::{Answer, Observer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
-    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawResponse, ReadBatches, ReadResponse, Refused,
+    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawResponse, ReadBatches, ReadResponse, Refused, SeekMatch,
     SeekResponse, Unverified, decrypted, failed_append, offset_of, verified,
 };
 use std::sync::Arc;
@@ -379,8 +379,12 @@ impl Log {
         self.read_with(offset, ReadOptions { bytes, past_durable: false })
     }
 
-    /// Like [`Log::read`], with options. Tail cache hits complete immediately on the calling thread.
+    /// Like [`Log::read`], with options. Hits in the tail cache or the page cache complete immediately on the calling
+    /// thread.
     pub fn read_with(&self, offset: Offset, options: ReadOptions) -> Reading {
+        if let Some(read @ Ok(_)) = self.read_cached(offset, options) {
+            return Unfinished::ready(read.map(Unverified::from), verified);
+        }
         self.start_read(offset, options, None, decrypted)
     }
 
@@ -417,12 +421,14 @@ impl Log {
         }
     }
 
-    /// A read that needs neither the shard nor a channel, if the tail cache has it.
+    /// A read that needs neither the shard nor a channel, if the tail cache or the page cache has it.
     #[inline]
     #[must_use]
     pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadResponse> {
         let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
-        let batches = self.shared.read(offset, options.bytes.clamp(1, self.read_bytes_max), options.past_durable)?;
+        let bytes = options.bytes.clamp(1, self.read_bytes_max);
+        let batches =
+            self.shared.read(offset, bytes, options.past_durable).or_else(|| self.shared.look_up(offset, bytes))?;
         let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
         limit.inspect(|limit| read.cut(offset, *limit));
         if !read.batches.iter().any(|batch| batch.header().is_encrypted()) {
@@ -491,6 +497,10 @@ impl Log {
 
     /// Like [`Log::offset_at`], ignoring the records before `from`.
     pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
+        let cached = self.shared.look_up_time(time);
+        if let Some(batch) = cached.filter(|batch| batch.first() >= from && !batch.header().is_encrypted()) {
+            return Unfinished::ready(Ok(SeekMatch::in_batch(batch, time)), offset_of);
+        }
         let (reply, pending) = pair();
         let log = self.number;
         self.submit_read(reply, None, |reply, admitted| Command::Seek { log, time, from, reply, admitted });

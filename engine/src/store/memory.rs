@@ -48,7 +48,8 @@ impl MemoryBounds {
                     + payloads)
                 + blocks
                 + transfers,
-            logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 3 * INDEX_BUDGET_BYTES as u64,
+            // Lookups copy the indexes of active segments.
+            logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 4 * INDEX_BUDGET_BYTES as u64,
             manifest: 2 * config.manifest_bytes,
         }
     }

@@ -24,6 +24,7 @@ mod key_limits;
 mod kill9;
 mod lifecycle;
 mod limits;
+mod lookups;
 mod lowered;
 mod multi;
 mod open;

@@ -12,10 +12,11 @@ use crate::doorbell::Doorbell;
 use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
+use crate::page_cache::PageCache;
 use crate::placement::{Extents, SyncGap};
 use crate::slot::InFlight;
-use rustix::fd::BorrowedFd;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::Range;
@@ -38,6 +39,9 @@ pub trait OnHost: Clone + 'static {
     /// The backend failed.
     fn cycle(&self, wait: Wait) -> Result<(), DiskError>;
 
+    /// A handle's descriptor, or `None` for a handle of another disk.
+    fn descriptor(&self, number: u32) -> Option<Arc<OwnedFd>>;
+
     /// Makes a blocking call on a handle's descriptor.
     ///
     /// # Errors
@@ -46,7 +50,9 @@ pub trait OnHost: Clone + 'static {
         &self,
         number: u32,
         action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
-    ) -> Result<R, Errno>;
+    ) -> Result<R, Errno> {
+        action(self.descriptor(number).ok_or(Errno::BADF)?.as_fd())
+    }
 }
 
 /// Applies a workaround for ext4 without a journal. Does nothing elsewhere.
@@ -122,6 +128,19 @@ impl<T: OnHost> Disk for T {
             Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
             Err(errno) => Err(DiskError::new(OperationKind::Allocate, file.path().clone(), errno)),
         }
+    }
+
+    fn has_page_cache(&self) -> bool {
+        self.base().diverter.is_none()
+    }
+
+    fn page_cache(&self, file: &File) -> Option<PageCache> {
+        PageCache::of(&self.descriptor(file.number())?)
+    }
+
+    fn forget_pages(&self, file: &File) {
+        // It is only advice, and the kernel keeps the pages coherent without it.
+        _ = self.with_descriptor(file.number(), |descriptor| fadvise(descriptor, 0, None, Advice::DontNeed));
     }
 
     fn root(&self) -> Directory {

@@ -16,7 +16,7 @@ use crate::host::numbers::HandleTable;
 use crate::host::{Base, DiskCounters, DiskOptions, Opened, RootLock};
 use crate::host_clock::boot_ns;
 use crate::slot::Token;
-use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
+use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -61,14 +61,6 @@ impl PosixState {
             calls: RefCell::default(),
             base,
         })
-    }
-
-    pub(super) fn with_descriptor<R>(
-        &self,
-        number: u32,
-        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
-    ) -> Result<R, Errno> {
-        self.descriptors.borrow().get(number).ok_or(Errno::BADF).and_then(|descriptor| action(descriptor.as_fd()))
     }
 
     /// Dispatches, waits and completes. See [`crate::Disk::turn`].

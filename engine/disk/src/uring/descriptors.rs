@@ -6,6 +6,7 @@
 use super::ring::Ring;
 use crate::host::numbers::HandleTable;
 use rustix::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 
 /// How a submission entry refers to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,8 +20,8 @@ pub(super) enum Target {
 /// The open descriptors of one disk.
 #[derive(Debug)]
 pub(super) struct Descriptors {
-    slots: HandleTable<OwnedFd>,
-    plain: HandleTable<OwnedFd>,
+    slots: HandleTable<Arc<OwnedFd>>,
+    plain: HandleTable<Arc<OwnedFd>>,
 }
 
 impl Descriptors {
@@ -35,13 +36,13 @@ impl Descriptors {
         if ring.update_file(number, Some(descriptor.as_fd())).is_err() {
             return self.insert_plain(descriptor);
         }
-        self.slots.put(number, descriptor);
+        self.slots.put(number, Arc::new(descriptor));
         number
     }
 
     /// Adds a descriptor without registering it. Returns its handle number.
     pub(super) fn insert_plain(&mut self, descriptor: OwnedFd) -> u32 {
-        self.plain.insert(descriptor)
+        self.plain.insert(Arc::new(descriptor))
     }
 
     /// The slot or descriptor of `number`, for operations that accept registered files.
@@ -54,7 +55,12 @@ impl Descriptors {
 
     /// The descriptor of `number`, for calls that do not accept registered files.
     pub(super) fn descriptor(&self, number: u32) -> Option<BorrowedFd<'_>> {
-        self.slots.get(number).or_else(|| self.plain.get(number)).map(AsFd::as_fd)
+        self.shared(number).map(AsFd::as_fd)
+    }
+
+    /// The same descriptor, for other threads.
+    pub(super) fn shared(&self, number: u32) -> Option<&Arc<OwnedFd>> {
+        self.slots.get(number).or_else(|| self.plain.get(number))
     }
 
     /// Closes `number`. Its last handle is gone, so no operation in flight uses it: each would hold a handle.

@@ -18,7 +18,7 @@ use crate::host::{Base, Opened, RootLock, note_thread_shortage};
 use crate::host_clock::{HostClock, boot_ns};
 use crate::slot::Token;
 use io_uring::{opcode, types};
-use rustix::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::fs::Mode;
 use rustix::io::Errno;
 use std::cell::{Cell, RefCell};
@@ -82,15 +82,6 @@ impl UringState {
             is_draining: false,
             base,
         })
-    }
-
-    pub(super) fn with_descriptor<R>(
-        &self,
-        number: u32,
-        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
-    ) -> Result<R, Errno> {
-        let descriptors = self.descriptors.borrow();
-        descriptors.descriptor(number).ok_or(Errno::BADF).and_then(action)
     }
 
     /// Submits, waits and completes. See [`crate::Disk::turn`].

@@ -8,7 +8,7 @@ use crate::disk::Wait;
 use crate::error::DiskError;
 use crate::host::lane::Workers;
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
-use rustix::fd::BorrowedFd;
+use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,12 +57,8 @@ impl OnHost for UringDisk {
         self.0.turn(wait)
     }
 
-    fn with_descriptor<R>(
-        &self,
-        number: u32,
-        action: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
-    ) -> Result<R, Errno> {
-        self.0.with_descriptor(number, action)
+    fn descriptor(&self, number: u32) -> Option<Arc<OwnedFd>> {
+        self.0.descriptors.borrow().shared(number).cloned()
     }
 }
 

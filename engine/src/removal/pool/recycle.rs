@@ -59,6 +59,7 @@ pub(crate) async fn mark_spare<D: Disk>(
     file: &File,
     Blocks { size, written_to }: Blocks,
 ) -> Result<Spare, DiskError> {
+    disk.forget_pages(file);
     if written_to < size {
         // A `spare` header implies that all blocks are written and synced.
         files::write_zeros(disk, file, Position(written_to), &[], Position(size)).await?;

@@ -77,7 +77,7 @@ impl<'a, D: Disk> Runner<'a, D> {
     }
 
     pub(crate) fn invalidate_caches(&mut self, end: Option<Offset>) {
-        self.log().shared.tail.invalidate(end);
+        self.log().shared.invalidate(end);
     }
 
     pub(crate) fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {

@@ -6,6 +6,7 @@ use crate::error::ReadError;
 use crate::id::{Offset, SegmentId, Seq};
 use crate::log::SharedLog;
 use crate::segment::cache::Extent;
+use crate::segment::time::Time;
 use std::sync::Arc;
 use strandline_disk::cooperate::{yield_if_due, yielding};
 
@@ -129,6 +130,12 @@ impl Unverified {
     }
 }
 
+impl From<ReadBatches> for Unverified {
+    fn from(read: ReadBatches) -> Unverified {
+        Unverified { read, ..Unverified::good(Vec::new(), Offset(0)) }
+    }
+}
+
 /// Verifies payloads and returns the batches before the first corrupt one.
 ///
 /// # Errors
@@ -216,6 +223,19 @@ pub enum SeekMatch {
         time_ms: i64,
         from: Offset,
     },
+}
+
+impl SeekMatch {
+    /// The match in a verified, unencrypted batch that reaches `time`.
+    pub(crate) fn in_batch(batch: StoredBatch, time: Time) -> SeekMatch {
+        let from = batch.first();
+        match time {
+            Time::Client(time_ms) if !batch.is_foreign() => {
+                SeekMatch::Within { read: Unverified::good(vec![batch], from), time_ms, from }
+            }
+            Time::Client(_) | Time::Store(_) => SeekMatch::At(from),
+        }
+    }
 }
 
 pub(crate) type SeekResponse = Result<SeekMatch, ReadError>;

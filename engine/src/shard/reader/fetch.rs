@@ -1,4 +1,4 @@
-//! Reads whole batches from an offset: from the tail cache, the backlog, the block cache or disk.
+//! Reads whole batches from an offset: from the tail cache, the backlog, the page cache, the block cache or disk.
 
 use super::ahead::limits;
 use super::spilled::SpilledRead;
@@ -90,18 +90,18 @@ impl SegmentVersion {
 }
 
 pub(crate) struct ReadDone {
-    number: LogNumber,
-    range: ReadRange,
-    caller: Caller,
+    pub(super) number: LogNumber,
+    pub(super) range: ReadRange,
+    pub(super) caller: Caller,
     /// The file that was read.
-    file: Option<FileKey>,
+    pub(super) file: Option<FileKey>,
     /// The log's epoch when the read started.
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     /// Where the log's backlog began when the read started.
-    backlog: Option<(Position, Offset)>,
+    pub(super) backlog: Option<(Position, Offset)>,
     /// The closed segment that was read, and its file if this read opened it.
-    segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
-    result: RawResponse,
+    pub(super) segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
+    pub(super) result: RawResponse,
 }
 
 impl ShardReader {
@@ -119,7 +119,15 @@ impl ShardReader {
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
             return admitted.respond(reply, Ok(Unverified::good(batches, offset)));
         }
-        self.fetch(core, number, ReadRange { offset, bytes, past_durable }, (reply, admitted));
+        let range = ReadRange { offset, bytes, past_durable };
+        let location = locate(log, offset, past_durable).ok().filter(|_| !log.meta.is_deleted());
+        match location.and_then(|location| self.plan_lookup(core, number, &location, range)) {
+            Some(lookup) => {
+                core.cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
+                self.look_up(core, number, lookup, range, (reply, admitted));
+            }
+            None => self.fetch(core, number, range, (reply, admitted)),
+        }
     }
 
     pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
@@ -233,6 +241,9 @@ impl ShardReader {
                 let (offsets, limits) =
                     ((range.offset..next, range.offset == log.meta.start()), limits(core, number, next));
                 let bytes = self.history.note(number, offsets, (file, span), limits);
+                if bytes > 0 {
+                    log.shared.views.note_sequential(next);
+                }
                 let need = self.need(core, number, next);
                 self.read_ahead(core, number, next, bytes, need);
             }

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod fetch;
+mod lookup;
 mod remote;
 mod seek;
 mod spilled;
@@ -21,6 +22,8 @@ use strandline_disk::Disk;
 
 pub(crate) enum ReaderCompletion {
     Read(Box<ReadDone>),
+    /// A lookup has failed, so an ordinary read follows.
+    NotFound(Box<(LogNumber, ReadRange, Caller)>),
     Seek(Box<SeekDone>),
     Opened(Box<Opened>),
     Prefetched(LogNumber),
@@ -61,6 +64,11 @@ impl ShardReader {
     pub(crate) fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: ReaderCompletion) {
         match completion {
             ReaderCompletion::Read(done) => self.complete_read(core, *done),
+            ReaderCompletion::NotFound(lookup) => {
+                let (number, range, caller) = *lookup;
+                self.end_task(number);
+                self.retry(core, number, Retry::Read(range, caller));
+            }
             ReaderCompletion::Seek(done) => self.complete_seek(core, *done),
             ReaderCompletion::Opened(opened) => self.complete_open(core, *opened),
             ReaderCompletion::Prefetched(number) => self.end_task(number),

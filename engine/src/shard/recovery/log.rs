@@ -27,6 +27,7 @@ use crate::segment::unopened::Unopened;
 use crate::shard::context::common::CommonState;
 use crate::shard::protocol::Admitted;
 use std::rc::Rc;
+use std::sync::Arc;
 use strandline_disk::{Disk, DiskError, Position};
 
 /// A recovered log, and the edits to commit before it is used.
@@ -192,7 +193,7 @@ impl<D: Disk> Recovery<'_, D> {
                 if let Some((mut closed, idle)) = idle_segment(&id, record, of_log) {
                     closed.known = self.saved_index(record).map(|(index, end)| {
                         let end = end.filter(|end| *end == idle.end_position);
-                        Rc::new(Known { index: Rc::new(index), end, tail_checksum: None })
+                        Rc::new(Known { index: Arc::new(index), end, tail_checksum: None })
                     });
                     if !record.written {
                         closed.allocated = (idle.end_position.0 / 2 * 3 + BYTES_MIN).min(record.size);

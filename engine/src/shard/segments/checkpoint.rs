@@ -9,6 +9,7 @@ use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, shard_of};
 use std::rc::Rc;
+use std::sync::Arc;
 use strandline_disk::{BLOCK, Disk, DiskError};
 
 /// A checkpoint is due once the appended bytes reach both this many write-back buffers and this many checkpoint sizes.
@@ -128,7 +129,7 @@ pub(crate) fn limit_indexes<D>(Core { cx, logs, .. }: &mut Core<D>) {
         let segments = &mut logs[number].segments;
         segments.active_mut().into_iter().for_each(|active| active.index.set_entries_max(entries_max));
         for known in segments.closed_mut().filter_map(|closed| closed.known.as_mut()) {
-            Rc::make_mut(&mut Rc::make_mut(known).index).set_entries_max(entries_max);
+            Arc::make_mut(&mut Rc::make_mut(known).index).set_entries_max(entries_max);
         }
     }
 }

@@ -56,6 +56,11 @@ impl Argument {
         Argument(first.iov_base as i64).bytes(first.iov_len)
     }
 
+    pub(crate) fn first_buffer_mut<'a>(self) -> &'a mut [u8] {
+        let first = self.read::<libc::iovec>().expect("a buffer");
+        Argument(first.iov_base as i64).items_mut(first.iov_len)
+    }
+
     /// The buffers of an array of `iovec`.
     pub(crate) fn buffers<'a>(self, count: usize) -> Vec<&'a [u8]> {
         self.items_mut::<libc::iovec>(count)

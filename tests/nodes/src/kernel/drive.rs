@@ -19,6 +19,8 @@ pub(crate) enum Health {
     Good,
     /// Every change and sync fails.
     Failing,
+    /// One in this many changes and syncs fails.
+    Flaky(u64),
     /// Every call waits.
     Hung,
     /// Its paths do not exist, and its descriptors fail.
@@ -130,7 +132,20 @@ impl Place {
 
     pub(crate) fn change<R>(self, change: impl FnOnce(&mut Drive) -> Result<R>) -> Result<R> {
         self.delay();
-        self.access(|drive| if drive.health == Health::Failing { Err(libc::EIO) } else { change(drive) })
+        self.access(|drive| match drive.health {
+            Health::Failing => Err(libc::EIO),
+            Health::Flaky(one_in) if random(one_in) == 0 => Err(libc::EIO),
+            _ => change(drive),
+        })
+    }
+
+    /// Reads from the page cache, which may have evicted anything. The thread may be preempted on the way.
+    pub(super) fn read_cached(self, buffer: &mut [u8], position: usize) -> Result {
+        self.delay();
+        if random(4) == 0 || DRIVES.with(|drives| drives[self.drive].health) == Health::Hung {
+            return Err(libc::EAGAIN);
+        }
+        self.access(|drive| Ok(drive.inode(self.inode).file.read(position, buffer) as i64))
     }
 }
 

@@ -36,6 +36,9 @@ pub(crate) fn simulate(number: i64, [a, b, c, d, e, f]: [Argument; 6]) -> Result
         libc::SYS_openat => return open(at(a.int(), b)?, c.int()),
         libc::SYS_openat2 => return open(at(a.int(), b)?, c.read().ok_or(libc::EFAULT)?),
         libc::SYS_pread64 => return read(place(a)?, b.items_mut(c.size()), d.size()),
+        libc::SYS_preadv2 if f.int() == libc::RWF_NOWAIT => {
+            return place(a)?.read_cached(b.first_buffer_mut(), d.size());
+        }
         libc::SYS_pwrite64 => return write(a, b.bytes(c.size()), d.size(), false),
         libc::SYS_pwritev2 => return write(a, b.first_buffer(), d.size(), f.int() & libc::RWF_DSYNC != 0),
         libc::SYS_read => {

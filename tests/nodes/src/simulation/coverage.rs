@@ -18,6 +18,8 @@ checks! {
     Corruption: "a damaged log is read",
     WholeTopic: "a crash interrupts the creation or deletion of a topic",
     AtomicWrite: "an atomic write ends without a known outcome",
+    WholeWrite: "a crash or a failing drive interrupts an atomic write to logs, rows and offsets",
+    Lookup: "single records are read at random offsets",
     Failover: "acknowledged records are read on a new leader",
     ReplicaDurable: "an in-sync replica is inspected at an acknowledgement",
     Watermark: "a record that is due or requested lacks an in-sync copy",

@@ -15,6 +15,7 @@ use strandline::id::SegmentId;
 use strandline::layout::{data_file_name, directory_name};
 use strandline::{LogId, Offset};
 use strandline_embed::{Log, Record, Result, Strandline};
+use strandline_testkit::Random;
 
 /// An upper bound of the markers that idleness and recovery add to an active segment.
 pub(crate) const MARKER_BYTES: u64 = 512;
@@ -208,8 +209,33 @@ impl Watched {
 
     /// The offsets of all readable records.
     pub(crate) fn read(&self, rig: &Rig) -> BTreeSet<u64> {
-        self.try_read(rig, self.view.start, usize::MAX)
-            .unwrap_or_else(|error| Rule::LostRecord.fail(format!("{:?} cannot be read: {error}", self.name)))
+        let found = self
+            .try_read(rig, self.view.start, usize::MAX)
+            .unwrap_or_else(|error| Rule::LostRecord.fail(format!("{:?} cannot be read: {error}", self.name)));
+        self.look_up(rig, &found);
+        found
+    }
+
+    /// Reads single records, which go through the page cache. Only those that a scan has `found` before may appear.
+    fn look_up(&self, rig: &Rig, found: &BTreeSet<u64>) {
+        let name = self.name;
+        let mut random = Random::new(now().as_nanos() as u64);
+        let local = Vec::from_iter(self.view.segments.iter().filter(|segment| segment.is_local));
+        let Some(Segment { offsets, .. }) = local.get(random.below(local.len().max(1))) else { return };
+        // The first opens the file, and the second its buffered descriptor.
+        let offsets = [(); 5].map(|()| offsets.start + random.below_u64(offsets.end - offsets.start));
+        let records = rig.call(move |store| {
+            let log = name.log(store)?.local();
+            let read = |offset| Some((offset, log.read(offset, 1, 1).ok()?.pop()?));
+            let records = offsets.into_iter().filter_map(read);
+            Ok(Vec::from_iter(records.map(|(offset, record)| (offset, record.offset(), record.value().map(id_of)))))
+        });
+        Check::Lookup.note_if(records.len() == offsets.len());
+        for (wanted, offset, id) in records {
+            if offset < wanted || !found.contains(&offset) || id.is_some_and(|id| id != self.id_at(offset)) {
+                Rule::ForeignRecord.fail(format!("a lookup of {wanted} in {name:?} finds {id:?} at {offset}"));
+            }
+        }
     }
 
     /// Checks that every record from the start on is readable, and that the files are those of the view.
