@@ -27,6 +27,12 @@ pub enum Defect {
     IgnoreMembers,
     /// Let a replica, or a leader that may have been replaced, delete by its own policy.
     ExpireWithoutLeading,
+    /// Append the parts of an atomic write without a record in the intent log.
+    SkipRecords,
+    /// Journal those parts although their record is not in the journal.
+    FollowWithoutLeader,
+    /// Write those parts back although their frame has failed.
+    WriteBackFailedParts,
 }
 
 #[cfg(feature = "simulation")]

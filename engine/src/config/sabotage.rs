@@ -55,6 +55,10 @@ pub enum Sabotage {
     SealBeforeWriteBack,
     /// Take every overwrite for a plain one, although its blocks may have moved.
     IgnoreMovedBlocks,
+    /// Journal a part of an atomic write although the write's record is not in the journal.
+    FollowWithoutLeader,
+    /// Write a part of an atomic write back to its segment although its frame has failed.
+    WriteBackFailedParts,
 }
 
 /// True when the named deliberate defect is switched on; always false, at no cost, outside tests.

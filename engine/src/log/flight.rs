@@ -52,14 +52,26 @@ pub enum AppendPosition {
     /// Both `Expected` and `Behind`.
     ExpectedBehind(Offset, u64),
     /// At this offset, which an atomic write has reserved.
-    Reserved(Offset),
+    Reserved(Offset, Order),
+}
+
+/// How an append of an atomic write depends on the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// It depends on none.
+    Free,
+    /// It goes to the journal at once if it can, so that others can follow it.
+    Leads,
+    /// It is durable only if the shard's last leading append is. If it cannot follow that one into the journal at once,
+    /// it is refused with [`AppendError::Overtaking`].
+    Follows,
 }
 
 impl AppendPosition {
     /// The offset that another replica or an atomic write has assigned.
     pub(crate) fn offset(self) -> Option<Offset> {
         match self {
-            AppendPosition::At(offset) | AppendPosition::Copy { offset, .. } | AppendPosition::Reserved(offset) => {
+            AppendPosition::At(offset) | AppendPosition::Copy { offset, .. } | AppendPosition::Reserved(offset, _) => {
                 Some(offset)
             }
             _ => None,

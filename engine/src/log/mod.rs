@@ -32,7 +32,7 @@ pub(crate) mod unstamped;
 mod views;
 pub(crate) mod waiters;
 
-pub use flight::{AppendPosition, Level, Receipt};
+pub use flight::{AppendPosition, Level, Order, Receipt};
 pub(crate) use flight::{Flight, Queued, Staged, Waiting};
 pub(crate) use meta::Meta;
 pub(crate) use pipeline::STAMP_AHEAD_MAX_MS;

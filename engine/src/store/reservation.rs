@@ -6,7 +6,7 @@ use crate::error::AppendError;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
 use crate::log::access::{ChangeNumber, Reservation};
-use crate::log::{AppendPosition, Level};
+use crate::log::{AppendPosition, Level, Order};
 use crate::pending::pair;
 use crate::shard::protocol::Room;
 use crate::shard::protocol::{Command, Queue, Reserved};
@@ -110,11 +110,34 @@ impl Log {
             first.queue.submit(|submission| {
                 for index in indexes {
                     let (log, offset, batch) = batches[index].take().expect("each is in one group");
-                    appends[index] =
-                        submission.append(log.number, batch, Level::Durable, AppendPosition::Reserved(offset)).ok();
+                    appends[index] = submission
+                        .append(log.number, batch, Level::Durable, AppendPosition::Reserved(offset, Order::Free))
+                        .ok();
                 }
             });
         }
+        appends.into_iter().map(|append| append.expect("a reserved append is never overloaded")).collect()
+    }
+
+    /// Whether one shard writes both logs.
+    pub fn shares_shard_with(&self, other: &Log) -> bool {
+        Arc::ptr_eq(&self.queue, &other.queue)
+    }
+
+    /// Like [`Log::append_reserved`], for logs of one shard, in one disk commit. No crash or failure keeps a batch without
+    /// the first. From a batch on for which the shard cannot ensure that, they fail with [`AppendError::Overtaking`] and
+    /// are not written.
+    pub fn append_behind_first(batches: Vec<(&Log, Offset, Batch)>) -> Vec<Appending> {
+        let Some(&(first, ..)) = batches.first() else { return Vec::new() };
+        assert!(batches.iter().all(|(log, ..)| log.shares_shard_with(first)), "only one journal orders them");
+        let mut appends = Vec::with_capacity(batches.len());
+        first.queue.submit(|submission| {
+            for (log, offset, batch) in batches {
+                let order = if appends.is_empty() { Order::Leads } else { Order::Follows };
+                let place = AppendPosition::Reserved(offset, order);
+                appends.push(submission.append(log.number, batch, Level::Durable, place).ok());
+            }
+        });
         appends.into_iter().map(|append| append.expect("a reserved append is never overloaded")).collect()
     }
 

@@ -33,7 +33,7 @@ fn histories_of_a_cluster_are_clean() {
 #[test]
 fn every_defect_is_found() {
     let Some(text) = simulate("controls") else { return };
-    assert_eq!(text.matches(" is found by seed ").count(), 14, "{text}");
+    assert_eq!(text.matches(" is found by seed ").count(), 17, "{text}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{CloseError, Shard};
 use crate::config::sabotaged;
-use crate::log::Waiting;
+use crate::log::{AppendPosition, Order, Waiting};
 use crate::pending::Answer;
 use crate::shard::catalog::keys;
 use crate::shard::context::timers::Timer;
@@ -77,8 +77,13 @@ impl<D: Disk> Shard<D> {
         let (control, parts) = self.control();
         let core = &mut *parts.core;
         match command {
+            Command::Append { log, batch, place: AppendPosition::Reserved(at, order), ticket, .. }
+                if order != Order::Free =>
+            {
+                parts.writer.append_in_order(core, parts.segments, log, batch, (at, order), ticket)
+            }
             Command::Append { log, batch, level, place, ticket } => {
-                if let crate::log::AppendPosition::Epoch(epoch) = place
+                if let AppendPosition::Epoch(epoch) = place
                     && let Err(error) = control.claim_epoch(parts, log, epoch)
                 {
                     return self.core.cx.ledger().refuse(ticket, batch.payload().len(), &error);

@@ -20,7 +20,7 @@ impl<D: Disk> Shard<D> {
     #[inline(never)]
     pub(super) fn apply_reservation(&mut self, command: Command) -> Option<Command> {
         let number = match command {
-            Command::Append { place: AppendPosition::Reserved(_), .. } => return Some(command),
+            Command::Append { place: AppendPosition::Reserved(..), .. } => return Some(command),
             Command::Append { log, .. } | Command::Operation { log, .. } => log,
             _ => return Some(command),
         };

@@ -202,7 +202,7 @@ impl Submission<'_> {
         let bytes = inbox.bytes + batch.payload().len();
         self.is_full |=
             inbox.appends >= *limit || (bytes > *bytes_limit && inbox.bytes + batch.plaintext_bytes() > *bytes_limit);
-        if self.is_full && !matches!(place, AppendPosition::Reserved(_)) {
+        if self.is_full && !matches!(place, AppendPosition::Reserved(..)) {
             return Err(Overloaded {
                 batch,
                 outstanding: inbox.appends,

@@ -108,6 +108,19 @@ impl Segments {
         Ok(())
     }
 
+    /// Whether the active segment takes `length` more bytes without a roll, a flush or an allocation.
+    pub(crate) fn fits_now<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) -> bool {
+        let logs = core.logs.len();
+        let (cx, log) = (&core.cx, &mut core.logs[number]);
+        !size_limit::is_reached(cx, log, length, logs)
+            && log.segments.active().is_some_and(|active| {
+                !is_old(cx, log, active.opened_at_ms)
+                    && active.has_space(length)
+                    && active.fits_look_ahead(length)
+                    && active.is_allocated(length)
+            })
+    }
+
     /// Replaces a prepared file that is too small for the next batch.
     fn replace_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) -> NoSpace {
         let log = &mut core.logs[number];

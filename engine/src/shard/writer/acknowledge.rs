@@ -91,6 +91,11 @@ impl Writer {
         while let Some((frame, result)) = self.journal.pop_completed() {
             let started_ns = frame.started_ns;
             core.fail_on_flush_error(&result);
+            if let Err(error) = &result {
+                for number in &frame.followers {
+                    self.write_back.withhold(core, *number, error);
+                }
+            }
             if !frame.members.is_empty() {
                 self.note_commit(core, started_ns, result.is_ok(), !self.journal.uses_fua());
             }

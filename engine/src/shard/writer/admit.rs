@@ -32,7 +32,7 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        let mut is_reserved = matches!(place, AppendPosition::Reserved(_));
+        let mut is_reserved = matches!(place, AppendPosition::Reserved(..));
         let mut awaits_space = false;
         if core.cx.common.services.gauge.stage() == Stage::Hard {
             if Claimant::of(&log.id.topic) == Claimant::Bookkeeping {
@@ -190,7 +190,7 @@ fn rejection(log: &Log<Admitted>, place: AppendPosition, records: u32) -> Option
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
         (
             AppendPosition::At(expected)
-            | AppendPosition::Reserved(expected)
+            | AppendPosition::Reserved(expected, _)
             | AppendPosition::Expected(expected)
             | AppendPosition::Copy { offset: expected, .. }
             | AppendPosition::ExpectedBehind(expected, _),

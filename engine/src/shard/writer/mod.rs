@@ -12,6 +12,7 @@ mod encode;
 mod journal;
 mod mark;
 mod meter;
+mod ordered;
 mod resume;
 mod route;
 mod stage;
@@ -72,6 +73,8 @@ pub(crate) struct Writer {
     router: Router,
     direct: DirectPath,
     journal: Journal,
+    /// Set while appends can follow a leading one into the journal: the journal's count of failures at that time.
+    leader: Option<u64>,
     write_back: WriteBack,
     drain: drain::Drain,
     /// The rate at which payload is written.

@@ -147,7 +147,7 @@ impl Writer {
     }
 
     #[inline]
-    fn note_staged(&mut self, route: Route, bytes: usize) {
+    pub(super) fn note_staged(&mut self, route: Route, bytes: usize) {
         self.router.charge(route, bytes, self.coalescer.waiting_bytes());
         let traffic = &mut self.meter.traffic;
         if route == Route::Journal {

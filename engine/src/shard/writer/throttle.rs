@@ -62,6 +62,10 @@ impl SpaceQueue {
 }
 
 impl Throttle {
+    pub(crate) fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
     /// Counts an append, and returns when it may be written.
     #[inline]
     pub(crate) fn admit<D>(&mut self, cx: &Context<D>, bytes: usize, now_ns: u64) -> u64 {

@@ -497,3 +497,34 @@ fn of_consumers_that_have_read_the_same_offset_only_one_writes() {
     std::thread::scope(|scope| _ = [(); 4].map(|()| scope.spawn(consume)));
     assert_eq!(values(&logs[1]), Vec::from_iter((0..20).map(|offset| offset.to_string())));
 }
+
+#[test]
+fn a_commit_takes_one_disk_commit_with_or_without_its_output() {
+    const JOBS: u64 = 100;
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Strandline::builder(directory.path().join("data")).configure(|config| config.shards = 1);
+    let store = store.open().expect("opened");
+    let [jobs, results] = ["jobs", "results"].map(|topic| store.log(topic, 0).expect("created"));
+    for _ in 0..2 * JOBS {
+        jobs.append("job").expect("appended");
+    }
+    let mut consumer = jobs.consumer("workers").expect("opened");
+    let disk_commits = || store.with(|store, _| store.commit_times().count()).expect("it is open");
+    for has_output in [false, true] {
+        let mut counts = Vec::new();
+        for _ in 0..JOBS {
+            consumer.recv().expect("a job");
+            let before = disk_commits();
+            if has_output {
+                consumer.commit_with(append_to_each(std::slice::from_ref(&results), "done")).expect("committed");
+            } else {
+                consumer.commit().expect("committed");
+            }
+            counts.push(disk_commits() - before);
+        }
+        // Some also have to create a log, or meet background work.
+        counts.sort_unstable();
+        assert!(counts[counts.len() / 2] <= 1, "{counts:?}, with output: {has_output}");
+    }
+    assert_eq!((store.committed("workers", &jobs).expect("read"), results.offsets().end), (Some(2 * JOBS), JOBS));
+}

@@ -18,6 +18,8 @@ const LAST_CHUNK: u8 = 2;
 const SEAL_BYTES_MIN: u64 = 64 << 10;
 const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 512 << 10;
+/// Larger parts would take longer to pass through the journal than a second flush does.
+const SHARED_COMMIT_BYTES_MAX: usize = 256 << 10;
 
 /// A batch that a round has yet to append.
 pub(super) struct Part {
@@ -61,6 +63,8 @@ pub(super) struct State {
     pub abandoned: Vec<Log>,
     /// Whether a failed record may yet appear in the log.
     pub is_end_uncertain: bool,
+    /// Whether an unfinished round may have no record. No part is appended until a trim has stored it.
+    pub lacks_record: bool,
     /// Whether the log has records that are no longer needed.
     pub needs_trim: bool,
     /// An upper bound of the bytes in its active segment, which a trim does not free.
@@ -170,8 +174,8 @@ impl IntentLog {
         self.log.lock().clone().ok_or(AppendError::ShardGone)
     }
 
-    /// Starts to append records. Nothing else may be in flight.
-    pub(super) fn append(&self, records: &[Vec<u8>]) -> Result<Storing, AppendError> {
+    /// Cuts records into batches, each with its offset. Nothing else may be in flight.
+    fn chunks(&self, records: &[&[u8]]) -> Result<(Log, Vec<(Offset, Batch)>), AppendError> {
         let log = self.log()?;
         // Any segment fits a batch of the configured limit, and one of the least size.
         let fitting_bytes = (log.batch_bytes_max() / 2).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
@@ -187,14 +191,38 @@ impl IntentLog {
                 let mut batch = log.batch();
                 let pushed =
                     batch.push(&strandline::Record { key: Some(&flags), value: Some(chunk), ..Default::default() });
-                batches.push((
-                    &log,
-                    end.plus(batches.len() as u64),
-                    pushed.and_then(|()| batch.build()).expect("a chunk fits"),
-                ));
+                let batch = pushed.and_then(|()| batch.build()).expect("a chunk fits");
+                batches.push((end.plus(batches.len() as u64), batch));
             }
         }
+        Ok((log, batches))
+    }
+
+    /// Starts to append records. Nothing else may be in flight.
+    pub(super) fn append(&self, records: &[&[u8]]) -> Result<Storing, AppendError> {
+        let (log, chunks) = self.chunks(records)?;
+        let batches = chunks.into_iter().map(|(offset, batch)| (&log, offset, batch)).collect();
         Ok(Storing { appends: Log::append_reserved(batches), log })
+    }
+
+    /// Starts to append a small record, and in the same disk commit the `parts` of its round. `None` if the record is
+    /// larger, or another shard has one of the parts.
+    pub(super) fn append_with(
+        &self,
+        record: &[u8],
+        parts: &[(&Log, Offset, &Batch)],
+    ) -> Option<(Storing, Vec<Appending>)> {
+        let shard = self.log().ok()?;
+        if record.len() > SHARED_COMMIT_BYTES_MAX || !parts.iter().all(|(log, ..)| log.shares_shard_with(&shard)) {
+            return None;
+        }
+        let (log, chunks) = self.chunks(&[record]).ok()?;
+        let [(offset, chunk)] = <[_; 1]>::try_from(chunks).ok()?;
+        let mut batches = vec![(&log, offset, chunk)];
+        batches.extend(parts.iter().map(|(log, offset, batch)| (*log, *offset, Batch::clone(batch))));
+        let mut appends = Log::append_behind_first(batches);
+        let parts = appends.split_off(1);
+        Some((Storing { appends, log }, parts))
     }
 
     /// Lets the next trim free the finished records, if the disk needs their space.
@@ -216,9 +244,10 @@ impl IntentLog {
         let mut kept = Vec::from_iter(state.unfinished.iter().map(|(id, round)| round.encode(*id)));
         // Only a successful append shows where the log ends.
         kept.extend((kept.is_empty() && state.is_end_uncertain).then(|| record::begin(0, false, &[])));
-        self.append(&kept)?.wait().map_err(|failure| failure.error)?;
+        self.append(&Vec::from_iter(kept.iter().map(Vec::as_slice)))?.wait().map_err(|failure| failure.error)?;
         block_on(log.unless_offline(log.trim(start))).unwrap_or(Err(OperationError::ShardGone))?;
         state.is_end_uncertain = false;
+        state.lacks_record = false;
         state.needs_trim = false;
         state.abandoned.clear();
         Ok(())

@@ -1,8 +1,11 @@
 //! Atomic writes to several logs, on any shards and drives.
 //!
 //! One thread runs them in rounds. A round reserves its logs, checks the conditions, and stores each drive's parts as a
-//! record in that drive's intent log. It is committed once all its drives have their record, and only then
-//! are the parts appended. After a crash or a failure, recovery completes or abandons it.
+//! record in that drive's intent log. It is committed once all its drives have their record, and no part is
+//! durable before that. After a crash or a failure, recovery completes or abandons it.
+//!
+//! Two kinds of round take one disk commit instead of two. If no write has several parts, there is no record. And a small
+//! round on the shard of the intent log goes into the journal directly behind its record.
 
 mod admission;
 mod intents;

@@ -1,14 +1,14 @@
 //! Runs the writes of one round together: they share the reservation, one record on each drive, and the commits.
 
 use super::admission::{self, Admission};
-use super::intents::{NotStored, Part, Unfinished};
+use super::intents::{NotStored, Part, Storing, Unfinished};
 use super::record::{self, RoundId};
 use super::{Addition, Drives, Participant, Write, WriteError};
+use crate::defect::Defect;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use strandline::Room;
 use strandline::outlined;
 use strandline::pending::block_on;
-use strandline::{AppendError, Log, Offset, Reservation};
+use strandline::{AppendError, Appending, Batch, Log, Offset, Receipt, Reservation, Room, Stage};
 
 /// A log of the round.
 struct Target {
@@ -30,6 +30,15 @@ struct Admitted {
     /// How many of the parts are the write's own. Its check has added the rest.
     own_parts: usize,
     on_end: Option<Box<dyn FnOnce(bool)>>,
+}
+
+/// The outcome of storing a round's records.
+#[derive(Default)]
+struct Stored {
+    /// By drive.
+    failures: BTreeMap<usize, NotStored>,
+    /// The outcomes of the first parts, if they have shared the record's disk commit.
+    parts: Vec<Result<Receipt, AppendError>>,
 }
 
 struct Round<'a> {
@@ -61,23 +70,11 @@ pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Wri
     round.reserve(&writes);
     writes.into_iter().for_each(|write| round.admit(write));
     let records = round.encode();
-    let storing = Vec::from_iter(
-        records.iter().map(|(drive, record)| (*drive, drives[*drive].intents.append(std::slice::from_ref(record)))),
-    );
-    let failures: BTreeMap<_, _> = outlined::collect(storing.into_iter().filter_map(|(drive, storing)| {
-        let stored =
-            storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(|storing| storing.wait());
-        Some((drive, stored.err()?))
-    }));
-    for (drive, record) in &records {
-        let mut state = drives[*drive].intents.state().expect("its logs were reserved");
-        state.needs_trim = true;
-        state.unsealed_bytes += record.len() as u64;
-    }
-    if failures.is_empty() {
-        round.commit(&records, all)
+    let stored = if round.needs_records() { round.store(&records) } else { Stored::default() };
+    if stored.failures.is_empty() || !stored.parts.is_empty() {
+        round.commit(&records, stored, all)
     } else {
-        round.abandon(&records, &failures)
+        round.abandon(&records, &stored.failures)
     }
     round.postponed
 }
@@ -88,6 +85,10 @@ fn why_unavailable(log: &Log) -> AppendError {
         return AppendError::Deleted { log: log.id().clone() };
     }
     block_on(log.check_room()).err().unwrap_or(AppendError::ShardGone)
+}
+
+fn outcome(log: &Log, mut append: Appending) -> Result<Receipt, AppendError> {
+    append.try_take().unwrap_or_else(|| block_on(log.outcome(append)))
 }
 
 /// `own` has the target of each of the write's logs.
@@ -225,24 +226,81 @@ impl Round<'_> {
         records
     }
 
-    /// Appends the parts. Those that fail are retried later, and block their logs until then.
-    fn commit(&mut self, records: &BTreeMap<usize, Vec<u8>>, all: &impl Drives) {
+    /// A single batch is whole or absent by itself. On a disk that is filling up, though, a record that does not fit
+    /// refuses its round, whereas a part that does not fit would block its log.
+    fn needs_records(&self) -> bool {
+        let has_several_parts = |admitted: &Admitted| admitted.places.len() > 1 && !Defect::SkipRecords.is_injected();
+        self.admitted.iter().any(has_several_parts)
+            || self.drives.iter().any(|drive| drive.store.pressure().stage != Stage::Calm)
+    }
+
+    fn parts(&self) -> Vec<(&Log, Offset, &Batch)> {
+        let parts = self.admitted.iter().flat_map(|admitted| admitted.places.iter().zip(&admitted.write.parts));
+        parts
+            .map(|((target, offsets), (_, batch))| (&self.targets[*target].log, Offset(offsets.start), batch))
+            .collect()
+    }
+
+    fn store(&self, records: &BTreeMap<usize, Vec<u8>>) -> Stored {
+        let mut stored = Stored::default();
+        let mut storing = Vec::new();
+        for (drive, record) in records {
+            let intents = &self.drives[*drive].intents;
+            let parts = self.parts();
+            let Some((record, appends)) = intents.append_with(record, &parts) else {
+                storing.push((*drive, intents.append(&[record])));
+                continue;
+            };
+            assert_eq!(records.len(), 1, "no part precedes the record of another drive");
+            let outcomes = parts.iter().zip(appends).map(|((log, ..), append)| outcome(log, append));
+            stored.parts.extend(outcomes.take_while(|outcome| !matches!(outcome, Err(AppendError::Overtaking { .. }))));
+            storing.push((*drive, Ok(record)));
+        }
+        for (drive, storing) in storing {
+            let result = storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(Storing::wait);
+            stored.failures.extend(result.err().map(|failure| (drive, failure)));
+            let mut state = self.drives[drive].intents.state().expect("its logs were reserved");
+            state.needs_trim = true;
+            state.unsealed_bytes += records[&drive].len() as u64;
+        }
+        stored
+    }
+
+    /// Appends the parts that have no outcome yet, and returns the outcomes of all.
+    fn append_parts(&mut self, Stored { failures, parts: mut outcomes }: Stored) -> Vec<Result<Receipt, AppendError>> {
         let mut batches = Vec::new();
         for Admitted { write, places, .. } in &mut self.admitted {
             for ((target, offsets), (_, batch)) in places.iter().zip(write.parts.drain(..)) {
                 batches.push((&self.targets[*target].log, Offset(offsets.start), batch));
             }
         }
-        let mut appends = Log::append_reserved(batches).into_iter();
+        let rest = batches.split_off(outcomes.len());
+        if let Some((drive, failure)) = failures.first_key_value() {
+            // A part may be on the drive with the record, so the round can no longer be abandoned.
+            let mut state = self.drives[*drive].intents.state().expect("its logs were reserved");
+            state.is_end_uncertain = true;
+            state.lacks_record = true;
+            outcomes.extend(rest.iter().map(|_| Err(failure.error.clone())));
+        } else {
+            let logs = Vec::from_iter(rest.iter().map(|(log, ..)| *log));
+            outcomes.extend(logs.into_iter().zip(Log::append_reserved(rest)).map(|(log, append)| outcome(log, append)));
+        }
+        outcomes
+    }
+
+    /// Stores the parts. Those that fail are retried later, and block their logs until then.
+    fn commit(&mut self, records: &BTreeMap<usize, Vec<u8>>, stored: Stored, all: &impl Drives) {
+        let mut outcomes = self.append_parts(stored).into_iter();
         let mut errors = Vec::new();
         for Admitted { places, .. } in &self.admitted {
-            let outcomes = places.iter().zip(&mut appends).map(|((target, offsets), mut append)| {
-                let outcome = append.try_take().unwrap_or_else(|| block_on(self.targets[*target].log.outcome(append)));
-                outcome.inspect(|receipt| {
-                    assert_eq!(receipt.first.0..receipt.end.0, *offsets, "a part has its reserved offsets")
-                })
-            });
-            errors.push(outcomes.fold(None, |first, outcome| first.or(outcome.err())));
+            let mut first_error = None;
+            for ((_, offsets), outcome) in places.iter().zip(&mut outcomes) {
+                match outcome {
+                    Ok(receipt) => assert_eq!(receipt.first.0..receipt.end.0, *offsets, "a part has its offsets"),
+                    Err(error) => _ = first_error.get_or_insert(error),
+                }
+            }
+            errors.push(first_error);
         }
         let is_complete = errors.iter().all(Option::is_none);
         if !is_complete {

@@ -26,6 +26,14 @@ pub(super) fn settle(drives: &impl Drives) -> bool {
     let mut loaded: Loaded<'_> =
         outlined::collect(all.iter().filter_map(|drive| Some((drive.number, (drive, drive.intents.state()?)))));
     let mut causes = HashMap::new();
+    for (number, (drive, state)) in &mut loaded {
+        if state.lacks_record
+            && drive.store.is_available()
+            && let Err(error) = drive.intents.trim(state)
+        {
+            causes.insert(*number, error.to_string());
+        }
+    }
     let ids: BTreeSet<_> = outlined::collect(loaded.values().flat_map(|(_, state)| state.unfinished.keys().copied()));
     for id in ids {
         settle_round(id, &mut loaded, drives, &mut causes);
@@ -71,6 +79,7 @@ fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, caus
     let outcome = decide(&votes);
     let mut awaited = members.iter().zip(&votes).find(|(_, vote)| **vote == Vote::Unknown).map(|(number, _)| *number);
     for (number, (drive, state)) in loaded.iter_mut() {
+        let lacks_record = state.lacks_record;
         let Some(round) = state.unfinished.get_mut(&id) else { continue };
         match outcome {
             Some(Outcome::Abandon) => {
@@ -80,7 +89,9 @@ fn settle_round(id: RoundId, loaded: &mut Loaded<'_>, drives: &impl Drives, caus
             }
             Some(Outcome::Commit) => {
                 round.is_committed = true;
-                causes.extend(append_parts(round, drive).err().map(|error| (*number, error.to_string())));
+                if !lacks_record {
+                    causes.extend(append_parts(round, drive).err().map(|error| (*number, error.to_string())));
+                }
                 awaited = awaited.or((!round.parts.is_empty()).then_some(*number));
             }
             None => {}

@@ -1,6 +1,6 @@
 //! Decides an interrupted round from the state of its drives. No I/O.
 //!
-//! The decision relies on three invariants. No part is appended before every drive has its record. A drive keeps the
+//! The decision relies on three invariants. No part is durable unless every drive has its record. A drive keeps the
 //! record of a committed round until all drives have their parts. And it frees the logs of an abandoned round only
 //! after it has trimmed the record.
 

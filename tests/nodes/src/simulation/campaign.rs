@@ -28,6 +28,12 @@ const CONTROLS: [(Defect, &[Rule]); 10] = [
 /// The same for the histories of `strandline-cluster`.
 const CLUSTER_CONTROLS: [(Defect, &[Rule]); 2] =
     [(Defect::ReadAlone, &[Rule::StaleRead]), (Defect::AppendAlone, &[Rule::LostRecord, Rule::StaleRead])];
+/// The same for the drill of atomic writes.
+const ATOMIC_CONTROLS: [(Defect, &[Rule]); 3] = [
+    (Defect::SkipRecords, &[Rule::TornWrite]),
+    (Defect::FollowWithoutLeader, &[Rule::TornWrite]),
+    (Defect::WriteBackFailedParts, &[Rule::TornWrite]),
+];
 /// From this many histories on, every feature must have met every fault.
 const COVERING_HISTORIES: u64 = 160;
 /// From there on, each check must also have had one chance to fail in this many histories.
@@ -36,7 +42,8 @@ const HISTORIES_PER_CHANCE: u64 = 25;
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) fn parse_defect(name: &str) -> Result<Defect, String> {
-    let all = Vec::from_iter(CONTROLS.iter().chain(&CLUSTER_CONTROLS).map(|(defect, _)| *defect));
+    let all =
+        Vec::from_iter(CONTROLS.iter().chain(&CLUSTER_CONTROLS).chain(&ATOMIC_CONTROLS).map(|(defect, _)| *defect));
     all.iter().copied().find(|defect| format!("{defect:?}") == name).ok_or_else(|| format!("use one of {all:?}"))
 }
 
@@ -205,11 +212,16 @@ fn is_cheap_for(defect: Defect, seed: u64) -> bool {
 /// Returns whether every defect was found.
 pub(crate) fn run_controls(histories: usize) -> io::Result<bool> {
     let mut has_found_all = true;
-    let controls =
-        CONTROLS.map(|control| (control, false)).into_iter().chain(CLUSTER_CONTROLS.map(|control| (control, true)));
-    for ((defect, rules), cluster) in controls {
-        let seeds = (0..).filter(|seed| cluster || is_cheap_for(defect, *seed)).take(histories);
-        let cases = seeds.map(|seed| Case { seed, defect: Some(defect), cluster, ..Case::default() });
+    let kinds: [(&[_], Case); 3] = [
+        (&CONTROLS, Case::default()),
+        (&CLUSTER_CONTROLS, Case { cluster: true, ..Case::default() }),
+        (&ATOMIC_CONTROLS, Case { drill: Some("atomic"), ..Case::default() }),
+    ];
+    for (&(defect, rules), kind) in
+        kinds.iter().flat_map(|(controls, kind)| controls.iter().map(move |own| (own, kind)))
+    {
+        let seeds = (0..).filter(|seed| kind.cluster || kind.drill.is_some() || is_cheap_for(defect, *seed));
+        let cases = seeds.take(histories).map(|seed| Case { seed, defect: Some(defect), ..kind.clone() });
         let found = find(cases, |case, outcome| {
             let shows = rules.iter().any(|rule| broken_rule(&outcome) == Some(&format!("{rule:?}")));
             if shows && let Err(violation) = outcome {

@@ -12,6 +12,7 @@ use super::trace;
 use crate::kernel::{fingerprint, mount, sleep};
 use std::io;
 use std::time::Duration;
+use strandline::config::Sabotage;
 use strandline_embed::AtomicWrite;
 use strandline_sweeper::node::Defect;
 use strandline_testkit::Random;
@@ -26,8 +27,11 @@ pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
     if let Some(lie) = case.lie {
         crate::kernel::xfs::inject(lie);
     }
-    if case.defect == Some(Defect::ExpireWithoutLeading) {
-        ENGINE_DEFECT.get_or_init(|| strandline::config::Sabotage::ExpireWithoutLeading);
+    match case.defect {
+        Some(Defect::ExpireWithoutLeading) => _ = ENGINE_DEFECT.set(Sabotage::ExpireWithoutLeading),
+        Some(Defect::FollowWithoutLeader) => _ = ENGINE_DEFECT.set(Sabotage::FollowWithoutLeader),
+        Some(Defect::WriteBackFailedParts) => _ = ENGINE_DEFECT.set(Sabotage::WriteBackFailedParts),
+        _ => {}
     }
     let counts = crate::kernel::run(case.seed, move || {
         if case.cluster {
@@ -37,8 +41,8 @@ pub(crate) fn run(case: Case, is_quiet: bool) -> io::Result<()> {
         mount(1 << 40, Duration::from_micros(10));
         let key = format!("{:016x}", Random::salted(case.seed, 3).bits()).repeat(4);
         std::fs::write(KEY_FILE, key).expect("the drive works");
-        // A defect's control is about the cluster.
-        if case.defect.is_none() && case.lie.is_none() {
+        // A defect's control is about the cluster, unless it names a drill.
+        if case.drill.is_some() || (case.defect.is_none() && case.lie.is_none()) {
             drills::run(case.seed, case.drill);
         }
         if case.drill.is_some() {

@@ -61,6 +61,8 @@ pub(crate) struct Backlogs {
 pub(crate) struct SubmittedFrame {
     /// The log and byte range of each entry.
     pub members: Vec<(LogNumber, Range<Position>)>,
+    /// The logs with an entry that must not outlive an earlier one.
+    pub followers: Vec<LogNumber>,
     pub started_ns: u64,
     end: u64,
     /// For a plain write, which a sync follows: the count of failed flushes before it.
@@ -76,6 +78,7 @@ struct OpenFrame {
     buffer: Option<Buffer>,
     builder: FrameBuilder,
     members: Vec<(LogNumber, Range<Position>)>,
+    followers: Vec<LogNumber>,
     /// The strongest level that its batches wait for.
     level: Option<Level>,
     /// Until when it is held back.
@@ -118,6 +121,7 @@ pub(crate) struct Journal {
     outstanding: usize,
     /// A frame may be missing. Replay would stop there, so no frame is written until the tail has passed it.
     failure: Option<DiskError>,
+    failures: u64,
     is_congested: bool,
     maintenance: Maintenance,
     growth: grow::Growth,
@@ -146,6 +150,15 @@ impl Journal {
 
     pub(crate) fn failure(&self) -> Option<&DiskError> {
         self.failure.as_ref()
+    }
+
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures
+    }
+
+    /// Marks the log's last entry as one that must not outlive an earlier one.
+    pub(crate) fn note_follower(&mut self, number: LogNumber) {
+        self.open.followers.push(number);
     }
 
     pub(crate) fn is_committing(&self) -> bool {
@@ -287,7 +300,9 @@ impl Journal {
         let members = std::mem::replace(&mut self.open.members, Vec::with_capacity(count));
         let is_plain = self.open.level.take().is_some_and(|level| level < Level::Durable);
         let (plain, started_ns) = (is_plain.then(|| cx.common.failures.count()), cx.now().boot_ns);
-        self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
+        let followers = std::mem::take(&mut self.open.followers);
+        let frame = SubmittedFrame { members, followers, started_ns, end, plain, is_written: false, result: None };
+        self.in_flight.push_back(frame);
         self.writing += 1;
         self.open.held_until_ns = None;
         self.outstanding -= self.outstanding / 8;
@@ -412,11 +427,13 @@ impl Journal {
     fn fail(&mut self, error: DiskError) {
         tracing::error!(%error, "cannot write the journal; appends go straight to their segments");
         self.failure = self.failure.take().filter(|first| !first.is_without_room()).or(Some(error));
-        let members = std::mem::take(&mut self.open).members;
+        self.failures += 1;
+        let OpenFrame { members, followers, .. } = std::mem::take(&mut self.open);
         if !members.is_empty() {
             self.head += strandline_disk::BLOCK as u64;
             self.in_flight.push_back(SubmittedFrame {
                 members,
+                followers,
                 started_ns: u64::MAX,
                 end: self.head,
                 plain: None,

@@ -1,6 +1,7 @@
 //! What follows a failed write-back: the log fails, and its backlog moves to a rescue file to free the journal.
 
 use super::{JOBS_MAX, JobDone, Key, WriteBack, job};
+use crate::config::sabotaged;
 use crate::error::AppendError;
 use crate::journal::file;
 use crate::journal::roster;
@@ -36,6 +37,16 @@ pub(crate) enum Stranded {
 }
 
 impl WriteBack {
+    /// Fails a log whose backlog ends with a part of an atomic write, in a frame that has failed. Stored by itself, that
+    /// part could outlive the write's record. So the backlog stays in the journal, where the next open finds whatever
+    /// was durable.
+    pub(crate) fn withhold<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, error: &DiskError) {
+        if !sabotaged!(core.cx.config, WriteBackFailedParts) {
+            self.withheld.insert(number);
+            failures::fail_log(&core.cx, &mut core.logs, number, error, false);
+        }
+    }
+
     pub(super) fn fail<D: Disk>(&mut self, core: &mut Core<D>, key @ (_, number): Key, error: &DiskError) {
         let log = &mut core.logs[number];
         // The file cache could not evict it.
@@ -117,6 +128,8 @@ impl WriteBack {
                     self.discard_deleted(log, number);
                     self.forget_stranded(&core.cx, number);
                 }
+                // The outcome of a frame in flight may yet withhold it.
+                _ if self.withheld.contains(&number) || log.appends.has_io() => {}
                 Some(header)
                     if retry_ns.is_some_and(|retry_ns| retry_ns <= last_commit_ns) && self.running.len() < JOBS_MAX =>
                 {
@@ -148,6 +161,7 @@ impl WriteBack {
     }
 
     pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {
+        self.withheld.remove(&number);
         if let (Some(Stranded::Rescued(name)), disk) = (self.stranded.remove(&number), cx.disk.clone()) {
             let edits = cx.edits.clone();
             cx.spawn_detached(async move {

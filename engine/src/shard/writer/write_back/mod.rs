@@ -65,6 +65,8 @@ pub(crate) struct WriteBack {
     held: BTreeSet<Key>,
     running: BTreeMap<LogNumber, Rc<Ticket>>,
     stranded: BTreeMap<LogNumber, Stranded>,
+    /// See [`WriteBack::withhold`].
+    withheld: BTreeSet<LogNumber>,
     scan: Scan,
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
@@ -351,7 +353,7 @@ impl WriteBack {
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|failure| failure.source.clone());
-        let failure = failure.filter(|source| Some(source) != journal.failure());
+        let failure = failure.filter(|source| Some(source) != journal.failure() || self.withheld.contains(&number));
         self.running.insert(number, ticket.clone());
         let spilled = log.backlog.spilled().map(|spilled| {
             let (sender, receiver) = oneshot::channel();

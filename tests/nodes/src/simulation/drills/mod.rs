@@ -4,6 +4,7 @@
 //! be gone and what must remain. It draws its settings, policies and data from the seed, and its node is restarted,
 //! killed or loses power while the background work runs.
 
+mod atomic;
 mod compaction;
 mod crashes;
 mod erasure;
@@ -26,7 +27,7 @@ use strandline_testkit::Random;
 type Drill = fn(&mut Random);
 
 /// Each drill, and the share of the histories (1/n) that run it.
-const DRILLS: [(&str, Drill, u64); 15] = [
+const DRILLS: [(&str, Drill, u64); 16] = [
     ("retention", retention::run, 1),
     ("growth", limits::run_growth, 10),
     ("clock", limits::run_clock, 6),
@@ -42,6 +43,7 @@ const DRILLS: [(&str, Drill, u64); 15] = [
     ("corruption", crashes::run_corruption, 8),
     ("leftovers", tiering::run_leftovers, 8),
     ("new-backlog", queues::run_new_backlog, 10),
+    ("atomic", atomic::run, 3),
 ];
 
 pub(crate) fn parse_name(name: &str) -> Result<&'static str, String> {

@@ -2,7 +2,7 @@
 
 use super::registry::Registry;
 use crate::kernel::{Drive, Process, Task, leap, mount, sleep, with_drive};
-use crate::simulation::application::{HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS};
+use crate::simulation::application::{ENGINE_DEFECT, HOUR, KEY_FILE, SEGMENT_BYTES, SETTINGS};
 use crate::simulation::cluster::{DRIVE_BYTES, finish};
 use crate::simulation::oracle::Rule;
 use std::collections::BTreeMap;
@@ -112,6 +112,9 @@ impl Rig {
         }
         if let Some(registry) = self.registry.clone() {
             builder = builder.configure(|config| config.host = Some(SharedHost(registry)));
+        }
+        if let Some(defect) = ENGINE_DEFECT.get().copied() {
+            builder = builder.options(move |options| options.sabotage(Some(defect)));
         }
         if let Some(copies) = self.copies_min {
             builder = builder.copies_min(copies);
