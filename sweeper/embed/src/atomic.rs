@@ -38,7 +38,7 @@ pub struct AtomicWrite {
     expected_ends: Vec<(strandline::Log, u64)>,
     expected_rows: Vec<Row>,
     expected_commits: Vec<(String, strandline::Log, Option<u64>)>,
-    receipt: Option<Receipt>,
+    receipts: Option<(node::Table, Vec<Receipt>)>,
 }
 
 impl AtomicWrite {
@@ -54,10 +54,14 @@ impl AtomicWrite {
         self
     }
 
-    /// Sets one key to `prefix`, followed by the first offset of each append as 8 big-endian bytes.
+    /// Sets one key to `prefix`, followed by the first offset of each append since the previous receipt, as 8 big-endian
+    /// bytes. The receipts of a write are rows of one table.
     #[doc(hidden)]
     pub fn put_receipt(&mut self, table: &Table, key: &[u8], prefix: &[u8]) -> &mut Self {
-        self.receipt = Some(Receipt { table: table.inner.clone(), key: key.to_vec(), prefix: prefix.to_vec() });
+        let (own, receipts) = self.receipts.get_or_insert_with(|| (table.inner.clone(), Vec::new()));
+        assert!(own.log().is_same(table.inner.log()), "the receipts of a write are rows of one table");
+        let appends = receipts.last().map_or(0, |last| last.appends.end)..self.appends.len();
+        receipts.push(Receipt { key: key.to_vec(), prefix: prefix.to_vec(), appends });
         self
     }
 
@@ -103,9 +107,15 @@ impl AtomicWrite {
     }
 
     pub(crate) fn into_changes(self) -> Result<AtomicChanges> {
-        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipt } = self;
-        let mut changes =
-            AtomicChanges { rows, expected_ends, expected_rows, expected_commits, receipt, ..AtomicChanges::default() };
+        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipts } = self;
+        let mut changes = AtomicChanges {
+            rows,
+            expected_ends,
+            expected_rows,
+            expected_commits,
+            receipts,
+            ..AtomicChanges::default()
+        };
         for (log, batch) in appends {
             changes.appends.push((log, batch.build()?));
         }

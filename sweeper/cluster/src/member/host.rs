@@ -156,14 +156,15 @@ impl Host {
         let Some(consensus) = storage.start(&self.peers, seed).await? else {
             return Ok(Order::Renew("the Raft log is lost"));
         };
-        let member = Arc::new(Member::new(self.store.clone(), consensus, self.peers.clone(), self.lag_max_ms));
+        let (member, calls) = Member::new(self.store.clone(), consensus, self.peers.clone(), self.lag_max_ms);
+        let member = Arc::new(member);
         self.member.send_replace(Some(member.clone()));
         let result = tokio::select! {
-                    order = self.last_order(&member) => order,
-        order = self.follow_roster(&member) => Ok(order),
-                    Err(error) = member.run(&self.changes) => Err(error),
-                    never = self.saved.follow(&self.store, member.consensus.metadata.clone()) => match never {},
-                };
+            order = self.last_order(&member) => order,
+            order = self.follow_roster(&member) => Ok(order),
+            Err(error) = member.run(calls, &self.changes) => Err(error),
+            never = self.saved.follow(&self.store, member.consensus.metadata.clone()) => match never {},
+        };
         self.member.send_replace(None);
         member.stop_leading();
         _ = timeout(CLOSE_TIME, member.consensus.raft.shutdown()).await;

@@ -1,6 +1,7 @@
 //! Runs one member: `host` lasts as long as the process, and starts a [`Member`] for each node ID that it has.
 
 mod changes;
+mod combiner;
 mod controller;
 mod copy;
 pub(crate) mod fetch;
@@ -29,6 +30,7 @@ use crate::net::connection::CALL_TIMEOUT;
 use crate::net::protocol::{PeerRequest, Request};
 use crate::rules::{CopyFault, Flaw};
 use anyhow::{Context, Result};
+use combiner::{Calls, Combiner};
 use controller::Controller;
 use peers::{PING_INTERVAL, Peers};
 use raft::Consensus;
@@ -59,6 +61,7 @@ pub(crate) struct Member {
     pub logs: watch::Sender<Logs>,
     /// `None` until the controller's first step.
     pub progress: watch::Sender<Option<Progress>>,
+    combiner: Combiner,
     /// Held while Raft's nodes are changed.
     changing_nodes: tokio::sync::Mutex<()>,
     /// Held while a topic is changed.
@@ -100,8 +103,9 @@ pub(crate) fn has_hold(store: &Strandline) -> bool {
 }
 
 impl Member {
-    fn new(store: Strandline, consensus: Consensus, peers: Arc<Peers>, lag_max_ms: u64) -> Member {
-        Member {
+    fn new(store: Strandline, consensus: Consensus, peers: Arc<Peers>, lag_max_ms: u64) -> (Member, Calls) {
+        let (combiner, calls) = Combiner::new();
+        let member = Member {
             node: peers.identity.node(),
             store,
             consensus,
@@ -109,22 +113,25 @@ impl Member {
             lag_max_ms,
             logs: Default::default(),
             progress: Default::default(),
+            combiner,
             changing_nodes: Default::default(),
             changing_topics: Default::default(),
             is_stopping: Default::default(),
             ticked_at: watch::Sender::new(Instant::now()),
             decided_at: watch::Sender::new(Instant::now()),
-        }
+        };
+        (member, calls)
     }
 
     /// Returns only if Raft has failed. `changes` is notified after the controller has acted on new metadata.
-    async fn run(self: &Arc<Self>, changes: &watch::Sender<()>) -> Result<Infallible> {
+    async fn run(self: &Arc<Self>, calls: Calls, changes: &watch::Sender<()>) -> Result<Infallible> {
         let work = async {
             membership::join(self).await?;
             tokio::select! {
                 result = Controller::new(self).run(changes) => result,
                 never = fetch::run(self) => Ok(never),
                 never = planner::run(self) => Ok(never),
+                never = calls.serve(&self.store) => Ok(never),
                 never = receipts::expire(self) => Ok(never),
                 never = membership::announce(self) => Ok(never),
             }

@@ -4,6 +4,7 @@
 //! receipt are one atomic write, so a failover keeps both or neither.
 
 use super::Member;
+use super::combiner::Call;
 use crate::error::{invalid, unavailable};
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
@@ -67,10 +68,6 @@ pub(crate) async fn append_once(
     id: WriteId,
     appends: Vec<(Log, Batch)>,
 ) -> Result<Vec<u64>, Error> {
-    let mut write = AtomicWrite::default();
-    for (log, batch) in appends {
-        write.append(&log, batch);
-    }
     let table = member.logs.borrow().receipts(placement).map(Table::local);
     let table = table.filter(is_led).ok_or_else(|| member.not_leader(placement))?;
     let key = id.producer.map(u64::to_be_bytes).concat();
@@ -86,14 +83,12 @@ pub(crate) async fn append_once(
         }
         _ => {}
     }
-    write.expect_row(&table, &key, row.as_deref());
-    write.put_receipt(&table, &key, &[id.sequence, now_ms()].map(u64::to_be_bytes).concat());
-    match member.store.write_async(write).await {
-        Ok(appended) => Ok(appended.into_iter().map(|offsets| offsets.start).collect()),
+    let receipt = [id.sequence, now_ms()].map(u64::to_be_bytes).concat();
+    match member.combiner.write(Call { table, key, row, receipt, appends }).await {
         Err(error) if error.kind() == ErrorKind::Conflict => {
             Err(unavailable("an earlier attempt was still in flight").in_doubt())
         }
-        Err(error) => Err(error),
+        result => result,
     }
 }
 

@@ -37,8 +37,8 @@ pub struct AtomicChanges {
     pub expected_rows: Vec<(Table, Row)>,
     /// The offsets that groups must have committed.
     pub expected_commits: Vec<ExpectedCommit>,
-    /// A row that records where the appends went.
-    pub receipt: Option<Receipt>,
+    /// Rows of one table that record where the appends went.
+    pub receipts: Option<(Table, Vec<Receipt>)>,
     /// The job that the write finishes. Like a commit, that pays for output to a full queue or disk.
     pub finished_job: Option<FinishedJob>,
 }
@@ -54,35 +54,39 @@ pub struct FinishedJob {
     pub bytes: u64,
 }
 
-/// A row whose value is `prefix`, followed by the first offset of each of the write's appends as 8 big-endian bytes.
+/// A row whose value is `prefix`, followed by the first offset of each of some appends as 8 big-endian bytes.
 #[derive(Clone, Debug)]
 pub struct Receipt {
-    /// The row's table.
-    pub table: Table,
     /// The row's key.
     pub key: Vec<u8>,
     /// The start of the row's value.
     pub prefix: Vec<u8>,
+    /// Its indexes among the write's appends.
+    pub appends: Range<usize>,
 }
 
-/// A receipt with the index of its table's log.
-struct PlannedReceipt {
-    receipt: Receipt,
+/// Receipts with their table's log and its index.
+struct PlannedReceipts {
+    receipts: Vec<Receipt>,
+    log: Log,
     index: usize,
     /// For each append: the index of its log, and how many of the write's records precede it there.
     appends: Vec<(usize, u64)>,
 }
 
-impl PlannedReceipt {
-    /// Returns its part of the write, and adds that to the `spans`.
+impl PlannedReceipts {
+    /// Returns their part of the write, and adds that to the `spans`.
     fn part(&self, spans: &mut [Range<u64>]) -> Result<(usize, Batch)> {
-        let Receipt { table, key, prefix } = &self.receipt;
-        let mut value = prefix.clone();
-        for (index, preceding) in &self.appends {
-            value.extend((spans[*index].start + preceding).to_be_bytes());
+        let mut rows = Vec::new();
+        for Receipt { key, prefix, appends } in &self.receipts {
+            let mut value = prefix.clone();
+            for (index, preceding) in &self.appends[appends.clone()] {
+                value.extend((spans[*index].start + preceding).to_be_bytes());
+            }
+            rows.push((key.clone(), Some(value)));
         }
-        let batch = table.log().prepare_reserved(batch_of(table.log(), [&(key.clone(), Some(value))])?)?;
-        spans[self.index].end += 1;
+        let batch = self.log.prepare_reserved(batch_of(&self.log, &rows)?)?;
+        spans[self.index].end += rows.len() as u64;
         Ok((self.index, batch))
     }
 }
@@ -93,7 +97,7 @@ impl AtomicChanges {
         let tables = self.rows.iter().chain(&self.expected_rows).map(|(table, _)| table.log());
         let committed = self.commits.iter().map(|(_, log, _)| log);
         let ends = self.expected_ends.iter().map(|(log, _)| log);
-        let tables = tables.chain(self.receipt.iter().map(|receipt| receipt.table.log()));
+        let tables = tables.chain(self.receipts.iter().map(|(table, _)| table.log()));
         appended.chain(tables).chain(committed).chain(ends).chain(self.expected_commits.iter().map(|(_, log, _)| log))
     }
 }
@@ -130,7 +134,7 @@ struct Plan {
     /// One for each replicated partition, if the write needs links.
     members: Vec<Member>,
     only_deletes: bool,
-    receipt: Option<PlannedReceipt>,
+    receipts: Option<PlannedReceipts>,
 }
 
 /// What is checked while nothing else can change the tables or the offsets.
@@ -253,7 +257,7 @@ impl Node {
     ) -> Result<Vec<Range<u64>>> {
         let expected_ends =
             changes.expected_ends.iter().map(|(log, end)| (plan.logs.index(log), Offset(*end))).collect();
-        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, only_deletes, receipt, .. } = plan;
+        let Plan { logs, replicated, parts, read_keys, changed_keys, offsets, only_deletes, receipts, .. } = plan;
         self.open_intent_logs(&logs.all).await?;
         let mut commits = Vec::new();
         for expected in changes.expected_commits {
@@ -274,13 +278,13 @@ impl Node {
             let Some(spans) = spans else { return Ok(Some(Addition::default())) };
             let mut spans = spans.to_vec();
             // Nothing may fail after the links are made.
-            let receipt = receipt.as_ref().map(|receipt| receipt.part(&mut spans)).transpose()?;
+            let receipts = receipts.as_ref().map(|receipts| receipts.part(&mut spans)).transpose()?;
             let mut addition = match &linker {
                 Some(linker) => linker.link(&spans)?,
                 None => Some(Addition::default()),
             };
             if let Some(addition) = &mut addition {
-                addition.parts.splice(..0, receipt);
+                addition.parts.splice(..0, receipts);
             }
             Ok(addition)
         };
@@ -381,8 +385,8 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
     for (log, batch) in changes.appends.drain(..) {
         plan.parts.push((plan.logs.index(&log), log.prepare_reserved(batch)?));
     }
-    if let Some(receipt) = changes.receipt.take() {
-        plan.add_receipt(receipt);
+    if let Some((table, receipts)) = changes.receipts.take() {
+        plan.add_receipts(table.log(), receipts);
     }
     let mut rows = HashMap::<usize, Vec<Row>>::new();
     for (table, row) in changes.rows.drain(..) {
@@ -411,7 +415,7 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
 
 impl Plan {
     /// Call it while the parts are only the appends.
-    fn add_receipt(&mut self, receipt: Receipt) {
+    fn add_receipts(&mut self, log: &Log, receipts: Vec<Receipt>) {
         let mut counts = HashMap::<usize, u64>::new();
         let mut appends = Vec::new();
         for (index, batch) in &self.parts {
@@ -419,9 +423,9 @@ impl Plan {
             appends.push((*index, *count));
             *count += u64::from(batch.record_count());
         }
-        let index = self.logs.index(receipt.table.log());
-        self.changed_keys.push((index, receipt.key.clone()));
-        self.receipt = Some(PlannedReceipt { receipt, index, appends });
+        let index = self.logs.index(log);
+        self.changed_keys.extend(receipts.iter().map(|receipt| (index, receipt.key.clone())));
+        self.receipts = Some(PlannedReceipts { receipts, log: log.clone(), index, appends });
     }
 
     /// Whether the replicas get a single batch of it, which is whole or absent by itself.
@@ -429,7 +433,7 @@ impl Plan {
         let [only] = &self.replicated.all[..] else { return false };
         let parts = self.parts.iter().filter(|(index, _)| self.logs.all[*index].is_same(only));
         parts.count() == 1
-            && self.receipt.is_none()
+            && self.receipts.is_none()
             && changes.commits.is_empty()
             && changes.expected_commits.is_empty()
     }
@@ -456,8 +460,9 @@ async fn offsets_log(drive: &Drive, change: &Change) -> Result<Log> {
 impl Conditions {
     /// Returns false if the offsets have to be corrected first.
     fn check(&self) -> Result<bool> {
-        for (table, (key, expected)) in &self.rows {
-            if block_on(table.latest(key))? != *expected {
+        for rows in self.rows.chunk_by(|(one, _), (other, _)| one.log().is_same(other.log())) {
+            let values = block_on(rows[0].0.latest(rows.iter().map(|(_, (key, _))| key.as_slice())))?;
+            if let Some((table, (key, _))) = rows.iter().find(|(_, (key, expected))| values[&key[..]] != *expected) {
                 let topic = &table.log().id().topic;
                 return Err(Reason::Conflict
                     .because(format!("key \"{}\" of table {topic} has another value", key.escape_ascii())));

@@ -135,22 +135,27 @@ impl Table {
         &self.0.log
     }
 
-    /// The value of a key as of the log's durable end, which may be past its high watermark.
-    pub async fn latest(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    /// The values of some keys as of the log's durable end, which may be past its high watermark.
+    pub(super) async fn latest<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<HashMap<&'a [u8], Option<Vec<u8>>>> {
         self.0.catch_up().await?;
-        let (mut value, mut next) = {
+        let (mut values, mut next) = {
             let view = self.0.view.lock();
-            (view.rows.values.get(key).cloned(), view.position)
+            (HashMap::from_iter(keys.map(|key| (key, view.rows.values.get(key).cloned()))), view.position)
         };
         while next < self.0.log.latest() {
             let read = self.0.log.read_when_room(next, ReadOptions { bytes: 1 << 20, past_durable: true }).await?;
             let records = read.batches.iter().flat_map(|batch| batch.records().map_while(std::result::Result::ok));
-            if let Some(last) = records.filter(|record| record.offset >= next && record.key == Some(key)).last() {
-                value = last.value.map(<[u8]>::to_vec);
+            for record in records.filter(|record| record.offset >= next) {
+                if let Some(value) = record.key.and_then(|key| values.get_mut(key)) {
+                    *value = record.value.map(<[u8]>::to_vec);
+                }
             }
             next = read.next.max(next.plus(1));
         }
-        Ok(value)
+        Ok(values)
     }
 
     /// A copy of all rows.
