@@ -38,7 +38,7 @@ impl Host {
         let results = direct::run(root);
         filesystem.reflink = results.reflink;
         filesystem.copies_on_write = results.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
-        for warning in data_loss_warnings(&filesystem) {
+        if let Some(warning) = filesystem.data_loss_warning() {
             tracing::warn!("{warning}");
         }
         if !results.direct.effective {
@@ -118,13 +118,17 @@ fn ignored_syncs(filesystem: &Filesystem, has_volatile_cache: bool) -> Option<(&
     None
 }
 
-fn data_loss_warnings(filesystem: &Filesystem) -> Vec<String> {
-    let warning = |(cause, remedy)| format!("{cause}: a power cut can lose acknowledged records. {remedy}.");
-    Vec::from_iter(ignored_syncs(filesystem, true).map(warning))
+impl Filesystem {
+    /// The warning of the capability report if a successful sync may leave data that is not durable.
+    #[must_use]
+    pub fn data_loss_warning(&self) -> Option<String> {
+        let (cause, remedy) = ignored_syncs(self, true)?;
+        Some(format!("{cause}: a power cut can lose acknowledged records. {remedy}."))
+    }
 }
 
 fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> {
-    let mut warnings = data_loss_warnings(filesystem);
+    let mut warnings = Vec::from_iter(filesystem.data_loss_warning());
     if filesystem.discard {
         warnings.push(
             "The file system is mounted with `discard`: freed blocks stall the drive, so deletion is paced.".into(),

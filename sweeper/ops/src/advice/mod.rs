@@ -12,10 +12,6 @@ const OPEN_FILES_RECOMMENDED: u64 = 4_096;
 /// Below this memory limit, a store shrinks its default buffers.
 const MEMORY_RECOMMENDED: u64 = 512 << 20;
 
-const IN_MEMORY: &str = "The directory is in memory (tmpfs): nothing survives a restart.";
-/// The capability report has this in each warning about syncs that are not durable.
-const LOSES_RECORDS: &str = "can lose acknowledged records";
-
 /// A problem with the host and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Advice {
@@ -23,17 +19,19 @@ pub(crate) struct Advice {
     found: String,
     /// The remedy, unless `found` includes it.
     change: Option<String>,
+    /// Whether it is about losing records, rather than about speed or limits.
+    #[serde(skip)]
+    pub risks_records: bool,
 }
 
 impl Advice {
+    fn new(found: String, change: impl Into<String>) -> Advice {
+        Advice { found, change: Some(change.into()), risks_records: false }
+    }
+
     /// The finding and its remedy on one line.
     pub(crate) fn line(&self) -> String {
         self.change.iter().fold(self.found.clone(), |found, change| format!("{found} {change}"))
-    }
-
-    /// Whether this advice of [`for_host`] is about losing records, rather than about speed or limits.
-    pub(crate) fn risks_records(&self) -> bool {
-        self.found == IN_MEMORY || self.found.contains(LOSES_RECORDS)
     }
 }
 
@@ -47,26 +45,29 @@ impl fmt::Display for Advice {
 /// The advice that needs no measurement.
 pub(crate) fn for_host(capabilities: &Capabilities) -> Vec<Advice> {
     let mut advice = Vec::new();
-    let mut add = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
     if capabilities.filesystem.kind == "tmpfs" {
-        add(IN_MEMORY.to_owned(), "Use a directory on a disk.");
+        let found = "The directory is in memory (tmpfs): nothing survives a restart.".to_owned();
+        advice.push(Advice { risks_records: true, ..Advice::new(found, "Use a directory on a disk.") });
     }
     if !capabilities.direct.effective {
-        add(
+        advice.push(Advice::new(
             format!("Direct I/O is not in use: {}.", capabilities.direct.reason),
             "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
-        );
+        ));
     }
     // These messages already include a remedy.
     let messages = capabilities.warnings.iter().chain(&capabilities.ring.reasons);
-    advice.extend(messages.map(|found| Advice { found: found.clone(), change: None }));
+    let data_loss = capabilities.filesystem.data_loss_warning();
+    for found in messages {
+        advice.push(Advice { found: found.clone(), change: None, risks_records: data_loss.as_ref() == Some(found) });
+    }
     advice.extend(for_limits(&capabilities.limits));
     advice
 }
 
 pub(crate) fn for_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
     let mut advice = Vec::new();
-    let mut add = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
+    let mut add = |found: String, change: &str| advice.push(Advice::new(found, change));
     if flushes.is_implausibly_fast() && capabilities.filesystem.kind != "tmpfs" {
         add(
             format!(
@@ -91,26 +92,24 @@ pub(crate) fn for_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec
 fn for_limits(limits: &Limits) -> Vec<Advice> {
     let mut advice = Vec::new();
     if let Some(bytes) = limits.file_bytes {
-        advice.push(Advice {
-            found: format!("The file size limit is {bytes} bytes: a store with larger segments cannot open."),
-            change: Some(
-                "Remove the limit (`ulimit -f unlimited`, LimitFSIZE=infinity) for the store's process.".to_owned(),
-            ),
-        });
+        advice.push(Advice::new(
+            format!("The file size limit is {bytes} bytes: a store with larger segments cannot open."),
+            "Remove the limit (`ulimit -f unlimited`, LimitFSIZE=infinity) for the store's process.",
+        ));
     }
     if let Some(files) = limits.open_files.filter(|files| *files < OPEN_FILES_RECOMMENDED) {
-        advice.push(Advice {
-            found: format!("The process may open {files} files, and each active log needs several."),
-            change: Some(format!("Raise the soft limit to {OPEN_FILES_RECOMMENDED} or more (`ulimit -n`, LimitNOFILE=) for the store's process.")),
-        });
+        advice.push(Advice::new(
+            format!("The process may open {files} files, and each active log needs several."),
+            format!("Raise the soft limit to {OPEN_FILES_RECOMMENDED} or more (`ulimit -n`, LimitNOFILE=) for the store's process."),
+        ));
     }
     if let Some(bytes) = limits.memory_bytes.filter(|bytes| *bytes < MEMORY_RECOMMENDED) {
-        advice.push(Advice {
-            found: format!(
+        advice.push(Advice::new(
+            format!(
                 "The cgroup memory limit is {bytes} bytes: the store shrinks its buffers to use at most half of it."
             ),
-            change: Some(format!("Raise it to {MEMORY_RECOMMENDED} bytes or more (memory.max, MemoryMax=).")),
-        });
+            format!("Raise it to {MEMORY_RECOMMENDED} bytes or more (memory.max, MemoryMax=)."),
+        ));
     }
     advice
 }

@@ -111,7 +111,7 @@ pub(super) fn rank(findings: Findings, of_policies: Vec<Alert>, has_full_queue: 
     }
     alerts.extend(of_policies);
     for advice in findings.advice {
-        let severity = if advice.risks_records() { Severity::Warning } else { Severity::Note };
+        let severity = if advice.risks_records { Severity::Warning } else { Severity::Note };
         alerts.push(Alert { severity, code: HOST, message: advice.line() });
     }
     alerts.sort_by_key(|alert| alert.severity);
@@ -152,6 +152,10 @@ mod tests {
         };
         assert_eq!(severities(&capabilities), [Severity::Note]);
         capabilities.filesystem.kind = "tmpfs".to_owned();
+        assert_eq!(severities(&capabilities), [Severity::Warning, Severity::Note]);
+        capabilities.filesystem.kind = "ext4".to_owned();
+        capabilities.filesystem.options.push("nobarrier".to_owned());
+        capabilities.warnings.extend(capabilities.filesystem.data_loss_warning());
         assert_eq!(severities(&capabilities), [Severity::Warning, Severity::Note]);
     }
 }
