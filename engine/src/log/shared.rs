@@ -216,7 +216,9 @@ impl SharedLog {
             return None;
         }
         let view = self.views.at(offset)?;
-        view.read(offset, bytes).filter(|_| self.still_has(&view, offset))
+        let batches = view.read(offset, bytes).filter(|_| self.still_has(&view, offset))?;
+        self.views.note_hit(batches.last()?.end());
+        Some(batches)
     }
 
     /// The log's first batch at or after `time`, from the page cache. `None` on a miss.

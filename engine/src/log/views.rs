@@ -16,12 +16,14 @@ struct Listed {
     earlier: Latest,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct List {
     /// By their first offsets.
     views: Mutex<BTreeMap<Offset, Listed>>,
     /// Where a sequential reader continues. The shard has read ahead for it, without the page cache.
     sequential_at: AtomicU64,
+    /// Where the last lookup on a caller's thread has ended. The shard cannot tell otherwise that a read continues it.
+    hit_end: AtomicU64,
 }
 
 /// Most logs never have a lookup, so the list is allocated with the first.
@@ -30,7 +32,8 @@ pub(crate) struct Views(OnceLock<Box<List>>);
 
 impl Views {
     pub(crate) fn publish(&self, view: &Arc<SegmentView>, earlier: Latest) {
-        let list = self.0.get_or_init(|| Box::new(List { sequential_at: u64::MAX.into(), ..List::default() }));
+        let new = || List { views: Mutex::default(), sequential_at: u64::MAX.into(), hit_end: u64::MAX.into() };
+        let list = self.0.get_or_init(|| Box::new(new()));
         let mut views = list.views.lock();
         if views.insert(view.offsets.start, Listed { view: Arc::downgrade(view), earlier }).is_none() {
             views.retain(|_, listed| listed.view.strong_count() > 0);
@@ -48,6 +51,16 @@ impl Views {
         if let Some(list) = self.0.get() {
             list.sequential_at.store(next.0, Relaxed);
         }
+    }
+
+    pub(crate) fn note_hit(&self, end: Offset) {
+        if let Some(list) = self.0.get() {
+            list.hit_end.store(end.0, Relaxed);
+        }
+    }
+
+    pub(crate) fn continues_hit(&self, offset: Offset) -> bool {
+        self.0.get().is_some_and(|list| list.hit_end.load(Relaxed) == offset.0)
     }
 
     /// The view that may have `offset`.

@@ -427,8 +427,9 @@ impl Log {
     pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadResponse> {
         let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
         let bytes = options.bytes.clamp(1, self.read_bytes_max);
-        let batches =
-            self.shared.read(offset, bytes, options.past_durable).or_else(|| self.shared.look_up(offset, bytes))?;
+        let tail = self.shared.read(offset, bytes, options.past_durable);
+        let is_lookup = tail.is_none();
+        let batches = tail.or_else(|| self.shared.look_up(offset, bytes))?;
         let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
         limit.inspect(|limit| read.cut(offset, *limit));
         if !read.batches.iter().any(|batch| batch.header().is_encrypted()) {
@@ -437,6 +438,10 @@ impl Log {
         let keys = Decryptor::new(self.keyring()?, &self.id.topic);
         let read =
             decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.shared.clone())));
+        // The shard's read names the segment.
+        if is_lookup && read.is_err() {
+            return None;
+        }
         self.queue.faults.observe(offset.0, &read);
         Some(read)
     }

@@ -11,9 +11,9 @@ const RECORDS: u64 = 300;
 const ONE_BATCH: ReadOptions = ReadOptions { bytes: 1, past_durable: false };
 
 /// Appends one batch for each number. Its timestamp is ten times that number.
-fn fill(log: &Log, numbers: std::ops::Range<u64>) {
+fn fill(log: &Log, numbers: std::ops::Range<u64>, bytes: usize) {
     let appends = Vec::from_iter(numbers.map(|number| {
-        let (value, mut batch) = (bytes_of(number, 3_000), log.batch());
+        let (value, mut batch) = (bytes_of(number, bytes), log.batch());
         batch.push(&Record { timestamp_ms: Some(10 * number as i64), ..Record::new(&value) }).expect("it fits");
         log.append(batch.build().expect("it has a record")).expect("the queue has space")
     }));
@@ -32,9 +32,9 @@ static HAS_NOWAIT: LazyLock<bool> = LazyLock::new(|| {
 
 /// A store whose records are only in their segments.
 fn reopened(root: &Path) -> (Store, Log) {
-    let config = Config { tail_cache_bytes: 0, ..small(&root.join("store")) };
+    let config = small(root);
     let store = open(config.clone());
-    fill(&log_of(&store, "events"), 0..RECORDS);
+    fill(&log_of(&store, "events"), 0..RECORDS, 3_000);
     store.close().expect("a clean close");
     let store = open(config);
     let log = log_of(&store, "events");
@@ -81,6 +81,23 @@ fn a_repeated_lookup_by_offset_or_time_needs_no_shard() {
 }
 
 #[test]
+fn small_reads_in_sequence_return_to_read_ahead() {
+    let directory = temp_dir();
+    let config = Config { segment_bytes: 4 << 20, ..small(directory.path()) };
+    let store = open(config.clone());
+    fill(&log_of(&store, "events"), 0..2_000, 100);
+    store.close().expect("a clean close");
+    let store = open(config);
+    let log = log_of(&store, "events");
+    warm(&log, 100);
+    for offset in 100..1_000 {
+        assert_eq!(value_at(&log, offset).expect("it is readable"), bytes_of(offset, 100));
+    }
+    // Read-ahead bypasses the page cache.
+    assert!(log.read_cached(Offset(900), ONE_BATCH).is_none() || !store.capabilities().direct.effective);
+}
+
+#[test]
 fn a_lookup_finds_nothing_that_was_truncated_trimmed_or_deleted() {
     let directory = temp_dir();
     let (store, log) = reopened(directory.path());
@@ -90,7 +107,7 @@ fn a_lookup_finds_nothing_that_was_truncated_trimmed_or_deleted() {
 
     log.truncate_to(Offset(140)).wait().expect("truncated");
     assert!(matches!(value_at(&log, 150), Err(ReadError::OutOfRange { .. })));
-    fill(&log, 1_140..1_160);
+    fill(&log, 1_140..1_160, 3_000);
     log.seal().wait().expect("sealed");
     warm(&log, 150);
     assert_eq!(value_at(&log, 150).expect("it is readable"), bytes_of(1_150, 3_000));

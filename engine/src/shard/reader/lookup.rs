@@ -45,11 +45,12 @@ enum SourceIndex<'a> {
 }
 
 impl<'a> Source<'a> {
-    fn of(log: &'a Log<Admitted>, location: &ReadStart<'a>) -> Option<Source<'a>> {
+    fn of(log: &'a Log<Admitted>, location: &ReadStart<'a>, now_ns: u64) -> Option<Source<'a>> {
         match *location {
             ReadStart::Closed(index) => {
                 let closed = &log.segments.closed()[index];
                 let loaded = closed.loaded.as_ref().filter(|_| !closed.is_damaged())?;
+                loaded.used_ns.set(now_ns);
                 Some(Source {
                     id: &closed.id,
                     uid: closed.uid,
@@ -97,6 +98,7 @@ impl<'a> Source<'a> {
 
 /// A lookup that is ready to go to the drive.
 pub(super) struct Lookup {
+    segment: SegmentId,
     file: File,
     view: Arc<SegmentView>,
     span: Range<Position>,
@@ -116,8 +118,10 @@ impl ShardReader {
         if bytes > LOOKUP_BYTES_MAX || !cx.disk.has_page_cache() || log.gate.is_exclusive() || log.health.is_failed() {
             return None;
         }
-        let source = Source::of(log, location).filter(|source| source.offsets.contains(&offset))?;
-        if self.history.position(number, offset, file_key(log, source.uid)).is_some() {
+        let source = Source::of(log, location, cx.now().boot_ns).filter(|source| source.offsets.contains(&offset))?;
+        if self.history.position(number, offset, file_key(log, source.uid)).is_some()
+            || log.shared.views.continues_hit(offset)
+        {
             return None;
         }
         let buffered = source.file.attachment::<Buffered>();
@@ -137,7 +141,13 @@ impl ShardReader {
         if cx.common.services.scheduler.paces_read_of(length, cx.now().boot_ns) {
             return None;
         }
-        Some(Lookup { file: file.clone(), view, span, buffer: cx.disk.pool().take_upper(length)? })
+        Some(Lookup {
+            segment: source.id.clone(),
+            file: file.clone(),
+            view,
+            span,
+            buffer: cx.disk.pool().take_upper(length)?,
+        })
     }
 
     /// After a failure, the file has no lookups until it is opened again.
@@ -169,7 +179,7 @@ impl ShardReader {
         &mut self,
         core: &Core<D>,
         number: LogNumber,
-        Lookup { file, view, span, buffer }: Lookup,
+        Lookup { segment, file, view, span, buffer }: Lookup,
         range: ReadRange,
         caller: Caller,
     ) {
@@ -183,7 +193,8 @@ impl ShardReader {
             let Some(batches) = view.batches_in(&Span::new(span.start, bytes), range.offset, range.bytes) else {
                 return ReaderCompletion::NotFound(Box::new((number, range, caller)));
             };
-            let result = Ok(Unverified::good(batches, range.offset));
+            // An error of decryption has to name the segment.
+            let result = Ok(Unverified::new(batches, (segment, range.offset), Vec::new(), false));
             let file = Some(key);
             let done = ReadDone { number, range, caller, file, epoch, backlog: None, segment: None, result };
             ReaderCompletion::Read(Box::new(done))
