@@ -1,6 +1,7 @@
 //! The reads and appends that have failed for a lasting reason, for health reports.
 
 use super::SharedLog;
+use super::health::Health;
 use crate::error::{AppendError, ReadError};
 use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Observer;
@@ -8,6 +9,9 @@ use antidote::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use strandline_disk::{DiskError, Errno};
+
+/// Whether a failed log resumes without a reopening of the store.
+type IsResumable = bool;
 
 /// The most failed reads that a shard remembers.
 const READS_MAX: usize = 256;
@@ -26,7 +30,7 @@ pub(crate) struct Faults {
     /// The segments in which a read or a scrub has found corruption, each with the offset after it.
     corruptions: Mutex<BTreeMap<SegmentId, Offset>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
-    logs: Mutex<BTreeMap<LogId, (Weak<SharedLog>, DiskError)>>,
+    logs: Mutex<BTreeMap<LogId, (Weak<SharedLog>, DiskError, IsResumable)>>,
     /// Replicas that were accepted without comparing their contents, and up to which offset.
     unverified: Mutex<BTreeMap<LogId, (Weak<SharedLog>, Offset)>>,
 }
@@ -66,18 +70,21 @@ impl Faults {
 
     /// Records why a log rejects appends, or that it has recovered.
     #[cold]
-    pub(crate) fn set_failure(&self, log: &Arc<SharedLog>, cause: Option<&DiskError>) {
-        match cause {
-            Some(cause) => self.logs.lock().insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
+    pub(crate) fn set_health(&self, log: &Arc<SharedLog>, health: &Health) {
+        match health.failure() {
+            Some(failure) => {
+                let entry = (Arc::downgrade(log), failure.source.clone(), health.is_resumable());
+                self.logs.lock().insert(log.id.clone(), entry)
+            }
             None => self.logs.lock().remove(&log.id),
         };
     }
 
     /// The logs that reject appends, whether or not one was tried.
-    pub(crate) fn logs(&self) -> Vec<(LogId, DiskError)> {
+    pub(crate) fn logs(&self) -> Vec<(LogId, DiskError, IsResumable)> {
         let mut logs = self.logs.lock();
-        logs.retain(|_, (log, _)| log.upgrade().is_some_and(|log| log.is_open()));
-        logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
+        logs.retain(|_, (log, ..)| log.upgrade().is_some_and(|log| log.is_open()));
+        logs.iter().map(|(id, (_, cause, is_resumable))| (id.clone(), cause.clone(), *is_resumable)).collect()
     }
 
     pub(crate) fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {

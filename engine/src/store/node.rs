@@ -141,7 +141,13 @@ impl Store {
     }
 
     pub fn failed_logs(&self) -> Vec<(LogId, strandline_disk::DiskError)> {
-        self.queues().flat_map(|queue| queue.faults.logs()).collect()
+        self.queues().flat_map(|queue| queue.faults.logs()).map(|(log, cause, _)| (log, cause)).collect()
+    }
+
+    /// Those of the failed logs that accept no appends until the store is reopened.
+    pub fn unresumable_logs(&self) -> Vec<(LogId, strandline_disk::DiskError)> {
+        let failed = self.queues().flat_map(|queue| queue.faults.logs());
+        failed.filter_map(|(log, cause, is_resumable)| (!is_resumable).then_some((log, cause))).collect()
     }
 
     pub fn unverified_replicas(&self) -> Vec<LogId> {

@@ -100,7 +100,7 @@ pub async fn open_logs<D: Disk>(
     });
     for (number, (unsealed, part)) in core.logs.take_over(&core.cx.queue, logs).into_iter().zip(findings) {
         let log = &core.logs[number];
-        core.cx.queue.faults.set_failure(&log.shared, log.health.failure().map(|failure| &failure.source));
+        core.cx.queue.faults.set_health(&log.shared, &log.health);
         segments.adopt(&mut core, number);
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);

@@ -122,7 +122,7 @@ pub(crate) fn fail_log<D>(
 pub(crate) fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
     let log = &mut logs[number];
     let Some(failure) = log.health.failure().cloned().map(Box::new) else { return };
-    cx.queue.faults.set_failure(&log.shared, Some(&failure.source));
+    cx.queue.faults.set_health(&log.shared, &log.health);
     log.shared.note_refusal();
     log.appends.fail_written(&AppendError::Failed { log: log.id.clone(), failure: failure.clone() }, &mut cx.ledger());
     let error = AppendError::Latched { log: log.id.clone(), failure };

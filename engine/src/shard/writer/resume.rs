@@ -105,7 +105,7 @@ pub(crate) fn complete<D: Disk>(
     };
     tracing::info!(log = %log.id, %end, "appends resumed");
     log.resume(end);
-    core.cx.queue.faults.set_failure(&log.shared, None);
+    core.cx.queue.faults.set_health(&log.shared, &log.health);
     core.logs[number].notify_waiters();
     segments.announce(core, number);
     schedule_age_check(core, number);

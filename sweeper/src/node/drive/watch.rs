@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use strandline::pending::try_unblock;
-use strandline::{OpenError, Store};
+use strandline::{OpenError, Stage, Store};
 
 const TICK: Duration = Duration::from_millis(250);
 /// A drive is probed when its requests have made no progress for this long.
@@ -187,6 +187,10 @@ impl Watch {
         let mut failed = self.drive.store.failed_logs();
         // Logs resume by themselves once there are space and descriptors, and reopening brings no file back.
         failed.retain(|(_, error)| error.is_device_failure() && !error.is_out_of_descriptors());
+        // They do not if it was a sync that lacked space, or the journal's write of an atomic write.
+        if self.drive.store.pressure().stage == Stage::Calm {
+            failed.extend(self.drive.store.unresumable_logs().into_iter().filter(|(_, error)| error.is_full()));
+        }
         if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && now - self.attempt_at > STABLE {
             self.reopenings = 0;
         }

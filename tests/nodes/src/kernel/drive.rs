@@ -19,8 +19,8 @@ pub(crate) enum Health {
     Good,
     /// Every change and sync fails.
     Failing,
-    /// One in this many changes and syncs fails.
-    Flaky(u64),
+    /// One in this many changes and syncs fails, with this error.
+    Flaky(u64, i32),
     /// Every call waits.
     Hung,
     /// Its paths do not exist, and its descriptors fail.
@@ -134,7 +134,7 @@ impl Place {
         self.delay();
         self.access(|drive| match drive.health {
             Health::Failing => Err(libc::EIO),
-            Health::Flaky(one_in) if random(one_in) == 0 => Err(libc::EIO),
+            Health::Flaky(one_in, errno) if random(one_in) == 0 => Err(errno),
             _ => change(drive),
         })
     }

@@ -41,10 +41,11 @@ impl WriteBack {
     /// part could outlive the write's record. So the backlog stays in the journal, where the next open finds whatever
     /// was durable.
     pub(crate) fn withhold<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, error: &DiskError) {
-        if !sabotaged!(core.cx.config, WriteBackFailedParts) {
-            self.withheld.insert(number);
-            failures::fail_log(&core.cx, &mut core.logs, number, error, false);
+        if sabotaged!(core.cx.config, WriteBackFailedParts) {
+            return;
         }
+        self.withheld.insert(number);
+        failures::fail_log(&core.cx, &mut core.logs, number, error, false);
     }
 
     pub(super) fn fail<D: Disk>(&mut self, core: &mut Core<D>, key @ (_, number): Key, error: &DiskError) {

@@ -2,8 +2,9 @@
 //! not its caller has learned the outcome.
 
 use super::rig::Rig;
-use crate::kernel::{Health, sleep, with_drive};
+use crate::kernel::{Health, Task, sleep, with_drive};
 use crate::simulation::clients::{id_of, value_of};
+use crate::simulation::cluster::eventually;
 use crate::simulation::coverage::Check;
 use crate::simulation::oracle::{Id, Rule};
 use std::cell::RefCell;
@@ -127,6 +128,25 @@ fn set_health(rig: &Rig, health: Health) {
     }
 }
 
+/// Without a restart, every call ends and every log takes writes again.
+fn await_recovery(rig: &Rig, writes: &Rc<RefCell<Writes>>, writers: &[Task<()>]) {
+    eventually(Rule::NoProgress, || {
+        if !writers.iter().all(Task::has_ended) {
+            return Err("a write has not ended".to_owned());
+        }
+        let known = writes.clone();
+        let parts = Vec::from_iter((0..PARTITIONS).map(Part::Record).chain([Part::Row, Part::Commit]));
+        rig.call(move |store| {
+            run_writer(store, &known, vec![parts], Random::new(0));
+            Ok(())
+        });
+        match writes.borrow().last_key_value() {
+            Some((_, (_, Outcome::Stored))) => Ok(()),
+            last => Err(format!("the write {last:?} fails on good drives")),
+        }
+    });
+}
+
 pub(crate) fn run(random: &mut Random) {
     let mut rig = Rig::draw(random);
     rig.open();
@@ -149,14 +169,22 @@ pub(crate) fn run(random: &mut Random) {
             Ok(())
         });
         if random.one_in(2) {
-            set_health(&rig, Health::Flaky(random.pick(&[3, 6, 20])));
+            set_health(
+                &rig,
+                Health::Flaky(random.pick(&[3, 6, 20]), random.pick(&[libc::EIO, libc::EIO, libc::ENOSPC])),
+            );
         }
+        let mut writers = Vec::new();
         for _ in 0..=random.below(WRITERS) {
             let (known, own, sizes) = (writes.clone(), draw_writes(random), Random::new(random.bits()));
-            rig.spawn(move |store| run_writer(store, &known, own, sizes));
+            writers.push(rig.spawn(move |store| run_writer(store, &known, own, sizes)));
         }
         let time_us = random.pick(&[300, 1_000, 4_000, 20_000, 700_000]);
         sleep(Duration::from_micros(random.below_u64(time_us)));
+        if random.one_in(4) {
+            set_health(&rig, Health::Good);
+            await_recovery(&rig, &writes, &writers);
+        }
         if random.one_in(4) {
             rig.kill();
         } else {
