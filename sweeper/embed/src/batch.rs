@@ -45,6 +45,13 @@ impl Batch {
     }
 
     /// Compresses and checksums it for the engine.
+    /// The size of its records before any compression.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn payload_bytes(&self) -> usize {
+        self.records.payload_bytes()
+    }
+
     pub(crate) fn build(self) -> Result<strandline::Batch> {
         Ok(self.records.build_compressed(self.codec)?)
     }

@@ -16,6 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 const WRITES_IN_FLIGHT_MAX: usize = 2;
 /// The receipts of a write are one batch, which this keeps at about 16 KiB.
 const CALLS_PER_WRITE_MAX: usize = 256;
+/// The member's own task compresses and encrypts a combined write, so a larger call is written by its caller.
+const CALL_BYTES_MAX: usize = 64 << 10;
+const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// The appends of one producer, with their receipt.
 pub(crate) struct Call {
@@ -26,6 +29,12 @@ pub(crate) struct Call {
     /// The start of the new one.
     pub receipt: Vec<u8>,
     pub appends: Vec<(Log, Batch)>,
+}
+
+impl Call {
+    fn bytes(&self) -> usize {
+        self.appends.iter().map(|(_, batch)| batch.payload_bytes()).sum()
+    }
 }
 
 struct Waiting {
@@ -46,7 +55,11 @@ impl Queue {
     fn take(&mut self) -> Vec<Waiting> {
         self.waiting.retain(|waiting| !waiting.reply.is_closed());
         let mut keys = HashSet::new();
-        let taken = self.waiting.extract_if(.., |waiting| keys.insert(waiting.call.key.clone()));
+        let mut bytes = 0;
+        let taken = self.waiting.extract_if(.., |Waiting { call, .. }| {
+            bytes += call.bytes();
+            bytes <= WRITE_BYTES_MAX && keys.insert(call.key.clone())
+        });
         taken.take(CALLS_PER_WRITE_MAX).collect()
     }
 }
@@ -62,7 +75,10 @@ impl Combiner {
         (Combiner(sender), Calls(receiver))
     }
 
-    pub(crate) async fn write(&self, call: Call) -> Result<Vec<u64>, Error> {
+    pub(crate) async fn write(&self, store: &Strandline, call: Call) -> Result<Vec<u64>, Error> {
+        if call.bytes() > CALL_BYTES_MAX {
+            return write(store, [&call]).await;
+        }
         let (reply, response) = oneshot::channel();
         self.0.send(Waiting { call, reply }).map_err(|_| unavailable("it has stopped"))?;
         response.await.map_err(|_| unavailable("it has stopped during the write").in_doubt())?
@@ -145,7 +161,7 @@ fn write<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_embed::{ErrorKind, Record};
+    use strandline_embed::{ErrorKind, Policy, Record};
 
     #[tokio::test]
     async fn concurrent_calls_share_writes_and_each_has_its_own_outcome() {
@@ -160,7 +176,8 @@ mod tests {
             Call { table: table.clone(), key, row, receipt: Vec::new(), appends: vec![(log.clone(), batch); 2] }
         };
         let (combiner, calls) = Combiner::new();
-        let write_all = async |calls: Vec<Call>| join_all(calls.into_iter().map(|call| combiner.write(call))).await;
+        let write_all =
+            async |calls: Vec<Call>| join_all(calls.into_iter().map(|call| combiner.write(&store, call))).await;
         let test = async {
             // Producer 7 repeats its call while the first attempt is waiting.
             let mut results = write_all((0..50).chain([7]).map(|producer| call(producer, None)).collect()).await;
@@ -180,12 +197,21 @@ mod tests {
             let kinds = Vec::from_iter(results.iter().map(|result| result.as_ref().err().map(Error::kind)));
             assert_eq!(kinds, [None, Some(ErrorKind::Conflict), None]);
             assert_eq!(log.offsets().end, 2 * 52);
+
+            let policy = Policy::default().with_backlog_max_bytes(64 << 10);
+            let queue = store.create_queue_async("queue", 1, &policy, &["workers"]).await.expect("created").remove(0);
+            let mut batch = queue.batch();
+            batch.push(&Record::new(&[0; 40 << 10])).expect("it fits");
+            let job = |producer| Call { appends: vec![(queue.clone(), batch.clone())], ..call(producer, None) };
+            let results = write_all((70..80).map(job).collect()).await;
+            let refused = results.iter().filter_map(|result| result.as_ref().err());
+            assert_eq!(Vec::from_iter(refused.map(Error::kind)), [ErrorKind::BacklogFull; 8]);
         };
         tokio::select! {
             never = calls.serve(&store) => match never {},
             () = test => {}
         }
-        let error = combiner.write(call(63, None)).await.expect_err("nothing serves it");
+        let error = combiner.write(&store, call(63, None)).await.expect_err("nothing serves it");
         assert!(error.kind() == ErrorKind::Unavailable && !error.may_have_taken_effect());
     }
 }

@@ -84,7 +84,7 @@ pub(crate) async fn append_once(
         _ => {}
     }
     let receipt = [id.sequence, now_ms()].map(u64::to_be_bytes).concat();
-    match member.combiner.write(Call { table, key, row, receipt, appends }).await {
+    match member.combiner.write(&member.store, Call { table, key, row, receipt, appends }).await {
         Err(error) if error.kind() == ErrorKind::Conflict => {
             Err(unavailable("an earlier attempt was still in flight").in_doubt())
         }

@@ -271,6 +271,7 @@ impl Node {
             commits,
         });
         let own = conditions.clone();
+        let is_combined = receipts.as_ref().is_some_and(|planned| planned.receipts.len() > 1);
         let check = move |spans: Option<&[Range<u64>]>| -> std::result::Result<_, CheckError> {
             if !own.check()? {
                 return Ok(None);
@@ -300,6 +301,7 @@ impl Node {
             check: Box::new(check),
             credit: Credit::default(),
             only_deletes,
+            is_combined,
             done: Box::new(drop),
             caller,
         };

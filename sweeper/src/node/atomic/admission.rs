@@ -1,5 +1,6 @@
 //! Decides whether the disks and backlogs have room for a write. Once it is admitted, no limit refuses its parts.
 
+use super::Write;
 use std::collections::BTreeMap;
 use strandline::Stage;
 use strandline::format::batch::HEADER_BYTES;
@@ -95,16 +96,19 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn check(&self, parts: &[Part<'_>], credit: &Credit, only_deletes: bool) -> Result<(), AppendError> {
+    pub(crate) fn check(&self, parts: &[Part<'_>], write: &Write) -> Result<(), AppendError> {
+        let credit = &write.credit;
         let data = || parts.iter().filter(|part| part.is_data());
         let output = || data().filter(|part| part.claimant() == Claimant::Producer);
-        let is_worker = only_deletes
+        let is_worker = write.only_deletes
             || output().next().is_none()
             || credit.covers(|own| own.is_slowest && own.is_short_of_space, output());
         let claimant = if is_worker { Claimant::Worker } else { Claimant::Producer };
         let mut needed = BTreeMap::<usize, u64>::new();
+        let mut earlier = BTreeMap::<usize, u64>::new();
         for part in data() {
             let log = part.log.id();
+            let earlier = earlier.entry(part.target).or_insert(self.logs.get(&part.target).copied().unwrap_or(0));
             let bytes = needed.entry(part.drive).or_default();
             *bytes += self.disk_bytes(part);
             part.room.check_disk(log, claimant, *bytes, self.drives.get(&part.drive).copied().unwrap_or(0))?;
@@ -113,7 +117,10 @@ impl Admission {
             if !credit.covers(|own| own.queue == log.topic && own.is_slowest, added()) {
                 let multiple =
                     if credit.covers(|own| own.queue == log.topic, added()) { LEADING_GROUP_MULTIPLE } else { 1 };
-                part.room.check_backlog(log, self.logs.get(&part.target).copied().unwrap_or(0), multiple)?;
+                part.room.check_backlog(log, *earlier, multiple)?;
+            }
+            if write.is_combined {
+                *earlier += part.stored_bytes();
             }
         }
         Ok(())

@@ -79,6 +79,8 @@ pub struct Write {
     pub credit: Credit,
     /// Whether all its records are tombstones.
     pub only_deletes: bool,
+    /// Whether it stands for the writes of several callers, each of which has to pass the backlog limits.
+    pub is_combined: bool,
     pub done: Box<dyn FnOnce(WriteResult) + Send>,
     /// A queued write is dropped once this is gone, so that callers who time out cannot fill the queue.
     pub caller: Weak<()>,

@@ -51,6 +51,8 @@ struct Round<'a> {
     admitted: Vec<Admitted>,
     admission: Admission,
     postponed: Vec<Write>,
+    /// Whether the condition of one write holds only with the parts of another.
+    has_dependent_write: bool,
 }
 
 /// Returns the writes that have to wait for another round.
@@ -66,6 +68,7 @@ pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Wri
         admitted,
         admission: Admission::default(),
         postponed,
+        has_dependent_write: false,
     };
     round.reserve(&writes);
     writes.into_iter().for_each(|write| round.admit(write));
@@ -159,13 +162,14 @@ impl Round<'_> {
         }
         for &(log, expected) in &write.expected_ends {
             let Target { log, end, .. } = &self.targets[own[log]];
+            self.has_dependent_write |= *end != log.latest();
             if *end != expected {
                 let error = AppendError::OutOfSync { log: log.id().clone(), expected, end: *end };
                 return (write.done)(Err(WriteError::Refused(error)));
             }
         }
         let own_parts = parts_of(&write, &own, &self.targets);
-        if let Err(error) = self.admission.check(&own_parts, &write.credit, write.only_deletes) {
+        if let Err(error) = self.admission.check(&own_parts, &write) {
             // Waiting for room would not end a conflict.
             if let Err(conflict) = (write.check)(None) {
                 return (write.done)(Err(WriteError::Check(conflict)));
@@ -230,7 +234,8 @@ impl Round<'_> {
     /// refuses its round, whereas a part that does not fit would block its log.
     fn needs_records(&self) -> bool {
         let has_several_parts = |admitted: &Admitted| admitted.places.len() > 1 && !Defect::SkipRecords.is_injected();
-        self.admitted.iter().any(has_several_parts)
+        self.has_dependent_write
+            || self.admitted.iter().any(has_several_parts)
             || self.drives.iter().any(|drive| drive.store.pressure().stage != Stage::Calm)
     }
 
@@ -244,9 +249,9 @@ impl Round<'_> {
     fn store(&self, records: &BTreeMap<usize, Vec<u8>>) -> Stored {
         let mut stored = Stored::default();
         let mut storing = Vec::new();
+        let parts = self.parts();
         for (drive, record) in records {
             let intents = &self.drives[*drive].intents;
-            let parts = self.parts();
             let Some((record, appends)) = intents.append_with(record, &parts) else {
                 storing.push((*drive, intents.append(&[record])));
                 continue;
