@@ -7,6 +7,7 @@ use strandline_cluster::{
 use strandline_embed::{Batch, Log, Record, Strandline};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The limits of every member.
 pub(crate) const LOGS_MAX: usize = 40;
@@ -15,12 +16,16 @@ pub(crate) const CONNECTIONS_MAX: usize = 8;
 
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
+/// A cluster takes up to 200 descriptors, and an ordinary user's process may have only 1,024.
+static CLUSTERS: Semaphore = Semaphore::const_new(3);
+
 pub(crate) struct Members {
     pub all: Vec<Cluster>,
     pub addresses: Vec<Address>,
     /// While these are bound, no other test gets the ports.
     _reserved: Vec<TcpSocket>,
     pub place: TempDir,
+    _turn: SemaphorePermit<'static>,
 }
 
 /// Appends a record to the topic that the request names. Without one, it responds with the name of its caller.
@@ -45,6 +50,7 @@ impl Members {
 
     /// `prepare` gets each member's store before that joins.
     pub(crate) async fn start_with(prepare: impl Fn(&str, &Strandline)) -> Members {
+        let turn = CLUSTERS.acquire().await.expect("it is never closed");
         let place = tempfile::tempdir().expect("a directory");
         generate_certificates(
             &place.path().join("tls"),
@@ -59,7 +65,7 @@ impl Members {
             addresses.push(format!("{name}={}", socket.local_addr().expect("bound")).parse().expect("valid"));
             reserved.push(socket);
         }
-        let mut members = Members { all: Vec::new(), addresses, _reserved: reserved, place };
+        let mut members = Members { all: Vec::new(), addresses, _reserved: reserved, place, _turn: turn };
         for name in NAMES {
             let store = members.open(name).await;
             // The application has a topic of its own, whose name looks like one of the cluster's.
@@ -67,9 +73,8 @@ impl Members {
             prepare(name, &store);
             members.all.push(members.join(&store, name).await);
         }
-        for member in &members.all {
-            member.ready().await.expect("it joins");
-        }
+        // Together, since the others would wait for ever for one that has failed.
+        futures_util::future::try_join_all(members.all.iter().map(Cluster::ready)).await.expect("they join");
         members
     }
 
