@@ -235,6 +235,7 @@ fn cluster<S: strandline_cluster::Service>(new: fn() -> strandline_cluster::Buil
     let _ = async |client: &mut Client| Client::call::<()>(client, &()).await;
     let _ = TopicConfig::with_groups(TopicConfig::new(1), ["workers"]);
     let _ = TopicConfig::with_copies;
+    let _ = TopicConfig::with_placement(TopicConfig::new(1), "jobs");
     let _ = WriteId::first().next();
     let _ = strandline_cluster::generate_certificates;
     let _: Option<strandline_cluster::cli::Operation> = None;
