@@ -1,6 +1,7 @@
-//! Compares durable appends on Strandline and other embeddable engines. See docs/benchmarks.md.
+//! Compares Strandline with other engines: durable appends, and with `calls` everything else. See docs/benchmarks.md.
 #![forbid(unsafe_code)]
 
+mod calls;
 mod curve;
 mod engine;
 mod host;
@@ -36,6 +37,8 @@ const SMOOTH_GIB: usize = 12;
 fn main() -> ExitCode {
     let options = Options::parse();
     let done = match &options.action {
+        Some(Action::Calls(calls)) => calls::run(calls, options.dir.as_deref()),
+        Some(Action::CallsPart { request }) => calls::part::run(request),
         Some(Action::Part { part }) => part::run(part),
         Some(Action::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
         Some(Action::SmoothDrive { speed, file_system, gib }) => smooth_drive::serve(*speed, *file_system, *gib),

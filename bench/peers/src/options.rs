@@ -1,5 +1,6 @@
 //! The command line.
 
+use crate::calls;
 use crate::engine::Kind;
 use crate::loop_drive::FileSystem;
 use crate::rounds::Plan;
@@ -85,6 +86,18 @@ pub struct Options {
 /// Subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Action {
+    /// Time everything that users call against the fastest peer with the same durability, and print the worst first
+    ///
+    /// The peers are fjall, redb, raft-engine, plain files, Redis, NATS and Kafka's cleaner. The last three need
+    /// redis-server, nats-server 2.10 or later, and java 25 on PATH. A row whose peer is missing is listed as not
+    /// measured. All rows take about half an hour, and need 8 GiB in --dir. Exits with 1 if a side fails.
+    Calls(calls::Options),
+    /// Internal: run one side or server of calls as a child process
+    #[command(hide = true)]
+    CallsPart {
+        /// The request, as JSON
+        request: String,
+    },
     /// Run only the durability check
     Syncs {
         /// Appends per engine

@@ -14,6 +14,8 @@ mod raft;
 pub mod service;
 mod walrus;
 
+pub use raft::Indexed;
+
 use crate::workload::{Layout, Mode};
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};

@@ -24,7 +24,7 @@ const KEPT: u64 = 64;
 
 /// An entry whose first bytes are its index.
 #[derive(Clone)]
-pub(super) struct Indexed;
+pub struct Indexed;
 
 impl MessageExt for Indexed {
     type Entry = BytesValue;
