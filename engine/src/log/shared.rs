@@ -216,9 +216,7 @@ impl SharedLog {
             return None;
         }
         let view = self.views.at(offset)?;
-        let batches = view.read(offset, bytes).filter(|_| self.still_has(&view, offset))?;
-        self.views.note_hit(batches.last()?.end());
-        Some(batches)
+        view.read(offset, bytes).filter(|_| self.still_has(&view, offset))
     }
 
     /// The log's first batch at or after `time`, from the page cache. `None` on a miss.

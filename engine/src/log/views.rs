@@ -20,10 +20,8 @@ struct Listed {
 struct List {
     /// By their first offsets.
     views: Mutex<BTreeMap<Offset, Listed>>,
-    /// Where a sequential reader continues. The shard has read ahead for it, without the page cache.
-    sequential_at: AtomicU64,
-    /// Where the last lookup on a caller's thread has ended. The shard cannot tell otherwise that a read continues it.
-    hit_end: AtomicU64,
+    /// Where the shard's last read has ended. A read that continues it goes to the shard too, which then reads ahead.
+    last_end: AtomicU64,
 }
 
 /// Most logs never have a lookup, so the list is allocated with the first.
@@ -32,8 +30,7 @@ pub(crate) struct Views(OnceLock<Box<List>>);
 
 impl Views {
     pub(crate) fn publish(&self, view: &Arc<SegmentView>, earlier: Latest) {
-        let new = || List { views: Mutex::default(), sequential_at: u64::MAX.into(), hit_end: u64::MAX.into() };
-        let list = self.0.get_or_init(|| Box::new(new()));
+        let list = self.0.get_or_init(|| Box::new(List { views: Mutex::default(), last_end: u64::MAX.into() }));
         let mut views = list.views.lock();
         if views.insert(view.offsets.start, Listed { view: Arc::downgrade(view), earlier }).is_none() {
             views.retain(|_, listed| listed.view.strong_count() > 0);
@@ -47,25 +44,15 @@ impl Views {
         }
     }
 
-    pub(crate) fn note_sequential(&self, next: Offset) {
+    pub(crate) fn note_read(&self, next: Offset) {
         if let Some(list) = self.0.get() {
-            list.sequential_at.store(next.0, Relaxed);
+            list.last_end.store(next.0, Relaxed);
         }
-    }
-
-    pub(crate) fn note_hit(&self, end: Offset) {
-        if let Some(list) = self.0.get() {
-            list.hit_end.store(end.0, Relaxed);
-        }
-    }
-
-    pub(crate) fn continues_hit(&self, offset: Offset) -> bool {
-        self.0.get().is_some_and(|list| list.hit_end.load(Relaxed) == offset.0)
     }
 
     /// The view that may have `offset`.
     pub(crate) fn at(&self, offset: Offset) -> Option<Arc<SegmentView>> {
-        let list = self.0.get().filter(|list| list.sequential_at.load(Relaxed) != offset.0)?;
+        let list = self.0.get().filter(|list| list.last_end.load(Relaxed) != offset.0)?;
         list.views.lock().range(..=offset).next_back()?.1.view.upgrade()
     }
 

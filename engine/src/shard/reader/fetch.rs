@@ -241,9 +241,7 @@ impl ShardReader {
                 let (offsets, limits) =
                     ((range.offset..next, range.offset == log.meta.start()), limits(core, number, next));
                 let bytes = self.history.note(number, offsets, (file, span), limits);
-                if bytes > 0 {
-                    log.shared.views.note_sequential(next);
-                }
+                log.shared.views.note_read(next);
                 let need = self.need(core, number, next);
                 self.read_ahead(core, number, next, bytes, need);
             }

@@ -119,9 +119,7 @@ impl ShardReader {
             return None;
         }
         let source = Source::of(log, location, cx.now().boot_ns).filter(|source| source.offsets.contains(&offset))?;
-        if self.history.position(number, offset, file_key(log, source.uid)).is_some()
-            || log.shared.views.continues_hit(offset)
-        {
+        if self.history.position(number, offset, file_key(log, source.uid)).is_some() {
             return None;
         }
         let buffered = source.file.attachment::<Buffered>();
