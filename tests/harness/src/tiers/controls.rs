@@ -196,6 +196,8 @@ fn journal_rows() -> Vec<Control> {
             &[],
         ),
         engine(Sabotage::ExpireWithoutLeading, By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"), &[]),
+        engine(Sabotage::FollowWithoutLeader, By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"), &[]),
+        engine(Sabotage::WriteBackFailedParts, By::Test("../nodes/tests/nodes.rs", "every_defect_is_found"), &[]),
         engine(Sabotage::IgnoreMovedBlocks, By::PowerCuts { cuts: 400, mode: None }, LOST),
         engine(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),
         engine(TailBeforeSync, By::PowerCuts { cuts: 400, mode: None }, LOST),
