@@ -23,6 +23,13 @@ struct FailedAppend {
     error: AppendError,
 }
 
+#[derive(Debug)]
+struct FailedLog {
+    log: Weak<SharedLog>,
+    cause: DiskError,
+    is_resumable: IsResumable,
+}
+
 /// The faults of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
@@ -30,7 +37,7 @@ pub(crate) struct Faults {
     /// The segments in which a read or a scrub has found corruption, each with the offset after it.
     corruptions: Mutex<BTreeMap<SegmentId, Offset>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
-    logs: Mutex<BTreeMap<LogId, (Weak<SharedLog>, DiskError, IsResumable)>>,
+    logs: Mutex<BTreeMap<LogId, FailedLog>>,
     /// Replicas that were accepted without comparing their contents, and up to which offset.
     unverified: Mutex<BTreeMap<LogId, (Weak<SharedLog>, Offset)>>,
 }
@@ -73,8 +80,8 @@ impl Faults {
     pub(crate) fn set_health(&self, log: &Arc<SharedLog>, health: &Health) {
         match health.failure() {
             Some(failure) => {
-                let entry = (Arc::downgrade(log), failure.source.clone(), health.is_resumable());
-                self.logs.lock().insert(log.id.clone(), entry)
+                let (cause, is_resumable) = (failure.source.clone(), health.is_resumable());
+                self.logs.lock().insert(log.id.clone(), FailedLog { log: Arc::downgrade(log), cause, is_resumable })
             }
             None => self.logs.lock().remove(&log.id),
         };
@@ -83,8 +90,8 @@ impl Faults {
     /// The logs that reject appends, whether or not one was tried.
     pub(crate) fn logs(&self) -> Vec<(LogId, DiskError, IsResumable)> {
         let mut logs = self.logs.lock();
-        logs.retain(|_, (log, ..)| log.upgrade().is_some_and(|log| log.is_open()));
-        logs.iter().map(|(id, (_, cause, is_resumable))| (id.clone(), cause.clone(), *is_resumable)).collect()
+        logs.retain(|_, failed| failed.log.upgrade().is_some_and(|log| log.is_open()));
+        logs.iter().map(|(id, failed)| (id.clone(), failed.cause.clone(), failed.is_resumable)).collect()
     }
 
     pub(crate) fn note_unverified(&self, log: &Arc<SharedLog>, end: Offset) {

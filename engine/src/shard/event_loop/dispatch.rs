@@ -1,8 +1,10 @@
 //! Routes commands, timers and completions to the components.
 
 use super::{CloseError, Shard};
+use crate::batch::Batch;
 use crate::config::sabotaged;
-use crate::log::{AppendPosition, Order, Waiting};
+use crate::log::acks::Ticket;
+use crate::log::{AppendPosition, Level, Order, Waiting};
 use crate::pending::Answer;
 use crate::shard::catalog::keys;
 use crate::shard::context::timers::Timer;
@@ -13,7 +15,7 @@ use crate::shard::control::inventory::{list_some, timestamps};
 use crate::shard::control::replica::{checkpoint_watermarks, save_watermarks, schedule_watermark};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Command, OpenedLog, Operation, OperationResult};
+use crate::shard::protocol::{Command, LogNumber, OpenedLog, Operation, OperationResult};
 
 use crate::shard::segments::checkpoint::limit_indexes;
 use crate::shard::segments::roll::{apply_options, set_max_age};
@@ -77,19 +79,7 @@ impl<D: Disk> Shard<D> {
         let (control, parts) = self.control();
         let core = &mut *parts.core;
         match command {
-            Command::Append { log, batch, place: AppendPosition::Reserved(at, order), ticket, .. }
-                if order != Order::Free =>
-            {
-                parts.writer.append_in_order(core, parts.segments, log, batch, (at, order), ticket)
-            }
-            Command::Append { log, batch, level, place, ticket } => {
-                if let AppendPosition::Epoch(epoch) = place
-                    && let Err(error) = control.claim_epoch(parts, log, epoch)
-                {
-                    return self.core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
-                }
-                self.writer.append(&mut self.core, log, batch, (level, place), ticket);
-            }
+            Command::Append { log, batch, level, place, ticket } => self.append(log, batch, (level, place), ticket),
             Command::UntilDurable { log, receipt, now, reply, admitted } => {
                 parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, reply, admitted }, now)
             }
@@ -142,6 +132,20 @@ impl<D: Disk> Shard<D> {
                 }
             }
         }
+    }
+
+    #[inline]
+    fn append(&mut self, log: LogNumber, batch: Batch, (level, place): (Level, AppendPosition), ticket: Ticket) {
+        if let AppendPosition::Reserved(at, order @ (Order::Leads | Order::Follows)) = place {
+            return self.writer.append_in_order(&mut self.core, &mut self.segments, log, batch, (at, order), ticket);
+        }
+        let (control, parts) = self.control();
+        if let AppendPosition::Epoch(epoch) = place
+            && let Err(error) = control.claim_epoch(parts, log, epoch)
+        {
+            return self.core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
+        }
+        self.writer.append(&mut self.core, log, batch, (level, place), ticket);
     }
 
     fn prepare_inventory(&mut self) {

@@ -233,9 +233,9 @@ impl Round<'_> {
     /// A single batch is whole or absent by itself. On a disk that is filling up, though, a record that does not fit
     /// refuses its round, whereas a part that does not fit would block its log.
     fn needs_records(&self) -> bool {
-        let has_several_parts = |admitted: &Admitted| admitted.places.len() > 1 && !Defect::SkipRecords.is_injected();
+        let is_multipart = |admitted: &Admitted| admitted.places.len() > 1 && !Defect::SkipRecords.is_injected();
         self.has_dependent_write
-            || self.admitted.iter().any(has_several_parts)
+            || self.admitted.iter().any(is_multipart)
             || self.drives.iter().any(|drive| drive.store.pressure().stage != Stage::Calm)
     }
 
