@@ -344,15 +344,16 @@ fn logs_do_not_keep_the_queues_of_a_burst() {
     let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
     // The linger lets each burst queue up whole.
-    let store = open(Config { linger: Duration::from_millis(5), manifest_bytes: 2 << 20, ..small(memory.path()) });
-    let logs = Vec::from_iter((0..400).map(|number| log_of(&store, format!("log {number}"))));
+    let store = open(Config { linger: Duration::from_millis(5), manifest_bytes: 4 << 20, ..small(memory.path()) });
+    let logs = Vec::from_iter((0..1_200).map(|number| log_of(&store, format!("log {number}"))));
     logs.iter().for_each(|log| _ = append(log, b"v"));
     let burst = |log: &Log| _ = appends(&store, log, 300, 300, &mut VecDeque::new());
-    // The first half fills the shard's own pools.
+    // The shard's own pools and its write-back buffer hold up to 5 MiB, depending on timing. The first logs fill most of
+    // that, and the others are so many that the rest stays below the limit.
     logs[..200].iter().for_each(burst);
     let before = stable_bytes();
     logs[200..].iter().for_each(burst);
-    let per_log = stable_bytes().saturating_sub(before) / 200;
+    let per_log = stable_bytes().saturating_sub(before) / 1_000;
     assert!(per_log < 8 << 10, "{per_log} bytes for each log");
     store.close().expect("a clean close");
 }
