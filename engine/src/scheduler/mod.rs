@@ -40,7 +40,8 @@ use timeline::Timeline;
 
 /// Background I/O runs at full speed from this long after the last commit.
 const IDLE_NS: u64 = 250_000_000;
-/// The same delay for reads, shorter because a caller waits. It does not apply within a second of bursty commits.
+/// The same delay for reads, from the last commit of a producer. It is shorter because a caller waits, and does not apply
+/// within a second of bursty commits.
 const READS_IDLE_NS: u64 = 30_000_000;
 const BURST_MEMORY_NS: u64 = 1_000_000_000;
 /// How often a waiting piece checks whether it has become urgent.
@@ -108,6 +109,8 @@ pub struct Scheduler {
     pub gaps: Gaps,
     checkpoints: Checkpoints,
     busy_until_ns: AtomicU64,
+    /// The same for the commits of producers alone.
+    producing_until_ns: AtomicU64,
     bursty_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
     quiet_from_ns: AtomicU64,
@@ -279,11 +282,18 @@ impl Scheduler {
     #[inline]
     pub fn note_commit(&self, observer: &mut Observer, started_ns: u64, now_ns: u64) {
         self.latencies.note(now_ns.saturating_sub(started_ns));
-        if self.is_busy(started_ns) && !self.had_commit_within(READS_IDLE_NS, started_ns) {
-            self.bursty_until_ns.store(now_ns + BURST_MEMORY_NS, Relaxed);
-        }
         self.busy_until_ns.store(now_ns + IDLE_NS, Relaxed);
         observer.report(now_ns, |latency| self.state().timeline.budget.observe(latency, now_ns));
+    }
+
+    /// Records that a commit had more than consumer offsets. Only such commits pace reads, or the consumers of a backlog
+    /// would hold up their own.
+    #[inline]
+    pub(crate) fn note_production(&self, started_ns: u64, now_ns: u64) {
+        if self.has_produced_within(IDLE_NS, started_ns) && !self.has_produced_within(READS_IDLE_NS, started_ns) {
+            self.bursty_until_ns.store(now_ns + BURST_MEMORY_NS, Relaxed);
+        }
+        self.producing_until_ns.store(now_ns + IDLE_NS, Relaxed);
     }
 
     /// Stamps appends that were submitted at `at_ns`.
@@ -307,10 +317,15 @@ impl Scheduler {
         self.is_busy(now_ns + (IDLE_NS - within_ns))
     }
 
+    /// The same for the commits of producers.
+    fn has_produced_within(&self, within_ns: u64, now_ns: u64) -> bool {
+        now_ns + (IDLE_NS - within_ns) < self.producing_until_ns.load(Relaxed)
+    }
+
     /// Whether large reads have to take turns with commits now.
     pub(crate) fn paces_reads(&self, now_ns: u64) -> bool {
         let is_bursty = now_ns < self.bursty_until_ns.load(Relaxed);
-        self.had_commit_within(if is_bursty { IDLE_NS } else { READS_IDLE_NS }, now_ns)
+        self.has_produced_within(if is_bursty { IDLE_NS } else { READS_IDLE_NS }, now_ns)
     }
 
     /// Whether a read of this size has to take turns with commits now.

@@ -12,6 +12,7 @@ const MS: u64 = 1_000_000;
 fn busy(config: &Config) -> (Arc<Scheduler>, SimDisk) {
     let scheduler = Arc::new(Scheduler::new(&config.clone().check().expect("valid settings")));
     scheduler.busy_until_ns.store(u64::MAX, Relaxed);
+    scheduler.producing_until_ns.store(u64::MAX, Relaxed);
     (scheduler, SimWorld::new(1).open())
 }
 
@@ -123,10 +124,17 @@ fn reads_stay_paced_between_bursts_but_not_after_steady_or_rare_commits() {
     for (pause_ms, is_paced) in [(5, false), (100, true), (400, false)] {
         let scheduler = Scheduler::default();
         for at_ns in [0, pause_ms * MS] {
-            scheduler.note_commit(&mut Observer::default(), at_ns, at_ns);
+            scheduler.note_production(at_ns, at_ns);
         }
         assert_eq!([20, 99, 260].map(|ms| scheduler.paces_reads((pause_ms + ms) * MS)), [true, is_paced, false]);
     }
+}
+
+#[test]
+fn commits_of_offsets_pace_background_work_but_not_reads() {
+    let scheduler = Scheduler::new(&Config::new("store").check().expect("valid settings"));
+    scheduler.note_commit(&mut Observer::default(), MS, MS);
+    assert!(scheduler.is_paced(Class::Removal, 2 * MS) && !scheduler.paces_reads(2 * MS));
 }
 
 #[test]

@@ -62,7 +62,11 @@ impl Writer {
     /// A commit `is_whole` if both its write and its flush have succeeded. Background writes wait only for
     /// commits that may flush the cache.
     fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool, flushes: bool) {
-        core.cx.common.services.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
+        let scheduler = &core.cx.common.services.scheduler;
+        scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
+        if std::mem::take(&mut self.is_producing) {
+            scheduler.note_production(started_ns, core.cx.now().boot_ns);
+        }
         if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns) {
             self.meter.note_commit(started_ns, core.cx.now().boot_ns, is_whole);
             self.coalescer.note_commit(ns);
