@@ -91,10 +91,14 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
 
     /// The non-blocking form of [`Subscription::read`]. Cancel-safe.
     pub async fn read_async(&mut self, key: &K) -> Result<Vec<Entries>> {
+        self.read_up_to(key, READ_BYTES).await
+    }
+
+    pub(crate) async fn read_up_to(&mut self, key: &K, bytes: usize) -> Result<Vec<Entries>> {
         let Some(follower) = self.followers.get_mut(key) else { return Ok(Vec::new()) };
         let from = follower.position();
         let mut batches = Vec::new();
-        let mut read = follower.next_available(READ_BYTES).await?;
+        let mut read = follower.next_available(bytes).await?;
         read.limit_decoded(DECODED_BYTES_MAX);
         follower.rewind(read.next);
         self.cursors[key].0.set(follower.log(), from.0, Read { cuts: follower.cuts(), end: read.next.0 });

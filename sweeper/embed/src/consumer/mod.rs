@@ -7,6 +7,7 @@ mod commit;
 mod gaps;
 mod moves;
 mod position;
+mod read_size;
 mod receive;
 mod resumable;
 mod resume;
@@ -22,6 +23,7 @@ pub use stream::ConsumerStream;
 use crate::{Entries, Entry, Error, Log, Result, Strandline, Subscription};
 use futures_util::future::BoxFuture;
 use position::Position;
+use read_size::ReadSize;
 use resumable::Resumable;
 use state::{Output, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,6 +72,7 @@ pub struct Consumer {
     check_at: Instant,
     /// Has the partitions that are not paused.
     reader: Subscription<u32>,
+    read_size: ReadSize,
     /// Those that wait for their turn to be read.
     ready: VecDeque<u32>,
     buffer: Option<Buffer>,
@@ -185,6 +188,7 @@ impl Consumer {
             claim: store.node()?.claim(group, &logs[0].id().topic, only),
             check_at: Instant::now(),
             reader: Subscription::new(),
+            read_size: ReadSize::new(),
             ready: VecDeque::new(),
             buffer: None,
             settling: Resumable::default(),

@@ -224,6 +224,8 @@ impl Consumer {
 
     async fn read_batches(&mut self, partition: u32) -> Result<Vec<Entries>> {
         self.load_clean_end(partition).await?;
-        self.reader.read_async(&partition).await
+        let batches = self.reader.read_up_to(&partition, self.read_size.next(Instant::now())).await?;
+        self.read_size.note_read(Instant::now());
+        Ok(batches)
     }
 }
