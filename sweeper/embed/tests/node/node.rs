@@ -139,6 +139,26 @@ fn a_creation_that_fails_halfway_leaves_nothing() {
 }
 
 #[test]
+fn one_partition_without_settings_is_created_without_an_intent() {
+    let dir = StoreDir::new();
+    let store = open(&dir.root());
+    let commits = || store.with(|store, _| store.tiers().changes()).expect("it is open");
+    // Background work can only add commits.
+    let fewest = |partitions: u32| {
+        let counts = (0..10).map(|number| {
+            let before = commits();
+            store.create_topic(&format!("t{partitions}.{number}"), partitions, &Policy::default()).expect("created");
+            commits() - before
+        });
+        counts.min().expect("there are ten")
+    };
+    let [one, two] = [1, 2].map(fewest);
+    assert!(one + 2 <= two, "{one} commits for one partition, and {two} for two");
+    drop(store);
+    assert_eq!(open(&dir.root()).topics().expect("topics").len(), 20);
+}
+
+#[test]
 fn a_stuck_consumer_is_a_problem_until_the_repair() {
     let dir = StoreDir::new();
     let store = open(&dir.root());

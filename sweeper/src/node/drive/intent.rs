@@ -24,6 +24,8 @@ pub(super) struct Creation {
 }
 
 impl Creation {
+    pub(crate) const ONE_LOG: Creation = Creation { partitions: 1, existing: 0, policy: None };
+
     pub(crate) fn of(new: &NewTopic<'_>) -> Creation {
         let existing = new.existing.last().map_or(0, |last| last.get() + 1);
         Creation { partitions: new.partitions, existing, policy: new.policy.name(new.topic) }

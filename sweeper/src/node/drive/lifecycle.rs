@@ -197,11 +197,15 @@ impl Exclusive<'_> {
     }
 
     async fn build(&self, new: &NewTopic<'_>) -> Result<()> {
-        Intent::Create(Creation::of(new)).record(&self.store, new.topic).await?;
         let mut edits = Vec::new();
         if new.existing.is_empty() {
             edits =
                 members::for_new_topic(&self.store.policies().stored(), new.topic, new.groups, new.declared, new.mark);
+        }
+        // One log without settings is whole or absent by itself.
+        let creation = Creation::of(new);
+        if creation != Creation::ONE_LOG || !edits.is_empty() {
+            Intent::Create(creation.clone()).record(&self.store, new.topic).await?;
         }
         let define = async {
             let NewPolicy::Own(fields) = new.policy else { return Ok(()) };
@@ -212,7 +216,7 @@ impl Exclusive<'_> {
         let (marked, defined) = join(self.edit_members(edits), define).await;
         marked?;
         defined?;
-        self.complete(new.topic, &Creation::of(new), new.actor).await
+        self.complete(new.topic, &creation, new.actor).await
     }
 
     async fn complete(&self, topic: &Topic, creation: &Creation, actor: &str) -> Result<()> {
