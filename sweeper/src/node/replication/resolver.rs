@@ -16,6 +16,8 @@ use strandline::Reservation;
 use strandline::pending::block_on;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Each removal of links is a write on every copy, so those of this long share one.
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A node that is demoted partition by partition can pause this long, before its remaining terms release their writes.
 const HANDOVER_TIME: Duration = Duration::from_secs(1);
 /// How long a write waits for the application to give its other partitions their roles.
@@ -60,6 +62,7 @@ pub(super) struct Resolver {
     pub signal: Arc<Signal>,
     /// Held while links are removed.
     removing: Mutex<()>,
+    removed_at: Mutex<Option<Instant>>,
     /// When a term last ended.
     pub resigned_at: Mutex<Option<Instant>>,
 }
@@ -90,6 +93,10 @@ struct Steps {
     steps: Vec<(Share, Action)>,
 }
 
+fn has_action(plan: &[Steps], wanted: Action) -> bool {
+    plan.iter().flat_map(|own| &own.steps).any(|(_, action)| *action == wanted)
+}
+
 impl Replication {
     pub(super) fn start_resolver(self: &Arc<Self>) -> Result<()> {
         Ok(self.resolver.signal.background.start(|| Resolving(self.clone()))?)
@@ -102,13 +109,26 @@ impl Replication {
 
     fn resolve(&self) {
         let removing = self.resolver.removing.try_lock().ok();
-        let plan = self.plan(removing.is_some());
-        if plan.iter().flat_map(|own| &own.steps).all(|(_, action)| *action != Action::Release) {
+        let mut plan = self.plan(removing.is_some());
+        if !has_action(&plan, Action::Release) {
+            self.postpone_removals(&mut plan);
             return self.execute(&plan);
         }
         drop(removing);
         // No write may be added behind one that is being released. A backup runs between rounds too, so none does now.
         self.host().between_rounds(&mut || self.execute(&self.plan(true)));
+    }
+
+    fn postpone_removals(&self, plan: &mut Vec<Steps>) {
+        let mut removed_at = self.resolver.removed_at.lock();
+        if removed_at.is_some_and(|at| clock::since(at) < REMOVAL_INTERVAL) {
+            plan.retain_mut(|own| {
+                own.steps.retain(|(_, action)| *action != Action::Remove);
+                !own.steps.is_empty()
+            });
+        } else if has_action(plan, Action::Remove) {
+            *removed_at = Some(clock::now());
+        }
     }
 
     fn plan(&self, may_remove: bool) -> Vec<Steps> {
