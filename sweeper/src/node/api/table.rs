@@ -169,8 +169,11 @@ impl Table {
         let view = self.0.view.lock();
         // A map panics on bounds that are in the wrong order.
         let from = view.rows.values.range::<[u8], _>((start, Bound::Unbounded));
-        let rows = from.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(start, end), key.as_slice()));
-        Ok(strandline::outlined::collect(rows.map(|(key, value)| (key.clone(), value.clone()))))
+        let rows = from.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, end), key.as_slice()));
+        let rows = Vec::from_iter(rows.map(|(key, value)| (key.clone(), value.clone())));
+        // Writers need not wait while the map is built.
+        drop(view);
+        Ok(BTreeMap::from_iter(rows))
     }
 
     /// Durably sets a key, or deletes it with `None`.
