@@ -196,6 +196,13 @@ impl Cluster {
     /// If one running member has records in a topic of its own with this name, the cluster adopts that topic, with its
     /// offsets and commits. It takes writes once a second member has copied it.
     pub async fn create_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Error> {
+        if name.starts_with(strandline::JOBS_PREFIX) {
+            return Err(invalid(format!("the name {name} is reserved for the unfinished jobs of a queue")));
+        }
+        self.declare_topic(name, config).await
+    }
+
+    async fn declare_topic(&self, name: &str, config: &TopicConfig) -> Result<(), Error> {
         let command = Command::create_topic(name, config);
         command.check()?;
         let metadata = self.retry(|member| async move { member.current_metadata().await }).await?;
@@ -335,7 +342,7 @@ impl Cluster {
         self.create_topic(&dead_letters, &letters).await?;
         let stored = self.log(name, 0).await?.topic();
         let table = jobs::table_name(&stored);
-        self.create_topic(&table, &one.with_policy(jobs::table_policy())).await?;
+        self.declare_topic(&table, &one.with_policy(jobs::table_policy())).await?;
         self.log(&table, 0).await?;
         self.store().existing_queue(&stored, &self.log(&dead_letters, 0).await?.topic(), config).await
     }

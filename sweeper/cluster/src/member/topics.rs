@@ -128,7 +128,10 @@ impl Topics {
         }
         if !Arc::ptr_eq(&self.metadata, metadata) || self.is_held != is_held {
             items = self.note_metadata(metadata, is_held);
-            let has_removed_groups = |item: &Item| matches!(item, Item::Topic(name) if metadata.topics.get(name).is_some_and(|topic| !topic.removed_groups.is_empty()));
+            let has_removed_groups = |item: &Item| match item {
+                Item::Topic(name) => metadata.topics.get(name).is_some_and(|topic| !topic.removed_groups.is_empty()),
+                Item::Receipts(_) => false,
+            };
             // A new removal does not wait for the next repetition.
             self.groups_checked_at.take_if(|_| items.iter().any(has_removed_groups));
         } else if !may_retry && self.unchecked.is_empty() {

@@ -60,6 +60,8 @@ async fn the_workers_of_an_adopted_queue_continue_on_the_next_leader_and_end_wit
         assert_eq!(kind(consumer.recv_async().await), Some(ErrorKind::Deleted));
     }
     assert_eq!(kind(cluster.delete_topic("strandline:jobs:jobs").await), Some(ErrorKind::Invalid));
+    let reserved = cluster.create_topic("strandline:jobs:other", &TopicConfig::new(1)).await;
+    assert_eq!(kind(reserved), Some(ErrorKind::Invalid));
     cluster.delete_topic("jobs").await.expect("deleted");
     until(async || cluster.topics().into_keys().eq(["jobs.dead", "results"])).await;
     members.stop().await;
