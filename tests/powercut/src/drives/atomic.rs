@@ -1,4 +1,4 @@
-//! Power cuts of three drives during atomic writes. After some cuts, the node first runs with one drive missing.
+//! Power cuts during atomic writes. After some cuts, a node with three drives first runs with one of them missing.
 
 use super::cuts::{Snapshot, recording_drives, sample};
 use super::host::Drive;
@@ -49,8 +49,9 @@ pub(crate) fn load_cut(
     random: &mut Random,
 ) -> Outcome<Acknowledged> {
     let snapshot = &snapshots[cut * snapshots.len() / options.cuts];
+    let lying = options.lying_drive.then_some(drives.len() / 2);
     for (number, (drive, cutter)) in drives.iter_mut().zip(cutters).enumerate() {
-        let kept = if options.lying_drive && number == 1 { &snapshots[snapshots.len() / 4] } else { snapshot };
+        let kept = if lying == Some(number) { &snapshots[snapshots.len() / 4] } else { snapshot };
         let mode = random.pick(&[Mode::Prefix, Mode::Subset, Mode::Drop]);
         drive.load(cutter.cut(snapshot.positions[number].min(kept.positions[number]), mode, random).image)?;
     }
@@ -71,7 +72,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     for cut in 0..options.cuts {
         let acknowledged = load_cut(options, &mut drives, &mut cutters, &snapshots, cut, &mut random)?;
         let mut check = || -> Outcome {
-            if random.one_in(3) && !options.lying_drive {
+            if random.one_in(3) && !options.lying_drive && !options.one_drive {
                 blocked += usize::from(run_without(&drives, random.below(3))? > 0);
             }
             let store = open(&Vec::from_iter(&drives))?;

@@ -17,9 +17,10 @@ pub(crate) struct Snapshot<L = Ledger> {
     pub positions: Vec<usize>,
 }
 
-/// Three drives that record their writes.
+/// Drives that record their writes.
 pub(crate) fn recording_drives(options: &Options) -> Outcome<Vec<Drive>> {
-    let drives = (0..3).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
+    let count = if options.one_drive { 1 } else { 3 };
+    let drives = (0..count).map(|_| Drive::new(options.fs)).collect::<Outcome<Vec<_>>>()?;
     for drive in &drives {
         rustix::fs::syncfs(std::fs::File::open(drive.point())?)?;
         lock(&drive.disk).begin(Clock::create(&drive.temp_dir.path().join("clock"))?);

@@ -49,6 +49,9 @@ pub(crate) struct Options {
     /// Cut the power under the facade's atomic writes instead of a broker.
     #[arg(long)]
     atomic: bool,
+    /// With `--atomic`: use one drive, on which a small atomic write takes a single flush.
+    #[arg(long, requires = "atomic")]
+    one_drive: bool,
     /// Cut the power of a leader and its replica under atomic writes, and promote either.
     #[arg(long)]
     replicated: bool,
