@@ -109,6 +109,7 @@ async fn members_that_return_after_an_accepted_loss_give_way() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_without_an_in_sync_copy_continues_from_an_outdated_one() {
     let mut cluster = Cluster::on_loopback(5);
+    cluster.settle().await;
     let mut client = cluster.client(None, WAIT_MAX);
     succeed(&cluster, "create t --placement p --copies 3");
     append(&mut client, "t", "kept").await.expect("acknowledged");
@@ -174,6 +175,7 @@ async fn a_cluster_is_restored_from_the_backups_of_its_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_member_need_not_list_one_that_was_removed_after_the_backup() {
     let mut cluster = Cluster::on_loopback(4);
+    cluster.settle().await;
     let mut client = cluster.client(None, WAIT_MAX);
     succeed(&cluster, "create t --placement p --copies 3");
     append(&mut client, "t", "kept").await.expect("acknowledged");
