@@ -149,8 +149,12 @@ fn workers_drain_a_queue_that_fills_the_disk() {
     let results = node.log("results", 0).expect("created");
     let queue = node.queue("t", &config().with_send_timeout(std::time::Duration::ZERO)).expect("opened");
     let record = vec![7; 256 << 10];
-    let sent = std::iter::from_fn(|| queue.send(&Record::new(&record)).ok()).count();
-    assert_eq!(kind(results.append(&record)), Some(ErrorKind::Full));
+    let mut sent = 0;
+    // A refusal can be temporary while the disk fills up.
+    until(|| {
+        sent += std::iter::from_fn(|| queue.send(&Record::new(&record)).ok()).count();
+        kind(results.append(&record)) == Some(ErrorKind::Full)
+    });
 
     let workers = queue.workers("g").expect("a group");
     take(&workers).retry_after(DAY, "later").expect("stored");
