@@ -406,12 +406,12 @@ impl<P: Pass> WorkerShared<P> {
         let extra = if P::INTERVAL_IS_MINIMUM { interval / 10 } else { Duration::ZERO };
         let interval = jittered(interval).saturating_add(extra);
         let pause = took.saturating_mul((1 << state.idle_passes) - 1).max(pause).min(interval);
+        let began = Instant::now();
         let paused = self.changed.wait_timeout_while(state, pause, |state| !state.stop && !state.nudged);
         let (state, _) = paused.unwrap_or_else(PoisonError::into_inner);
-        drop(
-            self.changed
-                .wait_timeout_while(state, interval - pause, |state| !state.stop && !state.nudged && !state.hinted),
-        );
+        // The pause has lasted longer if the process was stopped meanwhile.
+        let rest = interval.saturating_sub(began.elapsed());
+        drop(self.changed.wait_timeout_while(state, rest, |state| !state.stop && !state.nudged && !state.hinted));
     }
 }
 
