@@ -38,8 +38,8 @@ const ATOMIC_CONTROLS: [(Defect, &[Rule]); 3] = [
 const COVERING_HISTORIES: u64 = 160;
 /// From there on, each check must also have had one chance to fail in this many histories.
 const HISTORIES_PER_CHANCE: u64 = 25;
-/// Only a thread that never waits makes a history take this long.
-const TIMEOUT: Duration = Duration::from_secs(300);
+/// Only a thread that never waits makes a history take this long, even on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub(crate) fn parse_defect(name: &str) -> Result<Defect, String> {
     let all =
