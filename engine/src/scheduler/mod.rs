@@ -286,10 +286,10 @@ impl Scheduler {
         observer.report(now_ns, |latency| self.state().timeline.budget.observe(latency, now_ns));
     }
 
-    /// Records that a commit had more than consumer offsets. Only such commits pace reads, or the consumers of a backlog
-    /// would hold up their own.
+    /// Records that a commit had more than the offsets and outputs of consumers. Only such commits pace reads, or the
+    /// consumers of a backlog would hold up their own.
     #[inline]
-    pub(crate) fn note_production(&self, started_ns: u64, now_ns: u64) {
+    pub fn note_production(&self, started_ns: u64, now_ns: u64) {
         if self.has_produced_within(IDLE_NS, started_ns) && !self.has_produced_within(READS_IDLE_NS, started_ns) {
             self.bursty_until_ns.store(now_ns + BURST_MEMORY_NS, Relaxed);
         }

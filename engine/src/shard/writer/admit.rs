@@ -64,7 +64,10 @@ impl Writer {
             self.admitted += 1;
         }
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
-        self.is_producing = self.is_producing || Claimant::of(&log.id.topic) != Claimant::Bookkeeping;
+        // Only the node knows whether a part of an atomic write is a consumer's output.
+        if !self.is_producing && !matches!(place, AppendPosition::Reserved(..)) {
+            self.is_producing = Claimant::of(&log.id.topic) != Claimant::Bookkeeping;
+        }
         core.cx.ledger().note_queued(batch.payload().len());
         prefetch_for_staging(log, batch.payload());
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);

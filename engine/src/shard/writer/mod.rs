@@ -89,7 +89,7 @@ pub(crate) struct Writer {
     admitted_bytes: usize,
     /// The encoded length of all batches before those.
     appended_bytes: u64,
-    /// Whether it has admitted more than bookkeeping since the end of the last commit.
+    /// Whether it has admitted a producer's append since the end of the last commit.
     is_producing: bool,
     /// Whether the last round of staging left many logs waiting.
     is_backed_up: bool,

@@ -311,7 +311,14 @@ impl Round<'_> {
         if !is_complete {
             records.iter().for_each(|(drive, record)| self.keep_unfinished(*drive, record));
         }
-        records.keys().for_each(|drive| all.note_applied(self.drives[*drive].number));
+        let is_production = self.admitted.iter().any(|own| own.write.consumed.is_empty() && !own.places.is_empty());
+        for Participant { number, store, .. } in records.keys().map(|drive| &self.drives[*drive]) {
+            all.note_applied(*number);
+            if is_production {
+                let now_ns = store.now().boot_ns;
+                store.scheduler().note_production(now_ns, now_ns);
+            }
+        }
         // A caller that gets an error must find its logs blocked. On success, callers need not wait for the shards to
         // release the logs.
         if !is_complete {
