@@ -402,7 +402,7 @@ impl Log {
     }
 
     /// Like [`Log::read_when_room`], but leaves batches encrypted.
-    pub(super) async fn read_stored(&self, offset: Offset, options: ReadOptions) -> ReadResponse {
+    pub async fn read_stored(&self, offset: Offset, options: ReadOptions) -> ReadResponse {
         self.read_as(offset, options, verified).await
     }
 

@@ -44,7 +44,6 @@ impl Batch {
         self.records.is_empty()
     }
 
-    /// Compresses and checksums it for the engine.
     /// The size of its records before any compression.
     #[doc(hidden)]
     #[must_use]
@@ -52,6 +51,15 @@ impl Batch {
         self.records.payload_bytes()
     }
 
+    /// Sets the bytes of its header that the engine leaves to the application.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tagged(mut self, tag: [u8; 32]) -> Batch {
+        self.records.set_host_bytes(tag);
+        self
+    }
+
+    /// Compresses and checksums it for the engine.
     pub(crate) fn build(self) -> Result<strandline::Batch> {
         Ok(self.records.build_compressed(self.codec)?)
     }

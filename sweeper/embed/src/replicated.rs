@@ -25,6 +25,13 @@ impl Log {
         Log { is_local: true, ..self.clone() }
     }
 
+    /// Reverses [`Log::local`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replicated(&self) -> Log {
+        Log { is_local: false, ..self.clone() }
+    }
+
     /// Call it before a write. `None` if that waits for no replica.
     #[inline]
     pub(crate) fn begin_write(&self) -> Result<Option<Confirmation>> {

@@ -70,6 +70,13 @@ impl Table {
         Table { log: self.log.local(), ..self.clone() }
     }
 
+    /// The node's handle, whose reads wait for no replica.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_node(&self) -> &strandline_sweeper::node::Table {
+        &self.inner
+    }
+
     /// The value of a key.
     ///
     /// # Errors

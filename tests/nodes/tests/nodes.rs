@@ -49,7 +49,7 @@ fn a_seed_repeats_its_history_whether_or_not_it_is_printed() {
 #[test]
 fn the_scenarios_of_full_disks_and_of_clusters_pass() {
     let Some(names) = simulate("scenario") else { return };
-    assert!(names.lines().count() >= 33, "{names}");
+    assert!(names.lines().count() >= 35, "{names}");
     for name in names.lines() {
         simulate(&format!("scenario {name} --seed 1"));
     }

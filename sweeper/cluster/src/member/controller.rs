@@ -174,6 +174,7 @@ impl Controller<'_> {
         }
         for (name, _) in self.placements.extract_if(.., |name, _| !metadata.placements.contains_key(name)) {
             node.set_cluster_leader(&name, None);
+            self.member.producers.remove(&name);
             self.flaws.remove(&name);
             self.faults.remove(&name);
         }
@@ -192,7 +193,9 @@ impl Controller<'_> {
             let mut tracked = self.placements.remove(name).unwrap_or_default();
             let logs = member.logs.borrow().of_group(name);
             let view = logs.iter().map(|log| self.circumstances.troubles.inspect(node, log)).collect();
-            let view = View::new(local, name, view);
+            let table = member.logs.borrow().receipts(name).cloned();
+            let producers = table.map(|table| member.producers.get_or_add(name, &member.store, &table));
+            let view = View::new(local, name, view, producers);
             let incomplete = self.topics.error_of(name);
             visits.push(async move {
                 let mut found = (view.flaw(), view.fault());

@@ -14,6 +14,7 @@ mod monitor;
 pub(crate) mod peers;
 mod placement;
 mod planner;
+mod producers;
 pub(crate) mod raft;
 pub(crate) mod receipts;
 pub(crate) mod recovery;
@@ -33,6 +34,7 @@ use anyhow::{Context, Result};
 use combiner::{Calls, Combiner};
 use controller::Controller;
 use peers::{PING_INTERVAL, Peers};
+use producers::Producers;
 use raft::Consensus;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -62,6 +64,7 @@ pub(crate) struct Member {
     /// `None` until the controller's first step.
     pub progress: watch::Sender<Option<Progress>>,
     combiner: Combiner,
+    producers: Producers,
     /// Held while Raft's nodes are changed.
     changing_nodes: tokio::sync::Mutex<()>,
     /// Held while a topic is changed.
@@ -114,6 +117,7 @@ impl Member {
             logs: Default::default(),
             progress: Default::default(),
             combiner,
+            producers: Default::default(),
             changing_nodes: Default::default(),
             changing_topics: Default::default(),
             is_stopping: Default::default(),
@@ -132,6 +136,7 @@ impl Member {
                 never = fetch::run(self) => Ok(never),
                 never = planner::run(self) => Ok(never),
                 never = calls.serve(&self.store) => Ok(never),
+                never = self.producers.run() => Ok(never),
                 never = receipts::expire(self) => Ok(never),
                 never = membership::announce(self) => Ok(never),
             }

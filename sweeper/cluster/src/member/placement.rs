@@ -1,6 +1,7 @@
 //! Gathers the facts about one placement group, and carries out what `rules::roles` decides from them.
 
 use super::copy::LocalCopy;
+use super::producers::Group as Producers;
 use crate::metadata::{Assignment, Change, Command, Group, Metadata, NO_LEADER};
 use crate::net::protocol::Pong;
 use crate::rules::roles::{Facts, Peer, Role, Step, decide};
@@ -36,6 +37,8 @@ pub(crate) struct View<'a> {
     name: &'a str,
     pub assignment: &'a Assignment,
     copies: Vec<LocalCopy>,
+    /// `None` until the group's table of receipts is open.
+    producers: Option<Arc<Producers>>,
 }
 
 /// What a step leaves to do, because it needs the network.
@@ -124,8 +127,25 @@ impl Placement {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(local: &'a Local<'a>, name: &'a str, copies: Vec<LocalCopy>) -> View<'a> {
-        View { local, name, assignment: &local.metadata.placements[name], copies }
+    pub(super) fn new(
+        local: &'a Local<'a>,
+        name: &'a str,
+        copies: Vec<LocalCopy>,
+        producers: Option<Arc<Producers>>,
+    ) -> View<'a> {
+        View { local, name, assignment: &local.metadata.placements[name], copies, producers }
+    }
+
+    /// The partitions of its topics, without the table of receipts.
+    fn partitions(&self, producers: &Producers) -> Vec<Log> {
+        self.copies.iter().map(|copy| copy.log.clone()).filter(|log| !producers.has_table(log)).collect()
+    }
+
+    /// The group's producers, unless this member leads them in this epoch already.
+    fn producers_to_lead(&self) -> Option<&Producers> {
+        let producers = self.producers.as_deref()?;
+        let table = self.copies.iter().find(|copy| producers.has_table(&copy.log))?;
+        (!table.has_role(PartitionRole::Leader, self.assignment.epoch)).then_some(producers)
     }
 
     fn describe(&self) -> String {
@@ -208,7 +228,12 @@ impl<'a> View<'a> {
         if !self.copies.iter().all(is_current) {
             let awaited = Vec::from_iter(awaited.iter().copied());
             let promotions = Vec::from_iter(self.copies.iter().map(|copy| (&copy.log, epoch, &awaited[..])));
+            let producers = self.producers_to_lead();
+            if let Some(producers) = producers {
+                producers.prepare_to_lead(self.partitions(producers))?;
+            }
             self.local.store.become_leader_of_async(&promotions).await?;
+            producers.inspect(|producers| producers.note_promotion());
         }
         Ok(())
     }
@@ -218,7 +243,16 @@ impl<'a> View<'a> {
         let outdated = self.copies.iter().filter(|copy| !copy.has_role(PartitionRole::Replica, epoch));
         // A partition whose drive has failed must not keep the others leading.
         let results = join_all(outdated.map(|copy| copy.log.become_replica_async(epoch, leader))).await;
-        Ok(results.into_iter().collect::<Result<(), _>>()?)
+        results.into_iter().collect::<Result<(), _>>()?;
+        self.release_producers()
+    }
+
+    /// Call it once no partition leads.
+    fn release_producers(&self) -> Result<()> {
+        if let Some(producers) = self.producers.as_deref().filter(|producers| !producers.is_following()) {
+            producers.follow(&self.partitions(producers))?;
+        }
+        Ok(())
     }
 
     /// A partition without a role would take writes, so even one that never had a copy is made a replica and dropped.
@@ -232,6 +266,6 @@ impl<'a> View<'a> {
             copy.log.drop_replica_async().await
         };
         try_join_all(self.copies.iter().filter(|copy| !copy.is_dropped()).map(drop_copy)).await?;
-        Ok(())
+        self.release_producers()
     }
 }

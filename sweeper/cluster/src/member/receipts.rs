@@ -1,10 +1,12 @@
 //! Stores a write at most once, however often its client repeats it.
 //!
-//! Each placement group has a table with one row for each producer: the receipt of its last write. A write and its
-//! receipt are one atomic write, so a failover keeps both or neither.
+//! Each placement group has a table with one row for each producer: the receipt of its last write. A single batch carries
+//! its own receipt, which the [`producers`](super::producers) save later. Any other write is one atomic write with its
+//! receipt. Either way, a failover keeps both or neither.
 
 use super::Member;
 use super::combiner::Call;
+use super::producers::{Attempt, Route};
 use crate::error::{invalid, unavailable};
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
@@ -13,11 +15,16 @@ use std::time::{Duration, SystemTime};
 use strandline_embed::{AtomicWrite, Batch, Error, ErrorKind, Log, Role, Strandline, Table};
 
 /// Longer than an eviction takes, so that a write outlasts the failure of a replica.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a producer can repeat its last write.
-const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+pub(super) const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 const EXPIRED_PER_WRITE: usize = 1_000;
+/// Starts the tag of a batch that carries its receipt.
+const TAG_MAGIC: [u8; 8] = *b"SLWRITE1";
+
+/// A producer's key in the table.
+pub(super) type Producer = [u8; 16];
 
 /// Names one write of one producer, for [`Cluster::append_once`](crate::Cluster::append_once).
 ///
@@ -26,7 +33,7 @@ const EXPIRED_PER_WRITE: usize = 1_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteId {
     producer: [u64; 2],
-    sequence: u64,
+    pub(super) sequence: u64,
 }
 
 impl WriteId {
@@ -41,17 +48,35 @@ impl WriteId {
     pub fn next(self) -> WriteId {
         WriteId { sequence: self.sequence + 1, ..self }
     }
+
+    pub(super) fn producer(self) -> Producer {
+        (u128::from(self.producer[0]) << 64 | u128::from(self.producer[1])).to_be_bytes()
+    }
+
+    pub(super) fn tag(self) -> [u8; 32] {
+        let [high, low] = self.producer.map(u64::to_be_bytes);
+        [TAG_MAGIC, high, low, self.sequence.to_be_bytes()].as_flattened().try_into().expect("it has four fields")
+    }
+
+    pub(super) fn from_tag(tag: &[u8; 32]) -> Option<WriteId> {
+        let &[TAG_MAGIC, high, low, sequence] = tag.as_chunks::<8>().0 else { return None };
+        Some(WriteId { producer: [high, low].map(u64::from_be_bytes), sequence: u64::from_be_bytes(sequence) })
+    }
 }
 
 /// A row's value has these fields as big-endian numbers.
-struct Receipt {
-    sequence: u64,
-    written_ms: u64,
-    offsets: Vec<u64>,
+pub(super) struct Receipt {
+    pub sequence: u64,
+    pub written_ms: u64,
+    pub offsets: Vec<u64>,
 }
 
 impl Receipt {
-    fn decode(value: &[u8]) -> Option<Receipt> {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [self.sequence, self.written_ms].iter().chain(&self.offsets).flat_map(|number| number.to_be_bytes()).collect()
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Receipt> {
         let mut numbers = value.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         Some(Receipt { sequence: numbers.next()?, written_ms: numbers.next()?, offsets: numbers.collect() })
     }
@@ -68,9 +93,32 @@ pub(crate) async fn append_once(
     id: WriteId,
     appends: Vec<(Log, Batch)>,
 ) -> Result<Vec<u64>, Error> {
-    let table = member.logs.borrow().receipts(placement).map(Table::local);
-    let table = table.filter(is_led).ok_or_else(|| member.not_leader(placement))?;
-    let key = id.producer.map(u64::to_be_bytes).concat();
+    let group = member.producers.get(placement).filter(|group| is_led(&group.rows));
+    let group = group.ok_or_else(|| member.not_leader(placement))?;
+    let attempt = group.begin(id).await?;
+    let row = attempt.rows().get_async(id.producer()).await?;
+    let saved = row.as_deref().and_then(Receipt::decode);
+    if let [(log, batch)] = &appends[..]
+        && attempt.is_first()
+        && saved.is_none_or(|saved| saved.sequence < id.sequence)
+        // A leader of the previous release would not look for tags.
+        && member.metadata().is_upgraded()
+        && let Some(appending) = attempt.submit(log, batch).await?
+    {
+        return attempt.finish(appending.await).map(|receipt| vec![receipt.first.0]);
+    }
+    attempt.settle().await?;
+    write_with_receipt(member, placement, (id, attempt), appends).await
+}
+
+async fn write_with_receipt(
+    member: &Member,
+    placement: &str,
+    (id, attempt): (WriteId, Attempt),
+    appends: Vec<(Log, Batch)>,
+) -> Result<Vec<u64>, Error> {
+    let table = attempt.rows().clone();
+    let key = id.producer().to_vec();
     // The write checks the row again, and a repetition waits for the replicas.
     let row = table.get_async(&key).await?;
     match row.as_deref().and_then(Receipt::decode) {
@@ -79,12 +127,15 @@ pub(crate) async fn append_once(
         }
         Some(receipt) if receipt.sequence == id.sequence => {
             confirm(member, placement, &table).await.map_err(Error::in_doubt)?;
+            attempt.note_saved();
             return Ok(receipt.offsets);
         }
         _ => {}
     }
-    let receipt = [id.sequence, now_ms()].map(u64::to_be_bytes).concat();
-    match member.combiner.write(&member.store, Call { table, key, row, receipt, appends }).await {
+    let receipt = Receipt { sequence: id.sequence, written_ms: now_ms(), offsets: Vec::new() }.encode();
+    attempt.check_term()?;
+    attempt.take(Route::Atomic);
+    match attempt.finish(member.combiner.write(&member.store, Call { table, key, row, receipt, appends }).await) {
         Err(error) if error.kind() == ErrorKind::Conflict => {
             Err(unavailable("an earlier attempt was still in flight").in_doubt())
         }
@@ -111,6 +162,7 @@ async fn confirm(member: &Member, placement: &str, table: &Table) -> Result<(), 
 pub(crate) async fn expire(member: &Member) -> Infallible {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
+        member.producers.forget_old_doubts();
         let metadata = member.metadata();
         for placement in metadata.placements.keys() {
             let table = member.logs.borrow().receipts(placement).map(Table::local);
@@ -138,6 +190,14 @@ async fn delete_before(store: &Strandline, table: &Table, time_ms: u64) -> stran
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tag_has_the_documented_bytes_and_no_other_header_passes_for_one() {
+        let id = WriteId { producer: [1, 2], sequence: 3 };
+        let expected = [*b"SLWRITE1", 1_u64.to_be_bytes(), 2_u64.to_be_bytes(), 3_u64.to_be_bytes()].concat();
+        assert_eq!((&id.tag()[..], &id.producer()[..]), (&expected[..], &expected[8..24]));
+        assert_eq!([id.tag(), [0; 32]].map(|tag| WriteId::from_tag(&tag)), [Some(id), None]);
+    }
 
     #[tokio::test]
     async fn a_receipt_has_the_offsets_of_its_appends_and_expires_by_its_time() {

@@ -10,6 +10,7 @@ mod groups;
 mod health;
 mod held_queues;
 mod jobs;
+mod keeping;
 mod lag;
 mod names;
 mod offsets;
@@ -64,6 +65,8 @@ pub struct Node {
 /// What all handles of a node share.
 #[derive(Debug, Default)]
 struct Common {
+    /// Those of the sweepers, once they have started.
+    pins: std::sync::OnceLock<PinBoard>,
     running: Mutex<Weak<Running>>,
     limits: Mutex<TopicLimits>,
     expired: Mutex<lag::Expired>,
@@ -134,6 +137,7 @@ impl Node {
 
     /// Starts the sweeper and the node's own background work.
     pub fn start(self, schedule: Schedule, pins: PinBoard) -> Result<Node> {
+        self.common.pins.get_or_init(|| pins.clone());
         let node = self.run(Some((schedule, pins)))?;
         let started = [&node.home]
             .into_iter()

@@ -114,6 +114,9 @@ impl Node {
     }
 }
 
+/// Gets a key and its new value.
+type Visit<'a> = dyn FnMut(&[u8], Option<&[u8]>) + Send + 'a;
+
 /// What became of an attempt to write.
 enum Attempt {
     Submitted(Pending<std::result::Result<Receipt, AppendError>>),
@@ -141,21 +144,47 @@ impl Table {
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> Result<HashMap<&'a [u8], Option<Vec<u8>>>> {
         self.0.catch_up().await?;
-        let (mut values, mut next) = {
+        let (mut values, position) = {
             let view = self.0.view.lock();
             (HashMap::from_iter(keys.map(|key| (key, view.rows.values.get(key).cloned()))), view.position)
         };
+        self.visit_from(position, &mut |key, new| {
+            if let Some(value) = values.get_mut(key) {
+                *value = new.map(<[u8]>::to_vec);
+            }
+        })
+        .await?;
+        Ok(values)
+    }
+
+    /// Every value that a key with this prefix can have after a failover: its readable one, and those past the high
+    /// watermark. Does not wait for replicas.
+    pub async fn possible_rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.0.catch_up().await?;
+        let (mut rows, position) = {
+            let view = self.0.view.lock();
+            let from = view.rows.values.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            let rows = from.take_while(|(key, _)| key.starts_with(prefix));
+            (Vec::from_iter(rows.map(|(key, value)| (key.clone(), value.clone()))), view.position)
+        };
+        self.visit_from(position, &mut |key, value| {
+            rows.extend(value.filter(|_| key.starts_with(prefix)).map(|value| (key.to_vec(), value.to_vec())));
+        })
+        .await?;
+        Ok(rows)
+    }
+
+    /// Shows the changes from an offset to the log's durable end.
+    async fn visit_from(&self, mut next: Offset, visit: &mut Visit<'_>) -> Result<()> {
         while next < self.0.log.latest() {
             let read = self.0.log.read_when_room(next, ReadOptions { bytes: 1 << 20, past_durable: true }).await?;
             let records = read.batches.iter().flat_map(|batch| batch.records().map_while(std::result::Result::ok));
             for record in records.filter(|record| record.offset >= next) {
-                if let Some(value) = record.key.and_then(|key| values.get_mut(key)) {
-                    *value = record.value.map(<[u8]>::to_vec);
-                }
+                record.key.inspect(|key| visit(key, record.value));
             }
             next = read.next.max(next.plus(1));
         }
-        Ok(values)
+        Ok(())
     }
 
     /// A copy of all rows.

@@ -381,6 +381,7 @@ impl Node {
         let topic = &log.id().topic;
         let trim = || {
             self.check_trim_to(log, before)?;
+            block_on(self.until_trimmable(log, before))?;
             let mut confirmation = self.replication().confirmation();
             confirmation.add(log)?;
             let start = block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?;

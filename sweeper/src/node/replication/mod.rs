@@ -134,7 +134,7 @@ impl Replication {
         self.timeout.get_or_init(|| timeout);
     }
 
-    fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.timeout.get().copied().unwrap_or(DEFAULT_TIMEOUT)
     }
 

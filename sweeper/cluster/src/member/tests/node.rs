@@ -108,7 +108,7 @@ impl Node {
                 self.corrupt.remove(name);
             }
             copies[0].is_corrupt = self.corrupt.contains(name);
-            let view = View::new(&local, name, copies);
+            let view = View::new(&local, name, copies, None);
             report.flaws.extend(view.flaw().map(|flaw| (name.to_owned(), flaw)));
             match placements.entry(name.to_owned()).or_default().step(view).await.expect("the store agrees") {
                 Some(Action::Propose(command)) => proposals.push(command),

@@ -1,6 +1,6 @@
 //! The calls of a history. They are those of a program for one node, and go to any member, whether it leads or not.
 
-use super::oracle::Oracle;
+use super::oracle::{LastWrite, Oracle};
 use super::rig::Member;
 use super::workers::{OUTPUT, Pool};
 use crate::kernel::{now, sleep};
@@ -11,6 +11,7 @@ use strandline_cluster::{TopicConfig, WriteId};
 use strandline_embed::{AtomicWrite, Batch, Cleanup, Entry, ErrorKind, Level, Log, Policy, Record, Result, Table};
 use strandline_testkit::Random;
 
+const PRODUCERS: usize = 3;
 const KEY: &str = "key";
 const READERS: &str = "readers";
 const WORKERS: &str = "workers";
@@ -83,8 +84,9 @@ impl Client {
 
     /// Starts threads that call until the process ends or `is_done`.
     pub(super) fn start(self, seed: u64, is_done: &'static std::cell::Cell<bool>) {
-        let calls: [fn(&Client, &mut Random) -> Result<()>; 8] = [
+        let calls: [fn(&Client, &mut Random) -> Result<()>; 9] = [
             Client::append,
+            Client::append_once,
             Client::scan,
             Client::put,
             Client::get,
@@ -103,7 +105,7 @@ impl Client {
                 }
             });
         }
-        for salt in 8..11 {
+        for salt in 9..12 {
             let client = self.clone();
             self.member.process.spawn(move || {
                 let random = &mut Random::salted(seed, salt);
@@ -178,6 +180,35 @@ impl Client {
         Ok(())
     }
 
+    /// A producer's last write is repeated on any member, whatever became of it. Only one that has succeeded has a successor.
+    fn append_once(&self, random: &mut Random) -> Result<()> {
+        let producer = random.below(PRODUCERS);
+        let last = self.oracle.borrow().producers.get(&producer).copied();
+        let write = match last {
+            Some(last) if !last.has_succeeded || random.one_in(2) => last,
+            _ => {
+                let id = last.map_or_else(WriteId::first, |last| last.id.next());
+                LastWrite { id, value: self.next_value(), has_succeeded: false }
+            }
+        };
+        self.oracle.borrow_mut().producers.insert(producer, write);
+        let mut appends = vec![(self.events.clone(), batch(&self.events, write.value))];
+        // A write of two batches takes another route.
+        if write.value.is_multiple_of(4) {
+            appends.push((self.events.clone(), batch(&self.events, !write.value)));
+        }
+        let result = self.member.block_on(self.member.cluster.append_once(write.id, appends));
+        let oracle = &mut *self.oracle.borrow_mut();
+        let last = oracle.producers.get_mut(&producer).expect("it has a write");
+        if last.id != write.id && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Invalid) {
+            return Ok(());
+        }
+        last.has_succeeded |= last.id == write.id && result.is_ok();
+        oracle.events.note(result?[0], write.value, now());
+        oracle.events.check_distinct();
+        Ok(())
+    }
+
     fn scan(&self, random: &mut Random) -> Result<()> {
         let from = self.oracle.borrow().events.end().saturating_sub(3).min(self.events.offsets().end);
         self.scan_from(from, random.one_in(2))
@@ -194,6 +225,7 @@ impl Client {
         for entry in &entries {
             oracle.events.note(entry.offset(), value_of(entry), now());
         }
+        oracle.events.check_distinct();
         oracle.events.check_end(from + entries.len() as u64, started);
         Ok(())
     }

@@ -1,9 +1,10 @@
-//! What the clients of a cluster have asked for and seen. It uses nothing of the product, and knows no roles: whatever
+//! What the clients of a cluster have asked for and seen. It uses no logic of the product, and knows no roles: whatever
 //! member a call has gone to, its result has to be one that a single node could have given.
 
 use crate::simulation::oracle::Rule;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strandline_cluster::WriteId;
 
 /// A log whose records are distinct numbers.
 #[derive(Default)]
@@ -17,6 +18,15 @@ impl LogHistory {
         let (known, _) = *self.known.entry(offset).or_insert((value, now));
         if known != value {
             Rule::LostRecord.fail(format!("offset {offset} had {known}, and has {value} now"));
+        }
+    }
+
+    pub(super) fn check_distinct(&self) {
+        let mut offsets = BTreeMap::new();
+        for (offset, (value, _)) in &self.known {
+            if let Some(earlier) = offsets.insert(value, offset) {
+                Rule::TornWrite.fail(format!("{value} is stored at both {earlier} and {offset}"));
+            }
         }
     }
 
@@ -72,8 +82,17 @@ impl Register {
     }
 }
 
+/// A producer's last call of `append_once`.
+#[derive(Clone, Copy)]
+pub(super) struct LastWrite {
+    pub id: WriteId,
+    pub value: u64,
+    pub has_succeeded: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Oracle {
+    pub producers: BTreeMap<usize, LastWrite>,
     pub events: LogHistory,
     pub jobs: LogHistory,
     pub tasks: super::workers::Tasks,

@@ -1,12 +1,13 @@
 //! Fixed histories of a cluster. Their times are those of the simulated clock, so no machine is too slow for them.
 
 use super::clients::batch;
-use super::rig::{Rig, SECOND, fail, fill};
+use super::rig::{Member, Rig, SECOND, fail, fill};
 use crate::kernel::net::{self, Link};
 use crate::kernel::{Drive, now, sleep, with_drive};
 use crate::simulation::cluster::eventually;
 use crate::simulation::oracle::Rule;
 use std::cell::RefCell;
+use std::task::{Context, Waker};
 use std::time::Duration;
 use strandline_cluster::{Health, TopicConfig, WriteId};
 use strandline_embed::{AtomicWrite, Cleanup, ErrorKind, Policy, Record, Result};
@@ -24,6 +25,8 @@ scenarios! {
     a_new_topic_avoids_a_full_member,
     a_queue_that_fills_the_disks_drains,
     an_emptied_member_joins_over_a_slow_network,
+    a_write_is_stored_once_whatever_deletes_it_before_a_failover,
+    a_cancelled_write_is_stored_once,
 }
 
 fn append(rig: &Rig, index: usize, topic: &'static str, partition: u32) -> Result<u64> {
@@ -79,6 +82,88 @@ fn a_stop_pauses_writes_only_briefly_and_loses_none() {
         rig.start(victim);
         rig.await_whole();
     }
+}
+
+/// Repeats a write on each member that runs, until one takes it.
+fn append_once(rig: &Rig, topic: &'static str, id: WriteId) -> u64 {
+    let attempt = move |member: Member| {
+        member.call(async move |cluster| {
+            let log = cluster.log(topic, 0).await?;
+            cluster.append_once(id, vec![(log.clone(), batch(&log, 7))]).await
+        })
+    };
+    eventually(Rule::NoProgress, || {
+        let offsets = rig.indexes().filter_map(|index| rig.member(index)).find_map(|member| attempt(member).ok());
+        offsets.map(|offsets| offsets[0]).ok_or_else(|| format!("{topic} takes no write"))
+    })
+}
+
+fn a_write_is_stored_once_whatever_deletes_it_before_a_failover() {
+    let rig = Rig::new(3, 1);
+    rig.form(vec![("jobs", TopicConfig::new(1).with_groups(["workers"]))]);
+    let mut id = WriteId::first();
+    let mut end = 0;
+    for deletion in ["none", "trim", "consumption", "all are killed"] {
+        let leader = rig.leader("jobs", 0);
+        let records = || rig.joined(leader).cluster.store().with(|store, _| store.counters().records).expect("open");
+        let before = records();
+        for _ in 0..40 {
+            id = id.next();
+            assert_eq!(append_once(rig, "jobs", id), end);
+            end += 1;
+        }
+        assert!(records() - before < 60, "most writes store nothing but their batch");
+        rig.joined(leader).call(async move |cluster| {
+            let log = cluster.log("jobs", 0).await.expect("it exists");
+            match deletion {
+                "trim" => assert_eq!(log.trim_async(end).await.expect("trimmed"), end),
+                "consumption" => {
+                    cluster.store().commit_async("workers", &log, end).await.expect("committed");
+                    while log.offsets().start < end {
+                        _ = cluster.store().with(|_, sweeper| sweeper.retention().nudge());
+                        tokio::time::sleep(SECOND / 200).await;
+                    }
+                }
+                _ => {}
+            }
+        });
+        rig.kill(leader);
+        if deletion == "all are killed" {
+            rig.indexes().for_each(|index| rig.kill(index));
+            rig.indexes().for_each(|index| rig.start(index));
+        }
+        assert_eq!(append_once(rig, "jobs", id), end - 1, "{deletion}");
+        rig.start(leader);
+        rig.await_whole();
+    }
+    assert_eq!(append_once(rig, "jobs", id.next()), end);
+}
+
+fn a_cancelled_write_is_stored_once() {
+    let rig = Rig::new(3, 1);
+    rig.form(vec![("events", TopicConfig::new(1))]);
+    rig.joined(rig.leader("events", 0)).call(async |cluster| {
+        let log = cluster.log("events", 0).await.expect("it exists");
+        let mut id = WriteId::first();
+        for (offset, polls) in (0..).zip((0..8).chain(1..3)) {
+            id = id.next();
+            let call = || cluster.append_once(id, vec![(log.clone(), batch(&log, offset))]);
+            let mut cancelled = Box::pin(call());
+            for _ in 0..polls {
+                if cancelled.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+                    break;
+                }
+                sleep(SECOND / 2_000);
+            }
+            drop(cancelled);
+            // The first round repeats it at once, and the second after its partition was closed.
+            if offset >= 8 {
+                tokio::time::sleep(6 * SECOND).await;
+            }
+            assert_eq!(call().await.expect("stored"), [offset]);
+            assert_eq!(log.offsets().end, offset + 1);
+        }
+    });
 }
 
 fn a_replaced_leader_and_a_replica_give_no_old_row() {
