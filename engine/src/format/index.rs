@@ -16,6 +16,9 @@ pub const INDEX_ENTRY_BYTES: usize = 32;
 /// The index interval in bytes. The first batch that starts in each interval gets an entry.
 pub const STRETCH_BYTES: u64 = 4096;
 
+/// File offsets are signed, so no batch starts beyond this.
+const POSITION_MAX: Position = Position(i64::MAX as u64);
+
 /// One entry of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
@@ -168,7 +171,7 @@ impl Index {
 
     /// Checks what a search relies on: that every field grows from entry to entry.
     fn check_next(&self, next: &IndexEntry) -> Result<(), &'static str> {
-        if next.position < DATA_START || !next.position.0.is_multiple_of(ALIGN as u64) {
+        if !(DATA_START..=POSITION_MAX).contains(&next.position) || !next.position.0.is_multiple_of(ALIGN as u64) {
             return Err("position");
         }
         let Some(last) = self.entries.last() else { return Ok(()) };
@@ -302,7 +305,7 @@ mod tests {
             let refused = Err(IndexError::Order { entry: entry as u32, field });
             assert_eq!(Index::decode(&bytes, 3, crc32c(&bytes)), refused);
         }
-        for first in [4088_u64, 4097] {
+        for first in [4088_u64, 4097, 1 << 63] {
             let mut bytes = example().encode();
             any::put(&mut bytes, 0, first.to_le_bytes());
             let refused = Err(IndexError::Order { entry: 0, field: "position" });

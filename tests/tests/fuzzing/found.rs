@@ -40,6 +40,12 @@ fn a_search_ends_with_the_file_whatever_its_declared_size() {
     replay("recovery", "found-a-size-that-no-file-has");
 }
 
+/// The position of the index's next entry overflowed.
+#[test]
+fn an_index_entry_beyond_the_largest_file_is_invalid() {
+    replay("checkpoint", "found-a-position-that-no-file-has");
+}
+
 /// The next line's sequence number overflowed.
 #[test]
 fn the_audit_log_continues_after_the_largest_sequence_number() {
