@@ -38,6 +38,7 @@ pub struct AtomicWrite {
     expected_ends: Vec<(strandline::Log, u64)>,
     expected_rows: Vec<Row>,
     expected_commits: Vec<(String, strandline::Log, Option<u64>)>,
+    expected_epochs: Vec<(strandline::Log, u64)>,
     receipts: Option<(node::Table, Vec<Receipt>)>,
 }
 
@@ -96,6 +97,13 @@ impl AtomicWrite {
         self
     }
 
+    /// Requires that this node leads a table that the write changes in this epoch, so that no other leader has come between.
+    #[doc(hidden)]
+    pub fn expect_epoch(&mut self, table: &Table, epoch: u64) -> &mut Self {
+        self.expected_epochs.push((table.inner.log().clone(), epoch));
+        self
+    }
+
     /// The logs that it changes or has conditions on, with repetitions.
     fn logs(&self) -> impl Iterator<Item = &strandline::Log> {
         let appended = self.appends.iter().map(|(log, _)| log);
@@ -107,19 +115,19 @@ impl AtomicWrite {
     }
 
     pub(crate) fn into_changes(self) -> Result<AtomicChanges> {
-        let AtomicWrite { appends, rows, commits, expected_ends, expected_rows, expected_commits, receipts } = self;
         let mut changes = AtomicChanges {
-            rows,
-            expected_ends,
-            expected_rows,
-            expected_commits,
-            receipts,
+            rows: self.rows,
+            expected_ends: self.expected_ends,
+            expected_rows: self.expected_rows,
+            expected_commits: self.expected_commits,
+            expected_epochs: self.expected_epochs,
+            receipts: self.receipts,
             ..AtomicChanges::default()
         };
-        for (log, batch) in appends {
+        for (log, batch) in self.appends {
             changes.appends.push((log, batch.build()?));
         }
-        for (group, log, offset) in commits {
+        for (group, log, offset) in self.commits {
             let offset = log.position(offset)?;
             changes.commits.push((group, log.inner, offset));
         }

@@ -371,9 +371,7 @@ impl Log {
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
         self.inner.check_leader().map_err(|error| self.redirect(error))?;
         if let Some(store) = &self._store {
-            let node = store.node()?;
-            node.check_trim_to(&self.inner, Offset(before))?;
-            node.until_trimmable(&self.inner, Offset(before)).await?;
+            store.node()?.admit_trim(&self.inner, Offset(before)).await?;
         }
         let confirmation = self.begin_write()?;
         let trimmed = self.inner.unless_offline(self.inner.trim(Offset(before))).await;

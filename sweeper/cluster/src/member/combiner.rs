@@ -23,6 +23,8 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// The appends of one producer, with their receipt.
 pub(crate) struct Call {
     pub table: Table,
+    /// The table's epoch when the call began. It may lack the receipts of a later leader.
+    pub epoch: u64,
     pub key: Vec<u8>,
     /// The producer's previous receipt, which the table must still have.
     pub row: Option<Vec<u8>>,
@@ -149,11 +151,11 @@ fn write<'a>(
     calls: impl IntoIterator<Item = &'a Call>,
 ) -> impl Future<Output = Result<Vec<u64>, Error>> {
     let mut write = AtomicWrite::default();
-    for Call { table, key, row, receipt, appends } in calls {
+    for Call { table, epoch, key, row, receipt, appends } in calls {
         for (log, batch) in appends {
             write.append(log, batch.clone());
         }
-        write.expect_row(table, key, row.as_deref()).put_receipt(table, key, receipt);
+        write.expect_epoch(table, *epoch).expect_row(table, key, row.as_deref()).put_receipt(table, key, receipt);
     }
     async { Ok(store.write_async(write).await?.into_iter().map(|offsets| offsets.start).collect()) }
 }
@@ -169,11 +171,19 @@ mod tests {
         let store = Strandline::builder(directory.path().join("data")).open_async().await.expect("opened");
         let table = store.table_async("receipts").await.expect("opened");
         let log = store.log_async("jobs", 0).await.expect("created");
+        store.become_leader_of_async(&[(&table.log(), 2, &[][..]), (&log, 2, &[])]).await.expect("promoted");
         let call = |producer: u8, row: Option<&str>| {
             let mut batch = log.batch();
             batch.push(&Record::new(&[producer])).expect("it fits");
             let (key, row) = (vec![producer], row.map(Vec::from));
-            Call { table: table.clone(), key, row, receipt: Vec::new(), appends: vec![(log.clone(), batch); 2] }
+            Call {
+                table: table.clone(),
+                epoch: 2,
+                key,
+                row,
+                receipt: Vec::new(),
+                appends: vec![(log.clone(), batch); 2],
+            }
         };
         let (combiner, calls) = Combiner::new();
         let write_all =
@@ -192,6 +202,10 @@ mod tests {
             }
             let receipts = table.log().engine().read(strandline::Offset(0), 1 << 20).await.expect("read");
             assert_eq!(receipts.batches.len(), 1, "the calls have shared one write");
+
+            // It has waited while another member led, which may have stored it.
+            let error = combiner.write(&store, Call { epoch: 1, ..call(59, None) }).await.expect_err("it is outdated");
+            assert!(error.kind() == ErrorKind::NotLeader && !error.may_have_taken_effect(), "{error}");
 
             let results = write_all(vec![call(60, None), call(61, Some("outdated")), call(62, None)]).await;
             let kinds = Vec::from_iter(results.iter().map(|result| result.as_ref().err().map(Error::kind)));

@@ -230,7 +230,7 @@ impl<'a> View<'a> {
             let promotions = Vec::from_iter(self.copies.iter().map(|copy| (&copy.log, epoch, &awaited[..])));
             let producers = self.producers_to_lead();
             if let Some(producers) = producers {
-                producers.prepare_to_lead(self.partitions(producers))?;
+                producers.prepare_to_lead(epoch, self.partitions(producers))?;
             }
             self.local.store.become_leader_of_async(&promotions).await?;
             producers.inspect(|producers| producers.note_promotion());

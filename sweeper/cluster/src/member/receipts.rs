@@ -96,13 +96,12 @@ pub(crate) async fn append_once(
     let group = member.producers.get(placement).filter(|group| is_led(&group.rows));
     let group = group.ok_or_else(|| member.not_leader(placement))?;
     let attempt = group.begin(id).await?;
-    let row = attempt.rows().get_async(id.producer()).await?;
-    let saved = row.as_deref().and_then(Receipt::decode);
     if let [(log, batch)] = &appends[..]
         && attempt.is_first()
-        && saved.is_none_or(|saved| saved.sequence < id.sequence)
         // A leader of the previous release would not look for tags.
         && member.metadata().is_upgraded()
+        && let row = attempt.rows().get_async(id.producer()).await?
+        && row.as_deref().and_then(Receipt::decode).is_none_or(|saved| saved.sequence < id.sequence)
         && let Some(appending) = attempt.submit(log, batch).await?
     {
         return attempt.finish(appending.await).map(|receipt| vec![receipt.first.0]);
@@ -133,9 +132,9 @@ async fn write_with_receipt(
         _ => {}
     }
     let receipt = Receipt { sequence: id.sequence, written_ms: now_ms(), offsets: Vec::new() }.encode();
-    attempt.check_term()?;
+    let call = Call { table, epoch: attempt.epoch()?, key, row, receipt, appends };
     attempt.take(Route::Atomic);
-    match attempt.finish(member.combiner.write(&member.store, Call { table, key, row, receipt, appends }).await) {
+    match attempt.finish(member.combiner.write(&member.store, call).await) {
         Err(error) if error.kind() == ErrorKind::Conflict => {
             Err(unavailable("an earlier attempt was still in flight").in_doubt())
         }

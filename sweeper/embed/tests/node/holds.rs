@@ -205,6 +205,34 @@ fn a_replica_does_not_compact_what_its_leader_keeps() {
 }
 
 #[test]
+fn a_replica_does_not_compact_batches_whose_receipts_are_unsaved() {
+    let hosts = [Host::new(), Host::new()];
+    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+    let [leader, replica] = nodes.each_ref().map(|node| open(node, &Policy::default()));
+    assign(1, 0, &leader, &replica);
+    let keep_from = |from| nodes[0].node().expect("open").keep_from(leader[0].engine(), from);
+    keep_from(Some(Offset(0)));
+    let record = strandline_embed::Record { key: Some(b"key"), value: Some(b"value"), ..Default::default() };
+    for _ in 0..3 {
+        leader[0].local().submit(&record).expect("queued").wait().expect("stored");
+    }
+    for node in &nodes {
+        node.set_policy("t", &Policy::default().with_cleanup(strandline::Cleanup::Compact)).expect("set");
+    }
+    let records_after_a_pass = || {
+        assert!(exchange(&nodes, 0, 1).is_empty());
+        compact(&nodes[1], &replica[0]).expect("passed");
+        replica[0].local().records(0).count()
+    };
+    catch_up(&nodes, 0, &leader);
+    for _ in 0..10 {
+        assert_eq!(records_after_a_pass(), 3);
+    }
+    keep_from(None);
+    until(|| records_after_a_pass() == 1);
+}
+
+#[test]
 fn a_segment_that_cannot_be_shortened_is_kept() {
     let host = Host::new();
     let node = host.open(&["a"]);

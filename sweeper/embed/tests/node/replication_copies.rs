@@ -395,3 +395,33 @@ fn a_snapshot_of_a_replica_has_all_its_partitions_from_one_time() {
         assert!((end(last)..=end(last) + 1).contains(&end(first)), "{} and {}", end(first), end(last));
     }
 }
+
+/// A cluster appends a batch, and saves its receipt later with an atomic write.
+#[test]
+fn a_snapshot_of_a_leader_has_no_receipt_without_its_batch() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let logs = topic(&node, 2);
+    let [tagged, receipts] = [&logs[0], &logs[1]];
+    for log in &logs {
+        log.become_leader(1, &[]).expect("promoted");
+    }
+    let keep_from = |from| node.node().expect("open").keep_from(tagged.engine(), from);
+    for attempt in 0..4 {
+        let name = format!("busy{attempt}");
+        std::thread::scope(|scope| {
+            let taking = scope.spawn(|| node.snapshot(&name).expect("taken"));
+            while !taking.is_finished() {
+                keep_from(Some(tagged.engine().latest()));
+                tagged.append("batch").expect("stored");
+                let mut write = AtomicWrite::default();
+                write.append(receipts, batch(receipts, "receipt"));
+                node.write(write).expect("stored");
+                keep_from(None);
+            }
+        });
+        let state = host.state(&format!("a/snapshots/{name}"));
+        let [tagged, receipts] = [tagged, receipts].map(|log| state.logs[log.engine().id()].sealed_end().0);
+        assert!((receipts..=receipts + 1).contains(&tagged), "{tagged} batches and {receipts} receipts");
+    }
+}

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::pending::block_on;
-use strandline::{AppendError, Batch, Log, Offset};
+use strandline::{AppendError, Batch, Log, Offset, StoredRole};
 
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
@@ -37,6 +37,8 @@ pub struct AtomicChanges {
     pub expected_rows: Vec<(Table, Row)>,
     /// The offsets that groups must have committed.
     pub expected_commits: Vec<ExpectedCommit>,
+    /// The epochs in which the node must lead logs that the write changes.
+    pub expected_epochs: Vec<(Log, u64)>,
     /// Rows of one table that record where the appends went.
     pub receipts: Option<(Table, Vec<Receipt>)>,
     /// The job that the write finishes. Like a commit, that pays for output to a full queue or disk.
@@ -143,6 +145,7 @@ struct Conditions {
     offsets: Vec<(Drive, Change)>,
     rows: Vec<(Table, Row)>,
     commits: Vec<(Drive, ExpectedCommit)>,
+    epochs: Vec<(Log, u64)>,
 }
 
 impl Node {
@@ -269,6 +272,7 @@ impl Node {
             offsets,
             rows: changes.expected_rows,
             commits,
+            epochs: changes.expected_epochs,
         });
         let own = conditions.clone();
         let is_combined = receipts.as_ref().is_some_and(|planned| planned.receipts.len() > 1);
@@ -462,6 +466,11 @@ async fn offsets_log(drive: &Drive, change: &Change) -> Result<Log> {
 impl Conditions {
     /// Returns false if the offsets have to be corrected first.
     fn check(&self) -> Result<bool> {
+        for &(ref log, epoch) in &self.epochs {
+            if log.stored_role() != Some(StoredRole { epoch, is_replica: false }) {
+                return Err(Reason::NotLeader.because(format!("log {} does not lead epoch {epoch} here", log.id())));
+            }
+        }
         for rows in self.rows.chunk_by(|(one, _), (other, _)| one.log().is_same(other.log())) {
             let values = block_on(rows[0].0.latest(rows.iter().map(|(_, (key, _))| key.as_slice())))?;
             if let Some((table, (key, _))) = rows.iter().find(|(_, (key, expected))| values[&key[..]] != *expected) {

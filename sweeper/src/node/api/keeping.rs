@@ -13,7 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
     /// Whether it is safe to rely on [`Node::keep_from`] for new records. Each copy compacts by itself, and a disk that is
-    /// filling up may soon have to delete records before it can save anything.
+    /// filling up may soon have to delete records before it can save anything. Only a result from while the records are
+    /// kept is certain, since replicas then do not begin to compact.
     #[must_use]
     pub fn can_keep(&self, log: &Log) -> bool {
         self.common.pins.get().is_some()
@@ -26,8 +27,14 @@ impl Node {
         // A later topic may have the name of a deleted one.
         let Some(pins) = self.common.pins.get().filter(|_| !log.is_deleted()) else { return };
         match from {
-            Some(from) => pins.hold(log.id(), Pin { holder: HOLDER.to_owned(), from, bytes_max: PIN_BYTES_MAX }),
-            None => _ = pins.let_go(log.id(), HOLDER),
+            Some(from) => {
+                pins.hold(log.id(), Pin { holder: HOLDER.to_owned(), from, bytes_max: PIN_BYTES_MAX });
+                self.replication().note_unsaved_receipts(log);
+            }
+            None => {
+                pins.let_go(log.id(), HOLDER);
+                self.replication().note_saved_receipts(log);
+            }
         }
         // Producers may be waiting for the release of what is consumed.
         if self.stored_policies().is_queue(&log.id().topic)
@@ -38,7 +45,7 @@ impl Node {
     }
 
     /// Waits until no record below `before` is kept, at most for the node's timeout.
-    pub async fn until_trimmable(&self, log: &Log, before: Offset) -> Result<()> {
+    pub(super) async fn until_trimmable(&self, log: &Log, before: Offset) -> Result<()> {
         let Some(pins) = self.common.pins.get() else { return Ok(()) };
         let is_kept = |pin: &Pin| pin.holder == HOLDER && pin.from < before.min(log.latest());
         let started = clock::now();

@@ -308,8 +308,14 @@ impl Node {
         self.check_unprotected(&log.id().topic)
     }
 
-    /// Like [`Node::check_trim`], but also refuses a replica, and records that replicas lack. Does not block.
-    pub fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
+    /// Like [`Node::check_trim`], but also refuses a replica, and records that replicas lack. Then waits until none of
+    /// the records is [kept](Node::keep_from).
+    pub async fn admit_trim(&self, log: &Log, before: Offset) -> Result<()> {
+        self.check_trim_to(log, before)?;
+        self.until_trimmable(log, before).await
+    }
+
+    fn check_trim_to(&self, log: &Log, before: Offset) -> Result<()> {
         match (log.stored_role(), log.high_watermark()) {
             (Some(role), _) if role.is_replica => check_leader(log),
             (Some(_), Some(end)) if (end.plus(1)..=log.latest()).contains(&before) => Err(Reason::NotLeader
@@ -380,8 +386,7 @@ impl Node {
     pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
         let topic = &log.id().topic;
         let trim = || {
-            self.check_trim_to(log, before)?;
-            block_on(self.until_trimmable(log, before))?;
+            block_on(self.admit_trim(log, before))?;
             let mut confirmation = self.replication().confirmation();
             confirmation.add(log)?;
             let start = block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(OperationError::ShardGone))?;

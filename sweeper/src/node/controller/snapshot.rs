@@ -90,11 +90,12 @@ impl Controller {
     pub(super) fn snapshot_directly(&self, drive: &Drive, name: &str, actor: &str) -> Taken {
         let tracker = self.atomic.track();
         let link = |mut parts: Vec<Part>, used: Arc<HashSet<LogId>>| vec![parts.remove(0).link(name, &used)];
-        let ends = self.replication.replica_ends();
+        let ends = self.replication.ends();
         let mut parts = self.link_unpaused(vec![Part::new(drive)], &tracker, &link);
-        self.replication.with_replicas_paused(&ends, |mut used| {
+        self.replication.with_replicas_paused(|| {
             let _paused = self.atomic.pause(&self.own);
             let _links = self.replication.keep_links();
+            let mut used = self.replication.changed_since(&ends);
             used.extend(take_used(&tracker, &mut parts));
             parts.remove(0).finish(name, &used, actor)
         })
@@ -110,13 +111,14 @@ impl Controller {
         let link = |parts: Vec<Part>, used: Arc<HashSet<LogId>>| {
             block_on(join_all(parts.into_iter().map(|part| link_on_drive(part, name.to_owned(), used.clone()))))
         };
-        let ends = self.replication.replica_ends();
+        let ends = self.replication.ends();
         let mut parts = self.link_unpaused(drives.iter().map(Part::new).collect(), &tracker, &link);
-        self.replication.with_replicas_paused(&ends, |mut used| {
+        self.replication.with_replicas_paused(|| {
             let mut session = self.session();
             session.sync();
             let _paused = self.atomic.pause(&self.own);
             let _links = self.replication.keep_links();
+            let mut used = self.replication.changed_since(&ends);
             used.extend(take_used(&tracker, &mut parts));
             if self.layout().drives.len() != drive_count {
                 for part in &mut parts {

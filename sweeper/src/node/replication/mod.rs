@@ -112,6 +112,8 @@ pub struct Replication {
     committing: Mutex<HashMap<(usize, String), usize>>,
     /// How often partitions have begun terms.
     promotions: AtomicU64,
+    /// How often a leader has stopped suspending its policy.
+    resumed_policies: AtomicU64,
     resolver: resolver::Resolver,
     timers: timers::Timers,
 }

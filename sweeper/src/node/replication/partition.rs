@@ -34,6 +34,17 @@ pub(super) struct PartitionState {
     pub saved: Option<Version>,
     /// Rises whenever the updates that were requested so far must no longer be applied.
     pub generation: u64,
+    pub receipts: Receipts,
+}
+
+/// Whether a cluster keeps receipts of producers in a partition's batches.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Receipts {
+    #[default]
+    Never,
+    /// Some may be only there.
+    Unsaved,
+    Saved,
 }
 
 #[derive(Default)]

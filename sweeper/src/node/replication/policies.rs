@@ -2,14 +2,21 @@
 //! have another.
 
 use super::Replication;
-use super::partition::Partition;
+use super::partition::{Partition, Receipts};
 use crate::node::problem::{Problem, Problems, listed};
 use crate::passes::decide::DeletionPolicy;
 use crate::passes::inputs::node_link::Leadership;
 use crate::topic_text::show;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
-use strandline::{LogId, Store};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use strandline::{Log, LogId, Store};
+
+impl Partition {
+    /// `None` unless it is a replica that has received one.
+    fn leaders_policy(&self) -> Option<DeletionPolicy> {
+        self.state().following.as_ref()?.policy.map(|(_, policy)| policy)
+    }
+}
 
 impl Replication {
     /// Says that the application gives a node the latest policies before it elects that node. They are then never
@@ -28,15 +35,44 @@ impl Replication {
     pub(in crate::node) fn compare_policies(&self) {
         let mut sent = Vec::new();
         for partition in &self.open_partitions() {
-            let policy = partition.state().following.as_ref().and_then(|following| following.policy);
-            sent.extend(policy.map(|(_, policy)| (partition.log.id().clone(), policy)));
+            sent.extend(partition.leaders_policy().map(|policy| (partition.log.id().clone(), policy)));
         }
         self.note_leaders_policies(sent);
     }
 
     /// A leader whose own policy is outdated passes its predecessor's on, so that the next failover is safe too.
     pub(super) fn policy_for_replicas(&self, log: &LogId) -> Option<DeletionPolicy> {
-        self.host().outdated(log).map(|(leaders, _)| leaders).or_else(|| self.host().policy_of(&log.topic))
+        let policy =
+            self.host().outdated(log).map(|(leaders, _)| leaders).or_else(|| self.host().policy_of(&log.topic))?;
+        // A writer checks these two in the opposite order. A successor would look for the receipts in its own copy.
+        let partition = self.partitions.lock().get(log).cloned();
+        let has_unsaved = partition.is_some_and(|partition| partition.state().receipts == Receipts::Unsaved);
+        Some(if policy.compacts() && has_unsaved { policy.suspended() } else { policy })
+    }
+
+    /// Changes whenever a result of [`Replication::policy_for_replicas`] has to be sent again.
+    pub(super) fn policy_version(&self) -> [u64; 2] {
+        let [changes, base] = self.host().policy_version();
+        [changes + self.resumed_policies.load(SeqCst), base]
+    }
+
+    /// Replicas do not begin to compact the partition until [`Replication::note_saved_receipts`]. Does not block.
+    pub(in crate::node) fn note_unsaved_receipts(&self, log: &Log) {
+        self.partition(log).state().receipts = Receipts::Unsaved;
+    }
+
+    /// Does not block.
+    pub(in crate::node) fn note_saved_receipts(&self, log: &Log) {
+        let Some(partition) = self.partitions.lock().get(log.id()).cloned() else { return };
+        let mut state = partition.state();
+        if state.receipts != Receipts::Unsaved {
+            return;
+        }
+        state.receipts = Receipts::Saved;
+        drop(state);
+        if self.host().policy_of(&log.id().topic).is_some_and(|policy| policy.compacts()) {
+            self.resumed_policies.fetch_add(1, SeqCst);
+        }
     }
 
     /// Does not block.
@@ -51,13 +87,12 @@ impl Replication {
             return if self.host().outdated(log).is_some() { Leadership::Outdated } else { Leadership::Leads };
         }
         let has_heard = partition.state().following.as_ref().is_some_and(|following| following.incarnation.is_some());
-        if has_heard && self.differing_field(&partition).is_none() { Leadership::Follows } else { Leadership::Unknown }
+        let agrees = partition.leaders_policy().is_none_or(|leaders| self.differing_field(log, &leaders).is_none());
+        if has_heard && agrees { Leadership::Follows } else { Leadership::Unknown }
     }
 
-    /// `None` too if the leader is of a release that sends no policy.
-    fn differing_field(&self, partition: &Partition) -> Option<&'static str> {
-        let (_, leaders) = partition.state().following.as_ref()?.policy?;
-        self.host().policy_of(&partition.log.id().topic)?.difference(&leaders)
+    fn differing_field(&self, log: &LogId, leaders: &DeletionPolicy) -> Option<&'static str> {
+        self.host().policy_of(&log.topic)?.difference(leaders)
     }
 
     /// Does not block.
@@ -66,7 +101,9 @@ impl Replication {
         let mut outdated = BTreeMap::new();
         for partition in &self.open_partitions() {
             let log = partition.log.id();
-            if let Some(field) = self.differing_field(partition) {
+            if let Some(leaders) = partition.leaders_policy().filter(|leaders| !leaders.is_suspended())
+                && let Some(field) = self.differing_field(log, &leaders)
+            {
                 fields.insert(show(&log.topic), field);
             }
             let leads = partition.state().term.is_some();

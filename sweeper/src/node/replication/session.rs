@@ -265,7 +265,7 @@ impl Session {
     }
 
     fn send_changed_policies(&mut self, replication: &Replication, response: &mut Outgoing) {
-        let version = replication.host().policy_version();
+        let version = replication.policy_version();
         let pause = POLICY_PAUSE_PER_SLOT * self.members.len() as u32;
         if self.policies_checked.is_none_or(|(checked, at)| checked != version && clock::since(at) >= pause) {
             self.policies_checked = Some((version, clock::now()));

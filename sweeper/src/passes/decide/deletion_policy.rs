@@ -37,6 +37,20 @@ impl DeletionPolicy {
         ])
     }
 
+    pub(crate) fn compacts(&self) -> bool {
+        self.0[0].is_some_and(|cleanup| cleanup & COMPACTS != 0)
+    }
+
+    /// What a leader sends while its replicas must not compact. No policy equals it, since each has some cleanup.
+    pub(crate) fn suspended(mut self) -> DeletionPolicy {
+        self.0[0] = Some(0);
+        self
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.0[0] == Some(0)
+    }
+
     /// The first field in which two policies differ.
     pub(crate) fn difference(&self, other: &DeletionPolicy) -> Option<&'static str> {
         let index = self.0.iter().zip(&other.0).position(|(own, other)| own != other)?;

@@ -1,6 +1,6 @@
 //! One call of a producer. Its outcome stays in memory until the table has it, even if the call is cancelled.
 
-use super::group::{Doubt, Group, Phase, Term, Unsaved};
+use super::group::{Doubt, Group, Phase, Route, Term, Unsaved};
 use super::saving::{Turn, row_key};
 use crate::error::unavailable;
 use crate::member::receipts::{REPLICA_TIMEOUT, WriteId};
@@ -9,14 +9,6 @@ use std::sync::Arc;
 use std::time::Instant;
 use strandline_embed::{Appending, Batch, Error, Log, Table};
 use tokio::time::timeout;
-
-/// How a write is stored.
-pub(in crate::member) enum Route {
-    /// As a tagged batch in this partition.
-    Tagged(Log),
-    /// Together with its receipt.
-    Atomic,
-}
 
 pub(in crate::member) struct Attempt {
     group: Arc<Group>,
@@ -68,7 +60,8 @@ impl Attempt {
     /// and names any refusal.
     pub(in crate::member) async fn submit(&self, log: &Log, batch: &Batch) -> Result<Option<Appending>, Error> {
         let group = &*self.group;
-        if !group.store.node()?.can_keep(log.engine()) {
+        let can_keep = || Ok::<_, Error>(group.store.node()?.can_keep(log.engine()));
+        if !can_keep()? {
             return Ok(None);
         }
         let mut used = self.use_partition(log)?;
@@ -82,6 +75,10 @@ impl Attempt {
         }
         // The caller's own handle may be a local one.
         let Some((log, _user)) = used else { return Ok(None) };
+        // The replicas may have been told to compact before the partition was open.
+        if !can_keep()? {
+            return Ok(None);
+        }
         let Ok(appending) = group.submit(self.term, &log, batch.clone().tagged(self.id.tag())) else { return Ok(None) };
         self.take(Route::Tagged(log));
         group.note_tagged(batch.payload_bytes());
@@ -90,8 +87,9 @@ impl Attempt {
 
     /// If the partition is open: its handle, and what keeps it from going idle.
     fn use_partition(&self, log: &Log) -> Result<Option<(Log, Arc<()>)>, Error> {
+        let key = row_key(log);
         let mut state = self.group.state_in(self.term)?;
-        let open = state.open.get_mut(&row_key(log));
+        let open = state.open.get_mut(&key);
         Ok(open.filter(|open| open.has_row && open.log.engine().is_same(log.engine())).map(|open| {
             open.used_at = Some(Instant::now());
             open.idle_end = None;
@@ -106,7 +104,7 @@ impl Attempt {
         let settled = async {
             if let Some(doubt) = &previous.doubt {
                 // An atomic write checks its own receipt, and the tagged batches before it were settled then.
-                let Some(log) = &doubt.log else { return Ok(()) };
+                let Route::Tagged(log) = &doubt.route else { return Ok(()) };
                 if !log.engine().is_deleted() {
                     group.flush(log).await?;
                 }
@@ -116,9 +114,9 @@ impl Attempt {
         settled.await.map_err(Error::in_doubt)
     }
 
-    /// Fails if the member may have followed another leader since the attempt began, whose receipts the table may lack.
-    pub(in crate::member) fn check_term(&self) -> Result<(), Error> {
-        self.group.state_in(self.term).map(drop)
+    /// The table's epoch when the attempt began.
+    pub(in crate::member) fn epoch(&self) -> Result<u64, Error> {
+        self.group.epoch_of(self.term)
     }
 
     /// Call it as the write is submitted.
@@ -158,11 +156,7 @@ impl Attempt {
 impl Drop for Attempt {
     fn drop(&mut self) {
         if let Some(route) = self.route.get_mut().take() {
-            let log = match route {
-                Route::Tagged(log) => Some(log),
-                Route::Atomic => None,
-            };
-            self.note_unsaved(Some(Doubt { log, since: Instant::now() }));
+            self.note_unsaved(Some(Doubt { route, since: Instant::now() }));
         }
         self.group.state.lock().running.remove(&self.id.producer());
     }

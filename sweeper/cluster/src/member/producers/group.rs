@@ -27,6 +27,15 @@ pub(super) enum Phase {
     Leading,
 }
 
+/// How a write is stored.
+#[derive(Clone)]
+pub(in crate::member) enum Route {
+    /// As a tagged batch in this partition.
+    Tagged(Log),
+    /// Together with its receipt.
+    Atomic,
+}
+
 /// A partition that may have a row in the table.
 pub(super) struct Open {
     pub log: Log,
@@ -58,8 +67,7 @@ pub(super) struct Unsaved {
 
 #[derive(Clone)]
 pub(super) struct Doubt {
-    /// The partition, if the write was a tagged batch.
-    pub log: Option<Log>,
+    pub route: Route,
     pub since: Instant,
 }
 
@@ -67,6 +75,8 @@ pub(super) struct Doubt {
 pub(super) struct State {
     pub term: Term,
     pub phase: Phase,
+    /// The epoch that it leads in this term.
+    pub epoch: Option<u64>,
     /// By the keys of their rows.
     pub open: BTreeMap<Vec<u8>, Open>,
     /// These two outlast a term, as their attempts can.
@@ -107,8 +117,8 @@ impl Group {
     }
 
     /// Call it before the member is promoted, with the group's partitions.
-    pub(in crate::member) fn prepare_to_lead(&self, logs: Vec<Log>) -> Result<(), Error> {
-        self.change_term(&logs, Some(0), Phase::Recovering(logs.clone()))
+    pub(in crate::member) fn prepare_to_lead(&self, epoch: u64, logs: Vec<Log>) -> Result<(), Error> {
+        self.change_term(&logs, Some(epoch), Phase::Recovering(logs.clone()))
     }
 
     pub(in crate::member) fn is_following(&self) -> bool {
@@ -120,12 +130,14 @@ impl Group {
         self.change_term(logs, None, Phase::Following)
     }
 
-    fn change_term(&self, logs: &[Log], kept_from: Option<u64>, phase: Phase) -> Result<(), Error> {
+    fn change_term(&self, logs: &[Log], epoch: Option<u64>, phase: Phase) -> Result<(), Error> {
         let _changing = self.changing.write();
         let mut state = self.state.lock();
         state.term += 1;
         state.phase = phase;
+        state.epoch = epoch;
         state.open.clear();
+        let kept_from = epoch.is_some().then_some(0);
         logs.iter().try_for_each(|log| self.keep_from(log, kept_from))
     }
 
@@ -142,6 +154,11 @@ impl Group {
     /// Fails unless it is still that term.
     pub(super) fn state_in(&self, term: Term) -> Result<MutexGuard<'_, State>, Error> {
         Some(self.state.lock()).filter(|state| state.term == term).ok_or_else(|| unavailable("its role has changed"))
+    }
+
+    /// The epoch that a write of that term has to expect of the table.
+    pub(super) fn epoch_of(&self, term: Term) -> Result<u64, Error> {
+        self.state_in(term)?.epoch.ok_or_else(|| unavailable("its role has changed"))
     }
 
     /// Starts an append that precedes every later term in its log.

@@ -5,7 +5,8 @@
 //! which its receipts are not saved. Three rules follow from that:
 //!
 //! 1. The row is replicated before the first such batch is submitted, and it moves only with or after their receipts.
-//! 2. A leader keeps the records from that offset on. A new leader keeps all of them, until it has read the rows.
+//! 2. A leader keeps the records from that offset on, and its replicas do not compact. A new leader keeps all records,
+//!    until it has read the rows.
 //! 3. A new leader saves the receipts of all open partitions before it takes a write.
 //!
 //! An `attempt` is one call of a producer. A `group` has a leader's state, and `saving` moves that into the table.
@@ -14,8 +15,8 @@ mod attempt;
 mod group;
 mod saving;
 
-pub(super) use attempt::{Attempt, Route};
-pub(super) use group::Group;
+pub(super) use attempt::Attempt;
+pub(super) use group::{Group, Route};
 
 use antidote::Mutex;
 use futures_util::StreamExt;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::{Offset, ReadError, ReadOptions};
-use strandline_embed::{Error, Log, Record};
+use strandline_embed::{AtomicWrite, Error, Log};
 use tokio::sync::OwnedMutexGuard;
 
 /// Starts the key of an open partition's row. That row's value is shorter than any receipt.
@@ -246,21 +246,26 @@ impl Group {
         self.write(term, then).await
     }
 
-    /// Returns once the replicas have the rows. Rows of less than `BATCH_BYTES` in all are one batch.
+    /// Returns once the replicas have the rows. Rows of less than `BATCH_BYTES` in all are one batch. These are atomic
+    /// writes so that a snapshot pauses them.
     async fn write(&self, term: Term, mut rows: &[Row]) -> Result<(), Error> {
-        let mut appends = Vec::new();
+        let mut writes = Vec::new();
         while !rows.is_empty() {
-            let mut batch = self.table.batch();
+            let mut write = AtomicWrite::default();
+            write.expect_epoch(&self.rows, self.epoch_of(term)?);
             let mut bytes = 0;
             while bytes < BATCH_BYTES
                 && let Some(row @ (key, value)) = rows.split_off_first()
             {
-                batch.push(&Record { key: Some(key), value: value.as_deref(), ..Record::default() })?;
+                match value {
+                    Some(value) => write.put(&self.rows, key, value),
+                    None => write.delete(&self.rows, key),
+                };
                 bytes += size(row);
             }
-            appends.push(self.submit(term, &self.table, batch)?);
+            writes.push(self.store.write_async(write));
         }
-        try_join_all(appends).await.map(drop)
+        try_join_all(writes).await.map(drop)
     }
 }
 
