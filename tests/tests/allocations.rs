@@ -431,18 +431,10 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         stable_bytes()
     };
     (0..100).for_each(create_and_delete);
-    let left_by_each = |first: u64, count: u64| {
-        let before = bytes();
-        (first..first + count).for_each(create_and_delete);
-        let left = bytes().saturating_sub(before) / count;
-        println!("{left} bytes for each of {count} logs that were deleted");
-        left
-    };
-    let mut left = left_by_each(100, DELETED_LOGS);
-    if left > DELETED_BYTES_MAX {
-        // Background work may hold a buffer just now. A leak shows again with more logs, even in a list that doubles.
-        left = left_by_each(100 + DELETED_LOGS, 2 * DELETED_LOGS);
-    }
+    let before = bytes();
+    (100..100 + DELETED_LOGS).for_each(create_and_delete);
+    let left = bytes().saturating_sub(before) / DELETED_LOGS;
+    println!("{left} bytes for a log that was deleted");
     assert!(left <= DELETED_BYTES_MAX, "{left} bytes for a log that was deleted");
     store.close().expect("a clean close");
 }

@@ -79,7 +79,6 @@ pub struct Contents {
     region_bytes: u64,
 }
 
-// The name under which this type was first released.
 /// Loads the manifest of `store`. A missing or truncated copy is recreated after the other has been read.
 ///
 /// # Errors

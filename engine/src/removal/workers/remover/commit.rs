@@ -12,9 +12,14 @@ use strandline_disk::{Disk, DiskError, transfer};
 pub(super) const COMMITTED_AT_ONCE: usize = 4_096;
 
 impl<D: Disk> Remover<D> {
-    pub(super) async fn run_commits(&self, finished: mpsc::UnboundedReceiver<Finished>) -> Result<(), ManifestError> {
-        let mut batches = finished.ready_chunks(COMMITTED_AT_ONCE);
-        while let Some(batch) = batches.next().await {
+    pub(super) async fn run_commits(
+        &self,
+        mut finished: mpsc::UnboundedReceiver<Finished>,
+    ) -> Result<(), ManifestError> {
+        while let Some(first) = finished.next().await {
+            // `ready_chunks` would allocate almost 2 MiB even for one file.
+            let mut batch = vec![first];
+            batch.extend(std::iter::from_fn(|| finished.try_recv().ok()).take(COMMITTED_AT_ONCE - 1));
             self.commit(batch).await?;
         }
         Ok(())
