@@ -322,6 +322,7 @@ fn workers(queue: &strandline_embed::Queue, job: strandline_embed::Job) {
     let _ = Job::ack;
     let _ = |job: Job| job.retry("");
     let _ = Job::ack_with;
+    let _ = Job::attempt;
     let _ = Job::extend;
     let _ = |job: Job| job.reject("");
     let _ = job.retry_after(Default::default(), "");

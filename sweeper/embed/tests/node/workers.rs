@@ -280,6 +280,12 @@ fn jobs_in_flight_are_limited_and_shown_with_the_others() {
         Vec::from_iter(listing.lines().nth(1).expect("a row").split_whitespace().take(6)),
         ["t", "g", "4", "2", "1", "1"]
     );
+    let other = Host::new();
+    let replica = other.open(&["a"]);
+    for log in replica.queue("t", &config()).expect("created").logs() {
+        log.become_replica(1, 0).expect("demoted");
+    }
+    assert!(other.succeed("a", &["group", "jobs"]).contains("Only a queue's leader"));
     let metrics = node.metrics().expect("rendered");
     for line in [
         r#"strandline_queue_jobs{group="g",topic="t",state="in_flight"} 2"#,

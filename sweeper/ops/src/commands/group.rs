@@ -21,7 +21,7 @@ pub(crate) enum GroupCommand {
         /// Group name.
         group: Option<String>,
     },
-    /// List the waiting, in-flight, delayed and dead jobs of the queues that have workers.
+    /// List the waiting, in-flight, delayed and dead jobs of the queues with workers that this node leads.
     #[command(after_help = "Example:\n  strandline group jobs")]
     Jobs,
     /// Delete a group that has no members, with its committed offsets.
@@ -142,6 +142,9 @@ fn list_one(globals: &Globals, client: &Client, group: &str) -> Result<(), OpsEr
 
 fn list_jobs(globals: &Globals, client: &Client) -> Result<(), OpsError> {
     let all: Vec<JobCounts> = client.call("GET /queues", &())?;
+    if all.is_empty() {
+        return output(globals, &all, "This node leads no queue with workers. Only a queue's leader lists its jobs.\n");
+    }
     let row = |counts: &JobCounts| {
         [
             counts.queue.clone(),
