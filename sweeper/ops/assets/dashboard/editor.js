@@ -2,8 +2,6 @@
 
 /// What the server has of a policy that is not defined yet.
 const UNDEFINED = { fields: {}, topics: [], version: "new" };
-/// While a policy of this name is defined, nothing expires.
-const HOLD = "strandline:hold";
 const EXAMPLES = { time: "such as 7 d", bytes: "such as 10 GiB", share: "from 0 to 1" };
 
 function policyPath(name) {
@@ -30,6 +28,23 @@ function fieldInput([field, title, kind], stored) {
   return { field, state, input, read, parts: [make("label", { htmlFor: id }, title), state, make("div", {}, input)] };
 }
 
+/// The controls that add one of the application's fields, such as the broker's `segment.ms`.
+function fieldAdder(own) {
+  const absent = store.host_fields.filter((field) => own.inputs.every((other) => other.field !== field));
+  const choice = make("select", { id: "other-field" }, ...absent.map((field) => make("option", { value: field }, named(field))));
+  const label = make("label", { htmlFor: choice.id }, "Another field");
+  const add = () => {
+    const added = fieldInput(aboutField(choice.value), undefined);
+    own.inputs.push(added);
+    label.before(...added.parts);
+    added.state.focus();
+    choice.selectedOptions[0].remove();
+    if (!choice.length) for (const part of parts) part.remove();
+  };
+  const parts = [label, button("Add", add, { id: "add-field" }), choice];
+  return absent.length ? parts : [];
+}
+
 /// Fills the form with `values`, as an edit of the version `stored`.
 function fillEditor(own, stored, values, message) {
   const isOffered = ([field]) => store.remote || !field.startsWith("remote.") || field in values;
@@ -38,7 +53,7 @@ function fillEditor(own, stored, values, message) {
   own.inputs = Array.from(fields, (field) => fieldInput(aboutField(field), values[field]));
   own.focused = own.nameInput ?? own.inputs[0].state;
   const name = own.nameInput ? [make("label", { htmlFor: "policy-name" }, "Name"), own.nameInput] : [];
-  $("fields").replaceChildren(...name, ...own.inputs.flatMap(({ parts }) => parts));
+  $("fields").replaceChildren(...name, ...own.inputs.flatMap(({ parts }) => parts), ...fieldAdder(own));
   $("bound").textContent = own.nameInput ? "Fields that are not set inherit the global values." : `Changes apply to ${count(stored.topics.length, "topic")} from the next pass.`;
   // Only a browser that cannot keep the digits of a large number gets here.
   const isRounded = Object.values(stored.fields).some((value) => typeof value === "number" && !Number.isSafeInteger(value));

@@ -11,10 +11,13 @@ const FIELDS = [
   ["remote.local_max_bytes", "Local size per partition", "bytes"],
   ["retention.consumed", "Expire consumed records", "switch"], ["backlog.max_bytes", "Backlog limit per partition", "bytes"],
 ];
+/// The kinds of the Kafka broker's fields. Like any application's, they have their names for titles.
+const BROKER_KINDS = new Map([["segment.ms", "time"], ["segment.bytes", "bytes"], ["max.message.bytes", "bytes"], ["message.timestamp.type", "timestamps"]]);
 /// The kinds that have fixed values, with the word for each value.
 const CHOICES = {
   cleanup: { delete: "delete", compact: "compact", "compact,delete": "compact and delete" },
   rules: { strandline: "strandline", kafka: "kafka" },
+  timestamps: { CreateTime: "CreateTime", LogAppendTime: "LogAppendTime" },
   switch: { true: "on", false: "off" },
 };
 const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12 };
@@ -50,8 +53,7 @@ function exact(limit, kind) {
   return best.text;
 }
 
-/// An application's own field has its name for a title.
-const aboutField = (field) => FIELDS.find(([name]) => name === field) ?? [field, named(field), "text"];
+const aboutField = (field) => FIELDS.find(([name]) => name === field) ?? [field, named(field), BROKER_KINDS.get(field) ?? "text"];
 
 function fieldValue(field, value) {
   const [, , kind] = aboutField(field);

@@ -16,7 +16,7 @@ function figures() {
     figure("Throughput in", rate ? `${bytes(rate.bytes_in)}/s` : "—", rate ? `${count(rate.records_in, "record")}/s` : "not sampled yet"),
     figure("Throughput out", isCounted ? `${bytes(rate.bytes_out)}/s` : "—", isCounted ? "to consumers" : rate ? "not reported" : "not sampled yet"),
     figure("Commit latency, p99", busy ? latency(last.p99_us) : last ? "no appends" : "—", busy ? `p50 ${latency(last.p50_us)}` : last ? "in the latest sample" : "not sampled yet"),
-    figure("Topic data", bytes(sum("bytes")), `${count(own.length, "topic")}, ${sum("offline") ? "without offline drives" : `${bytes(sum("file_bytes"))} on disk`}`),
+    figure("Topic data", bytes(sum("bytes")), `${count(own.length, "topic")}, without ${sum("offline") ? "offline drives" : "internal ones"}`),
     figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", isFull),
     figure("Backup age", store.backup_age_ms == null ? "no backup" : time(store.backup_age_ms), store.backup_age_ms == null ? "none was attempted" : "since the last complete one", store.backup_age_ms > 36 * 3600e3),
     ...(remote ? [
@@ -41,7 +41,8 @@ function drives() {
 function replication() {
   const { replication: all, replicated_in_all: total } = store;
   const matters = (row) => row.in_conflict || row.stalled || row.recopying || row.damaged || !isInternal(row.topic);
-  const rows = page === "overview" ? all.filter(matters).slice(0, OVERVIEW_ROWS) : all;
+  const found = new Set(matchingTopics().map(({ topic }) => topic));
+  const rows = page === "overview" ? all.filter(matters).slice(0, OVERVIEW_ROWS) : all.filter((row) => found.has(row.topic));
   if (!changed("replication", rows, total)) return;
   const lag = (replica) => make("div", {},
     `Node ${replica.node}: ${replica.lag.toLocaleString()} behind, ${(replica.lag_ms / 1000).toFixed(1)} s${replica.in_sync ? "" : ", not in sync"}`);

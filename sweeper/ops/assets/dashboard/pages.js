@@ -70,6 +70,8 @@ function startPolling() {
   overview?.stop();
   overview = new Feed(() => "overview", takeOverview);
   store = null;
+  // What is drawn may be stale, or more than the new token may see.
+  $("all").hidden = true;
   $("account").hidden = false;
   overview.poll();
   pollDetails();
@@ -113,7 +115,7 @@ function navigate() {
 }
 
 function filterChanged() {
-  firstRows.clear();
+  for (const key of firstRows.keys()) if (key.startsWith(rowKey(""))) firstRows.delete(key);
   show();
   clearTimeout(typingTimer);
   typingTimer = setTimeout(() => details?.poll(), TYPING_MS);

@@ -28,10 +28,11 @@ function backstopText() {
 
 function bindingLine({ topic, policy, undefined: isUndefined }) {
   const manager = store.topics.find((other) => other.topic === topic)?.managed_by;
-  if (!changed("binding", policy, isUndefined, manager, mayChange, store.backstop_max_age_ms)) return;
+  if (!changed("binding", policy, isUndefined, manager, mayChange, store.backstop_max_age_ms, isHeld())) return;
   const name = make("b", {}, named(policy ?? ""));
   const text = isUndefined ? ["Its policy ", name, ` is undefined, so its data is being kept: ${backstopText()}.`]
     : policy === null ? ["It is bound to no policy, so the global values apply."] : ["It is bound to policy ", name, "."];
+  if (isHeld()) text.push(` Retention is on hold, so nothing expires until policy ${HOLD} is deleted.`);
   const actions = manager ? [hint(MANAGERS[manager])] : !mayChange ? [hint("Changing that needs an administrator's token.")] : [
     policy !== null && button(isUndefined ? "Define policy" : "Edit policy", () => (isUndefined ? createPolicy(policy) : editPolicy(policy)), { id: "edit-policy" }),
     button(policy === null ? "Bind to a policy" : "Bind to another", () => bindTopic(topic, policy), { id: "bind" }),
@@ -43,7 +44,8 @@ function bindingLine({ topic, policy, undefined: isUndefined }) {
 function settings({ fields, policy, undefined: isUndefined }) {
   // Under an undefined policy, the other values do nothing.
   const rows = isUndefined ? fields.filter((row) => row.field === "retention.max_age_ms") : fields;
-  const origin = (row) => (row.origin === "policy" ? `policy ${named(policy)}`
+  const isSuspended = ({ field, value }) => isHeld() && value === null && ["retention.max_age_ms", "retention.max_bytes"].includes(field);
+  const origin = (row) => (isSuspended(row) ? "the retention hold" : row.origin === "policy" ? `policy ${named(policy)}`
     : isUndefined && row.value === null ? "the policy is undefined" : ORIGINS[row.origin] ?? row.origin);
   table("settings", ["Setting", "Value", "From"], rows.map((row) => ({ ...row, origin: origin(row) })), (row) => [
     make("td", { title: row.field }, aboutField(row.field)[1]), make("td", {}, fieldValue(row.field, row.value)), make("td", { className: "dim" }, row.origin)]);

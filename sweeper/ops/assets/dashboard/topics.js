@@ -36,12 +36,12 @@ function nextExpiry({ forecast, is_queue, max_age_ms: age, max_bytes: size }) {
   return limit ? `${limit}, even if unread` : "once consumed";
 }
 
-function retentionText({ is_undefined, max_age_ms: age, max_bytes: size, cleanup, is_queue, held_by, backlog_max_bytes: backlog }) {
+function retentionText({ is_undefined, max_age_ms: age, max_bytes: size, cleanup, is_queue, held_by, backlog_max_bytes: backlog, is_held }) {
   if (is_undefined) return age?.value != null ? `${exact(age.value, "time")}, by the backstop` : "all data is kept";
   if (cleanup === "compact") return "latest value per key";
   const consumed = is_queue && (held_by == null ? "until consumed" : `until ${named(held_by)} consumes it`);
   const parts = [consumed, age?.value != null ? exact(age.value, "time") : null, size?.value != null ? `${exact(size.value, "bytes")} per partition` : null];
-  const limits = parts.filter(Boolean).join(", or ");
+  const limits = is_held ? "expiry is on hold" : parts.filter(Boolean).join(", or ");
   return [cleanup?.includes("compact") && "latest value per key", limits, backlog != null && `full at ${exact(backlog, "bytes")}`].filter(Boolean).join("; ") || "no limit";
 }
 
@@ -68,17 +68,21 @@ function topicCount(topics) {
   return count(topics.length - internal, "topic") + (internal ? ` and ${internal.toLocaleString()} internal` : "");
 }
 
+const policyText = ({ policy, is_undefined }) => (is_undefined ? `${named(policy)}: undefined` : named(policy ?? "global values"));
+const matchingTopics = () => matching("filter", store.topics, (topic) => `${topic.topic} ${policyText(topic)}`);
+
 /// Topics that reject appends come first. Other internal ones come last, and the overview shows them only in a search.
 function topics() {
   const rank = (topic) => (rejectsAppends(topic) ? 0 : topic.is_internal ? 2 : 1);
-  const all = matching("filter", store.topics, ({ topic, policy }) => `${topic} ${policy ?? ""}`);
+  const is_held = isHeld();
+  const all = matchingTopics().map((topic) => ({ ...topic, is_held }));
   all.sort((one, other) => rank(one) - rank(other) || other.bytes - one.bytes);
   const found = page === "overview" && !$("filter").value.trim() ? all.filter((topic) => rank(topic) < 2) : all;
   const more = all.length > Math.min(found.length, OVERVIEW_ROWS) && `Show all: ${topicCount(all)}`;
   say("topic-count", page === "topics" && topicCount(all));
   table("topics", ["Topic", "Policy", "#Partitions", "#Size", "Retention", "Expiry", "#Next expiry"], found, (topic) => [
     make("td", {}, topicLink(topic.topic), topicRemark(topic)),
-    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, make("span", {}, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values"))),
+    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, make("span", {}, policyText(topic))),
     numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, topicSize(topic), remoteOnly(topic) ? make("div", { className: "dim" }, `${bytes(remoteOnly(topic))} remote`) : null),
     make("td", { data: "Retention" }, make("span", { title: retentionText(topic) }, retentionText(topic))),

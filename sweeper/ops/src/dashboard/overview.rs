@@ -79,6 +79,8 @@ struct OverviewResponse<'a> {
     replicated_in_all: usize,
     policies: Vec<PolicySummary<'a>>,
     global: Fields,
+    /// The policy fields that the application defines.
+    host_fields: &'a [String],
     /// The age limit of topics whose policy is undefined.
     backstop_max_age_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,6 +206,7 @@ impl Overview {
             topics,
             policies: policy_summaries(&policies),
             global: Fields::from(&policies.global),
+            host_fields: &store.config().host_fields,
             backstop_max_age_ms: service.schedule().retention.limits.backstop_max_age_ms,
             remote: service.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };

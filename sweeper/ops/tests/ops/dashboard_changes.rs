@@ -221,3 +221,27 @@ fn the_audit_log_shows_each_change_once_with_its_author_and_only_to_an_administr
     browser.wait_for_texts("#binding button", &[]);
     browser.assert_no_errors();
 }
+
+#[test]
+fn an_applications_fields_can_be_added_and_are_listed() {
+    const FIELDS: [&str; 2] = ["segment.ms", "message.timestamp.type"];
+    let served = Served::at(tempfile::tempdir().expect("a directory"), 1, |builder| {
+        builder.configure(|config| config.host_fields = FIELDS.map(String::from).into())
+    });
+    let Some(mut editor) = served.page("policies").map(Editor) else { return };
+    editor.0.wait_for_text("policies", "global values");
+    editor.0.activate("$('new-policy')");
+    editor.0.type_into("policy-name", "table");
+    for field in FIELDS {
+        editor.0.evaluate(&format!("$('other-field').value = '{field}'"));
+        editor.0.activate("$('add-field')");
+    }
+    editor.set("segment.ms", "1s");
+    editor.choose("message.timestamp.type", "LogAppendTime");
+    editor.0.screenshot("policy-other-fields");
+    editor.0.click("#save");
+    editor.0.wait_for_text("notice", "Policy table is saved.");
+    assert_eq!(served.fields("table"), json!({ "segment.ms": "1000", "message.timestamp.type": "LogAppendTime" }));
+    editor.0.wait_for_text("policies", "segment.ms: 1 s");
+    editor.0.assert_no_errors();
+}

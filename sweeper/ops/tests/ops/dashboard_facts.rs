@@ -58,10 +58,45 @@ fn the_filter_covers_both_tables_of_groups_and_going_back_keeps_the_page() {
     browser.wait_for_text("groups", "21 to 25 of 25");
     browser.wait_for("scrollY === 150");
 
+    browser.evaluate("location.hash = 'policies'");
+    browser.wait_for_text("policies", "global values");
+    browser.type_into("policy-filter", "x");
+    browser.evaluate("history.back()");
+    browser.wait_for("page === 'groups' && details.data");
+    browser.wait_for_text("groups", "21 to 25 of 25");
+
     // This group's lag is not among the largest.
     browser.type_into("group-filter", "P-24");
     browser.wait_for_texts("#groups td:first-child, #consumers td:first-child", &["group-24", "group-24"]);
     browser.screenshot("groups");
     assert_eq!(served.ok("GET /overview/groups?filter=P-24", Value::Null)["partitions_in_all"], 1);
+    browser.assert_no_errors();
+}
+
+#[test]
+fn a_hold_is_named_in_place_of_the_limits_that_it_suspends() {
+    let served = Served::new(1);
+    served.topic("clicks", 1, 1);
+    served.ok("PUT /policies/strandline:hold", json!({ "fields": {} }));
+    let Some(mut browser) = served.page("topics") else { return };
+    browser.wait_for_text("topics", "expiry is on hold");
+    browser.evaluate("location.hash = 'topic=clicks'");
+    browser.wait_for_text("binding", "Retention is on hold");
+    browser.wait_for_text("settings", "Retention size per partition\toff\tthe retention hold");
+    served.ok("DELETE /policies/strandline:hold", Value::Null);
+    browser.wait_for_text("settings", "Retention size per partition\t100 MiB\tpolicy logs");
+    browser.assert_no_errors();
+}
+
+#[test]
+fn the_filter_of_topics_matches_the_policy_as_it_is_shown() {
+    let served = Served::new(1);
+    served.topic("clicks", 1, 1);
+    served.topic("orders", 1, 1);
+    served.ok("DELETE /topics/orders/policy?force=true", Value::Null);
+    let Some(mut browser) = served.page("topics") else { return };
+    browser.wait_for_text("topics", "clicks");
+    browser.type_into("filter", "orders global values");
+    browser.wait_for_texts("#topics td:first-child", &["orders"]);
     browser.assert_no_errors();
 }

@@ -43,6 +43,8 @@ fn a_server_that_hangs_or_stops_is_stale_and_a_restart_says_how_to_get_back_in()
     browser.wait_for_text("state", "Stale since");
     browser.wait_for(IS_DIMMED);
     browser.screenshot("stale");
+    let is_hidden = browser.evaluate("signIn(sessionStorage.getItem(TOKEN)); $('all').hidden");
+    assert_eq!(is_hidden, true, "the link is opened again, and the old figures must not pass for new ones");
     assert_eq!(browser.evaluate("POLL_MS + LATE_MS + TICK_MS <= 10000"), true, "the manual promises ten seconds");
     server.signal(Signal::CONT).expect("a signal");
     browser.wait_for(IS_CURRENT);
