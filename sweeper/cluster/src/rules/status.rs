@@ -257,7 +257,7 @@ impl ClusterStatus {
         if !self.has_quorum {
             let reporter = &self.reporter;
             all.push(("cluster_no_quorum", format!(
-                "Member {reporter} is not part of a majority of its cluster, so no leader can be elected. Start the other members. If their disks are lost or were restored, run accept-loss."
+                "Member {reporter} knows no leader of its cluster's metadata. After a member stops, an election takes a few seconds. If this lasts, {reporter} is not part of a majority: start the other members. If their disks are lost or were restored, run accept-loss."
             )));
         }
         all.extend(groups(|group| group.health == Health::Outage).map(|names| {
