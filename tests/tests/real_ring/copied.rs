@@ -79,8 +79,12 @@ fn write_original(root: &Path) {
     append_rounds(&ACTIVE.open(&store), ACTIVE.existing);
     append_rounds(&PREPARED.open(&store), PREPARED.existing);
     eventually("next segments are prepared", || segment_files(root, "*/prepared*") == 2 * PREPARED.logs);
-    // Only segments that were filled are recycled.
-    append_rounds(&Group { name: "deleted", ..SPARE }.open(&store), 45);
+    // Only segments that were filled and sealed are recycled.
+    let deleted = Group { name: "deleted", ..SPARE }.open(&store);
+    append_rounds(&deleted, 45);
+    for log in &deleted {
+        log.seal().wait().expect("sealed");
+    }
     (0..SPARE.logs).for_each(|log| store.delete_topic(&topic(format!("deleted{log}"))).expect("deleted"));
     eventually("deleted segments are recycled", || segment_files(root, "*/spare/*") >= SPARE.logs);
     store.close().expect("closed");
