@@ -1,7 +1,7 @@
 // A topic's page: its policy, partitions, settings, groups and records.
 
 /// Where a value comes from, apart from a policy, a settings file or a variable.
-const ORIGINS = { global: "global values", queue: "a queue inherits no limits", unresolved_backstop: "the backstop" };
+const ORIGINS = { global: "global values", hold: "the retention hold", queue: "a queue inherits no limits", unresolved_backstop: "the backstop" };
 const MANAGERS = {
   node: "The node keeps its own state in this topic, and manages its policy.",
   cluster: "This topic belongs to the cluster. Change its policy through the cluster, and not on one member.",
@@ -44,9 +44,8 @@ function bindingLine({ topic, policy, undefined: isUndefined }) {
 function settings({ fields, policy, undefined: isUndefined }) {
   // Under an undefined policy, the other values do nothing.
   const rows = isUndefined ? fields.filter((row) => row.field === "retention.max_age_ms") : fields;
-  const isSuspended = ({ field, value }) => isHeld() && value === null && ["retention.max_age_ms", "retention.max_bytes"].includes(field);
-  const origin = (row) => (isSuspended(row) ? "the retention hold" : row.origin === "policy" ? `policy ${named(policy)}`
-    : isUndefined && row.value === null ? "the policy is undefined" : ORIGINS[row.origin] ?? row.origin);
+  const origin = (row) => (row.origin === "policy" ? `policy ${named(policy)}`
+    : row.origin === "unresolved_backstop" && row.value === null ? "the policy is undefined" : ORIGINS[row.origin] ?? row.origin);
   table("settings", ["Setting", "Value", "From"], rows.map((row) => ({ ...row, origin: origin(row) })), (row) => [
     make("td", { title: row.field }, aboutField(row.field)[1]), make("td", {}, fieldValue(row.field, row.value)), make("td", { className: "dim" }, row.origin)]);
 }

@@ -119,7 +119,12 @@ pub(crate) fn topic(service: &AdminService, name: &str) -> Result<TopicPage, Ops
         is_offline: offline.contains(&log.range),
     });
     let queue = queue(service, name)?;
-    Ok(TopicPage { partitions: partitions.collect(), settings: service.topic_policy(name)?, groups, queue })
+    let held_fields = service.held_fields(name)?;
+    let mut settings = service.topic_policy(name)?;
+    for field in settings.fields.iter_mut().filter(|field| held_fields.contains(&field.field)) {
+        field.origin = "hold".to_owned();
+    }
+    Ok(TopicPage { partitions: partitions.collect(), settings, groups, queue })
 }
 
 fn queue(service: &AdminService, name: &str) -> Result<Option<Queue>, OpsError> {

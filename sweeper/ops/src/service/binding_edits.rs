@@ -86,6 +86,19 @@ fn changes(before: &[Field], after: &[Field]) -> Vec<Change> {
 }
 
 impl AdminService {
+    /// The fields of a topic's effective policy that the hold on retention overrides.
+    pub(crate) fn held_fields(&self, text: &str) -> Result<Vec<String>, OpsError> {
+        let topic = super::topic(text)?;
+        let held = self.node().policies()?;
+        if !held.definitions.contains_key(RETENTION_HOLD) {
+            return Ok(Vec::new());
+        }
+        let mut released = (*held).clone();
+        released.definitions.remove(RETENTION_HOLD);
+        let changes = changes(&self.policy_under(&held, &topic).fields, &self.policy_under(&released, &topic).fields);
+        Ok(changes.into_iter().map(|change| change.field).collect())
+    }
+
     /// Previews binding a topic to `policy`, or unbinding it if that is `None`.
     pub(crate) fn preview_binding(&self, text: &str, policy: Option<&str>) -> Result<BindingPreview, OpsError> {
         let node = self.node();

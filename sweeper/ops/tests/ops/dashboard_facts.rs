@@ -83,6 +83,8 @@ fn a_hold_is_named_in_place_of_the_limits_that_it_suspends() {
     browser.evaluate("location.hash = 'topic=clicks'");
     browser.wait_for_text("binding", "Retention is on hold");
     browser.wait_for_text("settings", "Retention size per partition\toff\tthe retention hold");
+    served.ok("PUT /policies/logs?force=true", json!({ "fields": { AGE: null, SIZE: 100 * MIB } }));
+    browser.wait_for_text("settings", "Retention time\toff\tpolicy logs");
     served.ok("DELETE /policies/strandline:hold", Value::Null);
     browser.wait_for_text("settings", "Retention size per partition\t100 MiB\tpolicy logs");
     browser.assert_no_errors();
