@@ -38,12 +38,18 @@ function drives() {
 }
 
 /// The overview shows the first few partitions, and internal ones only if they are in trouble.
-function replication() {
-  const { replication: all, replicated_in_all: total } = store;
-  const matters = (row) => row.in_conflict || row.stalled || row.recopying || row.damaged || !isInternal(row.topic);
+function shownReplicas() {
+  if (page === "overview") {
+    const matters = (row) => row.in_conflict || row.stalled || row.recopying || row.damaged || !isInternal(row.topic);
+    return store.replication.filter(matters).slice(0, OVERVIEW_ROWS);
+  }
   const found = new Set(matchingTopics().map(({ topic }) => topic));
-  const rows = page === "overview" ? all.filter(matters).slice(0, OVERVIEW_ROWS) : all.filter((row) => found.has(row.topic));
-  if (!changed("replication", rows, total)) return;
+  return store.replication.filter((row) => found.has(row.topic));
+}
+
+function replication() {
+  const rows = shownReplicas(), total = store.replicated_in_all;
+  if (!changed("replication", rows, total, page)) return;
   const lag = (replica) => make("div", {},
     `Node ${replica.node}: ${replica.lag.toLocaleString()} behind, ${(replica.lag_ms / 1000).toFixed(1)} s${replica.in_sync ? "" : ", not in sync"}`);
   const role = (row) => `${row.role}${row.leader === null ? "" : ` of node ${row.leader}`}${row.recopying ? ", recopying" : ""}`;
@@ -54,5 +60,7 @@ function replication() {
   const others = page === "overview" ? make("div", { className: "pager" }, make("a", { href: "#topics" }, "Show more"))
     : hint(`Run \`strandline replication list\` for all ${total.toLocaleString()} partitions.`);
   const more = total > rows.length ? others : "";
-  $("replication").replaceChildren(...(rows.length ? [make("h2", {}, "Replication"), tableOf(titles, rows, cells), more] : []));
+  // The filter may match a partition that the server did not send.
+  const isShown = rows.length > 0 || (page !== "overview" && total > store.replication.length);
+  $("replication").replaceChildren(...(isShown ? [make("h2", {}, "Replication"), rows.length ? tableOf(titles, rows, cells) : "", more] : []));
 }

@@ -139,13 +139,18 @@ fn a_member_leaves_policies_to_its_cluster_and_shows_the_loss_of_its_quorum() {
         }
         members
     });
-    let config = TopicConfig::new(1).with_policy(Policy::default().with_max_age(Duration::from_secs(5_400)));
+    // The overview has the replicas of only 20 partitions.
+    let config = TopicConfig::new(21).with_policy(Policy::default().with_max_age(Duration::from_secs(5_400)));
     crate::common::until(|| runtime.block_on(members[0].create_topic("orders", &config)).is_ok());
 
     browser.wait_for_text("topics", "1.5 h");
     browser.wait_for_text("topic-count", "1 topic and");
     browser.wait_for_text("replication", "orders");
     browser.screenshot("cluster-topics");
+    browser.type_into("filter", "clicks");
+    browser.wait_for_texts("#replication td", &[]);
+    browser.wait_for_text("replication", "strandline replication list");
+    browser.type_into("filter", "orders");
     browser.activate("$('topics').querySelector('a')");
     browser.wait_for_text("binding", "This topic belongs to the cluster.");
     browser.wait_for_texts("#binding button", &[]);
