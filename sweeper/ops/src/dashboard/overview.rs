@@ -100,6 +100,8 @@ struct TopicSummary {
     /// The partitions on offline drives, whose sizes are unknown. They count as `failed` too.
     offline: usize,
     bytes: u64,
+    /// Only for sorting.
+    #[serde(skip)]
     file_bytes: u64,
     max_age_ms: Option<EffectiveLimit>,
     max_bytes: Option<EffectiveLimit>,
