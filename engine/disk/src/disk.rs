@@ -368,6 +368,12 @@ pub trait Disk: Clone + 'static {
         Extents::default()
     }
 
+    /// A position from which a file has only holes and unwritten extents, and so reads as zeros, if one is known. Blocks
+    /// briefly. No write may be in flight.
+    fn zeros_from(&self, _file: &File) -> Option<Position> {
+        None
+    }
+
     /// Whether the part of a file before `end` is known to have no holes and no unwritten or shared extents.
     fn is_written_below(&self, file: &File, end: Position) -> bool {
         self.written_extents(file, 0..end.0).is_whole

@@ -12,7 +12,7 @@ use crate::outlined::{self, boxed};
 use crate::segment::checkpoint::Saved;
 use crate::segment::source::{SegmentSource, open_file};
 use futures_util::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, hash_map};
 use strandline_disk::{Disk, DiskError, Name, OpenFile, OperationKind, Position, transfer};
 
 /// How many segments are written concurrently.
@@ -25,6 +25,8 @@ pub(crate) struct Replayed {
     pub durable_ends: HashMap<Uid, Offset>,
     /// Segments that may lack acknowledged batches. Their journals are kept for the next open.
     pub failed: BTreeMap<Uid, DiskError>,
+    /// Segments whose files it has synced, after which their scans have nothing to make durable.
+    pub synced: HashSet<Uid>,
     /// The checkpointed indexes of unsealed segments.
     pub indexes: HashMap<Uid, Saved>,
     /// Journals that the shards can reuse.
@@ -148,6 +150,7 @@ impl<'a, D: Disk> Pass<'a, D> {
     async fn run(&mut self, journal: &JournalFile) -> Result<(), DiskError> {
         let (mut scanner, JournalFile { file, header }) =
             (FrameScanner::new(self.disk, journal, journal.header.capacity), journal);
+        scanner.skip_unwritten();
         let mut found = HashMap::new();
         let mut buffered = 0;
         let mut affected = BTreeSet::new();
@@ -256,6 +259,7 @@ impl<'a, D: Disk> Pass<'a, D> {
         let (disk, targets, count) = (self.disk, self.targets, patches.len());
         patches.retain(|uid, _| !self.outcome.failed.contains_key(uid));
         self.is_incomplete |= patches.len() < count;
+        self.outcome.synced.extend(patches.keys());
         let contents = &self.contents;
         let writes = patches.into_iter().map(|(uid, patch)| async move {
             let write = async {
@@ -293,6 +297,7 @@ impl<'a, D: Disk> Pass<'a, D> {
         }
         self.is_incomplete = true;
         self.flush_failed |= error.is_failed_flush();
+        self.outcome.synced.remove(&uid);
         self.outcome.failed.insert(uid, error);
     }
 }

@@ -57,6 +57,11 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
         }
     }
 
+    /// Call it only while no shard writes the journal.
+    pub(crate) fn skip_unwritten(&mut self) {
+        self.stream.skip_unwritten();
+    }
+
     pub(crate) async fn next(&mut self) -> Result<Option<ScannedFrame<'_>>, DiskError> {
         let header = self.journal.header;
         while !header.closed && self.next < header.tail + header.capacity {
@@ -117,6 +122,9 @@ impl<'a, D: Disk> FrameScanner<'a, D> {
     async fn bytes_without_frames(&mut self, lsn: u64) -> Result<usize, DiskError> {
         let header = self.journal.header;
         let (at, left) = (header.position(lsn), (header.capacity - lsn % header.capacity) as usize);
+        if self.stream.has_only_zeros_from(at) {
+            return Ok(left);
+        }
         self.stream.chunk(at..at.plus(BLOCK)).await?;
         let chunk = self.stream.buffered(at..at.plus(left));
         let start = chunk

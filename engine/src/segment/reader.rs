@@ -130,7 +130,9 @@ impl<D: Disk> SegmentReader<D> {
     /// Moves to the next valid header before `limit`, looking through at most one extent.
     pub(crate) async fn search_step(&mut self, limit: Position) -> Result<Option<BatchHeader>, DiskError> {
         let at = self.at;
-        self.stream.chunk(at..at.plus(1).min(limit)).await?;
+        if !self.stream.has_only_zeros_from(at) {
+            self.stream.chunk(at..at.plus(1).min(limit)).await?;
+        }
         let chunk = self.stream.buffered(at..limit);
         if chunk.is_empty() {
             self.at = at.max(limit);

@@ -51,6 +51,8 @@ pub(crate) struct ByteStream<D> {
     /// Where the caller expects to stop. Reads past it start small and are not pipelined.
     expected_end: Position,
     overrun_bytes: usize,
+    /// The file is known to have only zeros from here on.
+    zeros_from: Position,
     current: Option<Arc<Extent>>,
     /// Consecutive ranges.
     queue: VecDeque<(Range<Position>, ExtentRead)>,
@@ -71,6 +73,7 @@ impl<D: Disk> ByteStream<D> {
             end,
             expected_end,
             overrun_bytes: BLOCK,
+            zeros_from: end,
             current,
             queue,
             joined,
@@ -94,7 +97,20 @@ impl<D: Disk> ByteStream<D> {
     }
 
     pub(crate) fn expect_end(&mut self, at: Position) {
-        self.expected_end = at.min(self.end).min(Position(self.source.file.length()));
+        self.expected_end = at.min(self.end).min(self.zeros_from).min(Position(self.source.file.length()));
+    }
+
+    /// Finds the preallocated end of a file that is not being written, so that searches and read-ahead leave it out.
+    pub(crate) fn skip_unwritten(&mut self) {
+        if let Some(zeros_from) = self.source.file.local().and_then(|file| self.source.disk.zeros_from(file)) {
+            self.zeros_from = zeros_from;
+            self.expect_end(self.expected_end);
+        }
+    }
+
+    /// Whether a search from `at` on would find only zeros.
+    pub(crate) fn has_only_zeros_from(&self, at: Position) -> bool {
+        at >= self.zeros_from
     }
 
     pub(crate) fn bytes_read(&self) -> u64 {

@@ -137,3 +137,25 @@ fn corruption_before_a_checkpoint_is_reported_by_the_read_that_meets_it() {
         assert_eq!(serials(&sim.read(0, to, 64 << 10).expect("the rest")), sim.histories[0].sent[to.0 as usize..]);
     }
 }
+
+#[test]
+fn recovery_syncs_a_replayed_segment_once_and_reads_none_of_its_unwritten_space() {
+    let options = large_journal(Config { segment_bytes: 4 << 20, ..config() }).journal_bytes(4 << 20);
+    let mut sim = Sim::new(options, 1);
+    sim.commit(&[0; 4], 150); // About 620 KiB.
+    assert_eq!(in_segments(&sim.world, 0), 0);
+    let world = sim.killed();
+    assert!(world.allocated_blocks(SEGMENT) > 170, "the file is allocated well past its batches");
+    world.keep_trace(true);
+    let mut reopened = sim.reopen(world);
+    assert_eq!(traced(&reopened.world, &["start", "Sync", SEGMENT]), 1);
+    let trace = reopened.world.trace();
+    let reads = trace.iter().filter(|line| line.contains("start") && line.contains("Read") && line.contains(SEGMENT));
+    let ends = reads.map(|line| {
+        let (_, rest) = line.rsplit_once("..").expect("a range");
+        rest.split(' ').next().and_then(|end| end.parse::<u64>().ok()).expect("a position")
+    });
+    let end = ends.max().expect("the segment is scanned");
+    assert!((600 << 10..640 << 10).contains(&end), "it has read up to {end}");
+    reopened.assert_durable();
+}

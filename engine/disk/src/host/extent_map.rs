@@ -1,7 +1,9 @@
-//! Reads a file's extents with `FS_IOC_FIEMAP`. `SEEK_HOLE` would take cached unwritten extents for data.
+//! Reads which parts of a file have been written.
 
 use crate::placement::Extents;
 use rustix::fd::BorrowedFd;
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use std::ops::Range;
 
@@ -42,7 +44,21 @@ struct Request {
     extents: [Extent; EXTENTS_AT_ONCE],
 }
 
-/// The written extents in `range` that the file shares with no other.
+/// The end of a file's last data. Cached pages of unwritten extents count as data.
+pub(super) fn data_end(file: BorrowedFd<'_>) -> rustix::io::Result<u64> {
+    let mut end = 0;
+    for _ in 0..EXTENTS_AT_ONCE {
+        match seek(file, SeekFrom::Data(end)) {
+            Ok(start) => end = seek(file, SeekFrom::Hole(start))?,
+            Err(Errno::NXIO) => return Ok(end),
+            Err(errno) => return Err(errno),
+        }
+    }
+    seek(file, SeekFrom::End(0))
+}
+
+/// The written extents in `range` that the file shares with no other. Unlike `SEEK_HOLE`, `FS_IOC_FIEMAP` never takes an
+/// unwritten extent for one.
 pub(super) fn written(file: BorrowedFd<'_>, range: Range<u64>) -> rustix::io::Result<Extents> {
     let end = range.end.min(rustix::fs::fstat(file)?.st_size as u64);
     let mut found = Extents::default();

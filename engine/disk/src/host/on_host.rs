@@ -115,6 +115,15 @@ impl<T: OnHost> Disk for T {
         self.with_descriptor(file.number(), |file| super::extent_map::written(file, range)).unwrap_or_default()
     }
 
+    fn zeros_from(&self, file: &File) -> Option<Position> {
+        // Other file systems have reported holes in place of unsynced data. An overlay has data of its own.
+        let is_reliable = matches!(self.capabilities().filesystem.kind.as_str(), "ext4" | "xfs");
+        if !is_reliable || self.base().diverter.is_some() {
+            return None;
+        }
+        self.with_descriptor(file.number(), super::extent_map::data_end).ok().map(Position)
+    }
+
     fn sync_gap(&self) -> SyncGap {
         self.base().sync_gap
     }

@@ -152,6 +152,13 @@ impl File {
         found
     }
 
+    /// The end of the last block that holds data, or that fails to read.
+    pub(super) fn data_end(&self) -> u64 {
+        let written = self.blocks.iter().rposition(|block| block.is_written() || block.read(true).is_some());
+        let last = written.max(self.unreadable.last().copied());
+        last.map_or(0, |last| ((last + 1) * BLOCK) as u64).min(self.length)
+    }
+
     /// Moves all blocks. Like a new length, that is metadata which another file's barrier does not commit.
     pub(super) fn relocate(&mut self, sequence: u64) {
         self.address += FILE_BYTES_MAX;

@@ -17,6 +17,7 @@ use crate::error::{DiskError, OperationKind};
 use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::placement::Extents;
+use crate::position::Position;
 use crate::slot::{InFlight, Slots, Token};
 use rustix::io::Errno;
 use std::cell::RefCell;
@@ -233,6 +234,12 @@ impl Disk for SimDisk {
         let Some(world) = self.is_alive().then(|| self.0.world.0.borrow()) else { return Extents::default() };
         let inode = inode_of(&world, self.0.disk, file.number(), file.path());
         world.files.get(&inode).map(|file| file.written_extents(range)).unwrap_or_default()
+    }
+
+    fn zeros_from(&self, file: &File) -> Option<Position> {
+        let world = self.is_alive().then(|| self.0.world.0.borrow())?;
+        let inode = inode_of(&world, self.0.disk, file.number(), file.path());
+        world.files.get(&inode).map(|file| Position(file.data_end()))
     }
 
     fn handles(&self) -> Handles {

@@ -42,6 +42,7 @@ fn changes_stay_in_memory_up_to_their_limit() {
     assert!(!overlay.has_overflowed());
     write(2).expect("the write that passes the limit");
     assert!(overlay.has_overflowed());
+    assert_eq!(disk.zeros_from(&file), None, "the drive has none of that write");
     assert_eq!(write(3).err(), Some(Errno::ROFS));
     assert!(std::fs::read(dir.path().join("old/file")).expect("still there") == [7; 2 * BLOCK]);
     assert!(!dir.path().join("new").exists());

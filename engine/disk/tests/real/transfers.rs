@@ -205,3 +205,21 @@ fn the_block_size_is_what_a_small_file_occupies() {
     run(&disk, transfer::allocate(&disk, &file, BLOCK as u64)).expect("allocated");
     assert_eq!(disk.allocated_bytes(&file), Some(disk.block_bytes() as u64));
 }
+
+#[test]
+fn zeros_begin_after_the_last_write_however_many_gaps_precede_it() {
+    let dir = temp_dir();
+    let disk = open_at(dir.path(), &options());
+    let file = create_file(&disk, &disk.root(), "data.0").expect("a new file");
+    let length = 16 << 20;
+    run(&disk, transfer::allocate(&disk, &file, length)).expect("allocated");
+    for piece in 0..100 {
+        let at = Position(piece << 17);
+        run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), at, false)).1.expect("written");
+        let zeros_from = disk.zeros_from(&file).unwrap_or(Position(length));
+        assert!(zeros_from >= at.plus(BLOCK), "it hides the unsynced write at {at}");
+        if piece < 10 && matches!(disk.capabilities().filesystem.kind.as_str(), "ext4" | "xfs") {
+            assert!(zeros_from <= at.plus(64 << 10), "the rest is unwritten, but it reports {zeros_from}");
+        }
+    }
+}

@@ -248,3 +248,18 @@ fn a_write_in_flight_may_be_torn_by_a_power_failure() {
     }
     assert!(torn > 10, "torn {torn}");
 }
+
+#[test]
+fn zeros_begin_after_the_last_block_that_is_written_or_unreadable() {
+    let world = SimWorld::new(1);
+    let disk = world.open();
+    let file = open(&disk, &disk.root(), "f", OpenFile::New, Access::Auto);
+    drive(&disk, transfer::allocate(&disk, &file, 64 * BLOCK as u64)).expect("allocated");
+    let zeros_from = || disk.zeros_from(&file).expect("it is known").0;
+    assert_eq!(zeros_from(), 0);
+    write(&disk, &file, b'x', 0, BLOCK, true);
+    write(&disk, &file, b'x', 9 * BLOCK as u64, BLOCK, false);
+    assert_eq!(zeros_from(), 10 * BLOCK as u64, "a gap hides nothing");
+    world.spoil("f", 20 * BLOCK as u64);
+    assert_eq!(zeros_from(), 21 * BLOCK as u64);
+}

@@ -140,6 +140,7 @@ pub async fn open_logs<D: Disk>(
 fn release_recovery_memory<D: Disk>(core: &Core<D>) {
     core.cx.common.replayed().durable_ends.shrink_to_fit();
     core.cx.common.replayed().indexes.shrink_to_fit();
+    core.cx.common.replayed().synced.shrink_to_fit();
     if core.logs.len() >= TRIM_FROM_LOGS {
         strandline_disk::heap::trim();
     }

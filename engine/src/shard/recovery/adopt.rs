@@ -81,6 +81,7 @@ impl<D: Disk> Recovery<'_, D> {
 
         let end = DATA_START.plus(record.look_ahead as usize).min(Position(record.size));
         let (mut reader, mut first) = (SegmentReader::new(source, record.uid, DATA_START..end), None);
+        reader.stream.skip_unwritten();
         let header = SegmentHeader::decode(reader.stream.slice(Position(0)..DATA_START).await?);
         let header = header.ok().filter(|header| header.uid == record.uid);
         while let Some(batch) = reader.find_batch(end).await? {

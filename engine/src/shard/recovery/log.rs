@@ -261,11 +261,13 @@ impl<D: Disk> Recovery<'_, D> {
         expected: Expected,
     ) -> Result<(), DiskError> {
         self.check_replayed(record)?;
+        let is_synced = self.common.replayed().synced.remove(&record.uid);
         let prepared = unopened(&closed.id, record).open(self.disk).await?;
         let file = &prepared.file;
         let source = SegmentSource::new(self.disk, file);
         let index = self.saved_index(record).map_or(SegmentIndex::new(self.entries_max), |(index, _)| index);
         let mut scanner = Scanner::new(source, &expected, index);
+        scanner.reader.stream.skip_unwritten();
         recovered.report.damaged.extend(check_header(&closed, &scanner.first_block().await?));
         let found = scanner.run().await?;
         recovered.report.scanned_bytes += found.end.since(found.start) + DATA_START.0;
@@ -273,7 +275,9 @@ impl<D: Disk> Recovery<'_, D> {
         closed.end = found.end_offset;
         closed.logical_bytes = found.end.0.saturating_sub(DATA_START.0);
         recovered.log.appends.reset_to(found.end_offset);
-        if expected.end.is_none() && !sabotaged!(self.config, TrustPageCache) {
+        // The page cache may hold bytes that even a successful sync has left out.
+        let is_durable = is_synced && file.is_direct();
+        if expected.end.is_none() && !is_durable && !sabotaged!(self.config, TrustPageCache) {
             torn::make_durable(self.disk, file, &found).await?;
         }
         if !found.damage.is_empty() {
