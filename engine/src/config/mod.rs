@@ -191,7 +191,8 @@ pub struct Config {
     /// Unflushed bytes per log that trigger an immediate flush. Default 1 MiB.
     pub flush_bytes: u32,
     /// How long a busy shard polls before sleeping, if cores exceed `shards + 1`. If they exceed `shards`, a thread
-    /// that blocks on a shard's only append polls five times as long. Default 20 us; 0 disables both.
+    /// that blocks on a shard's only append polls five times as long, and one that blocks on a small read of the drive
+    /// fifteen times. Default 20 us; 0 disables all polling.
     pub spin: Duration,
     /// Per-shard cache of recent appends for tail readers. Shrinks by 4 KiB per log, down to a quarter. Default 32 MiB;
     /// 0 disables it.

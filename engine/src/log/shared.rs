@@ -6,6 +6,7 @@ use super::views::Views;
 use super::waiters::{Waiters, WakeList};
 use crate::batch::StoredBatch;
 use crate::id::{LogId, Offset};
+use crate::pending::Poller;
 use crate::segment::lookup::{LOOKUP_BYTES_MAX, SegmentView};
 use crate::segment::time::Time;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -115,6 +116,7 @@ impl SharedLog {
 
     /// How often the log was truncated since the store was opened.
     #[must_use]
+    #[inline]
     pub fn cuts(&self) -> u64 {
         self.cuts.load(Ordering::Acquire)
     }
@@ -211,18 +213,18 @@ impl SharedLog {
     }
 
     /// Reads about `bytes` from the page cache, if that is a small read. `None` on a miss.
-    pub(crate) fn look_up(&self, offset: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {
+    pub(crate) fn look_up(&self, offset: Offset, bytes: usize, poller: &Poller) -> Option<Vec<StoredBatch>> {
         if bytes > LOOKUP_BYTES_MAX {
             return None;
         }
         let view = self.views.at(offset)?;
-        view.read(offset, bytes).filter(|_| self.still_has(&view, offset))
+        view.read(offset, bytes, poller).filter(|_| self.still_has(&view, offset))
     }
 
     /// The log's first batch at or after `time`, from the page cache. `None` on a miss.
-    pub(crate) fn look_up_time(&self, time: Time) -> Option<StoredBatch> {
+    pub(crate) fn look_up_time(&self, time: Time, poller: &Poller) -> Option<StoredBatch> {
         let view = self.views.at_time(time)?;
-        view.find(time).filter(|batch| self.still_has(&view, batch.first()))
+        view.find(time, poller).filter(|batch| self.still_has(&view, batch.first()))
     }
 
     /// Call it after reading `offset` through the view, so that it sees a truncation during the read.

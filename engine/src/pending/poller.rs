@@ -23,9 +23,9 @@ impl Poller {
         self.limit_ns.store(limit.as_nanos() as u64, Relaxed);
     }
 
-    /// Polls until `is_ready`, for at most the limit. It backs off if commits take longer, or if other threads need the
+    /// Polls until `is_ready`, for at most the limit. It backs off if results take longer, or if other threads need the
     /// core: one that gets it keeps it for a whole time slice.
-    pub(crate) fn poll(&self, is_ready: impl Fn() -> bool) {
+    pub(crate) fn poll(&self, mut is_ready: impl FnMut() -> bool) {
         let limit = Duration::from_nanos(self.limit_ns.load(Relaxed));
         if limit.is_zero() || self.is_taken.swap(true, Relaxed) {
             return;

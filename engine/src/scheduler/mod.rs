@@ -53,7 +53,7 @@ pub(crate) const READ_RATE_MIN: u64 = 32 * MIB;
 /// A smaller read delays a commit no more than a piece would.
 pub(crate) const LARGE_READ_BYTES: usize = 128 << 10;
 /// A scan with reads of this size still raises the median latency of appends tenfold, unless it is paced.
-const PACED_READ_BYTES: usize = 32 << 10;
+pub(crate) const PACED_READ_BYTES: usize = 32 << 10;
 
 /// About half of what one connection to S3 carries.
 const UPLOAD_RATE_PER_PART: u64 = 40 * MIB;

@@ -9,6 +9,8 @@ use crate::batch::{ReadBytes, SharedBytes, StoredBatch};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::segment::DATA_START;
 use crate::id::{Offset, Uid};
+use crate::pending::{Poller, is_blocking};
+use crate::scheduler::PACED_READ_BYTES;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_disk::{PageCache, Position};
@@ -18,6 +20,8 @@ pub(crate) const LOOKUP_BYTES_MAX: usize = 16 << 10;
 /// A lookup starts at an entry of the index, and ends with a whole batch. Copying more than this takes as long as a
 /// request to the shard.
 const SPAN_BYTES_MAX: u64 = 128 << 10;
+/// Copying this much takes longer than another system call.
+const SKIP_BYTES_MIN: u64 = 12 << 10;
 
 /// The durable start of a segment's file. It changes only if the log is truncated.
 #[derive(Debug)]
@@ -106,18 +110,28 @@ impl SegmentView {
         (!batches.is_empty()).then_some(batches)
     }
 
-    fn cached(&self, span: Range<Position>) -> Option<Span> {
-        Some(Span::new(span.start, self.pages.read(span.start, span.end.since(span.start) as usize)?))
+    /// On recent kernels, a miss starts to read the pages. A blocked caller then gets them sooner by trying again than
+    /// from the shard.
+    fn cached(&self, span: Range<Position>, poller: &Poller) -> Option<Span> {
+        let length = span.end.since(span.start) as usize;
+        let mut bytes = self.pages.read(span.start, length);
+        if bytes.is_none() && length < PACED_READ_BYTES && is_blocking() {
+            poller.poll(|| {
+                bytes = self.pages.read(span.start, length);
+                bytes.is_some()
+            });
+        }
+        Some(Span::new(span.start, bytes?))
     }
 
     /// As [`SegmentView::batches_in`], if the page cache has them.
-    pub(crate) fn read(&self, offset: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {
-        self.batches_in(&self.cached(self.span_of(offset, bytes)?)?, offset, bytes)
+    pub(crate) fn read(&self, offset: Offset, bytes: usize, poller: &Poller) -> Option<Vec<StoredBatch>> {
+        self.batches_in(&self.cached(self.span_of(offset, bytes)?, poller)?, offset, bytes)
     }
 
     /// The segment's first batch at or after `time`, if the page cache has it.
-    pub(crate) fn find(&self, time: Time) -> Option<StoredBatch> {
-        let (start, first) = time.start(&self.index, self.offsets.start);
+    pub(crate) fn find(&self, time: Time, poller: &Poller) -> Option<StoredBatch> {
+        let (mut start, first) = time.start(&self.index, self.offsets.start);
         // It follows that entry of the index, and may be the batch of the next one.
         let entries = self.index.entries();
         let next = entries.get(entries.partition_point(|entry| entry.position <= start));
@@ -125,7 +139,15 @@ impl SegmentView {
         if end.since(start) > SPAN_BYTES_MAX {
             return None;
         }
-        let span = self.cached(start..end)?;
+        // The first batch matches only at the start of a segment, so a large one is not worth copying.
+        if next.is_some_and(|next| next.position.since(start) >= SKIP_BYTES_MIN) {
+            let span = self.cached(start..start.plus(HEADER_BYTES), poller)?;
+            let header = BatchHeader::decode(&span.bytes, self.uid, start, PAYLOAD_BYTES_MAX).ok()?;
+            if !time.is_reached_by(&header) {
+                start = start.plus(header.total_length());
+            }
+        }
+        let span = self.cached(start..end, poller)?;
         let (at, header) = span.headers(self.uid, 0).find(|(_, header)| time.is_reached_by(header))?;
         span.verified(at, header).filter(|batch| batch.end() <= self.offsets.end)
     }

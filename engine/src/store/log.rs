@@ -18,6 +18,7 @@ use crate::shard::protocol::{
     SeekResponse, Unverified, decrypted, failed_append, offset_of, verified,
 };
 use std::sync::Arc;
+use strandline_disk::prefetch::prefetch;
 
 /// A pending read. Payload checksums are verified on the thread that takes the result.
 pub type Reading = Unfinished<RawResponse, ReadResponse>;
@@ -110,6 +111,9 @@ impl Log {
     /// Starts a batch, reusing a pooled buffer if one is available.
     #[must_use]
     pub fn batch(&self) -> BatchBuilder {
+        // Its append checks both, which with many logs are no longer in the cache.
+        prefetch(&raw const self.shared.access);
+        prefetch(Arc::as_ptr(&self.key_rule));
         BatchBuilder::pooled(self.limits, self.queue.payload())
     }
 
@@ -429,7 +433,7 @@ impl Log {
         let bytes = options.bytes.clamp(1, self.read_bytes_max);
         let tail = self.shared.read(offset, bytes, options.past_durable);
         let is_lookup = tail.is_none();
-        let batches = tail.or_else(|| self.shared.look_up(offset, bytes))?;
+        let batches = tail.or_else(|| self.shared.look_up(offset, bytes, &self.queue.lookup_poller))?;
         let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
         limit.inspect(|limit| read.cut(offset, *limit));
         if !read.batches.iter().any(|batch| batch.header().is_encrypted()) {
@@ -502,7 +506,7 @@ impl Log {
 
     /// Like [`Log::offset_at`], ignoring the records before `from`.
     pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
-        let cached = self.shared.look_up_time(time);
+        let cached = self.shared.look_up_time(time, &self.queue.lookup_poller);
         if let Some(batch) = cached.filter(|batch| batch.first() >= from && !batch.header().is_encrypted()) {
             return Unfinished::ready(Ok(SeekMatch::in_batch(batch, time)), offset_of);
         }

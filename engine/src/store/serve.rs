@@ -25,6 +25,8 @@ use strandline_disk::{Capabilities, Disk, DiskError, Wait};
 
 /// A shard's only appender polls for this many times the `spin` setting: about one commit on a fast drive.
 const SINGLE_APPENDER_POLL_SPINS: u32 = 5;
+/// The same for a lookup that has missed the page cache. It covers a read of a local drive, but not of a network volume.
+const LOOKUP_POLL_SPINS: u32 = 15;
 
 /// The store's handle on a running shard.
 #[derive(Debug)]
@@ -305,6 +307,7 @@ fn recover(
     let cores = std::thread::available_parallelism().map_or(1, usize::from) / config.drives();
     if cores > config.shards {
         shard.poll_lone_appends(config.spin * SINGLE_APPENDER_POLL_SPINS);
+        queue.lookup_poller.set_limit(config.spin * LOOKUP_POLL_SPINS);
     }
     if cores > config.shards + 1 {
         shard.spin(config.spin);

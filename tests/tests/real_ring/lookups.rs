@@ -4,6 +4,7 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::LazyLock;
+use strandline::pending::block_on;
 use strandline::{Config, Log, Offset, ReadError, ReadOptions, Record, Store, Time};
 use strandline_tests::real::{bytes_of, log_of, open, small, temp_dir};
 
@@ -78,6 +79,29 @@ fn a_repeated_lookup_by_offset_or_time_needs_no_shard() {
     // The kernel may evict a page at any time.
     let reads = store.counters().reads - reads;
     assert!(reads < RECORDS / 4 || !*HAS_NOWAIT, "{reads} reads have gone to the shard");
+}
+
+#[test]
+fn a_search_by_time_among_large_and_small_batches_finds_each_whether_or_not_it_is_cached() {
+    let directory = temp_dir();
+    let config = Config { segment_bytes: 1 << 20, ..small(directory.path()) };
+    let size = |offset: u64| [14_000, 14_000, 100, 14_000, 100, 100, 5_000][offset as usize % 7];
+    let store = open(config.clone());
+    for offset in 0..RECORDS {
+        fill(&log_of(&store, "events"), offset..offset + 1, size(offset));
+    }
+    store.close().expect("a clean close");
+    let store = open(config);
+    let log = log_of(&store, "events");
+    assert_eq!(log.offset_at(Time::Client(i64::MAX)).wait().expect("it is searched"), Offset(RECORDS));
+    for offset in (0..3 * RECORDS).map(|step| step * 11 % RECORDS) {
+        // Only a blocking call polls for the pages.
+        let found = block_on(async { log.offset_at(Time::Client(10 * offset as i64 - 9)).await });
+        assert_eq!(found.expect("it is found"), Offset(offset));
+        let read = block_on(log.read_when_room(Offset(offset), ONE_BATCH)).expect("it is readable");
+        let record = read.batches[0].records().next().expect("a record").expect("it decodes");
+        assert_eq!(record.value, Some(&bytes_of(offset, size(offset))[..]));
+    }
 }
 
 #[test]

@@ -91,6 +91,8 @@ pub struct Queue {
     appends_released: Event,
     capacities: Padded<[Capacity; 5]>,
     pub(crate) waiters: Arc<Waiters>,
+    /// For a caller whose lookup has missed the page cache.
+    pub(crate) lookup_poller: crate::pending::Poller,
     payloads: Arc<PayloadPool>,
     /// Set when the shard starts.
     pub(crate) keyring: std::sync::OnceLock<Arc<crate::encryption::Keyring>>,
@@ -250,6 +252,7 @@ impl Queue {
             appends_released: Event::new(),
             capacities: Padded(Default::default()),
             waiters,
+            lookup_poller: Default::default(),
             payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
             keyring: Default::default(),
             faults: Default::default(),
