@@ -1,6 +1,6 @@
 //! Tails a log. Recent records come from the tail cache, without involving a store thread.
 
-use super::log::{Log, ReadOptions};
+use super::log::{Log, ReadOptions, Reading};
 use crate::error::ReadError;
 use crate::id::Offset;
 use crate::log::SharedLog;
@@ -136,6 +136,30 @@ impl Follower {
                 return Ok(read);
             }
         }
+    }
+
+    /// Requests the next batches now, so that the shard finds them while the caller is busy. It never waits for space in
+    /// the queue, where a request that is not polled would hold up other readers.
+    pub fn read_ahead(&self, bytes: usize) -> ReadAhead {
+        let end = self.readable_end();
+        ReadAhead { position: self.position, end, reading: self.log.read_with(self.position, self.options(bytes)) }
+    }
+
+    /// Like [`Follower::next_available`], but uses the result of [`Follower::read_ahead`] unless that has failed or is
+    /// outdated.
+    ///
+    /// # Errors
+    /// As [`Follower::next`].
+    pub async fn next_after(&mut self, ahead: ReadAhead, bytes: usize) -> ReadResponse {
+        assert_eq!(ahead.position, self.position, "the follower has moved since it read ahead");
+        if let Some(read @ Ok(_)) = self.log.unless_offline(ahead.reading).await
+            && self.log.is_open()
+            && self.log.earliest() <= self.position
+            && let Some(read) = self.advance(ahead.end, read)?
+        {
+            return Ok(read);
+        }
+        self.next_available(bytes).await
     }
 
     /// Like [`Follower::next_available`], but waits while the store is reopened.
@@ -282,6 +306,16 @@ impl Follower {
             (copy, read)
         })));
     }
+}
+
+/// A read that [`Follower::read_ahead`] has started.
+#[derive(Debug)]
+#[must_use]
+pub struct ReadAhead {
+    position: Offset,
+    /// The log's readable end at that time.
+    end: Offset,
+    reading: Reading,
 }
 
 /// Removes its follower's waker, which an idle log would otherwise keep.

@@ -161,6 +161,7 @@ impl Log {
     }
 
     /// How often it was truncated since the store was opened.
+    #[inline]
     pub fn cuts(&self) -> u64 {
         self.shared.cuts()
     }

@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline::{Follower, Offset, ReadBatches, ReadError, StoredBatch};
+use strandline::{Follower, Offset, ReadAhead, ReadBatches, ReadError, StoredBatch};
 
 pub(crate) const READ_BYTES: usize = 1 << 20;
 
@@ -27,7 +27,7 @@ fn scan(follower: Follower, end: u64) -> Source {
     let from = follower.position();
     let was_available = follower.log().is_available();
     let is_end_known = follower.log().is_end_known();
-    let step = move |mut follower: Follower| async move {
+    let step = move |(mut follower, ahead): (Follower, Option<ReadAhead>)| async move {
         let position = follower.position();
         // The end of a log whose drive was offline may be outdated.
         if !was_available {
@@ -41,10 +41,15 @@ fn scan(follower: Follower, end: u64) -> Source {
             }
             return Ok(None);
         }
-        let read = follower.next_available(READ_BYTES).await?;
-        Ok((read.next != position).then(|| ((read, follower.cuts()), follower)))
+        let read = match ahead {
+            Some(ahead) => follower.next_after(ahead, READ_BYTES).await?,
+            None => follower.next_available(READ_BYTES).await?,
+        };
+        // A caller that has used a whole read is likely to go on.
+        let ahead = (position > from && read.next.0 < end).then(|| follower.read_ahead(READ_BYTES));
+        Ok((read.next != position).then(|| ((read, follower.cuts()), (follower, ahead))))
     };
-    Source::Scan(stream::try_unfold(follower, step).boxed())
+    Source::Scan(stream::try_unfold((follower, None), step).boxed())
 }
 
 /// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it
@@ -201,10 +206,22 @@ impl std::fmt::Debug for Follow {
 #[must_use]
 pub struct Records(pub(crate) Follow);
 
+impl Records {
+    fn fill(&mut self) -> Result<()> {
+        strandline::pending::block_on(poll_fn(|context| self.0.poll_fill(context)))
+    }
+}
+
 impl Iterator for Records {
     type Item = Result<Entry>;
 
+    #[inline]
     fn next(&mut self) -> Option<Result<Entry>> {
-        strandline::pending::block_on(self.0.next())
+        if !self.0.has_next()
+            && let Err(error) = self.fill()
+        {
+            return Some(Err(error));
+        }
+        self.0.entries.as_mut()?.next().map(Ok)
     }
 }

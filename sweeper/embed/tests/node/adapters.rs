@@ -3,6 +3,8 @@
 use crate::atomic::batch;
 use crate::common::until;
 use crate::host::{ALL, Host, is_online};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
 use strandline_embed::{AtomicWrite, Codec, ErrorKind, Level, Policy, Record, Strandline};
 use strandline_sweeper::decide::Pin;
 use strandline_sweeper::node::{NodeError, Reason};
@@ -40,6 +42,57 @@ fn a_read_stops_at_its_count_or_its_bytes() {
 }
 
 #[test]
+fn a_scan_returns_no_record_that_was_truncated_after_it_was_read_ahead() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    // A read has about 100 of these records, so the scan is in its second read and has requested the third.
+    for (partition, cut) in (0..).zip([140, 160, 250, 350]) {
+        let log = node.log("t", partition).expect("created");
+        let fill = |byte: u8| {
+            while log.offsets().end < 400 {
+                log.append([byte; 10_000]).expect("stored");
+            }
+        };
+        fill(1);
+        let mut scan = log.records(0);
+        assert!(scan.by_ref().take(150).map(|entry| entry.expect("read").offset()).eq(0..150));
+        log.engine().truncate_to(strandline::Offset(cut)).wait().expect("truncated");
+        fill(2);
+        let mut next = 150;
+        for entry in scan {
+            match entry {
+                Ok(entry) => {
+                    let byte = if next < cut { 1 } else { 2 };
+                    assert_eq!((entry.offset(), entry.value().map(|value| value[0])), (next, Some(byte)));
+                    next += 1;
+                }
+                Err(error) => assert_eq!((error.kind(), next), (ErrorKind::OutOfRange, cut.max(150))),
+            }
+        }
+        assert_eq!(next, if cut < 200 { cut.max(150) } else { 400 }, "truncated at {cut}");
+    }
+}
+
+#[test]
+fn paused_scans_hold_up_no_other_reader_of_a_full_queue() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let builder = Strandline::builder(directory.path().join("data")).configure(|config| {
+        config.outstanding_max = 1;
+        config.tail_cache_bytes = 0;
+    });
+    let log = builder.open().expect("opened").log("t", 0).expect("created");
+    for _ in 0..600 {
+        log.append([1; 10_000]).expect("stored");
+    }
+    let mut scans = Vec::from_iter((0..8).map(|_| log.records(0)));
+    for offset in 0..600 {
+        for scan in &mut scans {
+            assert_eq!(scan.next().expect("a record").expect("read").offset(), offset);
+        }
+    }
+}
+
+#[test]
 fn a_table_has_ranges_and_prefixes() {
     let host = Host::new();
     let table = host.open(&["a"]).table("t").expect("created");
@@ -50,13 +103,13 @@ fn a_table_has_ranges_and_prefixes() {
     for from in keys {
         assert!(table.prefix(from).expect("read").keys().eq(keys.iter().filter(|key| key.starts_with(from))));
         for to in keys {
-            assert!(
-                table
-                    .range(from.to_vec()..to.to_vec())
-                    .expect("read")
-                    .keys()
-                    .eq(keys.iter().filter(|key| (from..to).contains(*key)))
-            );
+            for start in [Included(from), Excluded(from), Unbounded] {
+                for end in [Included(to), Excluded(to), Unbounded] {
+                    let expected = keys.iter().filter(|key| RangeBounds::<&[u8]>::contains(&(start, end), *key));
+                    let rows = table.range::<&[u8]>((start, end)).expect("read");
+                    assert!(rows.keys().eq(expected), "{start:?} to {end:?}");
+                }
+            }
         }
     }
 }

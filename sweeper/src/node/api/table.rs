@@ -195,10 +195,14 @@ impl Table {
     /// A copy of the rows whose keys are within the bounds.
     pub async fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         self.0.catch_up().await?;
-        let view = self.0.view.lock();
         // A map panics on bounds that are in the wrong order.
-        let from = view.rows.values.range::<[u8], _>((start, Bound::Unbounded));
-        let rows = from.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, end), key.as_slice()));
+        if let Bound::Included(first) | Bound::Excluded(first) = start
+            && !RangeBounds::<[u8]>::contains(&(Bound::Unbounded, end), first)
+        {
+            return Ok(BTreeMap::new());
+        }
+        let view = self.0.view.lock();
+        let rows = view.rows.values.range::<[u8], _>((start, end));
         let rows = Vec::from_iter(rows.map(|(key, value)| (key.clone(), value.clone())));
         // Writers need not wait while the map is built.
         drop(view);
