@@ -178,7 +178,6 @@ impl Writer {
         self.write_back.follow(plan, self.meter.commit_limit_ns());
         self.direct.adapt(cx, self.written, self.meter.commit_limit_ns());
         self.acceptor.adapt(cx, self.written, plan.load != Load::Light);
-        self.journal.set_congested(plan.load != Load::Light);
         cx.ledger().set_freed_early_max(if plan.direct_share > 0.0 { self.coalescer.extra_slots() } else { 0 });
     }
 
@@ -272,15 +271,13 @@ impl Writer {
         let has_turn = !self.coalescer.is_empty() && self.direct.has_free_slot();
         let turn_ns =
             if cx.descriptors.has_waiters() { 0 } else { self.coalescer.next_due_ns().min(self.stalled_at_ns()) };
-        let held_ns = self.journal.held_until_ns().unwrap_or(u64::MAX);
         let flush_ns = cx.shared_flush.due_ns(self.will_flush());
-        self.deadline_ns.min(held_ns).min(flush_ns).min(if has_turn { turn_ns } else { u64::MAX })
+        self.deadline_ns.min(flush_ns).min(if has_turn { turn_ns } else { u64::MAX })
     }
 
     /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
     /// scheduled afterwards.
     pub(crate) fn request_write_back(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
-        self.journal.hurry();
         self.write_back.request(log, number)
     }
 
@@ -296,7 +293,6 @@ impl Writer {
 
     /// Flushes what a log has written.
     pub(crate) fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
-        self.journal.hurry();
         self.direct.request_flush(logs, number);
     }
 
@@ -331,8 +327,6 @@ impl Writer {
     }
 
     pub(crate) fn take_demand(&mut self) -> Demand {
-        // No completion will wake the shard for the next append.
-        self.demand.pipelining |= self.journal.held_until_ns().is_some();
         std::mem::take(&mut self.demand)
     }
 

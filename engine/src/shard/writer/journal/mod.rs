@@ -22,7 +22,6 @@ use maintain::Maintenance;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
 /// For frames up to this size, zero-filling the ring ahead of them saves more than it costs.
@@ -32,8 +31,6 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 const PIPELINE_BYTES_WITH_CACHE: usize = 448 << 10;
 /// Callers, encoding and the disk each need a frame's worth to work on.
 const PIPELINE_STAGES: usize = 3;
-/// How long a frame of `Accepted` appends may wait to fill up.
-const HOLD_MAX: Duration = Duration::from_millis(5);
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
 
@@ -81,8 +78,6 @@ struct OpenFrame {
     followers: Vec<LogNumber>,
     /// The strongest level that its batches wait for.
     level: Option<Level>,
-    /// Until when it is held back.
-    held_until_ns: Option<u64>,
 }
 
 /// Logs whose durable end is still to be recorded. With that record, recovery reports lost batches as damage even if
@@ -122,7 +117,6 @@ pub(crate) struct Journal {
     /// A frame may be missing. Replay would stop there, so no frame is written until the tail has passed it.
     failure: Option<DiskError>,
     failures: u64,
-    is_congested: bool,
     maintenance: Maintenance,
     growth: grow::Growth,
 }
@@ -257,30 +251,7 @@ impl Journal {
             return false;
         }
         let is_full = self.open.builder.bytes() >= self.full_bytes();
-        (is_full || (self.writing == 0 && !self.holds_back(&core.cx))) && self.submit(core, mailbox)
-    }
-
-    pub(crate) fn set_congested(&mut self, is_congested: bool) {
-        self.is_congested = is_congested;
-    }
-
-    /// Whether the open frame waits to fill up. That saves a congested drive requests, if no caller waits for it.
-    fn holds_back<D: Disk>(&mut self, cx: &Context<D>) -> bool {
-        if !self.is_congested || self.open.level != Some(Level::Accepted) || cx.is_closing() {
-            return false;
-        }
-        let hold_ns = HOLD_MAX.min(cx.config.flush_interval / 10).as_nanos() as u64;
-        cx.now().boot_ns < *self.open.held_until_ns.get_or_insert(cx.now().boot_ns + hold_ns)
-    }
-
-    /// When the open frame is due, if only that keeps it from being submitted.
-    pub(crate) fn held_until_ns(&self) -> Option<u64> {
-        if self.writing == 0 && !self.open.members.is_empty() { self.open.held_until_ns } else { None }
-    }
-
-    /// Stops the open frame from being held back.
-    pub(crate) fn hurry(&mut self) {
-        self.open.held_until_ns = Some(0);
+        (is_full || self.writing == 0) && self.submit(core, mailbox)
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
@@ -304,7 +275,6 @@ impl Journal {
         let frame = SubmittedFrame { members, followers, started_ns, end, plain, is_written: false, result: None };
         self.in_flight.push_back(frame);
         self.writing += 1;
-        self.open.held_until_ns = None;
         self.outstanding -= self.outstanding / 8;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
         self.head = end;
