@@ -4,7 +4,7 @@ use super::common::{MINUTE, config, log, topic};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline::id::{SegmentId, Seq, Uid};
 use strandline::{
     Config, Evidence, Log, LogId, ObservedDirectory, OpenError, OrphanError, QuarantineOutcome, RangeNumber, Record,
@@ -114,14 +114,14 @@ impl OrphanFixture {
     }
 }
 
+/// The limit only ends a test that hangs. On a disk that discards, removing 3,000 directories can take over ten seconds.
+#[track_caller]
 pub(crate) fn wait_until(done: impl Fn() -> bool) {
-    for _ in 0..2_000 {
-        if done() {
-            return;
-        }
+    let deadline = Instant::now() + Duration::from_secs(180);
+    while !done() {
+        assert!(Instant::now() < deadline, "timed out");
         std::thread::sleep(Duration::from_millis(5));
     }
-    panic!("timed out");
 }
 
 pub(crate) fn copy(from: &Path, to: &Path) {
