@@ -117,9 +117,9 @@ pub use shard::{OpenReport, topic_text};
 pub use store::{
     ATOMIC_TOPIC, Appending, Applied, AuditEvent, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters,
     EncodedUpdates, Follower, Inventory, JOBS_PREFIX, ListedSegments, Log, LogWatch, MemoryBounds, MultiAppend,
-    PendingOperation, Pin, PolicyAdmin, ReadAhead, ReadOptions, Reading, ReclaimStatus, ReplicaPosition, ReplicaUpdate,
-    RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, SnapshotDraft, Stamp, Store, Subscription,
-    Table, Tiers, TombstoneHold, WaitingOrphan, WriteStatus, check_master_keys, create_from_state, replace_manifest,
+    PendingOperation, Pin, PolicyAdmin, ReadOptions, Reading, ReclaimStatus, ReplicaPosition, ReplicaUpdate, RootEntry,
+    Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, SnapshotDraft, Stamp, Store, Subscription, Table,
+    Tiers, TombstoneHold, WaitingOrphan, WriteStatus, check_master_keys, create_from_state, replace_manifest,
 };
 pub use strandline_disk::cooperate;
 pub use strandline_disk::host::{Backend, set_io_threads_max, since_thread_shortage};

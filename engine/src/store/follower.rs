@@ -128,6 +128,16 @@ impl Follower {
     /// # Errors
     /// As [`Follower::next`].
     pub async fn next_available(&mut self, bytes: usize) -> ReadResponse {
+        // A read that has failed or is outdated is repeated.
+        if let Some(ahead) = self.stream.ahead.take()
+            && ahead.position == self.position
+            && let Some(read @ Ok(_)) = self.log.unless_offline(ahead.reading).await
+            && self.log.is_open()
+            && self.log.earliest() <= self.position
+            && let Some(read) = self.advance(ahead.end, read)?
+        {
+            return Ok(read);
+        }
         loop {
             let end = self.readable_end();
             let read = self.log.read_when_room(self.position, self.options(bytes)).await;
@@ -138,28 +148,12 @@ impl Follower {
         }
     }
 
-    /// Requests the next batches now, so that the shard finds them while the caller is busy. It never waits for space in
-    /// the queue, where a request that is not polled would hold up other readers.
-    pub fn read_ahead(&self, bytes: usize) -> ReadAhead {
+    /// Starts the read of the next [`Follower::next_available`], so that the shard finds its batches while the caller is
+    /// busy. It never waits for space in the queue, where a request that is not polled would hold up other readers.
+    pub fn read_ahead(&mut self, bytes: usize) {
         let end = self.readable_end();
-        ReadAhead { position: self.position, end, reading: self.log.read_with(self.position, self.options(bytes)) }
-    }
-
-    /// Like [`Follower::next_available`], but uses the result of [`Follower::read_ahead`] unless that has failed or is
-    /// outdated.
-    ///
-    /// # Errors
-    /// As [`Follower::next`].
-    pub async fn next_after(&mut self, ahead: ReadAhead, bytes: usize) -> ReadResponse {
-        assert_eq!(ahead.position, self.position, "the follower has moved since it read ahead");
-        if let Some(read @ Ok(_)) = self.log.unless_offline(ahead.reading).await
-            && self.log.is_open()
-            && self.log.earliest() <= self.position
-            && let Some(read) = self.advance(ahead.end, read)?
-        {
-            return Ok(read);
-        }
-        self.next_available(bytes).await
+        let reading = self.log.read_with(self.position, self.options(bytes));
+        self.stream.ahead = Some(Box::new(ReadAhead { position: self.position, end, reading }));
     }
 
     /// Like [`Follower::next_available`], but waits while the store is reopened.
@@ -309,9 +303,7 @@ impl Follower {
 }
 
 /// A read that [`Follower::read_ahead`] has started.
-#[derive(Debug)]
-#[must_use]
-pub struct ReadAhead {
+struct ReadAhead {
     position: Offset,
     /// The log's readable end at that time.
     end: Offset,
@@ -339,6 +331,7 @@ struct StreamState {
     /// A copy of the follower, reading. The mutex only keeps `Follower` `Sync`.
     reading: Mutex<Option<BoxFuture<'static, (Follower, ReadResponse)>>>,
     has_failed: bool,
+    ahead: Option<Box<ReadAhead>>,
 }
 
 impl Clone for StreamState {

@@ -49,7 +49,7 @@ pub use budget::BudgetStatus;
 pub use compacting::Compacting;
 pub use driver::{ShardDriver, ShardStarter};
 pub use encryption::Rotated;
-pub use follower::{Follower, ReadAhead};
+pub use follower::Follower;
 pub use log::{Appending, Log, ReadOptions, Reading, Seeking};
 pub use memory::MemoryBounds;
 pub use multi::MultiAppend;

@@ -9,7 +9,8 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline::{Follower, Offset, ReadAhead, ReadBatches, ReadError, StoredBatch};
+use strandline::pending::block_on;
+use strandline::{Follower, Offset, ReadBatches, ReadError, StoredBatch};
 
 pub(crate) const READ_BYTES: usize = 1 << 20;
 
@@ -27,7 +28,7 @@ fn scan(follower: Follower, end: u64) -> Source {
     let from = follower.position();
     let was_available = follower.log().is_available();
     let is_end_known = follower.log().is_end_known();
-    let step = move |(mut follower, ahead): (Follower, Option<ReadAhead>)| async move {
+    let step = move |mut follower: Follower| async move {
         let position = follower.position();
         // The end of a log whose drive was offline may be outdated.
         if !was_available {
@@ -41,15 +42,14 @@ fn scan(follower: Follower, end: u64) -> Source {
             }
             return Ok(None);
         }
-        let read = match ahead {
-            Some(ahead) => follower.next_after(ahead, READ_BYTES).await?,
-            None => follower.next_available(READ_BYTES).await?,
-        };
+        let read = follower.next_available(READ_BYTES).await?;
         // A caller that has used a whole read is likely to go on.
-        let ahead = (position > from && read.next.0 < end).then(|| follower.read_ahead(READ_BYTES));
-        Ok((read.next != position).then(|| ((read, follower.cuts()), (follower, ahead))))
+        if position > from && read.next.0 < end {
+            follower.read_ahead(READ_BYTES);
+        }
+        Ok((read.next != position).then(|| ((read, follower.cuts()), follower)))
     };
-    Source::Scan(stream::try_unfold((follower, None), step).boxed())
+    Source::Scan(stream::try_unfold(follower, step).boxed())
 }
 
 /// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it
@@ -96,16 +96,16 @@ impl Follow {
     #[inline]
     pub async fn next(&mut self) -> Option<Result<Entry>> {
         if !self.has_next()
-            && let Err(error) = poll_fn(|context| self.poll_fill(context)).await
+            && let Err(error) = self.fill().await
         {
             return Some(Err(error));
         }
-        self.entries.as_mut()?.next().map(Ok)
+        self.take_next()
     }
 
     /// The rest of the current batch, or the next one. It is never empty. Cancel-safe.
     pub async fn next_batch(&mut self) -> Option<Result<Entries>> {
-        poll_fn(|context| self.poll_fill(context)).await.map(|()| self.entries.take()).transpose()
+        self.fill().await.map(|()| self.entries.take()).transpose()
     }
 
     #[inline]
@@ -117,6 +117,15 @@ impl Follow {
     #[inline]
     fn has_next(&self) -> bool {
         !self.is_drained() && self.log.cuts() == self.last.cuts
+    }
+
+    #[inline]
+    fn take_next(&mut self) -> Option<Result<Entry>> {
+        self.entries.as_mut()?.next().map(Ok)
+    }
+
+    fn fill(&mut self) -> impl Future<Output = Result<()>> {
+        poll_fn(|context| self.poll_fill(context))
     }
 
     /// Leaves at least one record in `entries`, unless the stream ends.
@@ -191,7 +200,7 @@ impl Stream for Follow {
         if !self.has_next() {
             ready!(self.poll_fill(context))?;
         }
-        Poll::Ready(self.entries.as_mut().and_then(Entries::next).map(Ok))
+        Poll::Ready(self.take_next())
     }
 }
 
@@ -206,22 +215,16 @@ impl std::fmt::Debug for Follow {
 #[must_use]
 pub struct Records(pub(crate) Follow);
 
-impl Records {
-    fn fill(&mut self) -> Result<()> {
-        strandline::pending::block_on(poll_fn(|context| self.0.poll_fill(context)))
-    }
-}
-
 impl Iterator for Records {
     type Item = Result<Entry>;
 
     #[inline]
     fn next(&mut self) -> Option<Result<Entry>> {
         if !self.0.has_next()
-            && let Err(error) = self.fill()
+            && let Err(error) = block_on(self.0.fill())
         {
             return Some(Err(error));
         }
-        self.0.entries.as_mut()?.next().map(Ok)
+        self.0.take_next()
     }
 }
