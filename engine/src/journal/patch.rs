@@ -150,14 +150,12 @@ impl Patch {
             let start = at.block_floor(BLOCK);
             let (before, after) =
                 join(boxed(source.read(start..at)), boxed(source.read(end..end.block_ceiling(BLOCK)))).await;
-            // Reads stop at the end of the file.
-            let mut before = before?;
-            before.resize(at.since(start) as usize, 0);
-            let mut after = after?;
-            after.resize(end.block_ceiling(BLOCK).since(end) as usize, 0);
+            let before = before?;
+            let after = after?;
             for from in (start.0..end.0).step_by(piece_bytes).map(Position) {
                 let to = from.plus(piece_bytes).min(end.block_ceiling(BLOCK));
                 let mut buffer = transfer::take_buffer(disk, to.since(from) as usize).await;
+                buffer.fill(0);
                 copy((start, &before), (from, &mut buffer));
                 copy_run(run, contents, (from, &mut buffer));
                 copy((end, &after), (from, &mut buffer));
@@ -173,8 +171,6 @@ fn copy_run(run: &[Part], contents: &[u8], (from, buffer): (Position, &mut [u8])
     let first = run.partition_point(|part| part.span.end <= from);
     for part in run[first..].iter().take_while(|part| part.span.start < to) {
         copy((part.span.start, &contents[part.bytes.clone()]), (from, buffer));
-        let zeros = part.span.start.plus(part.bytes.len())..part.span.end;
-        copy((zeros.start, &[0; BLOCK][..zeros.end.since(zeros.start) as usize]), (from, buffer));
     }
 }
 

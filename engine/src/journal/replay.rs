@@ -297,7 +297,6 @@ impl<'a, D: Disk> Pass<'a, D> {
         }
         self.is_incomplete = true;
         self.flush_failed |= error.is_failed_flush();
-        self.outcome.synced.remove(&uid);
         self.outcome.failed.insert(uid, error);
     }
 }

@@ -12,8 +12,17 @@ use strandline_disk::{
 
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Makes the scanned batches durable, so that readers never see data that could vanish.
-pub(crate) async fn make_durable<D: Disk>(disk: &D, file: &File, found: &Scanned) -> Result<(), DiskError> {
+/// Makes the scanned batches durable, so that readers never see data that could vanish. `is_synced` tells that the file was
+/// synced after its last write.
+pub(crate) async fn make_durable<D: Disk>(
+    disk: &D,
+    file: &File,
+    found: &Scanned,
+    is_synced: bool,
+) -> Result<(), DiskError> {
+    if file.is_direct() && is_synced {
+        return Ok(());
+    }
     if file.is_direct() || !found.damage.is_empty() {
         // What was scanned may be only in the drive's cache.
         return transfer::sync(disk, file).await;

@@ -275,10 +275,8 @@ impl<D: Disk> Recovery<'_, D> {
         closed.end = found.end_offset;
         closed.logical_bytes = found.end.0.saturating_sub(DATA_START.0);
         recovered.log.appends.reset_to(found.end_offset);
-        // The page cache may hold bytes that even a successful sync has left out.
-        let is_durable = is_synced && file.is_direct();
-        if expected.end.is_none() && !is_durable && !sabotaged!(self.config, TrustPageCache) {
-            torn::make_durable(self.disk, file, &found).await?;
+        if expected.end.is_none() && !sabotaged!(self.config, TrustPageCache) {
+            torn::make_durable(self.disk, file, &found, is_synced).await?;
         }
         if !found.damage.is_empty() {
             let position = found.end;

@@ -58,7 +58,7 @@ impl Writer {
             if !found.damage.is_empty() || found.end_offset < durable_end {
                 return Ok(Rescanned::Corrupt);
             }
-            torn::make_durable(&env.disk, &prepared.file, &found).await?;
+            torn::make_durable(&env.disk, &prepared.file, &found, false).await?;
             torn::discard(&env.disk, &prepared, &found, env.config.torn_copy(env.store_incarnation)).await?;
             let Scanned { tail, index, end_offset: end, durable_to: marked_end, .. } = found;
             if end == base && !announced {
