@@ -360,6 +360,11 @@ impl Cycle<'_> {
 
     /// Call it once the shared write is stored.
     fn complete(&mut self) {
+        if self.finishes.len() + self.offers.len() > 1 {
+            self.context.pool.lock().awaited = self.finishes.iter().filter(|finish| finish.reply.is_some()).count();
+        }
+        // First, or the workers who are done would take the jobs of those who have waited for them.
+        self.context.pool.offer(std::mem::take(&mut self.offers));
         for mut finish in std::mem::take(&mut self.finishes) {
             let has_failed = self.loaded.book.get(finish.id).is_some_and(|job| matches!(job.phase, Phase::Failed(_)));
             if has_failed && let Some(reply) = finish.reply.take() {
@@ -367,7 +372,6 @@ impl Cycle<'_> {
             }
             self.respond(finish, Ok(Vec::new()));
         }
-        self.context.pool.offer(std::mem::take(&mut self.offers));
         // The outcome of such a job is stored, so its worker waits only for a move in the next cycle.
         let due = self.loaded.book.failed().take(LETTERS_MAX).filter(|(due_ms, _)| *due_ms == 0);
         let due = BTreeSet::from_iter(due.map(|(_, id)| id));

@@ -27,6 +27,11 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The roles of a queue's logs are assigned within this time.
 const ASSIGNMENT_TIME: Duration = Duration::from_secs(30);
 
+/// How long a cycle waits for the workers whose outcomes the last one has stored. Waking 30 threads takes about as long.
+const GATHER_TIME: Duration = Duration::from_micros(400);
+/// If they do not all return in time, this many cycles wait for none. That bounds the cost to a few percent.
+const CYCLES_AFTER_MISS: u32 = 16;
+
 /// What a pool works on. It keeps no handle of the store, which would keep that open.
 pub(super) struct Context {
     pub node: Node,
@@ -101,11 +106,13 @@ pub(super) struct Driver {
     /// The partitions whose group was reset, until that is stored.
     resets: BTreeSet<u32>,
     started: Instant,
+    /// How many more cycles start without gathering the workers.
+    skipped_gathers: u32,
 }
 
 impl Driver {
     pub(super) fn new(context: Context) -> Driver {
-        Driver { context, loaded: None, resets: BTreeSet::new(), started: Instant::now() }
+        Driver { context, loaded: None, resets: BTreeSet::new(), started: Instant::now(), skipped_gathers: 0 }
     }
 
     pub(super) async fn run(mut self) {
@@ -113,13 +120,30 @@ impl Driver {
             if let Err(error) = self.check_running() {
                 break error;
             }
-            match self.step().await {
+            let stepped = self.step().await;
+            self.gather().await;
+            match stepped {
                 Ok(wake) => self.wait(wake).await,
                 Err(error) if error.is_closed() => break error,
                 Err(error) => self.recover(error).await,
             }
         };
         self.context.pool.end(&end);
+    }
+
+    /// Waits briefly until the workers who are done have asked for their next jobs. Otherwise they would just miss the
+    /// next cycle, and each write would serve half as many.
+    async fn gather(&mut self) {
+        let Context { node, pool, .. } = &self.context;
+        if self.skipped_gathers > 0 {
+            self.skipped_gathers -= 1;
+        } else {
+            select(poll_fn(|context| pool.poll_awaited(context)), pin!(node.sleep(GATHER_TIME))).await;
+            if pool.lock().awaited > 0 {
+                self.skipped_gathers = CYCLES_AFTER_MISS;
+            }
+        }
+        pool.lock().awaited = 0;
     }
 
     fn check_running(&self) -> Result<()> {

@@ -76,6 +76,8 @@ pub(super) struct Inbox {
     waiting: usize,
     /// Whether one has begun since the driver last looked.
     is_asked: bool,
+    /// How many more of those calls the driver awaits before its next cycle. No request wakes it until then.
+    pub awaited: usize,
     /// An error for the next of those calls.
     notice: Option<Error>,
     end: Option<ErrorReport>,
@@ -215,6 +217,7 @@ impl Pool {
             finishes: Vec::new(),
             waiting: 0,
             is_asked: false,
+            awaited: 0,
             notice: None,
             end: None,
             has_requests: false,
@@ -233,9 +236,18 @@ impl Pool {
         let mut inbox = self.lock();
         inbox.has_requests = true;
         let result = change(&mut inbox);
+        let is_due = inbox.awaited == 0;
         drop(inbox);
-        self.driver.wake();
+        if is_due {
+            self.driver.wake();
+        }
         result
+    }
+
+    /// Ready once the [awaited](Inbox::awaited) calls have begun.
+    pub(super) fn poll_awaited(&self, context: &Context<'_>) -> Poll<()> {
+        self.driver.register(context.waker());
+        if self.lock().awaited == 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Ready once after any number of requests.
@@ -249,6 +261,7 @@ impl Pool {
         self.request(|inbox| {
             inbox.waiting += 1;
             inbox.is_asked = true;
+            inbox.awaited = inbox.awaited.saturating_sub(1);
         });
         let mut waiting = Waiting(Some(self));
         loop {

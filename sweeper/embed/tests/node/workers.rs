@@ -8,7 +8,9 @@ use crate::replication::{LONG, SHORT, poll};
 use futures_util::future::{join, try_join_all};
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Mutex;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::pending::block_on;
 use strandline_embed::{Entry, Error, ErrorKind, Header, Job, Policy, Queue, QueueConfig, Record, Strandline, Workers};
@@ -60,6 +62,33 @@ pub(crate) fn counts(queue: &Queue) -> [u64; 4] {
 pub(crate) fn headers(entry: &Entry) -> BTreeMap<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     entry.headers().map(|header| (text(header.name), text(header.value.unwrap_or_default()))).collect()
+}
+
+#[test]
+fn a_worker_who_has_waited_gets_its_job_before_one_who_is_done_can_take_it() {
+    struct Reporter(&'static str, Sender<&'static str>);
+    impl Wake for Reporter {
+        fn wake(self: Arc<Self>) {
+            _ = self.1.send(self.0);
+        }
+    }
+    let (sender, woken) = channel();
+    let [waiting_waker, done_waker] =
+        ["waiting", "done"].map(|name| Waker::from(Arc::new(Reporter(name, sender.clone()))));
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    // With one job in flight, a single write stores the first job's outcome and the second one's lease.
+    let (_queue, workers) = open(&node, &config().with_in_flight_max(1), &["first", "second"]);
+    let first = expect(&workers, "first", 1);
+    let mut waiting = pin!(workers.next_async());
+    assert!(waiting.as_mut().poll(&mut Context::from_waker(&waiting_waker)).is_pending());
+
+    let mut done = pin!(first.ack_async());
+    if done.as_mut().poll(&mut Context::from_waker(&done_waker)).is_ready() {
+        done_waker.wake();
+    }
+    assert_eq!([(); 2].map(|()| woken.recv_timeout(LONG).expect("woken")), ["waiting", "done"]);
+    assert_eq!(text(&block_on(waiting).expect("a job")), "second");
 }
 
 #[test]
