@@ -3,8 +3,7 @@
 use crate::policies::ACTOR;
 
 use crate::topics::topic_of;
-use crate::{AtomicWrite, Error, Log, Result, Strandline};
-use std::collections::BTreeMap;
+use crate::{AtomicWrite, Error, Log, Result, Rows, Strandline};
 use std::ops::{Bound, RangeBounds};
 use strandline::pending::block_on;
 
@@ -94,23 +93,23 @@ impl Table {
         Ok(self.inner.get(key.as_ref()).await?)
     }
 
-    /// A copy of all rows.
+    /// All rows. Later writes do not change the result.
     ///
     /// # Errors
     ///
     /// Those of [`Table::get`].
     #[inline]
-    pub fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub fn rows(&self) -> Result<Rows> {
         block_on(self.rows_async())
     }
 
     /// The non-blocking form of [`Table::rows`].
-    pub async fn rows_async(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub async fn rows_async(&self) -> Result<Rows> {
         self.await_readable().await?;
         Ok(self.inner.rows().await?)
     }
 
-    /// A copy of the rows whose keys are in a range. Its cost does not depend on the other rows.
+    /// The rows whose keys are in a range. Its cost does not depend on the other rows.
     ///
     /// ```
     /// # use strandline_embed::Strandline;
@@ -127,17 +126,17 @@ impl Table {
     ///
     /// Those of [`Table::get`].
     #[inline]
-    pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub fn range<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<Rows> {
         block_on(self.range_async(keys))
     }
 
     /// The non-blocking form of [`Table::range`].
-    pub async fn range_async<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub async fn range_async<K: AsRef<[u8]>>(&self, keys: impl RangeBounds<K>) -> Result<Rows> {
         self.await_readable().await?;
         Ok(self.inner.range(keys.start_bound().map(K::as_ref), keys.end_bound().map(K::as_ref)).await?)
     }
 
-    /// A copy of the rows whose keys start with `prefix`. Its cost does not depend on the other rows.
+    /// The rows whose keys start with `prefix`. Its cost does not depend on the other rows.
     ///
     /// ```
     /// # use strandline_embed::Strandline;
@@ -154,12 +153,12 @@ impl Table {
     ///
     /// Those of [`Table::get`].
     #[inline]
-    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Rows> {
         block_on(self.prefix_async(prefix))
     }
 
     /// The non-blocking form of [`Table::prefix`].
-    pub async fn prefix_async(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub async fn prefix_async(&self, prefix: impl AsRef<[u8]>) -> Result<Rows> {
         let start = prefix.as_ref().to_vec();
         let end = match start.iter().rposition(|byte| *byte < u8::MAX) {
             Some(last) => Bound::Excluded([&start[..last], &[start[last] + 1]].concat()),

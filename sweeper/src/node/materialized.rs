@@ -2,7 +2,7 @@
 
 use super::error;
 use crate::internal::OFFSETS_TOPIC;
-use antidote::Mutex;
+use antidote::{Mutex, RwLock};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use std::sync::Arc;
@@ -27,15 +27,15 @@ type Step = WeakShared<BoxFuture<'static, Result<(), ReadError>>>;
 #[derive(Debug)]
 pub(super) struct Materialized<R> {
     pub log: Log,
-    pub view: Mutex<View<R>>,
+    pub view: RwLock<View<R>>,
     /// The read that is running. Any of its waiters drives it, so a suspended one blocks no other.
     step: Mutex<Option<Step>>,
 }
 
-impl<R: Rows + Default + Send + 'static> Materialized<R> {
+impl<R: Rows + Default + Send + Sync + 'static> Materialized<R> {
     /// Reads nothing yet.
     pub(crate) fn new(log: Log) -> Arc<Materialized<R>> {
-        Arc::new(Materialized { log, view: Mutex::default(), step: Mutex::default() })
+        Arc::new(Materialized { log, view: RwLock::new(View::default()), step: Mutex::default() })
     }
 
     pub(crate) async fn load(log: Log) -> error::Result<Arc<Materialized<R>>> {
@@ -59,7 +59,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     }
 
     fn has_reached(&self, end: Offset) -> bool {
-        let view = self.view.lock();
+        let view = self.view.read();
         self.log.is_open()
             && self.log.is_end_known()
             && self.is_valid(&view)
@@ -73,7 +73,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         }
         let end = self.readable_end();
         while !self.has_reached(end) {
-            let before = self.view.lock().position;
+            let before = self.view.read().position;
             let (step, is_own) = {
                 let mut running = self.step.lock();
                 match running.as_ref().and_then(WeakShared::upgrade) {
@@ -87,7 +87,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
             };
             step.await?;
             // The high watermark can lie inside a batch.
-            if is_own && self.has_reached(before) && self.view.lock().position == before {
+            if is_own && self.has_reached(before) && self.view.read().position == before {
                 break;
             }
         }
@@ -108,7 +108,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     async fn read(&self) -> Result<(), ReadError> {
         let stamp = self.log.stamp();
-        let from = Some(self.view.lock()).filter(|view| self.is_valid(view)).map(|view| view.position);
+        let from = Some(self.view.read()).filter(|view| self.is_valid(view)).map(|view| view.position);
         let Some(from) = from else { return self.reload().await };
         match self.log.read_when_room(from, READ).await {
             Ok(read) if self.apply(&read, stamp) => Ok(()),
@@ -119,7 +119,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     /// Applies the records. Returns false if compaction has left a gap in the offsets, which may have held a tombstone.
     fn apply(&self, read: &ReadBatches, stamp: Stamp) -> bool {
-        let mut view = self.view.lock();
+        let mut view = self.view.write();
         view.stamp = Some(stamp);
         view.end = view.end.max(read.batches.last().map_or(Offset(0), |batch| batch.end()));
         for record in read.batches.iter().flat_map(|batch| batch.records().map_while(Result::ok)) {
@@ -157,7 +157,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
                 continue;
             }
             let end = end.max(self.readable_end());
-            *self.view.lock() = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
+            *self.view.write() = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
             return Ok(());
         }
     }

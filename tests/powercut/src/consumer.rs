@@ -80,7 +80,7 @@ fn check_group(node: &Node) -> Fallible<u64> {
 fn check_table(node: &Node, open: &Table) -> Fallible<()> {
     let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
     block_on(node.log(&table(), RangeNumber::default()))?.table().catch_up(&mut rows)?;
-    let held = block_on(open.rows())?;
+    let held = BTreeMap::from(block_on(open.rows())?);
     if held == rows { Ok(()) } else { Err(format!("the table has {held:?}, and its log {rows:?}").into()) }
 }
 

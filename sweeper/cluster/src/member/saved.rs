@@ -68,7 +68,7 @@ async fn load(store: &Strandline) -> Result<Metadata> {
     if !store.topics_async().await?.contains_key(TABLE) {
         return Ok(Metadata::default());
     }
-    metadata_of(&store.table_async(TABLE).await?.rows_async().await?)
+    metadata_of(&store.table_async(TABLE).await?.rows_async().await?.into())
 }
 
 async fn save(store: &Strandline, metadata: &Metadata) -> strandline_embed::Result<()> {
@@ -77,7 +77,7 @@ async fn save(store: &Strandline, metadata: &Metadata) -> strandline_embed::Resu
     let mut new = rows_of(metadata);
     let rest = new.remove(REST.as_bytes());
     let mut changes = Vec::new();
-    for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(*value)) {
+    for (key, value) in new.iter().filter(|(key, value)| old.get(key) != Some(value)) {
         changes.push((&key[..], Some(value)));
     }
     for key in old.keys().rev().filter(|key| !new.contains_key(*key) && *key != REST.as_bytes()) {

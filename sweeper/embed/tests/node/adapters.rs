@@ -101,16 +101,62 @@ fn a_table_has_ranges_and_prefixes() {
         table.put(key, "value").expect("stored");
     }
     for from in keys {
-        assert!(table.prefix(from).expect("read").keys().eq(keys.iter().filter(|key| key.starts_with(from))));
+        assert!(table.prefix(from).expect("read").keys().eq(keys.into_iter().filter(|key| key.starts_with(from))));
         for to in keys {
             for start in [Included(from), Excluded(from), Unbounded] {
                 for end in [Included(to), Excluded(to), Unbounded] {
-                    let expected = keys.iter().filter(|key| RangeBounds::<&[u8]>::contains(&(start, end), *key));
+                    let expected = keys.into_iter().filter(|key| RangeBounds::<&[u8]>::contains(&(start, end), key));
                     let rows = table.range::<&[u8]>((start, end)).expect("read");
                     assert!(rows.keys().eq(expected), "{start:?} to {end:?}");
                 }
             }
         }
+    }
+}
+
+#[test]
+fn the_rows_of_a_read_share_the_tables_memory_and_outlive_later_writes() {
+    let host = Host::new();
+    let store = host.open(&["a"]);
+    let table = store.table("t").expect("created");
+    for (key, value) in [("", "no key"), ("a", "bc"), ("ab", "c"), ("b", "")] {
+        table.put(key, value).expect("stored");
+    }
+    let before = table.rows().expect("read");
+    let address = |rows: &strandline_embed::Rows| rows.get("a").expect("a row").as_ptr();
+    assert_eq!(address(&table.prefix("a").expect("read")), address(&before));
+
+    table.put("a", "new").expect("stored");
+    assert_ne!(table.rows().expect("read"), before, "values are compared too");
+    table.delete("b").expect("deleted");
+    assert_eq!(table.rows().expect("read").get("b"), None);
+    store.delete_topic("t").expect("deleted");
+
+    let expected: [(&[u8], &[u8]); 4] = [(b"", b"no key"), (b"a", b"bc"), (b"ab", b"c"), (b"b", b"")];
+    assert_eq!(Vec::from_iter(&before), expected);
+    assert_eq!(before.iter().next_back(), expected.last().copied());
+    for (key, value) in expected {
+        assert_eq!(before.get(key), Some(value));
+    }
+    assert!(!before.contains_key("abc"));
+}
+
+#[test]
+fn keys_of_any_length_are_kept_apart_and_in_order() {
+    let host = Host::new();
+    let table = host.open(&["a"]).table("t").expect("created");
+    let mut expected = Vec::new();
+    for length in 0..40 {
+        for last in [1, 2] {
+            let key = [vec![0; length], vec![last]].concat();
+            table.put(&key, [length as u8, last]).expect("stored");
+            expected.push((key, vec![length as u8, last]));
+        }
+    }
+    expected.sort();
+    assert_eq!(Vec::from_iter(table.rows().expect("read")), expected);
+    for (key, value) in expected {
+        assert_eq!(table.get(key).expect("read"), Some(value));
     }
 }
 

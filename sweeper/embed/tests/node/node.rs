@@ -119,7 +119,7 @@ fn concurrent_compare_and_sets_lose_no_update() {
     let store = open(&dir.root());
     let table = store.table("counters").expect("a table");
     table.put("gone", "v").and_then(|()| table.delete("gone")).expect("written");
-    assert_eq!(table.rows().expect("rows"), [(b"n".to_vec(), vec![100])].into());
+    assert_eq!(Vec::from_iter(table.rows().expect("rows")), [(b"n".to_vec(), vec![100])]);
 
     let mut batch = log(&store).batch();
     batch.push(&Record { value: Some(b"v"), ..Record::default() }).expect("pushed");

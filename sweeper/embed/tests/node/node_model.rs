@@ -138,7 +138,7 @@ impl Model {
     fn check_table(&self) -> Result<(), String> {
         let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
         self.store().log("table", 0).expect("a log").engine().table().catch_up(&mut rows).expect("rows");
-        let table = self.table.as_ref().expect("open").rows().expect("rows");
+        let table = BTreeMap::from(self.table.as_ref().expect("open").rows().expect("rows"));
         if table == rows { Ok(()) } else { Err(format!("the table has {table:?}, and its log {rows:?}")) }
     }
 }

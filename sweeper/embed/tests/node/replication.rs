@@ -438,7 +438,7 @@ impl Cluster {
 
     fn contents(&self, node: usize) -> Contents {
         let rows = self.nodes[node].table("table").and_then(|table| table.local().rows()).expect("read");
-        (values(&self.logs(node)[0]), rows, offsets(&self.nodes[node]))
+        (values(&self.logs(node)[0]), rows.into(), offsets(&self.nodes[node]))
     }
 }
 

@@ -20,6 +20,7 @@ mod queues;
 mod replication;
 mod settings;
 mod table;
+mod table_rows;
 mod topics;
 
 pub use atomic::{AtomicChanges, FinishedJob, Receipt};
@@ -34,6 +35,7 @@ pub use offsets::{GroupOffset, check_group_name};
 pub use policy_gate::Consent;
 pub use preview::{DefinitionPreview, PolicyPreview, TopicPreview};
 pub use table::Table;
+pub use table_rows::{Rows, RowsIter};
 pub use topics::{Deleted, TopicLimits};
 
 use super::background::Background;

@@ -1,18 +1,19 @@
 //! Tables in memory over compacted logs. Rows change only by reading the log, so a cancelled write loses nothing.
 
 use super::Node;
+use super::table_rows::{Rows, SharedRow};
 use crate::node::error::{Reason, Result};
 use crate::node::materialized::Materialized;
-use crate::node::rows::{RawRows, batch_of, compacted};
+use crate::node::rows::{batch_of, compacted};
 use crate::node::topic::{NewPolicy, NewTopic, no_such_topic};
 use antidote::Mutex;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use strandline::pending::{Pending, pair};
 use strandline::{
-    AppendError, Batch, Cleanup, Log, Offset, OperationError, ReadOptions, Receipt, Rows, Stamp, StoredRecord, Topic,
+    AppendError, Batch, Cleanup, Log, Offset, OperationError, ReadOptions, Receipt, Stamp, StoredRecord, Topic,
 };
 
 /// A table that is only written to reads its log after this many writes.
@@ -21,7 +22,7 @@ const UNAPPLIED_MAX: usize = 4_096;
 /// The rows of a table, and the writes that are not yet applied to them.
 #[derive(Debug, Default)]
 pub(super) struct TableRows {
-    values: RawRows,
+    values: BTreeSet<SharedRow>,
     /// In the order of the log.
     unapplied: VecDeque<Write>,
 }
@@ -38,6 +39,10 @@ struct Write {
 }
 
 impl TableRows {
+    fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.values.get(key).map(SharedRow::value)
+    }
+
     fn note_applied(&mut self, key: &[u8]) {
         self.unapplied.pop_front_if(|write| write.key == key);
     }
@@ -52,10 +57,10 @@ impl TableRows {
     }
 }
 
-impl Rows for TableRows {
+impl strandline::Rows for TableRows {
     fn put(&mut self, key: &[u8], record: &StoredRecord<'_>) {
         self.note_applied(key);
-        self.values.put(key, record);
+        self.values.replace(SharedRow::new(key, record.value.unwrap_or_default()));
     }
 
     fn remove(&mut self, key: &[u8]) {
@@ -129,7 +134,7 @@ enum Attempt {
 impl Table {
     /// The value of a key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.0.catch_up().await.map(|()| self.0.view.lock().rows.values.get(key).cloned())
+        self.0.catch_up().await.map(|()| self.0.view.read().rows.get(key).map(<[u8]>::to_vec))
     }
 
     /// The log that holds its rows.
@@ -145,8 +150,8 @@ impl Table {
     ) -> Result<HashMap<&'a [u8], Option<Vec<u8>>>> {
         self.0.catch_up().await?;
         let (mut values, position) = {
-            let view = self.0.view.lock();
-            (HashMap::from_iter(keys.map(|key| (key, view.rows.values.get(key).cloned()))), view.position)
+            let view = self.0.view.read();
+            (HashMap::from_iter(keys.map(|key| (key, view.rows.get(key).map(<[u8]>::to_vec)))), view.position)
         };
         self.visit_from(position, &mut |key, new| {
             if let Some(value) = values.get_mut(key) {
@@ -162,10 +167,10 @@ impl Table {
     pub async fn possible_rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.0.catch_up().await?;
         let (mut rows, position) = {
-            let view = self.0.view.lock();
+            let view = self.0.view.read();
             let from = view.rows.values.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-            let rows = from.take_while(|(key, _)| key.starts_with(prefix));
-            (Vec::from_iter(rows.map(|(key, value)| (key.clone(), value.clone()))), view.position)
+            let rows = from.take_while(|row| row.key().starts_with(prefix));
+            (Vec::from_iter(rows.map(|row| (row.key().to_vec(), row.value().to_vec()))), view.position)
         };
         self.visit_from(position, &mut |key, value| {
             rows.extend(value.filter(|_| key.starts_with(prefix)).map(|value| (key.to_vec(), value.to_vec())));
@@ -187,26 +192,22 @@ impl Table {
         Ok(())
     }
 
-    /// A copy of all rows.
-    pub async fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-        self.0.catch_up().await.map(|()| self.0.view.lock().rows.values.clone())
+    /// All rows.
+    pub async fn rows(&self) -> Result<Rows> {
+        self.0.catch_up().await?;
+        Ok(Rows(self.0.view.read().rows.values.iter().cloned().collect()))
     }
 
-    /// A copy of the rows whose keys are within the bounds.
-    pub async fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    /// The rows whose keys are within the bounds.
+    pub async fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<Rows> {
         self.0.catch_up().await?;
-        // A map panics on bounds that are in the wrong order.
+        // A set panics on bounds that are in the wrong order.
         if let Bound::Included(first) | Bound::Excluded(first) = start
             && !RangeBounds::<[u8]>::contains(&(Bound::Unbounded, end), first)
         {
-            return Ok(BTreeMap::new());
+            return Ok(Rows::default());
         }
-        let view = self.0.view.lock();
-        let rows = view.rows.values.range::<[u8], _>((start, end));
-        let rows = Vec::from_iter(rows.map(|(key, value)| (key.clone(), value.clone())));
-        // Writers need not wait while the map is built.
-        drop(view);
-        Ok(BTreeMap::from_iter(rows))
+        Ok(Rows(self.0.view.read().rows.values.range::<[u8], _>((start, end)).cloned().collect()))
     }
 
     /// Durably sets a key, or deletes it with `None`.
@@ -223,7 +224,7 @@ impl Table {
         let log = &self.0.log;
         let mut released = None;
         loop {
-            if expected.is_some() || self.0.view.lock().rows.unapplied.len() >= UNAPPLIED_MAX {
+            if expected.is_some() || self.0.view.read().rows.unapplied.len() >= UNAPPLIED_MAX {
                 self.0.catch_up().await?;
             }
             let batch = batch_of(log, &[(key.to_vec(), value.map(<[u8]>::to_vec))])?;
@@ -259,7 +260,7 @@ impl Table {
     /// A conditional write may follow the table's own pending writes of other keys. Any other new record fails it.
     fn attempt(&self, key: &[u8], expected: Option<Option<&[u8]>>, batch: Batch) -> Attempt {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        let mut view = self.0.view.lock();
+        let mut view = self.0.view.write();
         let position = view.position;
         let log = &self.0.log;
         let (refusals, stamp) = (log.refusals(), log.stamp());
@@ -270,9 +271,9 @@ impl Table {
             view.rows.unapplied.retain(|write| !is_gone(write));
         }
         while view.rows.unapplied.pop_front_if(|write| write.end.is_some_and(|end| end <= position)).is_some() {}
-        let TableRows { values, unapplied } = &view.rows;
+        let unapplied = &view.rows.unapplied;
         let submitted = match expected {
-            Some(expected) if values.get(key).map(Vec::as_slice) != expected => return Attempt::Mismatch,
+            Some(expected) if view.rows.get(key) != expected => return Attempt::Mismatch,
             Some(_) if unapplied.iter().any(|write| write.key == key) => return Attempt::Contended,
             Some(_) => {
                 // If one of them is rejected, another record may have taken its place.
@@ -291,7 +292,7 @@ impl Table {
         // This runs even if the caller is cancelled.
         appending.on_ready(move |result| {
             if let Some(table) = table.upgrade() {
-                table.view.lock().rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
+                table.view.write().rows.note_result(number, result.as_ref().ok().map(|receipt: &Receipt| receipt.end));
             }
             reply.give(result);
         });

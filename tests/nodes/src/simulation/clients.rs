@@ -4,7 +4,6 @@ use super::application::{Application, REPLICA_TIMEOUT};
 use super::coverage::Check;
 use super::oracle::{Id, PROCESSOR, Partition, RESULTS, Records, RowWrite, Rule, STATE, Topic};
 use crate::kernel::now;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use strandline::pending::block_until;
@@ -172,7 +171,7 @@ impl Application {
     pub(crate) fn read_rows(&self) -> Result<Records, String> {
         let started = now();
         let epoch = self.led_epoch(STATE);
-        let decode = |rows: BTreeMap<Vec<u8>, Vec<u8>>| {
+        let decode = |rows: strandline_embed::Rows| {
             Records::from_iter(rows.iter().map(|(key, value)| (key[0].into(), id_of(value))))
         };
         let rows = self.report("state.local().rows()", self.open_table()?.local().rows().map(decode))?;

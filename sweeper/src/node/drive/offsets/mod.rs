@@ -101,7 +101,7 @@ impl State {
     /// the first commit.
     fn may_follow(&self) -> bool {
         self.table.as_ref().is_some_and(|table| {
-            let is_replicated = || table.log.leader_epoch() > 0 || table.view.lock().rows.ends_with_copy(&table.log);
+            let is_replicated = || table.log.leader_epoch() > 0 || table.view.read().rows.ends_with_copy(&table.log);
             table.log.is_replica() || (!self.has_led && is_replicated())
         })
     }
@@ -112,7 +112,7 @@ impl State {
     }
 
     fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
-        self.table.as_ref().map(|table| read(&table.view.lock().rows)).unwrap_or_default()
+        self.table.as_ref().map(|table| read(&table.view.read().rows)).unwrap_or_default()
     }
 }
 
@@ -237,7 +237,7 @@ impl Drive {
         }
         let (version, unknown) = {
             let state = self.state.offsets.state.lock();
-            let logs = &table.view.lock().rows.logs;
+            let logs = &table.view.read().rows.logs;
             let version = Some((changes, logs.len()));
             if state.resolved == version {
                 return Ok(());
@@ -435,7 +435,7 @@ impl Drive {
             }
         }
         let has_copies =
-            |table: &Arc<Materialized<Groups>>| table.view.lock().rows.has_copies(&table.log, state.adopted);
+            |table: &Arc<Materialized<Groups>>| table.view.read().rows.has_copies(&table.log, state.adopted);
         let is_protected =
             |table: &Arc<Materialized<Groups>>| table.log.is_open() && policies.is_internal(&table.log.id().topic);
         let is_ready = state.unwritten.is_empty() && !state.is_correcting && !state.may_follow();
@@ -489,7 +489,7 @@ impl Drive {
     /// Applies cancelled commits, and returns a number that rises with every commit.
     pub(in crate::node) fn offsets_position(&self) -> Result<Offset> {
         let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
-        block_on(table.catch_up()).map(|()| table.view.lock().position)
+        block_on(table.catch_up()).map(|()| table.view.read().position)
     }
 
     /// Whether rows may exist for a topic of this name.

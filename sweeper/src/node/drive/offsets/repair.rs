@@ -18,7 +18,7 @@ use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
 pub(super) fn rewind(state: &mut State, ends: &HashMap<LogId, Offset>, applies: impl Fn(&Committed) -> bool) {
     let Some(table) = state.table.clone() else { return };
-    for (group, rows) in &mut table.view.lock().rows.rows {
+    for (group, rows) in &mut table.view.write().rows.rows {
         for (id, committed) in rows.iter_mut().filter(|(_, row)| applies(row) && !row.is_copy(&table.log)) {
             let end = |log: &Log| ends.get(id).unwrap_or(&log.latest()).0 as i64;
             // The end of a log that failed to recover is unknown.
@@ -40,7 +40,7 @@ fn correct_by_stamps(state: &mut State) -> Result<()> {
     let can_write = table.log.stats().wait()?.fence.is_none();
     let mut ends = HashMap::new();
     let mut unwritten = Vec::new();
-    for (group, rows) in &mut table.view.lock().rows.rows {
+    for (group, rows) in &mut table.view.write().rows.rows {
         for (id, row) in rows {
             let Some(log) = state.log(id) else { continue };
             let Some(current) = row.in_log(log) else {
@@ -82,7 +82,7 @@ impl Drive {
         let Some(table) = self.offsets_table().filter(|_| is_due) else { return Ok(()) };
         let drive = self.exclusive();
         let mut state = drive.without_commits(&table)?;
-        let rows = Vec::from_iter(table.view.lock().rows.iter().filter_map(|(group, id, row)| {
+        let rows = Vec::from_iter(table.view.read().rows.iter().filter_map(|(group, id, row)| {
             let log = state.log(id)?;
             let current = row.in_log(log).filter(|current| current.offset < row.offset)?;
             Some(encode(group, id, Some(&current.stamped(log, row.at_ms))))
@@ -138,14 +138,14 @@ impl Exclusive<'_> {
         let Some(table) = self.offsets_table().filter(|_| may_follow) else { return Ok(false) };
         block_on(table.catch_up())?;
         let at_ms = intent::deleted_at_ms(&self.store.policies().stored(), topic).unwrap_or(u64::MAX);
-        Ok(table.view.lock().rows.iter().any(|(_, id, row)| id.topic == *topic && row.at_ms <= at_ms))
+        Ok(table.view.read().rows.iter().any(|(_, id, row)| id.topic == *topic && row.at_ms <= at_ms))
     }
     /// Before a former replica commits: makes the leader's rows its own, as far as it has their records.
     pub(super) fn adopt_copies(&self) -> Result<()> {
         let Some(table) = self.offsets_table() else { return Ok(()) };
         self.refresh_offsets(&table)?;
         let mut state = self.state.offsets.state.lock();
-        let view = table.view.lock();
+        let view = table.view.read();
         let copies = view.rows.iter().filter(|(_, _, row)| row.is_copy(&table.log));
         let rows = Vec::from_iter(copies.map(|(group, id, row)| {
             let own = state.log(id).and_then(|log| {
@@ -184,7 +184,7 @@ impl Exclusive<'_> {
             migrate::import_offset_copies(self, &log)?;
             let table = block_on(Materialized::<Groups>::load(log))?;
             // A replicated copy needs the compacting policy too, or retention would expire the rows of idle groups.
-            if table.view.lock().rows.ends_with_copy(&table.log)
+            if table.view.read().rows.ends_with_copy(&table.log)
                 && let Err(error) = self.internal_log(OFFSETS_TOPIC)
             {
                 tracing::warn!(%error, "cannot give the copy of {OFFSETS_TOPIC} its policy");
@@ -251,7 +251,7 @@ impl Exclusive<'_> {
             table.apply_submitted()?;
             for id in &gone {
                 rows.extend(
-                    table.view.lock().rows.logs.get(id).into_iter().flatten().map(|group| encode(group, id, None)),
+                    table.view.read().rows.logs.get(id).into_iter().flatten().map(|group| encode(group, id, None)),
                 );
             }
             append_rows(&table.log, &rows)?;
@@ -263,7 +263,7 @@ impl Exclusive<'_> {
             state.logs.remove(id);
             state.resolved = None;
             if let Some(table) = &state.table {
-                table.view.lock().rows.forget(id);
+                table.view.write().rows.forget(id);
             }
         }
         Ok(())

@@ -37,7 +37,7 @@ impl Drive {
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open() && is_current) else {
             return Ok(ChangedGroups { changes: Vec::new(), is_complete: true, cursor: None });
         };
-        let groups = &mut table.view.lock().rows;
+        let groups = &mut table.view.write().rows;
         let feed = groups.feeds.entry(log.id().clone()).or_default();
         let changed = since.and_then(|since| feed.since(since));
         let is_complete = changed.is_none();
@@ -50,7 +50,7 @@ impl Drive {
     /// Makes the next update of each of a partition's replicas list all groups.
     pub(in crate::node) fn resend_groups(&self, log: &Log) {
         if let Some(table) = self.offsets_table() {
-            table.view.lock().rows.feeds.remove(log.id());
+            table.view.write().rows.feeds.remove(log.id());
         }
         log.note_commit();
     }
