@@ -18,6 +18,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_embed::Error;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -74,6 +75,13 @@ fn wrong_certificate() -> Error {
     invalid("the certificate is not that of the member")
 }
 
+/// A client sends its request before it learns that its certificate was refused. Closing earlier would reset the
+/// connection, and the client would report that instead of the reason.
+async fn close_after_client(mut stream: TcpStream) -> std::io::Result<()> {
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+}
+
 impl Server {
     /// Dropping the future closes all connections.
     pub(crate) async fn run(self, listener: TcpListener) -> Infallible {
@@ -114,7 +122,13 @@ impl Server {
     async fn shake_hands(self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Sender)> {
         stream.set_nodelay(true)?;
         let trust = self.host.peers.tls.trust();
-        let stream = timeout(CALL_TIMEOUT, self.host.peers.tls.acceptor().accept(stream)).await??;
+        let stream = match timeout(CALL_TIMEOUT, self.host.peers.tls.acceptor().accept(stream).into_fallible()).await? {
+            Ok(stream) => stream,
+            Err((error, stream)) => {
+                _ = timeout(CALL_TIMEOUT, close_after_client(stream)).await;
+                return Err(error.into());
+            }
+        };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let own = chain.first().context("it has no certificate")?;
         let is_operator = self.operators.iter().any(|name| is_for(own, name));

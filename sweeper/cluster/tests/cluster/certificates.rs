@@ -2,6 +2,7 @@
 
 use crate::members::{CONNECTIONS_MAX, Members, kind, until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use std::io::{Read, Write};
 use std::time::Duration;
 use strandline_cluster::{
     Client, Cluster, ErrorKind, Limits, Tls, TopicConfig, add_certificates, generate_certificates,
@@ -100,6 +101,23 @@ async fn an_expired_certificate_is_refused_on_an_open_connection_and_on_a_new_on
         let error = client.call_given::<String>(&"").await.expect_err(connection).to_string();
         assert!(error.to_lowercase().contains("expired"), "{error}");
     }
+    members.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_whose_handshake_has_failed_can_finish_its_request_and_read_the_alert() {
+    const ALERT: u8 = 21;
+    let members = Members::start().await;
+    let mut stream = std::net::TcpStream::connect(members.addresses[0].endpoint()).expect("connected");
+    stream.write_all(b"no handshake").expect("sent");
+    stream.peek(&mut [0]).expect("it has responded");
+    for _ in 0..3 {
+        stream.write_all(b"more").expect("the connection is not reset");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("it ends without a reset");
+    assert_eq!(response.first(), Some(&ALERT));
     members.stop().await;
 }
 
