@@ -170,10 +170,16 @@ impl Cycle<'_> {
 
     /// `None` if the job is postponed or gone.
     async fn record(&mut self, id: JobId) -> Result<Option<Entry>> {
-        let Loaded { book, feed, .. } = &mut *self.loaded;
+        let Context { table, group, .. } = self.context;
+        let Loaded { book, feed, head, .. } = &mut *self.loaded;
         let job = book.get(id).expect("it is begun");
         let read = if job.is_parked {
-            let row = self.context.table.get(&book.record_key(id).encode(&self.context.group)).await?;
+            let row = table.get(&book.record_key(id).encode(group)).await?;
+            // Another leader may have finished the job, or given its rows to the next one.
+            table.log().check_leader()?;
+            if table.get(&Key::Head.encode(group)).await?.as_ref() != Some(head) {
+                return Err(super::feed::changed(table.log()));
+            }
             Entry::from_encoded(row.unwrap_or_default(), job.offset, job.timestamp_ms).map(Some)
         } else {
             feed.record(id).await

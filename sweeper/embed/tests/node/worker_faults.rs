@@ -143,6 +143,35 @@ fn the_next_leader_counts_the_attempt_and_the_old_one_stores_no_outcome() {
 }
 
 #[test]
+fn a_former_leader_does_not_report_a_parked_job_that_the_next_one_has_finished() {
+    let hosts = [Host::new(), Host::new()];
+    let nodes = hosts.each_ref().map(|host| host.open(&["a"]));
+    let queues = nodes.each_ref().map(|node| node.queue("t", &config()).expect("opened"));
+    let logs = queues.each_ref().map(|queue| queue.logs());
+    assign(1, 0, &logs[0], &logs[1]);
+    let pools = queues.each_ref().map(|queue| queue.workers("g").expect("a group"));
+    for value in ["parked", "done"] {
+        replicating(&nodes, 0, queues[0].send_async(&Record::new(value)));
+    }
+    let [parked, done] = [0, 1].map(|_| replicating(&nodes, 0, pools[0].next_async()));
+    replicating(&nodes, 0, parked.retry_async("later"));
+    replicating(&nodes, 0, done.ack_async());
+    // The commit passes the first job once that is parked.
+    until(|| replicating(&nodes, 0, nodes[0].committed_async("g", &logs[0][0])) == Some(2));
+    replicating(&nodes, 0, queues[0].send_async(&Record::new("next")));
+
+    assign(2, 1, &logs[1], &logs[0]);
+    let mut values = Vec::new();
+    for _ in 0..2 {
+        let job = replicating(&nodes, 1, pools[1].next_async());
+        values.push(text(&job).to_owned());
+        replicating(&nodes, 1, job.ack_async());
+    }
+    assert_eq!(values, ["parked", "next"]);
+    expect_none(&pools[0]);
+}
+
+#[test]
 fn workers_drain_a_queue_that_fills_the_disk() {
     let Some(drive) = Mounted::in_memory(256) else { return };
     let node = Strandline::builder(drive.root()).open().expect("opened");
