@@ -218,6 +218,6 @@ pub use strandline_ops::settings::{ChangedSetting, Reloaded};
 pub use strandline_remote::Remote;
 pub use strandline_sweeper::decide::LogExplained;
 pub use strandline_sweeper::node::{DriveInfo, DriveStatus, PartitionRole, ReplicaStatus, ReplicationStatus};
-pub use strandline_sweeper::node::{JobCounts, PolicyPreview, Problem, Rows, RowsIter};
+pub use strandline_sweeper::node::{JobCounts, PolicyPreview, Problem, Rows, RowsIntoIter, RowsIter};
 pub use subscription::Subscription;
 pub use table::Table;

@@ -34,7 +34,7 @@ pub use api::{AtomicChanges, ClusterState, NameGuard, QueuedCreation, QueuedDele
 pub use api::{ClusterTopic, CopyFault, Faults, Redeclared, check_group_name, redeclare};
 pub use api::{Consent, Deleted, DriveInfo, DriveStatus, GroupOffset, Node, Table, TopicLimits};
 pub use api::{DefinitionPreview, PolicyPreview, TopicPreview};
-pub use api::{FinishedJob, JobCounts, Rows, RowsIter};
+pub use api::{FinishedJob, JobCounts, Rows, RowsIntoIter, RowsIter};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 pub use claims::{Claim, Ending, Move, News};
 pub use controller::{Discovery, SavedLayout, create_empty, decode_layout, encode_layout};

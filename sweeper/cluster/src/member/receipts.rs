@@ -174,11 +174,12 @@ pub(crate) async fn expire(member: &Member) -> Infallible {
 }
 
 async fn delete_before(store: &Strandline, table: &Table, time_ms: u64) -> strandline_embed::Result<()> {
-    let mut rows = Vec::from_iter(table.rows_async().await?);
-    rows.retain(|(_, value)| Receipt::decode(value).is_some_and(|receipt| receipt.written_ms < time_ms));
-    for expired in rows.chunks(EXPIRED_PER_WRITE) {
+    let rows = table.rows_async().await?;
+    let is_expired = |value| Receipt::decode(value).is_some_and(|receipt| receipt.written_ms < time_ms);
+    let expired = Vec::from_iter(rows.iter().filter(|(_, value)| is_expired(value)));
+    for some in expired.chunks(EXPIRED_PER_WRITE) {
         let mut write = AtomicWrite::default();
-        for (key, value) in expired {
+        for &(key, value) in some {
             write.expect_row(table, key, Some(value)).delete(table, key);
         }
         store.write_async(write).await?;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_embed::{AtomicWrite, ErrorKind, Strandline};
+use strandline_embed::{AtomicWrite, ErrorKind, Rows, Strandline};
 use tokio::sync::watch;
 
 /// The prefixes of the keys. Rows are written in this order, so each refers only to rows that are stored already.
@@ -21,14 +21,12 @@ const REST: &str = "3/";
 const WRITE_BYTES: usize = 256 << 10;
 const INTERVAL: Duration = Duration::from_millis(200);
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
-
 #[derive(Default)]
 pub(crate) struct Saved(watch::Sender<Arc<Metadata>>);
 
-fn rows_of(metadata: &Metadata) -> Rows {
+fn rows_of(metadata: &Metadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rest = Encoded::from(metadata.clone());
-    let mut rows = Rows::new();
+    let mut rows = BTreeMap::new();
     for (name, assignment) in std::mem::take(&mut rest.placements) {
         let group = rest.layout.as_mut().and_then(|layout| layout.groups.remove(&name));
         rows.insert(format!("{GROUP}{name}").into(), encode(&(assignment, group)));
@@ -43,7 +41,7 @@ fn rows_of(metadata: &Metadata) -> Rows {
 
 /// After an interrupted save, some rows are later than the index.
 fn metadata_of(rows: &Rows) -> Result<Metadata> {
-    let Some(rest) = rows.get(REST.as_bytes()) else { return Ok(Metadata::default()) };
+    let Some(rest) = rows.get(REST) else { return Ok(Metadata::default()) };
     let mut whole: Encoded = rmp_serde::from_slice(rest)?;
     for (key, value) in rows {
         let key = str::from_utf8(key)?;
@@ -68,7 +66,7 @@ async fn load(store: &Strandline) -> Result<Metadata> {
     if !store.topics_async().await?.contains_key(TABLE) {
         return Ok(Metadata::default());
     }
-    metadata_of(&store.table_async(TABLE).await?.rows_async().await?.into())
+    metadata_of(&store.table_async(TABLE).await?.rows_async().await?)
 }
 
 async fn save(store: &Strandline, metadata: &Metadata) -> strandline_embed::Result<()> {

@@ -35,7 +35,7 @@ pub use offsets::{GroupOffset, check_group_name};
 pub use policy_gate::Consent;
 pub use preview::{DefinitionPreview, PolicyPreview, TopicPreview};
 pub use table::Table;
-pub use table_rows::{Rows, RowsIter};
+pub use table_rows::{Rows, RowsIntoIter, RowsIter};
 pub use topics::{Deleted, TopicLimits};
 
 use super::background::Background;

@@ -170,7 +170,7 @@ impl Table {
             let view = self.0.view.read();
             let from = view.rows.values.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             let rows = from.take_while(|row| row.key().starts_with(prefix));
-            (Vec::from_iter(rows.map(|row| (row.key().to_vec(), row.value().to_vec()))), view.position)
+            (Vec::from_iter(rows.map(SharedRow::to_pair)), view.position)
         };
         self.visit_from(position, &mut |key, value| {
             rows.extend(value.filter(|_| key.starts_with(prefix)).map(|value| (key.to_vec(), value.to_vec())));

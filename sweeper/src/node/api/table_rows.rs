@@ -38,6 +38,11 @@ impl SharedRow {
     pub(super) fn value(&self) -> &[u8] {
         &self.bytes[self.key_bytes as usize..]
     }
+
+    /// A copy of its key and its value.
+    pub(super) fn to_pair(&self) -> (Vec<u8>, Vec<u8>) {
+        (self.key().to_vec(), self.value().to_vec())
+    }
 }
 
 impl Borrow<[u8]> for SharedRow {
@@ -167,12 +172,37 @@ impl<'a> IntoIterator for &'a Rows {
 /// Yields a copy of each key and value.
 impl IntoIterator for Rows {
     type Item = (Vec<u8>, Vec<u8>);
-    type IntoIter = std::vec::IntoIter<Self::Item>;
+    type IntoIter = RowsIntoIter;
 
-    fn into_iter(self) -> Self::IntoIter {
-        Vec::from_iter(self.iter().map(|(key, value)| (key.to_vec(), value.to_vec()))).into_iter()
+    fn into_iter(self) -> RowsIntoIter {
+        RowsIntoIter(self.0.into_iter())
     }
 }
+
+/// The iterator that consumes [`Rows`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct RowsIntoIter(std::vec::IntoIter<SharedRow>);
+
+impl Iterator for RowsIntoIter {
+    type Item = (Vec<u8>, Vec<u8>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|row| row.to_pair())
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.0.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for RowsIntoIter {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.next_back().map(|row| row.to_pair())
+    }
+}
+
+impl ExactSizeIterator for RowsIntoIter {}
 
 impl From<Rows> for BTreeMap<Vec<u8>, Vec<u8>> {
     fn from(rows: Rows) -> Self {
