@@ -163,32 +163,42 @@ impl Cycle<'_> {
         write
     }
 
+    /// The row that the table has for as long as no other pool has taken over.
+    fn head_row(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        (Key::Head.encode(&self.context.group), Some(self.loaded.head.clone()))
+    }
+
     fn expect_head(&self, write: &mut AtomicChanges) {
-        let Context { table, group, .. } = self.context;
-        write.expected_rows.push((table.clone(), (Key::Head.encode(group), Some(self.loaded.head.clone()))));
+        write.expected_rows.push((self.context.table.clone(), self.head_row()));
+    }
+
+    /// Fails if another leader may have changed the rows.
+    async fn check_head(&self) -> Result<()> {
+        let table = &self.context.table;
+        table.log().check_leader()?;
+        let (key, expected) = self.head_row();
+        if table.get(&key).await? == expected { Ok(()) } else { Err(super::feed::changed(table.log())) }
     }
 
     /// `None` if the job is postponed or gone.
     async fn record(&mut self, id: JobId) -> Result<Option<Entry>> {
         let Context { table, group, .. } = self.context;
-        let Loaded { book, feed, head, .. } = &mut *self.loaded;
-        let job = book.get(id).expect("it is begun");
+        let job = self.loaded.book.get(id).expect("it is begun");
         let read = if job.is_parked {
-            let row = table.get(&book.record_key(id).encode(group)).await?;
-            // Another leader may have finished the job, or given its rows to the next one.
-            table.log().check_leader()?;
-            if table.get(&Key::Head.encode(group)).await?.as_ref() != Some(head) {
-                return Err(super::feed::changed(table.log()));
+            let row = table.get(&self.loaded.book.record_key(id).encode(group)).await?;
+            // Another leader may have finished the job. If it has reused the row instead, the cycle's write fails.
+            if row.is_none() {
+                self.check_head().await?;
             }
             Entry::from_encoded(row.unwrap_or_default(), job.offset, job.timestamp_ms).map(Some)
         } else {
-            feed.record(id).await
+            self.loaded.feed.record(id).await
         };
         match read {
             Ok(Some(entry)) => return Ok(Some(entry)),
             Ok(None) => {
-                book.finish(id);
-                feed.touch(id.0);
+                self.loaded.book.finish(id);
+                self.loaded.feed.touch(id.0);
             }
             Err(error) if error.is_conflict() || error.is_closed() => return Err(error),
             Err(error) => self.postpone(id, error),

@@ -27,7 +27,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The roles of a queue's logs are assigned within this time.
 const ASSIGNMENT_TIME: Duration = Duration::from_secs(30);
 
-/// How long a cycle waits for the workers whose outcomes the last one has stored. Waking 30 threads takes about as long.
+/// How long a cycle waits for the workers whose outcomes the last one has stored.
 const GATHER_TIME: Duration = Duration::from_micros(400);
 /// If they do not all return in time, this many cycles wait for none. That bounds the cost to a few percent.
 const CYCLES_AFTER_MISS: u32 = 16;
