@@ -11,8 +11,9 @@ use crate::format::segment::DATA_START;
 use crate::id::{Offset, Uid};
 use crate::pending::{Poller, is_blocking};
 use crate::scheduler::PACED_READ_BYTES;
+use std::cell::Cell;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use strandline_disk::{PageCache, Position};
 
 /// A read of more than this is likely part of a scan, which gains from read-ahead and has to be paced.
@@ -22,6 +23,11 @@ pub(crate) const LOOKUP_BYTES_MAX: usize = 16 << 10;
 const SPAN_BYTES_MAX: u64 = 128 << 10;
 /// Copying this much takes longer than another system call.
 const SKIP_BYTES_MIN: u64 = 12 << 10;
+
+thread_local! {
+    /// The batch that this thread's last search by time has found, which the caller is likely to read next.
+    static FOUND: Cell<Option<(Weak<SegmentView>, StoredBatch)>> = const { Cell::new(None) };
+}
 
 /// The durable start of a segment's file. It changes only if the log is truncated.
 #[derive(Debug)]
@@ -126,11 +132,18 @@ impl SegmentView {
 
     /// As [`SegmentView::batches_in`], if the page cache has them.
     pub(crate) fn read(&self, offset: Offset, bytes: usize, poller: &Poller) -> Option<Vec<StoredBatch>> {
+        if let Ok(Some((view, batch))) = FOUND.try_with(Cell::take)
+            && std::ptr::eq(view.as_ptr(), self)
+            && (batch.first()..batch.end()).contains(&offset)
+            && batch.payload().len() >= bytes
+        {
+            return Some(vec![batch]);
+        }
         self.batches_in(&self.cached(self.span_of(offset, bytes)?, poller)?, offset, bytes)
     }
 
     /// The segment's first batch at or after `time`, if the page cache has it.
-    pub(crate) fn find(&self, time: Time, poller: &Poller) -> Option<StoredBatch> {
+    pub(crate) fn find(self: &Arc<Self>, time: Time, poller: &Poller) -> Option<StoredBatch> {
         let (mut start, first) = time.start(&self.index, self.offsets.start);
         // It follows that entry of the index, and may be the batch of the next one.
         let entries = self.index.entries();
@@ -149,6 +162,8 @@ impl SegmentView {
         }
         let span = self.cached(start..end, poller)?;
         let (at, header) = span.headers(self.uid, 0).find(|(_, header)| time.is_reached_by(header))?;
-        span.verified(at, header).filter(|batch| batch.end() <= self.offsets.end)
+        let batch = span.verified(at, header).filter(|batch| batch.end() <= self.offsets.end)?;
+        _ = FOUND.try_with(|found| found.set(Some((Arc::downgrade(self), batch.clone()))));
+        Some(batch)
     }
 }

@@ -148,6 +148,38 @@ fn a_lookup_finds_nothing_that_was_truncated_trimmed_or_deleted() {
 }
 
 #[test]
+fn the_batch_that_a_search_has_found_is_returned_only_for_its_own_log_and_offset_while_it_exists() {
+    let directories = [temp_dir(), temp_dir()];
+    let [(_store, log), (_other_store, other)] = directories.each_ref().map(|directory| reopened(directory.path()));
+    let replace = |log: &Log, first: u64| {
+        log.truncate_to(Offset(140)).wait().expect("truncated");
+        fill(log, first..first + 20, 3_000);
+        log.seal().wait().expect("sealed");
+        warm(log, 150);
+    };
+    let search = |time_ms| assert_eq!(log.offset_at(Time::Client(time_ms)).wait().expect("found"), Offset(150));
+    replace(&other, 2_140);
+    search(1_500);
+    for offset in [152, 150, 148] {
+        warm(&log, offset);
+    }
+    for (reader, offset, number) in [(&log, 150, 150), (&log, 148, 148), (&log, 152, 152), (&other, 150, 2_150)] {
+        search(1_500);
+        assert_eq!(value_at(reader, offset).expect("it is readable"), bytes_of(number, 3_000));
+    }
+    search(1_500);
+    assert!(log.read(Offset(150), 8_000).wait().expect("it is readable").batches.len() > 1, "more than one fits");
+
+    // Another thread makes the changes, so that this one keeps its batch.
+    search(1_500);
+    std::thread::scope(|scope| drop(scope.spawn(|| replace(&log, 1_140))));
+    assert_eq!(value_at(&log, 150).expect("it is readable"), bytes_of(1_150, 3_000));
+    search(11_500);
+    log.trim(Offset(151)).wait().expect("trimmed");
+    assert!(matches!(value_at(&log, 150), Err(ReadError::OutOfRange { .. })));
+}
+
+#[test]
 fn a_closed_store_keeps_no_descriptor_for_lookups() {
     let directory = temp_dir();
     let (store, log) = reopened(directory.path());
