@@ -149,9 +149,13 @@ impl StoredBatch {
     ///
     /// # Errors
     /// As [`StoredBatch::unpacked`].
-    pub fn shared_unpacked(&self) -> Result<SharedSlice, DecodeError> {
-        let range = 0..self.unpacked()?.len();
-        Ok(self.unpacked.clone().map_or_else(|| self.shared_payload(), |owner| SharedSlice { owner, range }))
+    #[inline]
+    pub fn into_unpacked(self) -> Result<SharedSlice, DecodeError> {
+        let length = self.unpacked()?.len();
+        Ok(match self.unpacked {
+            Some(owner) => SharedSlice { owner, range: 0..length },
+            None => SharedSlice { owner: self.bytes, range: self.payload },
+        })
     }
 
     /// The addresses of its buffer's reference count and of the byte after it, for prefetching the next batch.
@@ -194,6 +198,7 @@ impl StoredBatch {
     ///
     /// # Errors
     /// [`DecodeError`] if the batch is foreign or does not decompress to its declared size.
+    #[inline]
     pub fn unpacked(&self) -> Result<&[u8], DecodeError> {
         let BatchHeader { codec, uncompressed_bytes, .. } = self.header;
         if self.header.is_encrypted() {
@@ -211,8 +216,10 @@ impl StoredBatch {
 
     /// Iterates over the records, decompressing if needed. A foreign batch yields only [`DecodeError::Foreign`].
     #[must_use]
+    #[inline]
     pub fn records(&self) -> Records<'_> {
         match self.unpacked() {
+            Ok(payload) if self.header.records == 1 => Records::new(payload, self.header.first, self.header.end, 1),
             Ok(payload) => {
                 // A record's position depends on the previous one, so without prefetching the cache misses are serial.
                 let stride = (payload.len() / self.header.records.max(1) as usize).max(64);

@@ -108,6 +108,15 @@ impl<D: Disk> SegmentReader<D> {
         Ok(shared.map(|(bytes, payload)| StoredBatch::kept(self.at, header, bytes, payload)))
     }
 
+    /// Like [`SegmentReader::header`] and [`SegmentReader::unverified`], if the header is valid and no read is needed.
+    #[inline]
+    pub(crate) fn buffered(&self) -> Option<StoredBatch> {
+        let bytes = self.stream.buffered(self.at..self.at.plus(HEADER_BYTES));
+        let header = BatchHeader::decode(bytes, self.uid, self.at, PAYLOAD_BYTES_MAX).ok()?;
+        let (bytes, payload) = self.stream.share_buffered(self.payload_span(&header))?;
+        Some(StoredBatch::kept(self.at, header, bytes, payload))
+    }
+
     /// The header of the next batch or durable marker, or `None` at the end.
     pub(crate) async fn peek(&mut self) -> Result<Option<BatchHeader>, SegmentError> {
         if self.at >= self.end {

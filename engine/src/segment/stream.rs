@@ -42,6 +42,16 @@ impl IoSize {
     }
 }
 
+/// An extent with a reference count of its own. The shard takes a reference for each batch, while callers drop those of
+/// earlier reads, so one count for all would keep moving between their cores.
+struct Lent(Arc<Extent>);
+
+impl SharedBytes for Lent {
+    fn bytes(&self) -> &[u8] {
+        self.0.bytes()
+    }
+}
+
 /// Moving forward is cheap. Moving back before the current extent reads again.
 pub(crate) struct ByteStream<D> {
     source: SegmentSource<D>,
@@ -53,7 +63,7 @@ pub(crate) struct ByteStream<D> {
     overrun_bytes: usize,
     /// The file is known to have only zeros from here on.
     zeros_from: Position,
-    current: Option<Arc<Extent>>,
+    current: Option<Arc<Lent>>,
     /// Consecutive ranges.
     queue: VecDeque<(Range<Position>, ExtentRead)>,
     /// A range that spans extents.
@@ -146,8 +156,8 @@ impl<D: Disk> ByteStream<D> {
     /// The start of `range`, if the current extent has it.
     #[inline]
     pub(crate) fn buffered(&self, range: Range<Position>) -> &[u8] {
-        match &self.current {
-            Some(extent) if extent.start() <= range.start => extent.slice(range.start..range.end.min(self.end)),
+        match self.current.as_deref() {
+            Some(Lent(extent)) if extent.start() <= range.start => extent.slice(range.start..range.end.min(self.end)),
             _ => &[],
         }
     }
@@ -179,9 +189,12 @@ impl<D: Disk> ByteStream<D> {
     /// `range` as part of shared memory, if the current extent has all of it.
     #[inline]
     pub(crate) fn share_buffered(&self, range: Range<Position>) -> Option<(Arc<dyn SharedBytes>, Range<usize>)> {
-        let holds = |extent: &&Arc<Extent>| extent.start() <= range.start && range.end <= extent.end().min(self.end);
-        let extent = self.current.as_ref().filter(holds)?;
-        Some((extent.clone(), range.start.since(extent.start()) as usize..range.end.since(extent.start()) as usize))
+        let lent = self.current.as_ref()?;
+        let start = lent.0.start();
+        if range.start < start || range.end > lent.0.end().min(self.end) {
+            return None;
+        }
+        Some((lent.clone(), range.start.since(start) as usize..range.end.since(start) as usize))
     }
 
     /// `range` as part of shared memory. `None` if it passes the end.
@@ -228,7 +241,7 @@ impl<D: Disk> ByteStream<D> {
         if extent.end() < end {
             self.end = self.end.min(extent.end());
         }
-        self.current = Some(extent);
+        self.current = Some(Arc::new(Lent(extent)));
         Ok(())
     }
 

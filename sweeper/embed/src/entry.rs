@@ -115,7 +115,8 @@ impl Entry {
 /// The records of one batch, as an iterator. Those outside the range that was read are left out.
 #[derive(Clone, Debug)]
 pub struct Entries {
-    payload: SharedSlice,
+    /// The last record takes it, which saves a batch of one record two atomic operations.
+    payload: Option<SharedSlice>,
     fields: smallvec::IntoIter<Fields, 1>,
 }
 
@@ -124,8 +125,8 @@ impl Entries {
         self.fields.as_slice().first().map(|fields| fields.offset)
     }
 
-    pub(crate) fn decode(batch: &StoredBatch, offsets: &Range<u64>) -> Result<Entries> {
-        let payload = batch.shared_unpacked()?;
+    #[inline]
+    pub(crate) fn decode(batch: StoredBatch, offsets: &Range<u64>) -> Result<Entries> {
         let mut records = batch.records();
         let length = records.left();
         let mut fields =
@@ -133,7 +134,7 @@ impl Entries {
         loop {
             let start = length - records.left();
             let Some(record) = records.next().transpose()? else {
-                return Ok(Entries { payload, fields: fields.into_iter() });
+                return Ok(Entries { payload: Some(batch.into_unpacked()?), fields: fields.into_iter() });
             };
             if offsets.contains(&record.offset.0) {
                 fields.push(Fields::of(&record, start, batch.store_time_ms() as i64));
@@ -147,7 +148,9 @@ impl Iterator for Entries {
 
     #[inline]
     fn next(&mut self) -> Option<Entry> {
-        self.fields.next().map(|fields| Entry { payload: self.payload.clone(), fields })
+        let fields = self.fields.next()?;
+        let payload = if self.fields.len() == 0 { self.payload.take() } else { self.payload.clone() };
+        Some(Entry { payload: payload?, fields })
     }
 
     #[inline]

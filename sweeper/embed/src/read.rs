@@ -76,7 +76,7 @@ impl Log {
                 Err(ReadError::Corrupt { .. }) if !entries.is_empty() => break,
                 read => read?,
             };
-            for batch in &read.batches {
+            for batch in read.batches {
                 record_bytes = batch.payload().len().div_ceil(batch.record_count().max(1) as usize);
                 for entry in Entries::decode(batch, &offsets)? {
                     used += entry.key().unwrap_or_default().len() + entry.value().unwrap_or_default().len();

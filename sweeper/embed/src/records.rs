@@ -13,6 +13,10 @@ use strandline::pending::block_on;
 use strandline::{Follower, Offset, ReadBatches, ReadError, StoredBatch};
 
 pub(crate) const READ_BYTES: usize = 1 << 20;
+/// A scan's reads aim at this many batches. The caller then works on one read while the shard parses the next, and both
+/// stay in the CPU's cache.
+const SCAN_BATCHES: usize = 512;
+const SCAN_BYTES_MIN: usize = 128 << 10;
 
 enum Source {
     Tail(Follower),
@@ -23,12 +27,18 @@ enum Source {
     Ended,
 }
 
+/// The size of the read that follows these batches.
+fn next_scan_bytes(batches: &[StoredBatch]) -> usize {
+    let bytes: usize = batches.iter().map(|batch| batch.header().total_length()).sum();
+    (bytes / batches.len().max(1)).saturating_mul(SCAN_BATCHES).clamp(SCAN_BYTES_MIN, READ_BYTES)
+}
+
 /// Reads up to `end` without waiting for records.
 fn scan(follower: Follower, end: u64) -> Source {
     let from = follower.position();
     let was_available = follower.log().is_available();
     let is_end_known = follower.log().is_end_known();
-    let step = move |mut follower: Follower| async move {
+    let step = move |(mut follower, bytes): (Follower, usize)| async move {
         let position = follower.position();
         // The end of a log whose drive was offline may be outdated.
         if !was_available {
@@ -42,14 +52,14 @@ fn scan(follower: Follower, end: u64) -> Source {
             }
             return Ok(None);
         }
-        let read = follower.next_available(READ_BYTES).await?;
-        // A caller that has used a whole read is likely to go on.
-        if position > from && read.next.0 < end {
-            follower.read_ahead(READ_BYTES);
+        let read = follower.next_available(bytes).await?;
+        let bytes = next_scan_bytes(&read.batches);
+        if read.next.0 < end {
+            follower.read_ahead(bytes);
         }
-        Ok((read.next != position).then(|| ((read, follower.cuts()), follower)))
+        Ok((read.next != position).then(|| ((read, follower.cuts()), (follower, bytes))))
     };
-    Source::Scan(stream::try_unfold(follower, step).boxed())
+    Source::Scan(stream::try_unfold((follower, SCAN_BYTES_MIN), step).boxed())
 }
 
 /// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it
@@ -95,17 +105,12 @@ impl Follow {
     /// The next record, without importing a `StreamExt`. Cancel-safe.
     #[inline]
     pub async fn next(&mut self) -> Option<Result<Entry>> {
-        if !self.has_next()
-            && let Err(error) = self.fill().await
-        {
-            return Some(Err(error));
-        }
-        self.take_next()
+        StreamExt::next(self).await
     }
 
     /// The rest of the current batch, or the next one. It is never empty. Cancel-safe.
     pub async fn next_batch(&mut self) -> Option<Result<Entries>> {
-        self.fill().await.map(|()| self.entries.take()).transpose()
+        poll_fn(|context| self.poll_fill(context)).await.map(|()| self.entries.take()).transpose()
     }
 
     #[inline]
@@ -124,19 +129,31 @@ impl Follow {
         self.entries.as_mut()?.next().map(Ok)
     }
 
-    fn fill(&mut self) -> impl Future<Output = Result<()>> {
-        poll_fn(|context| self.poll_fill(context))
+    /// Enters `block_on` only to read, since that costs as much as decoding a small batch.
+    fn next_blocking(&mut self) -> Option<Result<Entry>> {
+        match self.decode_buffered() {
+            Ok(()) if self.has_next() => self.take_next(),
+            Ok(()) => block_on(self.next()),
+            Err(error) => {
+                self.end();
+                Some(Err(error))
+            }
+        }
     }
 
     /// Leaves at least one record in `entries`, unless the stream ends.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         let result = ready!(self.poll_decode(context)).and_then(|()| self.check_truncation());
         if self.entries.is_none() {
-            self.source = Source::Ended;
-            self.batches = Default::default();
-            self.open = None;
+            self.end();
         }
         Poll::Ready(result)
+    }
+
+    fn end(&mut self) {
+        self.source = Source::Ended;
+        self.batches = Default::default();
+        self.open = None;
     }
 
     /// Fails if the next record was truncated after it was read.
@@ -150,16 +167,28 @@ impl Follow {
         Err(ReadError::OutOfRange { log, requested: Offset(next), earliest, end: Offset(cut).max(earliest) }.into())
     }
 
+    /// Leaves at least one record in `entries`, or none and no batches.
     #[inline]
-    fn poll_decode(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+    fn decode_buffered(&mut self) -> Result<()> {
         while self.is_drained() {
             // A stream that waits holds no buffer.
             self.entries = None;
-            if let Some(batch) = self.batches.next().filter(|batch| batch.first().0 < self.offsets.end) {
-                self.entries = Some(Entries::decode(&batch, &self.offsets)?);
-                continue;
+            let Some(batch) = self.batches.next().filter(|batch| batch.first().0 < self.offsets.end) else {
+                self.batches = Default::default();
+                break;
+            };
+            self.entries = Some(Entries::decode(batch, &self.offsets)?);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn poll_decode(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        loop {
+            self.decode_buffered()?;
+            if self.entries.is_some() {
+                break;
             }
-            self.batches = Default::default();
             let read = match &mut self.source {
                 Source::Tail(follower) => {
                     let read = ready!(follower.poll_next_unpin(context))
@@ -220,11 +249,6 @@ impl Iterator for Records {
 
     #[inline]
     fn next(&mut self) -> Option<Result<Entry>> {
-        if !self.0.has_next()
-            && let Err(error) = block_on(self.0.fill())
-        {
-            return Some(Err(error));
-        }
-        self.0.take_next()
+        if self.0.has_next() { self.0.take_next() } else { self.0.next_blocking() }
     }
 }

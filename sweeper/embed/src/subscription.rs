@@ -103,10 +103,11 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         follower.rewind(read.next);
         self.cursors[key].0.set(follower.log(), from.0, Read { cuts: follower.cuts(), end: read.next.0 });
         for batch in read.batches {
-            match Entries::decode(&batch, &(from.0..u64::MAX)) {
+            let first = batch.first();
+            match Entries::decode(batch, &(from.0..u64::MAX)) {
                 Ok(entries) => batches.extend((entries.len() > 0).then_some(entries)),
                 Err(error) => {
-                    follower.rewind(batch.first().max(from));
+                    follower.rewind(first.max(from));
                     return if batches.is_empty() { Err(error) } else { Ok(batches) };
                 }
             }

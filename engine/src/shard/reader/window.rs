@@ -2,7 +2,7 @@
 
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
-use crate::format::batch::HEADER_BYTES;
+use crate::format::batch::{BatchHeader, HEADER_BYTES};
 use crate::id::{Offset, SegmentId, Uid};
 use crate::segment::cache::CachedFile;
 use crate::segment::reader::SegmentReader;
@@ -93,28 +93,60 @@ impl Plan {
             if header.is_mark() && header.first <= *next {
                 *next = header.end.max(*next); // Skips a compaction gap.
             } else if header.end > *next && !header.is_mark() {
-                taken += header.payload_bytes as usize;
                 if batches.is_empty() {
                     if header.first > *next {
                         return Err(corrupt(header.first, "the batches before it are missing"));
                     }
                     limit = position.plus(self.bytes + BLOCK).min(self.to);
-                    batches.reserve(limit.since(position) as usize / header.total_length().max(1 << 10));
-                } else if taken > self.bytes || position.plus(header.total_length()) > limit {
+                    batches.reserve(limit.since(position) as usize / header.total_length().max(1 << 8));
+                } else if !self.fits(position, &header, limit, taken) {
                     break;
                 }
+                taken += header.payload_bytes as usize;
                 batches.push(
                     reader.unverified(header).await?.ok_or_else(|| corrupt(header.end, "the file ends within it"))?,
                 );
                 *next = header.end;
             }
             reader.skip(&header);
+            if !batches.is_empty() {
+                taken = self.collect_buffered(reader, batches, next, limit, taken);
+            }
         }
         if batches.is_empty() && !(*next > self.offset && *next == self.end) {
             let reason = "the segment ends before it".to_owned();
             return Err(Failure::Corrupt { position: reader.position(), to: self.end, reason });
         }
         Ok(())
+    }
+
+    /// Whether a further batch fits a response that has `taken` bytes of payload.
+    #[inline]
+    fn fits(&self, position: Position, header: &BatchHeader, limit: Position, taken: usize) -> bool {
+        taken + header.payload_bytes as usize <= self.bytes && position.plus(header.total_length()) <= limit
+    }
+
+    /// Adds the ordinary batches that need no read, and returns the payload of all. A loop that cannot be suspended
+    /// keeps its state in registers, which matters for small batches.
+    fn collect_buffered<D: Disk>(
+        &self,
+        reader: &mut SegmentReader<D>,
+        batches: &mut Vec<StoredBatch>,
+        next: &mut Offset,
+        limit: Position,
+        mut taken: usize,
+    ) -> usize {
+        while let Some(batch) = reader.buffered()
+            && !batch.header().is_mark()
+            && batch.end() > *next
+            && self.fits(batch.position(), batch.header(), limit, taken)
+        {
+            taken += batch.header().payload_bytes as usize;
+            *next = batch.end();
+            reader.skip(batch.header());
+            batches.push(batch);
+        }
+        taken
     }
 
     /// Moves from an invalid header to the next batch that reaches the requested offset. Returns its first offset, or the

@@ -233,7 +233,7 @@ impl Feed {
             return Err(changed(log));
         }
         self.reread = Chunk { partition, entries: Vec::new() };
-        for batch in &read.batches {
+        for batch in read.batches {
             self.reread.entries.extend(Entries::decode(batch, &(offset..u64::MAX))?);
         }
         Ok(self.reread.get(id))
