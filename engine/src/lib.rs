@@ -109,9 +109,9 @@ pub use shard::clock::{
     CLOCK_TOLERANCE_MS, ClockAnchor, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS, StoreClock,
 };
 pub use shard::protocol::{
-    Changed, Corruption, LogInfo, ObservedDirectory, PolicyChange, PurgeReport, QuarantineOutcome, ReadBatches,
-    ReadResponse, Repaired, Restamped, Room, Scrubbed, SealAge, Sealed, SegmentInfo, SegmentState, Truncated, Uploaded,
-    Verified,
+    Changed, Corruption, LogInfo, ObservedDirectory, PolicyChange, Proposal, PurgeReport, QuarantineOutcome,
+    ReadBatches, ReadResponse, Repaired, Restamped, Room, Scrubbed, SealAge, Sealed, SegmentInfo, SegmentState,
+    Tentative, Truncated, Uploaded, Verified,
 };
 pub use shard::{OpenReport, topic_text};
 pub use store::{

@@ -16,6 +16,11 @@ pub enum Reservation {
     Blocked,
 }
 
+const RESERVATION_BITS: u64 = 0b11;
+/// Set while the shard holds a command back for an active reservation.
+const IS_AWAITED: u64 = 0b100;
+const CHANGE_SHIFT: u32 = 3;
+
 #[derive(Debug, Default)]
 pub struct Access {
     /// The fence's limit plus one; 0 without a fence.
@@ -25,8 +30,10 @@ pub struct Access {
     pub is_deleted: AtomicBool,
     /// Whether it was at half of its backlog limit when an append last measured it.
     pub has_long_backlog: AtomicBool,
-    /// The `Reservation` in the lowest two bits, and above them the `ChangeNumber` that set it.
+    /// The `Reservation`, [`IS_AWAITED`], and above them the `ChangeNumber` that set it.
     reservation: AtomicU64,
+    /// Rises after each step of an operation, and after a recovery. Only those change what a log already has.
+    revision: AtomicU64,
     /// Counts the changes to the log's consumer offsets.
     pub commits: AtomicU64,
 }
@@ -46,13 +53,34 @@ impl Access {
     }
 
     pub fn reservation(&self) -> Reservation {
-        [Reservation::None, Reservation::Active, Reservation::Blocked][self.reservation.load(SeqCst) as usize & 3]
+        reservation_of(self.reservation.load(SeqCst))
     }
 
-    /// Does nothing if a later change was made, for example when a shard that hung runs its old commands late.
-    pub fn set_reservation(&self, reservation: Reservation, ChangeNumber(number): ChangeNumber) {
-        self.reservation.fetch_max(number << 2 | reservation as u64, SeqCst);
+    /// Like [`Access::reservation`], for a command that has to wait if the reservation is active.
+    pub fn await_reservation(&self) -> Reservation {
+        let mark = |word| (reservation_of(word) == Reservation::Active).then_some(word | IS_AWAITED);
+        let (Ok(word) | Err(word)) = self.reservation.try_update(SeqCst, SeqCst, mark);
+        reservation_of(word)
     }
+
+    /// Does nothing if a later change was made, for example when a shard that hung runs its old commands late. Returns
+    /// whether the previous reservation was awaited.
+    pub fn set_reservation(&self, reservation: Reservation, ChangeNumber(number): ChangeNumber) -> bool {
+        self.reservation.fetch_max(number << CHANGE_SHIFT | reservation as u64, SeqCst) & IS_AWAITED != 0
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.revision.load(SeqCst)
+    }
+
+    /// Call it once the change is visible to other threads.
+    pub fn note_revision(&self) {
+        self.revision.fetch_add(1, SeqCst);
+    }
+}
+
+fn reservation_of(word: u64) -> Reservation {
+    [Reservation::None, Reservation::Active, Reservation::Blocked][(word & RESERVATION_BITS) as usize]
 }
 
 /// Orders the changes to reservations.

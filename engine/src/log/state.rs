@@ -288,6 +288,7 @@ impl<A> Log<A> {
             *replica = recovered.replica.with(|record| record.clone());
             replica.high_watermark = replica.high_watermark.map(|saved| saved.max(known));
         });
+        shared.access.note_revision();
     }
 
     /// Moves the end to `end`. Later offsets will be assigned again, so their receipts are void.

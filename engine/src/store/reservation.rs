@@ -9,7 +9,7 @@ use crate::log::access::{ChangeNumber, Reservation};
 use crate::log::{AppendPosition, Level, Order};
 use crate::pending::pair;
 use crate::shard::protocol::Room;
-use crate::shard::protocol::{Command, Queue, Reserved};
+use crate::shard::protocol::{Command, Proposal, Queue, Reserved, Tentative};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use strandline_disk::Position;
@@ -82,6 +82,24 @@ impl Log {
         results
     }
 
+    /// Reserves the log without waiting for its shard, which has yet to [confirm](Log::append_behind_first) that. The log
+    /// must have no reservation.
+    pub fn reserve_tentatively(&self) -> Tentative {
+        self.queue.has_reservations.store(true, SeqCst);
+        // In this order, a command either waits for the reservation, or has effects that the shard will find in the log.
+        self.shared.access.set_reservation(Reservation::Active, ChangeNumber::next());
+        let revision = self.shared.access.revision();
+        Tentative { log: self.number, revision, end: self.latest() }
+    }
+
+    /// Ends the log's reservation without waiting. Its shard gets a request only if it holds commands back.
+    pub fn unreserve(&self) {
+        let change = ChangeNumber::next();
+        if self.shared.access.set_reservation(Reservation::None, change) {
+            self.queue.push(Command::Reserve { logs: vec![(self.number, Reservation::None)], change, reply: pair().0 });
+        }
+    }
+
     /// Fails as an append would now, if that did not wait for space.
     pub async fn check_room(&self) -> Result<(), AppendError> {
         if !self.is_available() {
@@ -127,11 +145,16 @@ impl Log {
     /// Like [`Log::append_reserved`], for logs of one shard, in one disk commit. No crash or failure keeps a batch without
     /// the first. From a batch on for which the shard cannot ensure that, they fail with [`AppendError::Overtaking`] and
     /// are not written.
-    pub fn append_behind_first(batches: Vec<(&Log, Offset, Batch)>) -> Vec<Appending> {
+    ///
+    /// With a `proposal` for logs of that shard, none is written unless the shard confirms it.
+    pub fn append_behind_first(batches: Vec<(&Log, Offset, Batch)>, proposal: Option<Arc<Proposal>>) -> Vec<Appending> {
         let Some(&(first, ..)) = batches.first() else { return Vec::new() };
         assert!(batches.iter().all(|(log, ..)| log.shares_shard_with(first)), "only one journal orders them");
         let mut appends = Vec::with_capacity(batches.len());
         first.queue.submit(|submission| {
+            if let Some(proposal) = proposal {
+                submission.confirm(proposal);
+            }
             for (log, offset, batch) in batches {
                 let order = if appends.is_empty() { Order::Leads } else { Order::Follows };
                 let place = AppendPosition::Reserved(offset, order);

@@ -32,12 +32,22 @@ struct Flags {
 }
 
 #[derive(Debug, Default)]
-struct Alarm {
+pub(super) struct Alarm {
     flags: Mutex<Flags>,
     changed: Condvar,
 }
 
 impl Alarm {
+    /// Makes a step begin after this call, without its pause.
+    pub(crate) fn wake(&self) {
+        let mut flags = lock(&self.flags);
+        flags.is_woken = true;
+        if std::mem::take(&mut flags.is_waiting) {
+            drop(flags);
+            self.changed.notify_one();
+        }
+    }
+
     /// Returns false once the worker has to stop.
     fn wait(&self, pause: Option<Duration>) -> bool {
         let is_idle = |flags: &mut Flags| !flags.is_woken && !flags.is_stopped;
@@ -81,14 +91,14 @@ impl Background {
         Ok(())
     }
 
-    /// Makes a step begin after this call, without its pause.
+    /// As [`Alarm::wake`].
     pub(crate) fn wake(&self) {
-        let mut flags = lock(&self.alarm.flags);
-        flags.is_woken = true;
-        if std::mem::take(&mut flags.is_waiting) {
-            drop(flags);
-            self.alarm.changed.notify_one();
-        }
+        self.alarm.wake();
+    }
+
+    /// A handle that wakes the worker, but does not keep it running.
+    pub(crate) fn alarm(&self) -> Arc<Alarm> {
+        self.alarm.clone()
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -124,7 +134,10 @@ fn supervise<W: Worker>(mut worker: W, alarm: &Alarm) {
                 tracing::error!(worker = W::NAME, "a step panicked; the worker continues");
                 Some(PAUSE_AFTER_PANIC)
             }
-            Err(_) => return tracing::error!(worker = W::NAME, "a step panicked; restart the node"),
+            Err(_) => {
+                lock(&alarm.flags).is_stopped = true;
+                return tracing::error!(worker = W::NAME, "a step panicked; restart the node");
+            }
         };
     }
     worker.finish();
@@ -167,7 +180,8 @@ mod tests {
     #[test]
     fn a_worker_that_cannot_recover_does_nothing_after_a_panic() {
         let (sender, events) = channel();
-        let _background = Background::spawn(Faulty::<false>(sender)).expect("a thread");
+        let background = Background::spawn(Faulty::<false>(sender)).expect("a thread");
         assert_eq!(Vec::from_iter(events.iter().take(2)), ["step"]);
+        assert!(background.is_stopped(), "its callers would wait for it");
     }
 }

@@ -115,6 +115,7 @@ impl Control {
             }
             if let Some(operation) = self.dequeue(&mut parts.core.logs, number) {
                 Runner::new(self, &mut parts, number).start(operation);
+                parts.core.logs[number].shared.access.note_revision();
             }
         }
         let log = &parts.core.logs[number];
@@ -137,6 +138,7 @@ impl Control {
     pub(crate) fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
         let number = completion.number;
         Runner::new(self, &mut parts, number).complete(completion);
+        parts.core.logs[number].shared.access.note_revision();
         if parts.core.logs[number].meta.is_deleted() {
             parts.writer.discard_backlog(&mut parts.core.logs[number], number);
         }

@@ -124,6 +124,7 @@ impl<D: Disk> Shard<D> {
             }
             Command::Close { reply } => self.begin_closing(reply),
             Command::Reserve { logs, change, reply } => reply.give(Ok(self.reserve_all(logs, change))),
+            Command::Confirm(proposal) => self.confirm(&proposal),
             Command::Room { log, reply } => reply.give(Ok(self.room(log, self.free_bytes()))),
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {

@@ -2,18 +2,24 @@
 //! yet, so the write can still be abandoned.
 
 use super::Shard;
+use crate::claimant::Claimant;
 use crate::error::{AppendError, OperationError};
-use crate::log::AppendPosition;
 use crate::log::access::{ChangeNumber, Reservation};
+use crate::log::{AppendPosition, Log};
 use crate::pending::pair;
 use crate::shard::protocol::Room;
-use crate::shard::protocol::{Class, Command, LogNumber, Operation, Reserved};
+use crate::shard::protocol::{Admitted, Class, Command, LogNumber, Operation, Proposal, Reserved, Tentative};
 use crate::shard::writer::{almost_full, lacks_space, room};
 use std::collections::BTreeMap;
 use strandline_disk::Disk;
 
 /// The commands that wait for each log, in order.
 pub(super) type Deferred = BTreeMap<LogNumber, Vec<Command>>;
+
+/// Whether all its appends are durable, and no operation is waiting or running.
+fn is_quiet(log: &Log<Admitted>) -> bool {
+    log.gate.is_idle() && log.appends.end() == log.shared.bounds().end
+}
 
 impl<D: Disk> Shard<D> {
     /// Returns the command, unless a reservation defers or rejects it.
@@ -25,10 +31,10 @@ impl<D: Disk> Shard<D> {
             _ => return Some(command),
         };
         let shared = &self.core.logs[number].shared;
-        // While the shard's queue is suspended, a caller clears the reservation directly, so commands may still be
-        // deferred. Later commands must queue behind them.
+        let reservation = shared.access.await_reservation();
+        // A caller clears the reservation directly, so commands may still be deferred. Later ones must queue behind them.
         let has_deferred = !self.deferred.is_empty() && self.deferred.contains_key(&number);
-        match (if has_deferred { Reservation::Active } else { shared.access.reservation() }, command) {
+        match (if has_deferred { Reservation::Active } else { reservation }, command) {
             (Reservation::Active, command) if !self.core.cx.is_closing() => {
                 self.deferred.entry(number).or_default().push(command);
             }
@@ -77,8 +83,7 @@ impl<D: Disk> Shard<D> {
             return Reserved::Ready(Room::default());
         }
         let log = &self.core.logs[number];
-        let is_quiet = log.gate.is_idle() && log.appends.end() == log.shared.bounds().end;
-        if is_quiet || log.health.is_failed() || log.meta.is_deleted() {
+        if is_quiet(log) || log.health.is_failed() || log.meta.is_deleted() {
             return self.room(number, free).map_or_else(Reserved::Refused, Reserved::Ready);
         }
         // Its appends stop waiting for space.
@@ -89,6 +94,24 @@ impl<D: Disk> Shard<D> {
         let (control, parts) = self.control();
         control.enqueue(parts, number, Operation::SegmentBytes { reply }, admitted);
         Reserved::Draining(drained)
+    }
+
+    /// A tentative reservation holds if one through the shard would have found the same, and no limit in the way.
+    pub(super) fn confirm(&mut self, proposal: &Proposal) {
+        let free = self.free_bytes();
+        let holds = |&Tentative { log: number, revision, end }: &Tentative| {
+            let Ok(room) = self.room(number, free) else { return false };
+            let log = &self.core.logs[number];
+            is_quiet(log)
+                // Such a command may have been submitted before the write.
+                && !self.deferred.contains_key(&number)
+                && (log.shared.access.revision(), log.appends.end()) == (revision, end)
+                && room.check_disk(&log.id, Claimant::Producer, proposal.bytes, 0).is_ok()
+                && room.check_backlog(&log.id, 0, 1).is_ok()
+        };
+        if !proposal.reservations.iter().all(holds) || !proposal.confirm() {
+            self.writer.refuse_next_leader();
+        }
     }
 
     /// Fails all deferred commands. Call it only once the shard is closing.

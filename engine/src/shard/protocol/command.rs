@@ -1,10 +1,10 @@
 //! The commands that a shard accepts.
 
-use super::Room;
 use super::catalog::{AuditRequest, OrphanRequest, PolicyRequest, SnapshotRequest};
 use super::operation::{LogInfo, Operation, OperationResult};
 use super::queue::Admitted;
 use super::read::{RawResponse, SeekResponse};
+use super::{Proposal, Room};
 use crate::batch::Batch;
 use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
@@ -96,6 +96,8 @@ pub enum Command {
         change: ChangeNumber,
         reply: Answer<OperationResult<Vec<Reserved>>>,
     },
+    /// Refuses the next append, which leads an atomic write, unless the proposal holds.
+    Confirm(Arc<Proposal>),
     /// Measures what a log can take, without waiting for its appends.
     Room {
         log: LogNumber,

@@ -8,6 +8,7 @@ mod loom_models;
 #[cfg(all(test, any(loom, shuttle)))]
 mod model_support;
 mod operation;
+mod proposal;
 mod queue;
 mod read;
 mod room;
@@ -18,6 +19,7 @@ pub use crate::log::AppendPosition;
 pub use catalog::*;
 pub use command::*;
 pub use operation::*;
+pub use proposal::{Proposal, Tentative};
 pub use queue::*;
 pub use read::*;
 pub use room::Room;

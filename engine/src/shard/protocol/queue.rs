@@ -4,6 +4,7 @@
 
 mod suspension;
 
+use super::Proposal;
 use super::command::{AppendResponse, Command, LogNumber};
 use crate::batch::Batch;
 use crate::config::CheckedConfig;
@@ -182,6 +183,22 @@ pub struct Submission<'a> {
 }
 
 impl Submission<'_> {
+    /// Why no append can be queued. That changes only under the lock.
+    #[inline]
+    fn stop_error(&self) -> Option<AppendError> {
+        if self.queue.is_closed() {
+            return Some(AppendError::Closed);
+        }
+        ((self.inbox.is_gone && !sync::is_broken()) || self.queue.is_suspended()).then_some(AppendError::ShardGone)
+    }
+
+    /// Queues a [`Command::Confirm`], if the reserved append after it is queued too.
+    pub(crate) fn confirm(&mut self, proposal: Arc<Proposal>) {
+        if self.stop_error().is_none() {
+            self.inbox.commands.push_back(Command::Confirm(proposal));
+        }
+    }
+
     /// Queues an append. Once one has found no capacity, so do all later ones, which keeps them in order.
     ///
     /// # Errors
@@ -194,13 +211,10 @@ impl Submission<'_> {
         level: Level,
         place: AppendPosition,
     ) -> Result<Pending<AppendResponse>, Overloaded> {
+        if let Some(error) = self.stop_error() {
+            return Ok(failed_append(error));
+        }
         let (Queue { limit, bytes_limit, .. }, inbox) = (self.queue, &mut *self.inbox);
-        if self.queue.is_closed() {
-            return Ok(failed_append(AppendError::Closed));
-        }
-        if (inbox.is_gone && !sync::is_broken()) || self.queue.is_suspended() {
-            return Ok(failed_append(AppendError::ShardGone));
-        }
         let bytes = inbox.bytes + batch.payload().len();
         self.is_full |=
             inbox.appends >= *limit || (bytes > *bytes_limit && inbox.bytes + batch.plaintext_bytes() > *bytes_limit);

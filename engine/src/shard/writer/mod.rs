@@ -75,6 +75,7 @@ pub(crate) struct Writer {
     journal: Journal,
     /// Set while appends can follow a leading one into the journal: the journal's count of failures at that time.
     leader: Option<u64>,
+    refuses_leader: bool,
     write_back: WriteBack,
     drain: drain::Drain,
     /// The rate at which payload is written.

@@ -20,6 +20,11 @@ use crate::shard::segments::Segments;
 use strandline_disk::Disk;
 
 impl Writer {
+    /// Refuses the next ordered append, and with it those that follow it.
+    pub(crate) fn refuse_next_leader(&mut self) {
+        self.refuses_leader = true;
+    }
+
     pub(crate) fn append_in_order<D: Disk>(
         &mut self,
         core: &mut Core<D>,
@@ -34,8 +39,9 @@ impl Writer {
         let is_led = self.leader.take().is_some_and(|failures| failures == self.journal.failures())
             || sabotaged!(core.cx.config, FollowWithoutLeader);
         let length = total_length(batch.payload().len());
-        let is_journalled = (is_led || !follows) && self.can_journal_now(core, segments, number, length);
-        if follows && !is_journalled {
+        let is_refused = std::mem::take(&mut self.refuses_leader);
+        let is_journalled = !is_refused && (is_led || !follows) && self.can_journal_now(core, segments, number, length);
+        if is_refused || (follows && !is_journalled) {
             let error = AppendError::Overtaking { log: core.logs[number].id.clone() };
             return core.cx.ledger().refuse(ticket, batch.payload().len(), &error);
         }

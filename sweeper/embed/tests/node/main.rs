@@ -20,6 +20,7 @@ mod fault_isolation;
 mod gaps;
 mod health;
 mod holds;
+mod lone_writes;
 mod many_topics;
 mod migration;
 mod missing;

@@ -1,6 +1,6 @@
 //! Plans an atomic write, runs it, and says what its replicas have to confirm.
 
-use super::offsets::Change;
+use super::offsets::{Change, check_group_name};
 use super::{Node, Table};
 use crate::node::atomic::Credit;
 use crate::node::atomic::{Addition, CheckError, Write, WriteError, WriteResult};
@@ -10,10 +10,12 @@ use crate::node::replication::{Confirmation, Linker, Member, Replication};
 use crate::node::rows::{Row, batch_of, batches_of};
 use crate::node::topic::{check_leader, check_undeleted};
 use futures_channel::oneshot;
-use std::collections::HashMap;
+use futures_util::FutureExt;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::outlined::boxed_send;
 use strandline::pending::block_on;
 use strandline::{AppendError, Batch, Log, Offset, StoredRole};
 
@@ -111,7 +113,7 @@ pub(crate) type Written = (Result<Vec<Range<u64>>>, Confirmation);
 #[derive(Default)]
 struct Logs {
     all: Vec<Log>,
-    indexes: HashMap<usize, usize>,
+    indexes: BTreeMap<usize, usize>,
 }
 
 impl Logs {
@@ -181,8 +183,8 @@ impl Node {
             confirmation.require_copies()?;
         }
         let has_one_part = plan.has_one_replicated_part(&changes);
-        if !has_one_part {
-            self.plan_links(&mut plan, &changes).await?;
+        if !has_one_part && !plan.replicated.all.is_empty() {
+            boxed_send(self.plan_links(&mut plan, &changes)).await?;
         }
         self.plan_commits(&mut plan, &changes).await?;
         let members = std::mem::take(&mut plan.members);
@@ -227,12 +229,21 @@ impl Node {
     async fn plan_commits(&self, plan: &mut Plan, changes: &AtomicChanges) -> Result<()> {
         let commits = changes.commits.iter().map(|(group, log, offset)| (group, log, Some(*offset)));
         let reads = changes.expected_commits.iter().map(|(group, log, _)| (group, log, None));
-        let mut rows = HashMap::<usize, Vec<Row>>::new();
+        let mut rows = BTreeMap::<usize, Vec<Row>>::new();
+        // A consumer expects and commits the same position, which needs these checks once.
+        let mut last: Option<(&String, &Log, usize)> = None;
         for (group, log, offset) in Vec::from_iter(reads.chain(commits)) {
+            if last.is_none_or(|(other, ..)| other != group) {
+                check_group_name(group)?;
+                self.check_group_limit(group)?;
+            }
+            let drive = self.check_change(group, log, offset.is_some())?;
+            let index = match last {
+                Some((_, other, index)) if other.is_same(log) => index,
+                _ => plan.add_offsets_of(&drive, log).await?,
+            };
+            last = Some((group, log, index));
             let change = (log.clone(), offset.map(Committed::new));
-            let (_, (drive, _)) =
-                self.check_commit(group, std::slice::from_ref(&change))?.pop_first().expect("one change has one drive");
-            let index = plan.add_offsets_of(&drive, log).await?;
             let row = drive.position_row(group, &change, Author::Consumer).await;
             let keys = if offset.is_some() { &mut plan.changed_keys } else { &mut plan.read_keys };
             keys.push((index, row.0.clone()));
@@ -275,9 +286,13 @@ impl Node {
             epochs: changes.expected_epochs,
         });
         let own = conditions.clone();
+        let holds_now = move || matches!(own.check().now_or_never(), Some(Ok(true)));
+        // Replicas must not learn of a commit before it is applied.
+        let may_run_alone = linker.is_none() && receipts.is_none() && notified.is_empty();
+        let own = conditions.clone();
         let is_combined = receipts.as_ref().is_some_and(|planned| planned.receipts.len() > 1);
         let check = move |spans: Option<&[Range<u64>]>| -> std::result::Result<_, CheckError> {
-            if !own.check()? {
+            if !block_on(own.check())? {
                 return Ok(None);
             }
             let Some(spans) = spans else { return Ok(Some(Addition::default())) };
@@ -303,6 +318,7 @@ impl Node {
             read_keys,
             changed_keys,
             check: Box::new(check),
+            holds_now: may_run_alone.then(|| Box::new(holds_now) as _),
             credit: Credit::default(),
             only_deletes,
             is_combined,
@@ -339,13 +355,19 @@ impl Node {
             });
             self.controller.write_atomically(write)?;
             write = match receiver.await.map_err(|_| AppendError::Closed)? {
-                Ok(offsets) => return Ok(offsets),
+                Ok(offsets) => {
+                    for (drive, _) in &conditions.offsets {
+                        // After an error, the drive's own thread reads them.
+                        _ = drive.apply_offsets().await;
+                    }
+                    return Ok(offsets);
+                }
                 Err(WriteError::NotReady(write)) => *write,
                 Err(WriteError::NoRoom(refused, error)) => {
                     write = *refused;
                     if write.credit.is_empty() {
                         let bytes = write.parts.iter().map(|(_, batch)| batch.payload().len() as u64).sum();
-                        write.credit = self.credit_for(commits, job, bytes).await;
+                        write.credit = boxed_send(self.credit_for(commits, job, bytes)).await;
                         if !write.credit.is_empty() {
                             continue;
                         }
@@ -378,7 +400,7 @@ impl Node {
             }
         }
         for drive in checked.iter().filter(|drive| !drive.intents().is_open()) {
-            drive.call_in_order(Drive::create_intent_log).await?;
+            boxed_send(drive.call_in_order(Drive::create_intent_log)).await?;
         }
         Ok(())
     }
@@ -394,7 +416,7 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
     if let Some((table, receipts)) = changes.receipts.take() {
         plan.add_receipts(table.log(), receipts);
     }
-    let mut rows = HashMap::<usize, Vec<Row>>::new();
+    let mut rows = BTreeMap::<usize, Vec<Row>>::new();
     for (table, row) in changes.rows.drain(..) {
         let index = plan.logs.index(table.log());
         plan.changed_keys.push((index, row.0.clone()));
@@ -422,7 +444,7 @@ fn plan_records(changes: &mut AtomicChanges) -> Result<Plan> {
 impl Plan {
     /// Call it while the parts are only the appends.
     fn add_receipts(&mut self, log: &Log, receipts: Vec<Receipt>) {
-        let mut counts = HashMap::<usize, u64>::new();
+        let mut counts = BTreeMap::<usize, u64>::new();
         let mut appends = Vec::new();
         for (index, batch) in &self.parts {
             let count = counts.entry(*index).or_default();
@@ -459,20 +481,22 @@ async fn offsets_log(drive: &Drive, change: &Change) -> Result<Log> {
         if let Some(log) = drive.offsets_log(std::slice::from_ref(change))? {
             return Ok(log);
         }
-        drive.store.unless_offline(drive.prepare_offsets_async()).await.ok_or_else(|| drive.offline())??;
+        boxed_send(drive.store.unless_offline(drive.prepare_offsets_async()))
+            .await
+            .ok_or_else(|| drive.offline())??;
     }
 }
 
 impl Conditions {
     /// Returns false if the offsets have to be corrected first.
-    fn check(&self) -> Result<bool> {
+    async fn check(&self) -> Result<bool> {
         for &(ref log, epoch) in &self.epochs {
             if log.stored_role() != Some(StoredRole { epoch, is_replica: false }) {
                 return Err(Reason::NotLeader.because(format!("log {} does not lead epoch {epoch} here", log.id())));
             }
         }
         for rows in self.rows.chunk_by(|(one, _), (other, _)| one.log().is_same(other.log())) {
-            let values = block_on(rows[0].0.latest(rows.iter().map(|(_, (key, _))| key.as_slice())))?;
+            let values = rows[0].0.latest(rows.iter().map(|(_, (key, _))| key.as_slice())).await?;
             if let Some((table, (key, _))) = rows.iter().find(|(_, (key, expected))| values[&key[..]] != *expected) {
                 let topic = &table.log().id().topic;
                 return Err(Reason::Conflict
@@ -488,7 +512,7 @@ impl Conditions {
         for (drive, (group, log, expected)) in &self.commits {
             // In this order, a commit that takes effect meanwhile is seen.
             let pending = self.replication.last_commit(log, group);
-            drive.offsets_position()?;
+            drive.apply_offsets().await?;
             let offset = pending.or_else(|| drive.committed(group, log.id()).map(|row| row.offset));
             if offset.and_then(|offset| u64::try_from(offset).ok()) != *expected {
                 return Err(Reason::Conflict

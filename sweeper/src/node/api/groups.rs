@@ -11,6 +11,7 @@ use crate::node::replication::Confirmation;
 use crate::node::topic::{check_leader, no_such_topic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline::outlined::boxed_send;
 use strandline::pending::block_on;
 use strandline::policy::LOST_OFFSETS;
 use strandline::{Log, Topic};
@@ -85,11 +86,13 @@ impl Node {
     /// Call it after a commit.
     pub(super) async fn join_by_commit(&self, group: &str, log: &Log) -> Result<()> {
         let topic = &log.id().topic;
-        if group == LOST_OFFSETS || !members::follow_commits(&self.stored_policies(), topic) {
+        let must_join =
+            |policies| members::follow_commits(policies, topic) && !members::contains(policies, topic, group);
+        if group == LOST_OFFSETS || !must_join(&self.stored_policies()) {
             return Ok(());
         }
         let joining = Joining { log: log.clone(), groups: vec![group.to_owned()], is_declared: false };
-        let Err(error) = self.controller.add_members(joining).await else { return Ok(()) };
+        let Err(error) = boxed_send(self.controller.add_members(joining)).await else { return Ok(()) };
         // Its row holds the queue until the background work adopts it, unless other drives could go on without that row.
         if self.controller.relies_on_roster(topic) && !log.is_deleted() {
             return Err(Reason::Unconfirmed.because(format!("group {group:?} cannot join queue {topic} ({error})")));

@@ -190,35 +190,45 @@ impl Node {
     }
 
     /// Returns the changes by drive.
-    pub(super) fn check_commit(
-        &self,
-        group: &str,
-        changes: &[Change],
-    ) -> Result<BTreeMap<usize, (Drive, Vec<Change>)>> {
+    fn check_commit(&self, group: &str, changes: &[Change]) -> Result<BTreeMap<usize, (Drive, Vec<Change>)>> {
         check_group_name(group)?;
-        let limit = self.groups_max();
-        let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
-        let may_be_full = others.is_some_and(|others| others >= limit || members::exist(&self.stored_policies()));
-        if !changes.is_empty() && may_be_full && !self.has_group(group) && self.groups().len() >= limit {
-            return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
+        if !changes.is_empty() {
+            self.check_group_limit(group)?;
         }
         let mut by_drive = BTreeMap::new();
         for change @ (log, committed) in changes {
-            check_undeleted(log)?;
-            let drive = self.controller.drive_of(log.id())?;
-            check_leader(log)?;
-            if committed.is_some() && log.stored_role().is_some() {
-                self.check_cluster_group(group, &log.id().topic)?;
-            }
-            if committed.is_some()
-                && log.earliest().0 > 0
-                && let Some(unread) = self.first_unread(group, log)
-            {
-                self.count_expired(group, log, unread as i64);
-            }
+            let drive = self.check_change(group, log, committed.is_some())?;
             by_drive.entry(drive.number).or_insert((drive, Vec::new())).1.push(change.clone());
         }
         Ok(by_drive)
+    }
+
+    /// Refuses a new group at the limit.
+    pub(super) fn check_group_limit(&self, group: &str) -> Result<()> {
+        let limit = self.groups_max();
+        let others: Option<usize> = self.controller.drives().iter().map(|drive| drive.groups_without(group)).sum();
+        let may_be_full = others.is_some_and(|others| others >= limit || members::exist(&self.stored_policies()));
+        if may_be_full && !self.has_group(group) && self.groups().len() >= limit {
+            return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
+        }
+        Ok(())
+    }
+
+    /// Checks that a group's position in a partition can be used here, or set if `is_commit`. Returns the partition's drive.
+    pub(super) fn check_change(&self, group: &str, log: &Log, is_commit: bool) -> Result<Drive> {
+        check_undeleted(log)?;
+        let drive = self.controller.drive_of(log.id())?;
+        check_leader(log)?;
+        if is_commit && log.stored_role().is_some() {
+            self.check_cluster_group(group, &log.id().topic)?;
+        }
+        if is_commit
+            && log.earliest().0 > 0
+            && let Some(unread) = self.first_unread(group, log)
+        {
+            self.count_expired(group, log, unread as i64);
+        }
+        Ok(drive)
     }
 
     /// A group's position in a partition, without the commits of undecided atomic writes. Does not block.

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 use strandline::Log;
 use strandline::Offset;
+use strandline::outlined::boxed_send;
 use strandline::{ReadOptions, StoredBatch, Topic};
 
 const CREDIT_READ: ReadOptions = ReadOptions { bytes: 16 << 10, past_durable: false };
@@ -92,7 +93,7 @@ impl Node {
             drive.release(own.cloned().collect()).await;
         }
         if effects.iter().any(|effect| effect.holds) {
-            self.controller.await_passes().await;
+            boxed_send(self.controller.await_passes()).await;
         }
         joined
     }

@@ -133,6 +133,11 @@ impl Admission {
         }
     }
 
+    /// What the parts so far take on all drives.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.drives.values().sum()
+    }
+
     /// A part is stored in the intent log too.
     fn disk_bytes(&self, part: &Part<'_>) -> u64 {
         2 * part.stored_bytes() + if self.logs.contains_key(&part.target) { 0 } else { GROWTH_BYTES }

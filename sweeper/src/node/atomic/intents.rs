@@ -7,10 +7,11 @@ use crate::internal::{self, ATOMIC_TOPIC};
 use antidote::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use strandline::Stage;
 use strandline::pending::block_on;
-use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, RangeNumber, ReadError, Store};
+use strandline::{AppendError, Appending, Batch, Log, Offset, OperationError, Proposal, RangeNumber, ReadError, Store};
 
 /// A record is stored in chunks, each a batch of its own. Its key has these flags.
 const FIRST_CHUNK: u8 = 1;
@@ -19,7 +20,7 @@ const SEAL_BYTES_MIN: u64 = 64 << 10;
 const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 /// Larger parts would take longer to pass through the journal than a second flush does.
-const SHARED_COMMIT_BYTES_MAX: usize = 256 << 10;
+pub(super) const SHARED_COMMIT_BYTES_MAX: usize = 256 << 10;
 
 /// A batch that a round has yet to append.
 pub(super) struct Part {
@@ -206,11 +207,12 @@ impl IntentLog {
     }
 
     /// Starts to append a small record, and in the same disk commit the `parts` of its round. `None` if the record is
-    /// larger, or another shard has one of the parts.
+    /// larger, or another shard has one of the parts. The `proposal` goes to [`Log::append_behind_first`].
     pub(super) fn append_with(
         &self,
         record: &[u8],
         parts: &[(&Log, Offset, &Batch)],
+        proposal: Option<Arc<Proposal>>,
     ) -> Option<(Storing, Vec<Appending>)> {
         let shard = self.log().ok()?;
         if record.len() > SHARED_COMMIT_BYTES_MAX || !parts.iter().all(|(log, ..)| log.shares_shard_with(&shard)) {
@@ -220,7 +222,7 @@ impl IntentLog {
         let [(offset, chunk)] = <[_; 1]>::try_from(chunks).ok()?;
         let mut batches = vec![(&log, offset, chunk)];
         batches.extend(parts.iter().map(|(log, offset, batch)| (*log, *offset, Batch::clone(batch))));
-        let mut appends = Log::append_behind_first(batches);
+        let mut appends = Log::append_behind_first(batches, proposal);
         let parts = appends.split_off(1);
         Some((Storing { appends, log }, parts))
     }
@@ -257,7 +259,7 @@ impl IntentLog {
 /// Records on their way to an intent log.
 pub(super) struct Storing {
     log: Log,
-    appends: Vec<Appending>,
+    pub appends: Vec<Appending>,
 }
 
 pub(super) struct NotStored {

@@ -6,6 +6,8 @@
 //!
 //! Two kinds of round take one disk commit instead of two. If no write has several parts, there is no record. And a small
 //! round on the shard of the intent log goes into the journal directly behind its record.
+//!
+//! A caller that writes alone starts its [round](LoneRound) itself.
 
 mod admission;
 mod intents;
@@ -20,7 +22,8 @@ pub use intents::IntentLog;
 use crate::node::background::{Background, Worker};
 use crate::node::clock;
 use antidote::{Mutex, MutexGuard};
-use std::collections::{HashSet, VecDeque};
+use round::LoneRound;
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -30,6 +33,9 @@ use strandline::{AppendError, Batch, Log, LogId, Offset, Store};
 const ROUND_BYTES: usize = 4 << 20;
 /// How often unfinished rounds are retried, and finished ones are trimmed.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+/// After writes have met, or a shard has refused a lone round, this many rounds run on the thread. A lone round would
+/// leave the others to a second disk commit.
+const ROUNDS_AFTER_CONTENTION: u32 = 8;
 
 /// The error of a caller's own check.
 pub type CheckError = Box<dyn std::error::Error + Send + Sync>;
@@ -42,7 +48,7 @@ pub type WriteResult = Result<Vec<Range<u64>>, WriteError>;
 pub struct Addition {
     pub parts: Vec<(usize, Batch)>,
     /// Learns whether all parts were stored. If not, the logs that may yet get theirs are blocked by then.
-    pub on_end: Option<Box<dyn FnOnce(bool)>>,
+    pub on_end: Option<Box<dyn FnOnce(bool) + Send>>,
 }
 
 /// Gets the offsets that the write would have in each of its logs, unless it is refused anyway.
@@ -76,6 +82,9 @@ pub struct Write {
     pub changed_keys: Vec<(usize, Vec<u8>)>,
     /// Runs while the logs are reserved. It must not wait for an append or an operation of theirs.
     pub check: Box<Check>,
+    /// Whether `check` would pass and add nothing, as far as that is known without blocking. A write with this can have a
+    /// lone round. Its `done` may then run on a shard's thread, before the parts are [applied](Drives::note_applied).
+    pub holds_now: Option<Box<dyn Fn() -> bool + Send>>,
     pub credit: Credit,
     /// Whether all its records are tombstones.
     pub only_deletes: bool,
@@ -94,13 +103,13 @@ pub struct Participant {
 }
 
 /// The drives of a node.
-pub trait Drives: Send + 'static {
+pub trait Drives: Clone + Send + 'static {
     fn list(&self) -> Vec<Participant>;
 
     /// Whether a drive that is not listed will never return.
     fn is_retired(&self, number: usize) -> bool;
 
-    /// Called after parts were appended on a drive, before their callers get a response.
+    /// Applies the offsets that parts have stored on a drive. An ordinary round calls it before it responds.
     fn note_applied(&self, number: usize);
 }
 
@@ -109,14 +118,37 @@ struct Inbox {
     writes: VecDeque<Write>,
     /// Whether a drive may have rounds to complete, abandon or trim.
     is_unsettled: bool,
+    /// How many more rounds have to run on the thread.
+    shared_rounds: u32,
+}
+
+/// What passes from one round to the next.
+pub struct Progress {
+    last_id: record::RoundId,
+    /// A round that is in flight, although no thread holds the lock.
+    lone: Option<LoneRound>,
+    /// The drives on which lone rounds have stored parts that may not be applied.
+    unapplied: BTreeSet<usize>,
+}
+
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress { last_id: crate::passes::tiering::random(), lone: None, unapplied: BTreeSet::new() }
+    }
+}
+
+impl Progress {
+    fn next_id(&mut self) -> record::RoundId {
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
+    }
 }
 
 #[derive(Default)]
 struct Shared {
     inbox: Mutex<Inbox>,
-
     /// Held during a round or a recovery.
-    running: Mutex<()>,
+    running: Mutex<Progress>,
     trackers: Mutex<Vec<Weak<Tracker>>>,
 }
 
@@ -145,19 +177,56 @@ impl std::fmt::Debug for Coordinator {
 }
 
 impl Coordinator {
-    /// Queues a write. Each of its drives must [have an intent log](IntentLog::is_open).
+    /// Starts or queues a write. Each of its drives must [have an intent log](IntentLog::is_open).
     pub fn submit(&self, drives: impl Drives, write: Write) -> std::io::Result<()> {
-        self.wake(drives, Some(write))
+        self.start(drives.clone())?;
+        if let Err(write) = self.start_alone(&drives, write) {
+            self.wake(Some(write));
+        }
+        Ok(())
+    }
+
+    /// Returns the write unless it has got a lone round.
+    fn start_alone(&self, drives: &impl Drives, write: Write) -> Result<(), Write> {
+        let Ok(mut progress) = self.shared.running.try_lock() else { return Err(write) };
+        let mut inbox = self.shared.inbox.lock();
+        if progress.lone.is_some() {
+            inbox.shared_rounds = ROUNDS_AFTER_CONTENTION;
+        }
+        // The thread takes the lock after it is stopped, so it finishes every round that passes this.
+        if inbox.shared_rounds > 0 || !inbox.writes.is_empty() || self.background.is_stopped() {
+            return Err(write);
+        }
+        // The thread has to trim the record, and to give up on a drive that hangs.
+        let is_thread_idle = !std::mem::replace(&mut inbox.is_unsettled, true);
+        drop(inbox);
+        self.shared.track(std::slice::from_ref(&write));
+        let lone = LoneRound::start(progress.next_id(), write, drives.list())?;
+        let shared = self.shared.clone();
+        let alarm = self.background.alarm();
+        // Under the lock, or this could displace the thread that waits for the same append.
+        progress.lone.insert(lone).on_end(move || {
+            if !shared.complete_lone_round() {
+                alarm.wake();
+            }
+        });
+        drop(progress);
+        if is_thread_idle {
+            self.background.wake();
+        }
+        Ok(())
     }
 
     /// Wakes the thread to recover the unfinished rounds of a drive that was just [loaded](IntentLog::load).
     pub fn recover_soon(&self, drives: impl Drives) -> std::io::Result<()> {
-        self.wake(drives, None)
+        self.start(drives)?;
+        self.wake(None);
+        Ok(())
     }
 
     /// Completes or abandons the interrupted rounds that can be decided now, and leaves the rest to the thread.
     pub fn recover(&self, drives: impl Drives) -> std::io::Result<()> {
-        let running = self.shared.running.lock();
+        let running = self.lock(&drives);
         let is_settled = settle::settle(&drives);
         drop(running);
         if is_settled { Ok(()) } else { self.recover_soon(drives) }
@@ -165,9 +234,16 @@ impl Coordinator {
 
     /// Waits for the running round, and recovers the interrupted ones that can be decided. No round starts until the
     /// guard is dropped.
-    pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, ()> {
-        let running = self.shared.running.lock();
+    pub fn pause(&self, drives: &impl Drives) -> MutexGuard<'_, Progress> {
+        let running = self.lock(drives);
         settle::settle(drives);
+        running
+    }
+
+    /// Like [`Shared::lock`], on another thread than the coordinator's, which has to run a write that is queued again.
+    fn lock(&self, drives: &impl Drives) -> MutexGuard<'_, Progress> {
+        let running = self.shared.lock(drives);
+        self.background.wake();
         running
     }
 
@@ -185,16 +261,10 @@ impl Coordinator {
 
     /// Starts the thread before the first write needs it, when the process may be at its limit on threads.
     pub fn start(&self, drives: impl Drives) -> std::io::Result<()> {
-        self.background.start(|| Rounds {
-            shared: self.shared.clone(),
-            drives,
-            id: crate::passes::tiering::random(),
-            settle_at: clock::now(),
-        })
+        self.background.start(|| Rounds { shared: self.shared.clone(), drives, settle_at: clock::now() })
     }
 
-    fn wake(&self, drives: impl Drives, write: Option<Write>) -> std::io::Result<()> {
-        self.start(drives)?;
+    fn wake(&self, write: Option<Write>) {
         let mut inbox = self.shared.inbox.lock();
         if inbox.writes.len() == inbox.writes.capacity() {
             inbox.writes.retain(|write| write.caller.strong_count() > 0);
@@ -206,11 +276,38 @@ impl Coordinator {
         if self.background.is_stopped() {
             self.shared.refuse_queued();
         }
-        Ok(())
     }
 }
 
 impl Shared {
+    /// Waits until no round is in flight, and all are applied. None starts until the guard is dropped.
+    fn lock(&self, drives: &impl Drives) -> MutexGuard<'_, Progress> {
+        let mut progress = self.running.lock();
+        if let Some(lone) = progress.lone.take()
+            && let Some(refused) = lone.finish(drives).pop()
+        {
+            let mut inbox = self.inbox.lock();
+            inbox.writes.push_front(refused);
+            inbox.shared_rounds = ROUNDS_AFTER_CONTENTION;
+        }
+        for number in std::mem::take(&mut progress.unapplied) {
+            drives.note_applied(number);
+        }
+        progress
+    }
+
+    /// Responds to the lone round if it is stored. It runs on a shard's thread, and so must not block.
+    fn complete_lone_round(&self) -> bool {
+        let Ok(mut progress) = self.running.try_lock() else { return false };
+        let Some(lone) = progress.lone.take_if(|lone| lone.is_stored()) else { return false };
+        progress.unapplied.insert(lone.drive_number());
+        let respond = lone.complete();
+        // First, so that the caller's next write finds it free.
+        drop(progress);
+        respond();
+        true
+    }
+
     /// Takes the writes of the next round.
     fn next_writes(&self) -> Vec<Write> {
         let mut inbox = self.inbox.lock();
@@ -219,6 +316,11 @@ impl Shared {
         while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
             bytes += write.parts.iter().map(|(_, batch)| batch.payload().len()).sum::<usize>();
             writes.push(write);
+        }
+        match writes.len() {
+            0 => {}
+            1 => inbox.shared_rounds = inbox.shared_rounds.saturating_sub(1),
+            _ => inbox.shared_rounds = ROUNDS_AFTER_CONTENTION,
         }
         writes
     }
@@ -244,7 +346,6 @@ impl Shared {
 struct Rounds<D> {
     shared: Arc<Shared>,
     drives: D,
-    id: record::RoundId,
     settle_at: Instant,
 }
 
@@ -254,8 +355,8 @@ impl<D: Drives> Worker for Rounds<D> {
     const SURVIVES_PANICS: bool = false;
 
     fn step(&mut self, now: Instant) -> Option<Duration> {
-        let Shared { inbox, running, .. } = &*self.shared;
-        let _running = running.lock();
+        let inbox = &self.shared.inbox;
+        let mut progress = self.shared.lock(&self.drives);
         let is_crowding =
             |drive: &Participant| drive.intents.state().is_some_and(|state| state.is_crowding(&drive.store));
         if now >= self.settle_at || self.drives.list().iter().any(is_crowding) {
@@ -268,9 +369,8 @@ impl<D: Drives> Worker for Rounds<D> {
         if writes.is_empty() {
             return inbox.lock().is_unsettled.then(|| self.settle_at - now);
         }
-        self.id = self.id.wrapping_add(1);
         self.shared.track(&writes);
-        let postponed = round::run(self.id, writes, &self.drives);
+        let postponed = round::run(progress.next_id(), writes, &self.drives);
         let mut inbox = inbox.lock();
         inbox.is_unsettled = true;
         for write in postponed.into_iter().rev() {
@@ -280,8 +380,8 @@ impl<D: Drives> Worker for Rounds<D> {
     }
 
     fn finish(&mut self) {
+        let _running = self.shared.lock(&self.drives);
         self.shared.refuse_queued();
-        let _running = self.shared.running.lock();
         settle::settle(&self.drives);
     }
 }

@@ -1,5 +1,9 @@
 //! Runs the writes of one round together: they share the reservation, one record on each drive, and the commits.
 
+mod lone;
+
+pub(super) use lone::LoneRound;
+
 use super::admission::{self, Admission};
 use super::intents::{NotStored, Part, Storing, Unfinished};
 use super::record::{self, RoundId};
@@ -29,11 +33,19 @@ struct Admitted {
     places: Vec<(usize, std::ops::Range<u64>)>,
     /// How many of the parts are the write's own. Its check has added the rest.
     own_parts: usize,
-    on_end: Option<Box<dyn FnOnce(bool)>>,
+    on_end: Option<Box<dyn FnOnce(bool) + Send>>,
+}
+
+/// A round's records on their way to the drives.
+#[derive(Default)]
+struct Submitted {
+    /// By drive.
+    records: Vec<(usize, Result<Storing, AppendError>)>,
+    /// The parts, if they are meant to share the record's disk commit.
+    parts: Vec<Appending>,
 }
 
 /// The outcome of storing a round's records.
-#[derive(Default)]
 struct Stored {
     /// By drive.
     failures: BTreeMap<usize, NotStored>,
@@ -41,9 +53,10 @@ struct Stored {
     parts: Vec<Result<Receipt, AppendError>>,
 }
 
-struct Round<'a> {
+#[derive(Default)]
+struct Round {
     id: RoundId,
-    drives: &'a [Participant],
+    drives: Vec<Participant>,
     targets: Vec<Target>,
     /// Indexes into `targets`, by [`Log::handle_id`].
     indexes: HashMap<usize, usize>,
@@ -57,29 +70,13 @@ struct Round<'a> {
 
 /// Returns the writes that have to wait for another round.
 pub(super) fn run(id: RoundId, writes: Vec<Write>, all: &impl Drives) -> Vec<Write> {
-    let drives = all.list();
-    let (targets, indexes, changed_keys, admitted, postponed) = Default::default();
-    let mut round = Round {
-        id,
-        drives: &drives,
-        targets,
-        indexes,
-        changed_keys,
-        admitted,
-        admission: Admission::default(),
-        postponed,
-        has_dependent_write: false,
-    };
+    let mut round = Round { id, drives: all.list(), ..Round::default() };
     round.reserve(&writes);
     writes.into_iter().for_each(|write| round.admit(write));
     let records = round.encode();
-    let stored = if round.needs_records() { round.store(&records) } else { Stored::default() };
-    if stored.failures.is_empty() || !stored.parts.is_empty() {
-        round.commit(&records, stored, all)
-    } else {
-        round.abandon(&records, &stored.failures)
-    }
-    round.postponed
+    let submitted = if round.needs_records() { round.submit(&records) } else { Submitted::default() };
+    let stored = round.wait_for(&records, submitted);
+    round.conclude(&records, stored, all)
 }
 
 /// Why a log cannot be reserved. An earlier write may be waiting for space.
@@ -109,25 +106,25 @@ fn parts_of<'a>(write: &'a Write, own: &[usize], targets: &'a [Target]) -> Vec<a
     write.parts.iter().map(part).collect()
 }
 
-impl Round<'_> {
+impl Round {
+    /// The index of a log's drive, if the log can be reserved.
+    fn drive_to_reserve(&self, log: &Log) -> Option<usize> {
+        let drive = self.drives.iter().position(|drive| drive.store.owns(log))?;
+        (self.drives[drive].intents.state().is_some() && log.reservation() == Reservation::None).then_some(drive)
+    }
+
+    fn add_target(&mut self, log: &Log, drive: Result<usize, AppendError>) -> &mut Target {
+        self.indexes.insert(log.handle_id(), self.targets.len());
+        let is_reserved = drive.is_ok();
+        let room = Room::default();
+        self.targets.push_mut(Target { log: log.clone(), drive, is_reserved, history: [0; 2], room, end: Offset(0) })
+    }
+
     fn reserve(&mut self, writes: &[Write]) {
         for log in writes.iter().flat_map(|write| &write.logs) {
-            self.indexes.entry(log.handle_id()).or_insert_with(|| {
-                let drive = self.drives.iter().position(|drive| drive.store.owns(log)).filter(|drive| {
-                    self.drives[*drive].intents.state().is_some() && log.reservation() == Reservation::None
-                });
-                let is_reserved = drive.is_some();
-                let drive = drive.ok_or_else(|| why_unavailable(log));
-                self.targets.push(Target {
-                    log: log.clone(),
-                    drive,
-                    is_reserved,
-                    history: [0; 2],
-                    room: Room::default(),
-                    end: Offset(0),
-                });
-                self.targets.len() - 1
-            });
+            if !self.indexes.contains_key(&log.handle_id()) {
+                self.add_target(log, self.drive_to_reserve(log).ok_or_else(|| why_unavailable(log)));
+            }
         }
         let reserved = self.targets.iter().filter(|target| target.is_reserved);
         let results =
@@ -142,7 +139,7 @@ impl Round<'_> {
         }
     }
 
-    /// Checks a write's conditions, and assigns its offsets.
+    /// Checks a write's conditions, and assigns its offsets if they hold.
     fn admit(&mut self, mut write: Write) {
         let own = Vec::from_iter(write.logs.iter().map(|log| self.indexes[&log.handle_id()]));
         if let Some(error) = own.iter().find_map(|target| self.targets[*target].drive.clone().err()) {
@@ -168,8 +165,7 @@ impl Round<'_> {
                 return (write.done)(Err(WriteError::Refused(error)));
             }
         }
-        let own_parts = parts_of(&write, &own, &self.targets);
-        if let Err(error) = self.admission.check(&own_parts, &write) {
+        if let Err(error) = self.admission.check(&parts_of(&write, &own, &self.targets), &write) {
             // Waiting for room would not end a conflict.
             if let Err(conflict) = (write.check)(None) {
                 return (write.done)(Err(WriteError::Check(conflict)));
@@ -182,15 +178,19 @@ impl Round<'_> {
         for (log, batch) in &write.parts {
             spans[*log].end += u64::from(batch.record_count());
         }
-        let Addition { parts, on_end } = match (write.check)(Some(&spans)) {
-            Ok(Some(addition)) => addition,
+        match (write.check)(Some(&spans)) {
+            Ok(Some(addition)) => self.assign(write, &own, addition),
             Ok(None) => {
                 let done = std::mem::replace(&mut write.done, Box::new(drop));
-                return done(Err(WriteError::NotReady(Box::new(write))));
+                done(Err(WriteError::NotReady(Box::new(write))));
             }
-            Err(error) => return (write.done)(Err(WriteError::Check(error))),
-        };
-        self.admission.add(&own_parts);
+            Err(error) => (write.done)(Err(WriteError::Check(error))),
+        }
+    }
+
+    /// Gives a write its offsets. `own` has the target of each of its logs.
+    fn assign(&mut self, mut write: Write, own: &[usize], Addition { parts, on_end }: Addition) {
+        self.admission.add(&parts_of(&write, own, &self.targets));
         let own_parts = write.parts.len();
         write.parts.extend(parts);
         self.changed_keys.extend(write.changed_keys.iter().map(|(log, key)| (own[*log], key.clone())));
@@ -246,29 +246,47 @@ impl Round<'_> {
             .collect()
     }
 
-    fn store(&self, records: &BTreeMap<usize, Vec<u8>>) -> Stored {
-        let mut stored = Stored::default();
-        let mut storing = Vec::new();
+    fn submit(&self, records: &BTreeMap<usize, Vec<u8>>) -> Submitted {
+        let mut submitted = Submitted::default();
         let parts = self.parts();
         for (drive, record) in records {
             let intents = &self.drives[*drive].intents;
-            let Some((record, appends)) = intents.append_with(record, &parts) else {
-                storing.push((*drive, intents.append(&[record])));
+            let Some((record, appends)) = intents.append_with(record, &parts, None) else {
+                submitted.records.push((*drive, intents.append(&[record])));
                 continue;
             };
             assert_eq!(records.len(), 1, "no part precedes the record of another drive");
-            let outcomes = parts.iter().zip(appends).map(|((log, ..), append)| outcome(log, append));
-            stored.parts.extend(outcomes.take_while(|outcome| !matches!(outcome, Err(AppendError::Overtaking { .. }))));
-            storing.push((*drive, Ok(record)));
+            submitted = Submitted { records: vec![(*drive, Ok(record))], parts: appends };
         }
-        for (drive, storing) in storing {
+        submitted
+    }
+
+    fn wait_for(&self, records: &BTreeMap<usize, Vec<u8>>, submitted: Submitted) -> Stored {
+        let outcomes = self.parts().into_iter().zip(submitted.parts).map(|((log, ..), append)| outcome(log, append));
+        let parts = outcomes.take_while(|outcome| !matches!(outcome, Err(AppendError::Overtaking { .. }))).collect();
+        let mut failures = BTreeMap::new();
+        for (drive, storing) in submitted.records {
             let result = storing.map_err(|error| NotStored { error, is_uncertain: false }).and_then(Storing::wait);
-            stored.failures.extend(result.err().map(|failure| (drive, failure)));
-            let mut state = self.drives[drive].intents.state().expect("its logs were reserved");
-            state.needs_trim = true;
-            state.unsealed_bytes += records[&drive].len() as u64;
+            failures.extend(result.err().map(|failure| (drive, failure)));
+            self.note_record(drive, &records[&drive]);
         }
-        stored
+        Stored { failures, parts }
+    }
+
+    fn note_record(&self, drive: usize, record: &[u8]) {
+        let mut state = self.drives[drive].intents.state().expect("its logs were reserved");
+        state.needs_trim = true;
+        state.unsealed_bytes += record.len() as u64;
+    }
+
+    /// Commits or abandons the round. Returns the writes that have to wait for another.
+    fn conclude(mut self, records: &BTreeMap<usize, Vec<u8>>, stored: Stored, all: &impl Drives) -> Vec<Write> {
+        if stored.failures.is_empty() || !stored.parts.is_empty() {
+            self.commit(records, stored, all)
+        } else {
+            self.abandon(records, &stored.failures)
+        }
+        self.postponed
     }
 
     /// Appends the parts that have no outcome yet, and returns the outcomes of all.
@@ -311,16 +329,11 @@ impl Round<'_> {
         if !is_complete {
             records.iter().for_each(|(drive, record)| self.keep_unfinished(*drive, record));
         }
-        let is_production = self.admitted.iter().any(|own| own.write.consumed.is_empty() && !own.places.is_empty());
-        for Participant { number, store, .. } in records.keys().map(|drive| &self.drives[*drive]) {
-            all.note_applied(*number);
-            if is_production {
-                let now_ns = store.now().boot_ns;
-                store.scheduler().note_production(now_ns, now_ns);
-            }
+        for drive in records.keys() {
+            all.note_applied(self.drives[*drive].number);
+            self.note_production(*drive);
         }
-        // A caller that gets an error must find its logs blocked. On success, callers need not wait for the shards to
-        // release the logs.
+        // A caller that gets an error must find its logs blocked.
         if !is_complete {
             self.release();
         }
@@ -334,7 +347,16 @@ impl Round<'_> {
             (write.done)(error.map_or_else(|| Ok(offsets()), |error| Err(WriteError::InDoubt(error))));
         }
         if is_complete {
-            self.release();
+            self.unreserve();
+        }
+    }
+
+    /// Tells a drive's scheduler if the round has more than consumers' commits and their output.
+    fn note_production(&self, drive: usize) {
+        if self.admitted.iter().any(|own| own.write.consumed.is_empty() && !own.places.is_empty()) {
+            let store = &self.drives[drive].store;
+            let now_ns = store.now().boot_ns;
+            store.scheduler().note_production(now_ns, now_ns);
         }
     }
 
@@ -386,6 +408,13 @@ impl Round<'_> {
             }
         }
         self.postponed.splice(..0, repeated);
+    }
+
+    /// Lets other appends go on, after a round that has left nothing to recover. Does not block.
+    fn unreserve(&self) {
+        for target in self.targets.iter().filter(|target| target.is_reserved) {
+            target.log.unreserve();
+        }
     }
 
     /// Lets other appends go on, except in the logs that an interrupted round still needs.

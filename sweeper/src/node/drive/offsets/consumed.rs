@@ -66,8 +66,8 @@ impl Drive {
 
     /// Call it when a commit has taken effect in a queue. Producers that may be waiting get a pass for that log alone.
     pub(in crate::node) fn note_consumption(&self, log: &Log) {
-        if self.consumed_records(log) > 0 {
-            let sweeps = &self.store.scheduler().sweeps;
+        let sweeps = &self.store.scheduler().sweeps;
+        if (log.has_long_backlog() || !sweeps.has_consumption()) && self.consumed_records(log) > 0 {
             sweeps.note_consumption();
             if log.has_long_backlog() {
                 sweeps.request_pass_for(log.id());

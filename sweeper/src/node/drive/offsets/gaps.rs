@@ -8,6 +8,7 @@ use crate::node::rows::Row;
 use crate::passes::inputs::node_link::NodeLink;
 use antidote::Mutex;
 use std::collections::HashMap;
+use strandline::outlined::boxed_send;
 use strandline::{Log, LogId, RangeNumber, Topic};
 
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ impl Drive {
             new.clean_end = self.clean_end_at(group, log, new.offset as u64);
             new.last_partition = match self.last_partition_for(group, &log.id().topic) {
                 Some(known) => Some(known),
-                None => self.last_partition(&log.id().topic).await.map(RangeNumber::get),
+                None => boxed_send(self.last_partition(&log.id().topic)).await.map(RangeNumber::get),
             };
         }
         self.offset_row(group, &(log.clone(), new), author)

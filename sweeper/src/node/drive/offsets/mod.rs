@@ -488,8 +488,16 @@ impl Drive {
 
     /// Applies cancelled commits, and returns a number that rises with every commit.
     pub(in crate::node) fn offsets_position(&self) -> Result<Offset> {
+        block_on(self.apply_offsets())
+    }
+
+    /// The non-blocking form of [`Drive::offsets_position`].
+    pub(in crate::node) async fn apply_offsets(&self) -> Result<Offset> {
         let Some(table) = self.offsets_table() else { return Ok(Offset(0)) };
-        block_on(table.catch_up()).map(|()| table.view.read().position)
+        if !table.is_current() {
+            boxed_send(table.catch_up()).await?;
+        }
+        Ok(table.view.read().position)
     }
 
     /// Whether rows may exist for a topic of this name.

@@ -7,6 +7,7 @@ use crate::node::drive::Drive;
 use antidote::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline::outlined::boxed_send;
 use strandline::{Log, LogId, Stage};
 
 /// The partitions whose commits maintenance has yet to look at.
@@ -81,7 +82,7 @@ impl Drive {
                 Ok(())
             };
             // The commit has succeeded, even if the drive goes offline now.
-            _ = self.call_async(release).await;
+            _ = boxed_send(self.call_async(release)).await;
             return;
         }
         for log in &logs {

@@ -75,8 +75,15 @@ fn run_writer(store: &Strandline, writes: &RefCell<Writes>, own: Vec<Vec<Part>>,
         writes.borrow_mut().insert(id, (parts.clone(), Outcome::Absent));
         let Ok(write) = prepare(store, id, &parts, &mut random) else { continue };
         writes.borrow_mut().insert(id, (parts.clone(), Outcome::Unknown));
-        let outcome = match store.write(write) {
-            Ok(_) => Outcome::Stored,
+        // Plain appends race with the reservations of the other writers.
+        let result = match parts[..] {
+            [Part::Record(partition)] if random.one_in(2) => {
+                store.existing_log("orders", partition).and_then(|log| log.append(value_of(id, 16))).map(drop)
+            }
+            _ => store.write(write).map(drop),
+        };
+        let outcome = match result {
+            Ok(()) => Outcome::Stored,
             Err(error) if error.may_have_taken_effect() => Outcome::Unknown,
             Err(_) => Outcome::Absent,
         };
