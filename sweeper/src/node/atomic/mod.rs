@@ -7,7 +7,7 @@
 //! Two kinds of round take one disk commit instead of two. If no write has several parts, there is no record. And a small
 //! round on the shard of the intent log goes into the journal directly behind its record.
 //!
-//! A caller that writes alone starts its [round](LoneRound) itself.
+//! A caller that writes alone starts its round itself.
 
 mod admission;
 mod intents;
