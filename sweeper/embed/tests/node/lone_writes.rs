@@ -205,7 +205,7 @@ fn a_shard_confirms_a_tentative_reservation_only_if_the_log_is_as_it_was_seen() 
     let reservation = engine.reserve_tentatively();
     let proposal = Proposal::new(vec![reservation], 0);
     assert!(proposal.withdraw());
-    assert!(is_refused(propose(engine, reservation.end, proposal)), "its caller has given up");
+    assert!(is_refused(propose(engine, reservation.end, proposal)), "its caller has withdrawn it");
 
     let outdated = engine.reserve_tentatively();
     engine.unreserve();

@@ -197,7 +197,7 @@ impl Coordinator {
         if inbox.shared_rounds > 0 || !inbox.writes.is_empty() || self.background.is_stopped() {
             return Err(write);
         }
-        // The thread has to trim the record, and to give up on a drive that hangs.
+        // The thread has to trim the record, and to end the round if its drive hangs.
         let is_thread_idle = !std::mem::replace(&mut inbox.is_unsettled, true);
         drop(inbox);
         self.shared.track(std::slice::from_ref(&write));

@@ -134,7 +134,7 @@ impl Round {
         Some(Submitted { records: vec![(drive, Ok(record))], parts })
     }
 
-    /// Gives up the only write, of which nothing is stored.
+    /// Ends the reservations and returns the only write, of which nothing is stored.
     fn withdraw(mut self) -> Write {
         self.unreserve();
         self.admitted.remove(0).write
