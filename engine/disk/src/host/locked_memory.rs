@@ -11,6 +11,11 @@ use std::time::{Duration, Instant};
 /// Enough for about 450 rings of the default size.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
+/// Older kernels register at most this many buffers.
+const BUFFERS_MAX: usize = 1_024;
+/// A multiple of every page size.
+const PIECE_UNIT_BYTES: usize = 64 << 10;
+
 /// How long a ring waits for locked memory, which the kernel frees some time after a ring has closed.
 const RING_WAIT: Duration = Duration::from_millis(500);
 const RING_PAUSE: Duration = Duration::from_millis(5);
@@ -37,7 +42,7 @@ pub(crate) unsafe fn register_buffers(io: &IoUring, buffers: &[libc::iovec]) -> 
     let _registering = REGISTERING.lock();
     let _reserve = match memlock_bytes().map(reserve_bytes) {
         None | Some(0) => None,
-        Some(bytes) => Some(Reserve::lock(bytes as usize)?),
+        Some(bytes) => Some(Reserve::beside(buffers, bytes as usize)?),
     };
     // SAFETY: the caller keeps them mapped.
     unsafe { io.submitter().register_buffers(buffers) }
@@ -57,22 +62,35 @@ pub(crate) fn create_ring(bytes: u64, create: impl Fn() -> io::Result<IoUring>) 
     }
 }
 
-/// Memory that is locked until this is dropped.
+/// A part of the limit that is taken until this is dropped.
+///
+/// The kernel charges for a page each time that it is registered. So this registers one small piece of memory many times,
+/// and takes almost no page faults.
 struct Reserve {
     io: IoUring,
-    _memory: Memory,
+    piece: Memory,
 }
 
 impl Reserve {
-    fn lock(bytes: usize) -> io::Result<Reserve> {
-        let memory = Memory::map(bytes)?;
-        // A huge page could reach beyond it.
-        memory.use_huge_pages(false);
-        let io = IoUring::builder().dontfork().build(1)?;
-        let whole = libc::iovec { iov_base: memory.start().as_ptr().cast(), iov_len: bytes };
+    /// Takes `bytes`, if `buffers` fit the limit too. Their own registration would fault them in before it fails.
+    fn beside(buffers: &[libc::iovec], bytes: usize) -> io::Result<Reserve> {
+        let all = bytes + buffers.iter().map(|buffer| buffer.iov_len).sum::<usize>();
+        let piece = Memory::map(all.div_ceil(BUFFERS_MAX).next_multiple_of(PIECE_UNIT_BYTES))?;
+        // A huge page would be charged only once.
+        piece.use_huge_pages(false);
+        let reserve = Reserve { io: IoUring::builder().dontfork().build(1)?, piece };
+        reserve.take(all)?;
+        reserve.io.submitter().unregister_buffers()?;
+        reserve.take(bytes)?;
+        Ok(reserve)
+    }
+
+    fn take(&self, bytes: usize) -> io::Result<()> {
+        let length = self.piece.length();
+        let buffer = |at| libc::iovec { iov_base: self.piece.start().as_ptr().cast(), iov_len: length.min(bytes - at) };
+        let buffers = Vec::from_iter((0..bytes).step_by(length).map(buffer));
         // SAFETY: the ring does no I/O, and the memory is unregistered before it is unmapped.
-        unsafe { io.submitter().register_buffers(&[whole]) }?;
-        Ok(Reserve { io, _memory: memory })
+        unsafe { self.io.submitter().register_buffers(&buffers) }
     }
 }
 
