@@ -41,7 +41,7 @@ struct Extent {
 pub struct Extents {
     list: SmallVec<Extent, 2>,
     /// Whether they cover all of the range that lies within the file.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 impl Extents {

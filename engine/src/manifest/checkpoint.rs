@@ -8,10 +8,11 @@ use super::state::State;
 use crate::id::StoreId;
 use crate::scheduler::{Class, Scheduler};
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use strandline_disk::files;
-use strandline_disk::{Disk, DiskError, File, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 const PIECE_BYTES: usize = 128 << 10;
 const PACED_PIECE_BYTES: usize = 16 << 10;
@@ -26,6 +27,8 @@ pub(super) struct CheckpointWriter<D> {
     pub is_urgent: Rc<Cell<bool>>,
     /// The free space that a growth must leave.
     pub free_min: u64,
+    /// Whether to zero the rest of the region, which has unwritten blocks.
+    pub fills_region: bool,
 }
 
 impl<D: Disk> CheckpointWriter<D> {
@@ -57,10 +60,29 @@ impl<D: Disk> CheckpointWriter<D> {
             // One copy at a time, so that a power cut cannot empty both.
             files::grow_durably(&self.disk, &file.allocated_up_to(bytes), 2 * bytes).await?;
         }
-        let mut at = Position(bytes);
-        while at.0 < 2 * bytes {
-            let zeros = vec![0; self.piece_bytes().min((2 * bytes - at.0) as usize)];
-            self.write_piece(copies.files(), at, &zeros, at.plus(zeros.len()).0 == 2 * bytes).await?;
+        self.write_zeros(copies, Position(bytes)..Position(2 * bytes)).await
+    }
+
+    /// Zeroes what `page` leaves of its region, unless the disk is almost full. In a sparse copy, the zeros would take the
+    /// space that later edits need.
+    async fn fill_region(&self, copies: &Copies, page: &Page) -> Result<(), DiskError> {
+        let needed = self.free_min.saturating_add(4 * copies.region_bytes());
+        if self.disk.space().is_ok_and(|space| space.free < needed) {
+            return Ok(());
+        }
+        let start = copies.region(page.sequence);
+        let rest = start.plus(page.end().block_ceiling(BLOCK).0 as usize)..start.plus(copies.region_bytes() as usize);
+        match self.write_zeros(copies, rest).await {
+            Err(error) if error.is_without_room() && !error.is_failed_flush() => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn write_zeros(&self, copies: &Copies, range: Range<Position>) -> Result<(), DiskError> {
+        let mut at = range.start;
+        while at < range.end {
+            let zeros = vec![0; self.piece_bytes().min(range.end.since(at) as usize)];
+            self.write_piece(copies.files(), at, &zeros, at.plus(zeros.len()) == range.end).await?;
             at = at.plus(zeros.len());
         }
         Ok(())
@@ -89,6 +111,9 @@ impl<D: Disk> CheckpointWriter<D> {
                     edits.peek().is_none(),
                 )
                 .await?;
+            }
+            if self.fills_region {
+                self.fill_region(copies, &page).await?;
             }
             Ok(page)
         })

@@ -1,14 +1,18 @@
 //! Reads and writes the regions of the two manifest files, without interpreting edits.
 
 use super::flush_watch::{FlushWatch, write_durably};
-use crate::format::manifest::RegionHeader;
+use crate::format::manifest::{FRAME_BYTES_MAX, RegionHeader};
+use crate::format::scan::last_nonzero;
 use crate::id::StoreId;
 use crate::outlined::boxed;
 use futures_util::future::join;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, files, transfer};
 
 /// The maximum size of one read or write.
 const CHUNK_BYTES: usize = 256 << 10;
+/// How many reads of a region are in flight.
+const READS_AT_ONCE: usize = 4;
 
 /// Both manifest files, open.
 #[derive(Clone, Debug)]
@@ -20,11 +24,17 @@ pub struct Copies {
 /// The largest region, in bytes: half of the largest `manifest_bytes`.
 pub const REGION_BYTES_MAX: u64 = 1 << 29;
 
-/// Allocates and zeroes the end of a file, so that edits need no new blocks and no extent conversion.
-pub(super) async fn extend<D: Disk>(disk: &D, file: &File, range: std::ops::Range<u64>) -> Result<(), DiskError> {
-    strandline_disk::files::allocate(disk, file, range.end).await?;
-    for at in range.clone().step_by(CHUNK_BYTES / 2) {
-        let mut buffer = transfer::take_buffer(disk, (CHUNK_BYTES / 2).min((range.end - at) as usize)).await;
+/// Durably allocates a new copy, so that edits need no free space. A small one is also zeroed. For a large one that would
+/// take most of an open's time, and is left to its first checkpoints unless the file system has no other way to allocate.
+pub(super) async fn allocate<D: Disk>(disk: &D, file: &File, bytes: u64) -> Result<(), DiskError> {
+    let zeros = match transfer::allocate(disk, file, bytes).await {
+        // A crash during the first switch must leave zeros in this header, and not the old contents of its block.
+        Ok(()) if bytes > CHUNK_BYTES as u64 => BLOCK as u64,
+        Err(error) if error.errno != Errno::OPNOTSUPP => return Err(error),
+        _ => bytes,
+    };
+    for at in (0..zeros).step_by(CHUNK_BYTES / 2) {
+        let mut buffer = transfer::take_buffer(disk, (CHUNK_BYTES / 2).min((zeros - at) as usize)).await;
         buffer.fill(0);
         transfer::write(disk, file, buffer, Position(at), false).await.1?;
     }
@@ -46,6 +56,16 @@ impl Copies {
 
     pub(super) fn files(&self) -> &[File; 2] {
         &self.files
+    }
+
+    /// Whether the file system reports unwritten blocks in the region of `sequence`.
+    pub(super) fn has_unwritten_blocks<D: Disk>(&self, disk: &D, sequence: u64) -> bool {
+        let start = self.region(sequence).0;
+        self.files.iter().any(|file| {
+            // One that does not even report the first block as written cannot tell.
+            disk.is_written_below(file, Position(BLOCK as u64))
+                && !disk.written_extents(file, start..start + self.region_bytes).is_whole
+        })
     }
 
     fn file(&self, copy: usize) -> &File {
@@ -115,7 +135,7 @@ impl Copies {
     ) -> Result<(), DiskError> {
         self.write_frames(disk, watch, sequence, frames).await?;
         for file in &self.files {
-            strandline_disk::files::use_barriers(disk, file);
+            files::use_barriers(disk, file);
             // Nothing that a killed process left unsynced in a copy may be lost after the header below is durable.
             transfer::sync(disk, file).await?;
         }
@@ -140,7 +160,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Reads one region of one copy whole.
+    /// Reads one region of one copy, like [`Copies::read_start`].
     ///
     /// # Errors
     /// Any I/O error.
@@ -148,7 +168,8 @@ impl Copies {
         self.read_start(disk, copy, half, self.region_bytes).await
     }
 
-    /// Reads up to `length` bytes from the start of one region of one copy.
+    /// Reads up to `length` bytes from the start of one region of one copy. Leaves out the zeros at the end that no
+    /// frame can reach, which are most of a region.
     ///
     /// # Errors
     /// Any I/O error.
@@ -160,20 +181,21 @@ impl Copies {
         length: u64,
     ) -> Result<Vec<u8>, DiskError> {
         let (start, length) = (self.region(half), length.min(self.region_bytes));
-        // The region size comes from a header, so cap the allocation at the file's actual length.
-        let available = self.file(copy).length().saturating_sub(start.0);
-        let mut bytes = Vec::with_capacity(length.min(available) as usize);
-        while (bytes.len() as u64) < length {
-            let want = CHUNK_BYTES.min(length as usize - bytes.len());
-            let buffer = transfer::take_buffer(disk, want).await;
-            // An unreadable block counts as corruption, which the other copy covers.
-            let (buffer, result) = transfer::read_around(disk, self.file(copy), buffer, start.plus(bytes.len())).await;
-            let (got, _) = result?;
-            bytes.extend_from_slice(buffer.get(..got).unwrap_or_default());
-            if got < want {
-                break; // The copy is truncated, and the missing part will fail verification.
+        let read = |at| boxed(read_chunk(disk, self.file(copy), start.plus(at), CHUNK_BYTES.min(length as usize - at)));
+        let mut chunks = stream::iter((0..length as usize).step_by(CHUNK_BYTES)).map(read).buffered(READS_AT_ONCE);
+        let mut bytes = Vec::new();
+        let mut end = 0;
+        while let Some(chunk) = chunks.try_next().await? {
+            if !chunk.bytes.is_empty() {
+                bytes.resize(end, 0);
+                bytes.extend(chunk.bytes);
+            }
+            end += chunk.length;
+            if chunk.length < CHUNK_BYTES {
+                break; // If the copy is truncated, the missing part will fail verification.
             }
         }
+        bytes.resize(end.min(bytes.len() + FRAME_BYTES_MAX), 0);
         Ok(bytes)
     }
 
@@ -186,4 +208,20 @@ impl Copies {
         let (buffer, result) = transfer::read_around(disk, self.file(copy), buffer, self.region(half)).await;
         Ok(buffer.get(..result?.0).unwrap_or_default().to_vec())
     }
+}
+
+/// The result of one read.
+struct Chunk {
+    /// Without the zeros at the end.
+    bytes: Vec<u8>,
+    length: usize,
+}
+
+async fn read_chunk<D: Disk>(disk: &D, file: &File, at: Position, length: usize) -> Result<Chunk, DiskError> {
+    let buffer = transfer::take_buffer(disk, length).await;
+    // An unreadable block counts as corruption, which the other copy covers.
+    let (buffer, result) = transfer::read_around(disk, file, buffer, at).await;
+    let read = buffer.get(..result?.0).unwrap_or_default();
+    let bytes = last_nonzero(read).and_then(|last| read.get(..=last)).unwrap_or_default();
+    Ok(Chunk { bytes: bytes.to_vec(), length: read.len() })
 }

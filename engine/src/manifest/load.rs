@@ -27,7 +27,7 @@ pub struct Loaded<D> {
     pub damage: Vec<String>,
 }
 
-/// Creates both copies, fully written, with `state` as their checkpoint.
+/// Creates both copies, with `state` as their checkpoint.
 ///
 /// # Errors
 /// Any I/O error.
@@ -49,7 +49,7 @@ pub async fn create<D: Disk>(
     transfer::sync_directory(disk, directory).await
 }
 
-/// Creates one copy, allocated and zeroed, so that edits need no new blocks and no extent conversion.
+/// Creates one copy, which reads as zeros.
 async fn create_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
     let name = copy_name(copy);
     match files::remove(disk, directory, &name).await {
@@ -57,7 +57,7 @@ async fn create_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes
         _ => {}
     }
     let file = files::create(disk, directory, &name, bytes).await?;
-    copies::extend(disk, &file, 0..bytes).await?;
+    copies::allocate(disk, &file, bytes).await?;
     Ok(file)
 }
 

@@ -3,6 +3,9 @@
 //! Before a region is full, a checkpoint goes to the other one in the background, followed by the edits made meanwhile.
 //! Edits wait for a checkpoint only at open and when they do not fit.
 //!
+//! The copies of a new manifest are only allocated. Until they are fully written, a commit may need a commit of the file
+//! system, and cannot share the flush of appends. So the first checkpoint in each region comes early, and zeroes the rest.
+//!
 //! Edits that arrive while a frame is being written go into the next one together. After a failed write, no edit is
 //! acknowledged until the store is reopened.
 #![cfg_attr(not(test), expect(clippy::panic, reason = "it applies only its own edits, never bytes from a disk"))]
@@ -30,6 +33,8 @@ use strandline_disk::{Disk, DiskError, Position};
 const GROW_RETRY_NS: u64 = 1_000_000_000;
 /// New logs leave this part of a region free, for the roles and segments that the existing ones need to drain.
 const HEADROOM_DIVISOR: u64 = 16;
+/// An unwritten region is zeroed after this much of edits, which create about 35 logs. A store with fewer would not gain.
+const FILL_AFTER_BYTES: usize = 4 << 10;
 
 /// The open manifest.
 pub struct Manifest<D> {
@@ -49,6 +54,8 @@ pub struct Manifest<D> {
     /// The next checkpoint starts when the region is filled up to here.
     checkpoint_at: Position,
     checkpoint_waiters: Vec<oneshot::Sender<EditResult>>,
+    /// Whether the next checkpoint in each region has to zero the rest of it.
+    is_unwritten: [bool; 2],
     is_writing: bool,
     /// The boot time before which a failed growth is not retried.
     grow_from_ns: u64,
@@ -107,6 +114,7 @@ impl<D: Disk> Manifest<D> {
         let (inbox, in_commit, reserved) = (Inbox::new(disk.doorbell()), Vec::new(), state.reserved_bytes());
         let (page, policies) = (Page::new(store, sequence), Publisher::new(state.policies.clone()));
         Manifest {
+            is_unwritten: [0, 1].map(|region| copies.has_unwritten_blocks(&disk, region)),
             disk,
             copies,
             store,
@@ -349,7 +357,11 @@ impl<D: Disk> Manifest<D> {
     }
 
     fn switch_to(&mut self, page: Page) -> Step<D> {
-        self.checkpoint_at = page.end().plus((self.copies.region_bytes() - page.end().0) as usize / 4 * 3 + 1);
+        let mut edit_bytes = (self.copies.region_bytes() - page.end().0) as usize / 4 * 3 + 1;
+        if self.is_unwritten.contains(&true) {
+            edit_bytes = edit_bytes.min(FILL_AFTER_BYTES);
+        }
+        self.checkpoint_at = page.end().plus(edit_bytes);
         self.page = page;
         Step::Switch(self.page.take())
     }
@@ -360,6 +372,10 @@ impl<D: Disk> Manifest<D> {
         let (copies, mut page) = written?;
         page.fill(&mut later.into_iter().peekable(), usize::MAX);
         let has_grown = std::mem::replace(&mut self.copies, copies).region_bytes() < self.copies.region_bytes();
+        if has_grown {
+            // Both old regions now form the first, and the growth has zeroed the second.
+            self.is_unwritten = [self.is_unwritten.contains(&true), false];
+        }
         let step = self.switch_to(page);
         if has_grown {
             self.checkpoint_at = Position(0); // The header at the start of the file still has the old size.
@@ -380,11 +396,14 @@ impl<D: Disk> Manifest<D> {
             .filter(|_| grows || self.page.end() >= self.checkpoint_at)? as usize
             / 2;
         let blocks_edits = Rc::new(Cell::new(false));
+        let [even, odd] = &mut self.is_unwritten;
+        let fills_region = !grows && std::mem::take(if self.page.sequence % 2 == 1 { even } else { odd });
         let writer = CheckpointWriter {
             disk: self.disk.clone(),
             scheduler: self.scheduler.clone(),
             is_urgent: blocks_edits.clone(),
             free_min: self.free_min,
+            fills_region,
         };
         self.checkpoint = Some(Checkpoint {
             later: Vec::new(),

@@ -1,4 +1,5 @@
-//! A manifest doubles before it is full, and survives a crash or an error at any point of that.
+//! A manifest is zeroed once it is in use, and doubles before it is full. It survives a crash or an error at any point of
+//! either.
 
 use crate::fixture::*;
 use crate::view::export;
@@ -266,6 +267,114 @@ fn an_abandoned_checkpoint_leaves_no_frames_after_a_shorter_one() {
         .commit((10..250).map(|number| Edit::LogDeleted { log: log_id(number) }).collect(), &mut |_| {})
         .expect("a commit");
     check_recovery(driver.world.crash_image(1, Loss::DropAll), 10);
+}
+
+/// Large enough to be created without its zeros.
+const UNWRITTEN_BYTES: u64 = 512 << 10;
+
+impl Driver {
+    fn is_fully_written(&self) -> bool {
+        COPIES.iter().all(|copy| self.world.is_anchored(copy, 0, self.manifest.bytes() as usize))
+    }
+
+    /// Adds logs until both copies are fully written. Stops at the first error.
+    fn fill(&mut self, before_turn: &mut dyn FnMut(&SimWorld, usize)) -> Result<(), ManifestError> {
+        assert!(!self.is_fully_written(), "an open has zeroed the manifest");
+        while !self.is_fully_written() {
+            let logs = self.logs;
+            assert!(logs < 100, "the manifest is never zeroed");
+            self.add_logs(&mut |world| before_turn(world, logs))?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_new_manifest_takes_edits_on_a_full_disk_and_is_not_zeroed_there() {
+    let mut driver = large(UNWRITTEN_BYTES, 0);
+    driver.world.set_capacity(driver.world.files().iter().map(|(_, bytes)| bytes).sum());
+    assert_eq!(driver.world.free_bytes(), 0);
+    while driver.logs < 100 {
+        driver.add_logs(&mut |_| {}).expect("edits need no space");
+    }
+    assert!(!driver.is_fully_written());
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+}
+
+#[test]
+fn the_first_header_of_a_new_manifest_is_written_before_its_first_open() {
+    let world = world();
+    create_store(&world, STORE, UNWRITTEN_BYTES);
+    for copy in COPIES {
+        assert!(world.is_anchored(copy, 0, BLOCK) && !world.is_anchored(copy, BLOCK as u64, BLOCK));
+    }
+}
+
+#[test]
+fn a_manifest_that_grows_before_it_is_zeroed_ends_up_fully_written() {
+    let mut driver = large(UNWRITTEN_BYTES, 1_500);
+    assert!(driver.manifest.bytes() > UNWRITTEN_BYTES && driver.is_fully_written());
+    driver.add_logs(&mut |_| {}).expect("a commit");
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+}
+
+#[test]
+fn a_crash_at_any_turn_while_a_manifest_is_zeroed_loses_nothing() {
+    let mut seed = 0;
+    let filled = large(UNWRITTEN_BYTES, 0).fill(&mut |world, logs| {
+        seed += 1;
+        for (_, image) in crashes(world, seed) {
+            check_recovery(image, logs);
+        }
+    });
+    filled.expect("every commit");
+}
+
+#[test]
+fn an_error_in_any_operation_while_a_manifest_is_zeroed_loses_nothing() {
+    for what in [FaultEffect::Errno(Errno::IO), FaultEffect::Errno(Errno::NOSPC), FaultEffect::FailedSyncDropsDevice] {
+        for index in 1.. {
+            let mut driver = large(UNWRITTEN_BYTES, 0);
+            let operations = driver.world.operations();
+            let when = FaultTrigger::KthOperation(index);
+            driver.world.inject(Fault { when, what: what.clone(), times: Times::Once });
+            // This crosses the threshold of the first region, and so does little else.
+            let edits = (0..30).map(|number| Edit::LogCreated { log: log_id(number) });
+            let result = driver.commit(edits.collect(), &mut |_| {});
+            if driver.world.faults_fired() == 0 && driver.world.operations() < operations + index {
+                assert!(result.is_ok() && driver.world.is_anchored(COPIES[1], UNWRITTEN_BYTES - BLOCK as u64, BLOCK));
+                break;
+            }
+            if result.is_ok() {
+                check_recovery(driver.world.crash_image(index, Loss::DropAll), 30);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_next_open_goes_on_to_zero_a_manifest() {
+    let half_written = large(UNWRITTEN_BYTES, 30);
+    let mut driver = Driver::open(half_written.world.crash_image(1, Loss::DropAll));
+    driver.fill(&mut |_, _| {}).expect("every commit");
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+}
+
+#[test]
+fn frames_after_a_long_run_of_zeros_show_that_a_copy_is_damaged() {
+    let mut driver = large(8 << 20, 4_000);
+    driver.add_logs(&mut |_| {}).expect("a commit");
+    let world = driver.world.crash_image(1, Loss::DropAll);
+    for region in [0, driver.manifest.bytes() / 2] {
+        world.stale(COPIES[0], region + BLOCK as u64, &vec![0; 512 << 10]);
+    }
+    let reopened = Driver::open(world);
+    assert_eq!(reopened.logs, driver.logs);
+    assert!(
+        reopened.damage.first().is_some_and(|damage| damage.contains("manifest/a is damaged")),
+        "{:?}",
+        reopened.damage
+    );
 }
 
 #[test]
