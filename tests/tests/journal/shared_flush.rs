@@ -140,15 +140,33 @@ fn a_manifest_edit_takes_the_flush_of_a_commit() {
     assert_eq!(traced(&sim.world, &["DurableWrite", "manifest/"]), 0, "{:#?}", sim.world.trace());
 }
 
-#[test]
-fn a_stalled_first_commit_does_not_make_edits_wait_as_long() {
+/// A store whose only commit has stalled, so that a round may wait for its limit of 20 ms.
+fn after_stalled_commit() -> Sim {
     let mut sim = Sim::new(large_journal(Config { shards: 1, ..config() }), 1);
     inject(&sim.world, OperationKind::DurableWrite, RING, FaultEffect::Delay(50), Times::Once);
     let append = sim.send(0, 900);
     sim.until("the frame is being written", |sim| sim.world.faults_fired() > 0);
     sim.world.let_pass(3_600_000);
     sim.finish(append).expect("an append");
+    sim
+}
+
+#[test]
+fn a_stalled_first_commit_does_not_make_edits_wait_as_long() {
+    let mut sim = after_stalled_commit();
     sim.wait(sim.logs[0].trim(Offset(1))).expect("a trim");
+}
+
+#[test]
+fn both_copies_of_the_manifest_share_one_flush_although_one_write_is_slower() {
+    let mut sim = after_stalled_commit();
+    sim.world.let_pass(10); // A round no longer waits for the next commit.
+    sim.world.keep_trace(true);
+    let flushes = |sim: &Sim| traced(&sim.world, &["land", "Barrier", "manifest/"]);
+    sim.until("the segment is recorded as live", |sim| flushes(sim) == 1);
+    inject(&sim.world, OperationKind::Write, "manifest/b", FaultEffect::Delay(5), Times::Once);
+    sim.wait(sim.logs[0].trim(Offset(1))).expect("a trim");
+    assert_eq!(flushes(&sim), 2, "{:#?}", sim.world.trace());
 }
 
 #[test]

@@ -42,6 +42,8 @@ struct State {
     /// Count the writes of commits.
     started_writes: u64,
     ended_writes: u64,
+    /// The other writes in flight, such as that to the manifest's second copy.
+    background_writes: u64,
     write_ended_ns: u64,
     commit_ended_ns: u64,
     /// The longest that a round waits for anything.
@@ -86,10 +88,16 @@ impl SharedFlush {
         at: Position,
         is_commit: bool,
     ) -> (Buffer, Result<(), DiskError>) {
-        self.0.borrow_mut().started_writes += u64::from(is_commit);
+        if is_commit {
+            self.0.borrow_mut().started_writes += 1;
+        } else {
+            self.0.borrow_mut().background_writes += 1;
+        }
         let (buffer, written) = transfer::write(disk, file, buffer, at, false).await;
         if is_commit {
             self.end_write(file, disk.now().boot_ns);
+        } else {
+            self.0.borrow_mut().background_writes -= 1;
         }
         match written {
             Ok(()) => (buffer, self.sync(disk, file, is_commit).await),
@@ -149,7 +157,9 @@ impl SharedFlush {
             Some(full_at) if state.ended_writes >= full_at => 0,
             // A write that hangs holds up no other.
             Some(_) => state.write_ended_ns + state.wait_ns,
-            None if is_committing => round.opened_ns.max(state.write_ended_ns) + state.wait_ns,
+            None if is_committing || state.background_writes > 0 => {
+                round.opened_ns.max(state.write_ended_ns) + state.wait_ns
+            }
             None => state.commit_ended_ns + state.wait_ns / PAUSE_FRACTION,
         }
     }
