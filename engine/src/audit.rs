@@ -6,7 +6,9 @@
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 use crate::layout;
+use crate::outlined::boxed;
 use crate::policy::Fields;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
@@ -257,8 +259,10 @@ impl OpenLog {
     async fn open<D: Disk>(disk: &D, names: [&str; 4], bytes: u64) -> Result<OpenLog, DiskError> {
         let directory = directory(disk).await?;
         let mut log = OpenLog { files: Vec::new(), current: 0, end: 0, tail: Vec::new(), seq: 0 };
-        for (number, name) in names.into_iter().enumerate() {
-            let (audit_file, mut text) = open_file(disk, &directory, name, bytes as usize / FILES.len()).await?;
+        // Together, so that new files share their flushes.
+        let opened = join_all(names.map(|name| boxed(open_file(disk, &directory, name, bytes as usize / FILES.len()))));
+        for (number, opened) in opened.await.into_iter().enumerate() {
+            let (audit_file, mut text) = opened?;
             let seq = last_seq(&text);
             if seq > log.seq || number == 0 {
                 // The added line feed also terminates a torn last line.
