@@ -276,6 +276,7 @@ impl Cleaned {
 impl Offset {
     /// Adds `records`, saturating on overflow.
     #[must_use]
+    #[inline]
     pub fn plus(self, records: u64) -> Offset {
         Offset(self.0.saturating_add(records))
     }

@@ -216,6 +216,7 @@ impl<'a> Records<'a> {
 
     /// The number of payload bytes not yet consumed.
     #[must_use]
+    #[inline]
     pub fn left(&self) -> usize {
         self.rest.rest().len()
     }

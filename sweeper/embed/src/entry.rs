@@ -53,6 +53,7 @@ pub struct Entry {
 impl Entry {
     /// Its offset in the log.
     #[must_use]
+    #[inline]
     pub fn offset(&self) -> u64 {
         self.fields.offset
     }
@@ -129,6 +130,7 @@ impl Entries {
     pub(crate) fn decode(batch: StoredBatch, offsets: &Range<u64>) -> Result<Entries> {
         let mut records = batch.records();
         let length = records.left();
+        let append_time_ms = batch.store_time_ms() as i64;
         let mut fields =
             smallvec::SmallVec::with_capacity((batch.record_count() as usize).min(length / RECORD_HEADER_BYTES));
         loop {
@@ -137,7 +139,7 @@ impl Entries {
                 return Ok(Entries { payload: Some(batch.into_unpacked()?), fields: fields.into_iter() });
             };
             if offsets.contains(&record.offset.0) {
-                fields.push(Fields::of(&record, start, batch.store_time_ms() as i64));
+                fields.push(Fields::of(&record, start, append_time_ms));
             }
         }
     }

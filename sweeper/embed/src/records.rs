@@ -129,16 +129,11 @@ impl Follow {
         self.entries.as_mut()?.next().map(Ok)
     }
 
-    /// Enters `block_on` only to read, since that costs as much as decoding a small batch.
-    fn next_blocking(&mut self) -> Option<Result<Entry>> {
-        match self.decode_buffered() {
-            Ok(()) if self.has_next() => self.take_next(),
-            Ok(()) => block_on(self.next()),
-            Err(error) => {
-                self.end();
-                Some(Err(error))
-            }
-        }
+    /// The blocking form of `poll_fill`. It enters `block_on` only to read, since that costs as much as decoding a small
+    /// batch.
+    fn fill_blocking(&mut self) -> Result<()> {
+        self.decode_buffered().inspect_err(|_| self.end())?;
+        if self.has_next() { Ok(()) } else { block_on(poll_fn(|context| self.poll_fill(context))) }
     }
 
     /// Leaves at least one record in `entries`, unless the stream ends.
@@ -249,6 +244,12 @@ impl Iterator for Records {
 
     #[inline]
     fn next(&mut self) -> Option<Result<Entry>> {
-        if self.0.has_next() { self.0.take_next() } else { self.0.next_blocking() }
+        // Only `take_next` returns a record. One from a call that is not inlined would force all through memory.
+        if !self.0.has_next()
+            && let Err(error) = self.0.fill_blocking()
+        {
+            return Some(Err(error));
+        }
+        self.0.take_next()
     }
 }
