@@ -366,7 +366,7 @@ impl Node {
                 Err(WriteError::NoRoom(refused, error)) => {
                     write = *refused;
                     if write.credit.is_empty() {
-                        let bytes = write.parts.iter().map(|(_, batch)| batch.payload().len() as u64).sum();
+                        let bytes = write.payload_bytes() as u64;
                         write.credit = boxed_send(self.credit_for(commits, job, bytes)).await;
                         if !write.credit.is_empty() {
                             continue;

@@ -95,6 +95,12 @@ pub struct Write {
     pub caller: Weak<()>,
 }
 
+impl Write {
+    pub fn payload_bytes(&self) -> usize {
+        self.parts.iter().map(|(_, batch)| batch.payload().len()).sum()
+    }
+}
+
 /// A drive, as far as atomic writes need it.
 pub struct Participant {
     pub number: usize,
@@ -188,6 +194,9 @@ impl Coordinator {
 
     /// Returns the write unless it has got a lone round.
     fn start_alone(&self, drives: &impl Drives, write: Write) -> Result<(), Write> {
+        if !LoneRound::suits(&write) {
+            return Err(write);
+        }
         let Ok(mut progress) = self.shared.running.try_lock() else { return Err(write) };
         let mut inbox = self.shared.inbox.lock();
         if progress.lone.is_some() {
@@ -314,7 +323,7 @@ impl Shared {
         let mut writes = Vec::new();
         let mut bytes = 0;
         while let Some(write) = inbox.writes.pop_front_if(|_| bytes < ROUND_BYTES) {
-            bytes += write.parts.iter().map(|(_, batch)| batch.payload().len()).sum::<usize>();
+            bytes += write.payload_bytes();
             writes.push(write);
         }
         match writes.len() {

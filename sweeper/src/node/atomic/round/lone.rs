@@ -22,24 +22,23 @@ pub(in super::super) struct LoneRound {
     submitted: Submitted,
 }
 
-fn is_small_and_on_one_shard(write: &Write) -> bool {
-    let bytes: usize = write.parts.iter().map(|(_, batch)| batch.payload().len()).sum();
-    !write.parts.is_empty()
-        && bytes <= SHARED_COMMIT_BYTES_MAX
-        && write.logs.iter().all(|log| log.shares_shard_with(&write.logs[0]))
-}
-
 impl LoneRound {
-    /// Does not block. Returns the write if it needs an ordinary round, which also reports any error.
+    /// Whether a write is small, is on one shard, and can be checked without blocking.
+    pub(crate) fn suits(write: &Write) -> bool {
+        write.holds_now.is_some()
+            && !write.parts.is_empty()
+            && write.payload_bytes() <= SHARED_COMMIT_BYTES_MAX
+            && write.logs.iter().all(|log| log.shares_shard_with(&write.logs[0]))
+    }
+
+    /// Starts a write that [suits](LoneRound::suits), without blocking. Returns it if it needs an ordinary round, which
+    /// also reports any error.
     pub(crate) fn start(id: RoundId, write: Write, drives: Vec<Participant>) -> Result<LoneRound, Write> {
-        let Some(holds_now) = write.holds_now.as_ref().filter(|_| is_small_and_on_one_shard(&write)) else {
-            return Err(write);
-        };
         let mut round = Round { id, drives, ..Round::default() };
         let reservations = round.reserve_tentatively(&write.logs);
         let is_ready = reservations.len() == write.logs.len()
             && write.expected_ends.iter().all(|(log, end)| reservations[*log].end == *end)
-            && holds_now();
+            && write.holds_now.as_ref().is_some_and(|holds| holds());
         if !is_ready {
             round.unreserve();
             return Err(write);
