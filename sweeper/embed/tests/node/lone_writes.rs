@@ -113,7 +113,11 @@ fn a_caller_that_is_not_polled_again_holds_up_nothing_and_an_empty_write_shows_i
         write.commit("g", &logs[0], offset);
         let mut suspended = pin!(store.write_async(write));
         _ = suspended.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        block_until(logs[1].append_async("plain"), Some(Instant::now() + PATIENCE)).expect("it ends").expect("stored");
+        let plain = block_until(logs[1].append_async("plain"), Some(Instant::now() + PATIENCE));
+        // It follows the write, unless that had to be queued.
+        if plain.expect("it ends").expect("stored") == 2 * offset {
+            assert_eq!(store.consumer_lag().expect("listed")[0].offset, offset, "the lag is older than the output");
+        }
         store.write(AtomicWrite::default()).expect("nothing to write");
         assert_eq!(store.consumer_lag().expect("listed")[0].offset, offset);
         assert_eq!(logs.each_ref().map(|log| log.offsets().end), [1 + offset, 1 + 2 * offset]);

@@ -5,6 +5,7 @@ use crate::count::count;
 use crate::node::problem::{listed, name};
 use crate::node::{clock, members};
 use crate::passes::series;
+use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use strandline::outlined;
@@ -84,6 +85,10 @@ impl Node {
     /// [`Node::group_offsets`], and the start of each partition in which a member of its topic has not committed.
     #[must_use]
     pub fn member_offsets(&self) -> Vec<GroupOffset> {
+        // The commit of a cancelled caller may be stored, but not applied. It is then in the tail cache, and needs no wait.
+        for drive in self.controller.drives().iter() {
+            _ = drive.apply_offsets().now_or_never();
+        }
         let mut all = self.group_offsets();
         all.extend(self.members_without_commits(&all));
         outlined::sort_by(&mut all, |one, other| (&one.group, one.log.id()).cmp(&(&other.group, other.log.id())));
