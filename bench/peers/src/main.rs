@@ -37,22 +37,40 @@ const SMOOTH_GIB: usize = 12;
 fn main() -> ExitCode {
     let options = Options::parse();
     let done = match &options.action {
-        Some(Action::Calls(calls)) => calls::run(calls, options.dir.as_deref()),
+        Some(Action::Calls(calls)) => on_drive(&options, |parent, interrupt| calls::run(calls, parent, interrupt)),
         Some(Action::CallsPart { request }) => calls::part::run(request),
         Some(Action::Part { part }) => part::run(part),
-        Some(Action::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
+        Some(Action::Syncs { appends, unsynced }) => {
+            on_drive(&options, |parent, interrupt| count_syncs(&options, parent, interrupt, *appends, *unsynced))
+        }
         Some(Action::SmoothDrive { speed, file_system, gib }) => smooth_drive::serve(*speed, *file_system, *gib),
         None => run(&options),
     };
     strandline_measure::runner::exit("strandline-peers", done)
 }
 
-fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<()> {
+/// Runs `work` in the chosen directory, or on the chosen drive in memory.
+fn on_drive(options: &Options, work: impl FnOnce(Option<&Path>, &Interrupt) -> Result<()>) -> Result<()> {
+    process::raise_descriptor_limit();
+    // First, so that Ctrl-C leaves nothing mounted.
     let interrupt = Interrupt::listen()?;
-    let scratch = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
+    let fast = (options.fast || options.capped).then(|| LoopDrive::fast(options.capped)).transpose()?;
+    let smooth = options.smooth.map(|speed| SmoothDrive::mount(speed, FileSystem::Xfs, SMOOTH_GIB)).transpose()?;
+    let parent = fast.as_ref().map(LoopDrive::path).or(options.dir.clone());
+    work(smooth.as_ref().map(SmoothDrive::path).or(parent.as_deref()), &interrupt)
+}
+
+fn count_syncs(
+    options: &Options,
+    parent: Option<&Path>,
+    interrupt: &Interrupt,
+    appends: u64,
+    unsynced: bool,
+) -> Result<()> {
+    let scratch = workdir::create(parent, "strandline-peers-", None)?;
     let kinds = options.engines();
     let found = match unsynced {
-        false => syncs::check(scratch.path(), &kinds, appends, &interrupt),
+        false => syncs::check(scratch.path(), &kinds, appends, interrupt),
         true => {
             let supported = kinds.into_iter().filter(|kind| kind.can_be_unsynced());
             supported.map(|kind| syncs::check_engine(scratch.path(), kind, appends, false)).collect()
@@ -69,21 +87,17 @@ fn run(options: &Options) -> Result<()> {
     if let Some(text) = options.workload.iter().find(|text| !names.iter().any(|name| name.contains(*text))) {
         bail!("no workload name contains {text:?}; the workloads are:\n  {}", names.join("\n  "));
     }
-    process::raise_descriptor_limit();
-    let interrupt = Interrupt::listen()?;
-    let fast = (options.fast || options.capped).then(|| LoopDrive::fast(options.capped)).transpose()?;
-    let smooth = options.smooth.map(|speed| SmoothDrive::mount(speed, FileSystem::Xfs, SMOOTH_GIB)).transpose()?;
-    let parent = fast.as_ref().map(LoopDrive::path).or(options.dir.clone());
-    let parent = smooth.as_ref().map(SmoothDrive::path).or(parent.as_deref());
-    let scratch = workdir::create(parent, "strandline-peers-", None)?;
-    let done = if !options.matrix.is_empty() {
-        run_matrix(options, scratch.path(), &interrupt)
-    } else if options.loads().is_empty() {
-        run_workloads(options, scratch.path(), &interrupt)
-    } else {
-        run_curve(options, scratch.path(), &interrupt)
-    };
-    done.and(scratch.close().context("cannot remove the working directory"))
+    on_drive(options, |parent, interrupt| {
+        let scratch = workdir::create(parent, "strandline-peers-", None)?;
+        let done = if !options.matrix.is_empty() {
+            run_matrix(options, scratch.path(), interrupt)
+        } else if options.loads().is_empty() {
+            run_workloads(options, scratch.path(), interrupt)
+        } else {
+            run_curve(options, scratch.path(), interrupt)
+        };
+        done.and(scratch.close().context("cannot remove the working directory"))
+    })
 }
 
 /// Checks that Strandline and raft-engine sync before they acknowledge.

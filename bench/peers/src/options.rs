@@ -27,10 +27,10 @@ pub struct Options {
     #[arg(long, value_name = "DIR", global = true)]
     pub dir: Option<PathBuf>,
     /// Run on XFS on a write-through loop device in memory, a stand-in for NVMe; needs root and up to 16 GiB
-    #[arg(long, conflicts_with = "dir")]
+    #[arg(long, conflicts_with = "dir", global = true)]
     pub fast: bool,
     /// Like --fast, but a cgroup limits writes to 200 MiB/s and 20,000 per second, so that the drive is the limit
-    #[arg(long, conflicts_with_all = ["dir", "fast"])]
+    #[arg(long, conflicts_with_all = ["dir", "fast"], global = true)]
     pub capped: bool,
     /// Run on XFS on a drive in memory with one queue, even bandwidth and a fixed latency; needs root, FUSE and 13 GiB
     ///
@@ -38,7 +38,7 @@ pub struct Options {
     /// times. 250,3000,700 is like a cloud volume. A fourth number adds a write cache, whose flush takes that many
     /// microseconds.
     #[arg(long, value_name = "SPEED", num_args = 0..=1, default_missing_value = "200,20000,200")]
-    #[arg(conflicts_with_all = ["dir", "fast", "capped"])]
+    #[arg(conflicts_with_all = ["dir", "fast", "capped"], global = true)]
     pub smooth: Option<Speed>,
     /// Instead of the workloads, compare append p99 of 16 KiB batches with raft-engine's under random arrivals
     ///
@@ -90,7 +90,7 @@ pub enum Action {
     ///
     /// The peers are fjall, redb, raft-engine, plain files, Redis, NATS and Kafka's cleaner. The last three need
     /// redis-server, nats-server 2.10 or later, and java 25 on PATH. A row whose peer is missing is listed as not
-    /// measured. All rows take about half an hour, and need 8 GiB in --dir. Exits with 1 if a side fails.
+    /// measured. All rows take about 45 minutes, and need 10 GiB in --dir. Exits with 1 if a side fails.
     Calls(calls::Options),
     /// Internal: run one side or server of calls as a child process
     #[command(hide = true)]

@@ -31,6 +31,8 @@ pub struct Figures {
     pub cpu_us: f64,
     /// Per operation, if known.
     pub flushes: Option<f64>,
+    /// What has been read beside the measured calls, if anything.
+    pub read_mib_per_second: Option<f64>,
 }
 
 /// What one thread or task has done while it counted.
@@ -58,6 +60,7 @@ impl Tally {
             p99_us: quantile(0.99),
             cpu_us: after.cpu.saturating_sub(before.cpu).as_secs_f64() * 1e6 / operations,
             flushes: after.flushes.zip(before.flushes).map(|(after, before)| (after - before) as f64 / operations),
+            read_mib_per_second: None,
         })
     }
 }

@@ -81,18 +81,16 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the rows in a temporary directory in `parent`. A side that fails is reported, and the others go on.
-pub fn run(options: &Options, parent: Option<&Path>) -> Result<()> {
+pub fn run(options: &Options, parent: Option<&Path>, interrupt: &Interrupt) -> Result<()> {
     let rows = options.rows()?;
     if options.list {
         print!("{}", report::list(&rows));
         return Ok(());
     }
-    strandline_measure::process::raise_descriptor_limit();
-    let interrupt = Interrupt::listen()?;
     let scratch = workdir::create(parent, "strandline-peers-", None)?;
     let mut host = Host::probe(scratch.path());
     let load = Load::watch();
-    let mut session = Session::new(options, scratch.path(), &interrupt);
+    let mut session = Session::new(options, scratch.path(), interrupt);
     let mut results = Vec::new();
     // An interrupted run still prints the rows that it has finished.
     let finished = rows.iter().try_for_each(|row| session.measure(row).map(|result| results.push(result)));

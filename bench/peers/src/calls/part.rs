@@ -126,6 +126,7 @@ fn measure(setup: &Setup, workload: Workload) -> Result<Figures> {
         (Workload::Logs(settings), Raft) => logs::run::<peers::raft::Groups>(setup, settings),
         (Workload::Logs(settings), Files) => logs::run::<peers::files::Files>(setup, settings),
         (Workload::Compact(settings), Ours) => ours::compact::run(setup, settings),
+        (Workload::Beside(settings), Ours) => ours::beside::run(setup, settings),
         (workload, engine) => bail!("{} cannot run {workload:?}", engine.name()),
     }
 }

@@ -65,6 +65,7 @@ impl RowResult<'_> {
         pairs.map(|(ours, other)| match self.row.metric {
             Metric::Rate => ours.rate / other.rate,
             Metric::MedianTime => other.p50_us / ours.p50_us,
+            Metric::P99 => other.p99_us / ours.p99_us,
         })
     }
 
@@ -97,7 +98,14 @@ mod tests {
 
     /// Each number is both the rate and the median time of a round.
     fn measured(numbers: &[f64]) -> Outcome {
-        let round = |number: &f64| Figures { rate: *number, p50_us: *number, p99_us: 0.0, cpu_us: 1.0, flushes: None };
+        let round = |number: &f64| Figures {
+            rate: *number,
+            p50_us: *number,
+            p99_us: 0.0,
+            cpu_us: 1.0,
+            flushes: None,
+            read_mib_per_second: None,
+        };
         Outcome::Measured(numbers.iter().map(round).collect())
     }
 

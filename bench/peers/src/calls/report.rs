@@ -17,6 +17,7 @@ pub fn list(rows: &[Row]) -> String {
         let metric = match row.metric {
             Metric::Rate => "rate",
             Metric::MedianTime => "median time",
+            Metric::P99 => "p99",
         };
         let sides = Vec::from_iter(row.sides.iter().map(Side::label)).join(", ");
         text += &line(&[row.name.clone(), metric.to_owned(), sides]);
@@ -38,7 +39,8 @@ pub fn tables(results: &[RowResult<'_>]) -> String {
 }
 
 fn sides(results: &[RowResult<'_>]) -> String {
-    let mut text = header("row | side | >per second | >p50 us | >p99 us | >CPU us | >flushes | >ratio");
+    let mut text =
+        header("row | side | >per second | >p50 us | >p99 us | >CPU us | >flushes | >MiB/s read beside | >ratio");
     for result in results {
         if result.outcomes.iter().all(|outcome| outcome.rounds().is_empty()) {
             continue;
@@ -53,6 +55,7 @@ fn sides(results: &[RowResult<'_>]) -> String {
                 cell(outcome, |round| Some(round.p99_us)),
                 cell(outcome, |round| Some(round.cpu_us)),
                 cell(outcome, |round| round.flushes),
+                cell(outcome, |round| round.read_mib_per_second),
                 outcome.reason().map_or(ratio, |reason| reason.replace('|', "\\|")),
             ]);
         }
@@ -69,6 +72,7 @@ fn comparisons(results: &[RowResult<'_>]) -> String {
         let compared = |outcome| match result.row.metric {
             Metric::Rate => cell(outcome, |round| Some(round.rate)) + "/s",
             Metric::MedianTime => cell(outcome, |round| Some(round.p50_us)) + " us",
+            Metric::P99 => cell(outcome, |round| Some(round.p99_us)) + " us",
         };
         text += &line(&[
             result.row.name.clone(),

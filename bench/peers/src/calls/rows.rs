@@ -3,7 +3,7 @@
 use super::measure::Timing;
 use super::part::Engine::{self, Files, Fjall, Kafka, Nats, NatsSync, Node, Ours, OursClient, Raft, Redb, Redis};
 use super::workloads::logs::{self, Cache, Key, Operation, Reader, Readers};
-use super::workloads::{Workload, cluster, compact, queue, table};
+use super::workloads::{Workload, beside, cluster, compact, queue, table};
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ impl Side {
 pub enum Metric {
     Rate,
     MedianTime,
+    P99,
 }
 
 /// One comparison.
@@ -92,7 +93,7 @@ impl Row {
 
 /// The rows whose name starts with one of `prefixes`, or all rows without any.
 pub fn select(prefixes: &[String]) -> Result<Vec<Row>> {
-    let groups = [cluster_rows(), queue_rows(), table_rows(), read_rows(), small_rows(), upkeep_rows()];
+    let groups = [cluster_rows(), queue_rows(), table_rows(), read_rows(), small_rows(), upkeep_rows(), beside_rows()];
     let mut rows = groups.concat();
     for prefix in prefixes {
         let is_known = rows.iter().any(|row| row.name.starts_with(prefix));
@@ -269,6 +270,31 @@ fn upkeep_rows() -> Vec<Row> {
         rows.push(row.with_variant("limit=off", compact::Settings { is_limited: false, ..settings }));
     }
     rows
+}
+
+/// The reference of each row is the same load, arriving steadily and without the other work.
+fn beside_rows() -> Vec<Row> {
+    use beside::{Settings, Work};
+    let row = |name: &str, records_per_second: u32, batch: usize, work: Work| {
+        let settings = Settings { records_per_second, batch, partition_mib: 512, work };
+        let row = Row::new(format!("beside.{name}"), settings, &[]);
+        let row = row.with_variant("alone", Settings { work: Work::default(), ..settings });
+        let timing = Timing { warm_up: Duration::from_secs(5), length: Duration::from_secs(6) };
+        Row { metric: Metric::P99, timing, ..row }
+    };
+    let none = Work::default();
+    let mut late = row("late", 60_000, 16, Work { has_late_consumers: true, ..none }).lasting(30.0);
+    late.timing.warm_up = Duration::from_secs(20);
+    vec![
+        row("scan.rate20000", 20_000, 1, Work { scans: true, ..none }),
+        row("scan.rate80000", 80_000, 1, Work { scans: true, ..none }),
+        row("delete", 20_000, 1, Work { deletes: true, ..none }),
+        row("compact", 20_000, 1, Work { compacts: true, ..none }),
+        row("all", 20_000, 1, Work { scans: true, deletes: true, compacts: true, ..none }),
+        row("bursts", 70_000, 16, Work { has_bursts: true, ..none }),
+        row("replica", 50_000, 16, Work { has_replica: true, ..none }),
+        late,
+    ]
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub fn run(loads: &[u32], plan: Plan, scratch: &Path, interrupt: &Interrupt) -> 
     for round in 1..=plan.rounds {
         for (percent, rounds) in loads.iter().zip(&mut measured) {
             seed += 1;
-            let request = Request::OpenLoop(Arrivals { records_per_second: offered(*percent), seed });
+            let request = Request::OpenLoop(Arrivals::steady(offered(*percent), seed));
             for engine in order {
                 eprintln!("curve: round {round}, {percent} % on {}", ENGINES[engine].name());
                 rounds[engine].push(measure(&mut children[engine], request, scratch, interrupt)?);

@@ -21,7 +21,7 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
-use strandline_measure::{Interrupt, Until, Window};
+use strandline_measure::{Interrupt, Until, Window, poisson_arrivals};
 
 /// An engine that is open.
 pub trait Engine: Send + Sync {
@@ -59,6 +59,23 @@ pub trait Engine: Send + Sync {
 pub struct Arrivals {
     pub records_per_second: f64,
     pub seed: u64,
+    /// They come at twice the rate for this long, and then pause as long.
+    pub burst: Option<Duration>,
+}
+
+impl Arrivals {
+    pub fn steady(records_per_second: f64, seed: u64) -> Arrivals {
+        Arrivals { records_per_second, seed, burst: None }
+    }
+
+    /// The time of each batch, from the start.
+    fn schedule(self, batch_records: usize) -> impl Iterator<Item = Duration> {
+        poisson_arrivals(self.records_per_second / batch_records as f64, self.seed).map(move |steady| {
+            let Some(burst) = self.burst else { return steady };
+            let busy = steady / 2;
+            busy + burst * busy.div_duration_f64(burst) as u32
+        })
+    }
 }
 
 /// How an engine is opened.

@@ -79,7 +79,7 @@ pub fn run(drive: &Drive, plan: Plan, disk: &Path, interrupt: &Interrupt) -> Res
     let mut cells = vec![Cell::new(&drive.name, 100, measure_rounds(Request::ClosedLoop(case.producers))?)];
     for percent in LOADS {
         let records_per_second = cells[0].best_fixed_rate * f64::from(percent) / 100.0;
-        let rounds = measure_rounds(Request::OpenLoop(Arrivals { records_per_second, seed: percent.into() }))?;
+        let rounds = measure_rounds(Request::OpenLoop(Arrivals::steady(records_per_second, percent.into())))?;
         cells.push(Cell::new(&drive.name, percent, rounds));
     }
     for mut child in children {

@@ -1,5 +1,6 @@
 //! Strandline, with its defaults.
 
+pub mod beside;
 pub mod cluster;
 pub mod compact;
 pub mod logs;

@@ -1,5 +1,6 @@
 //! The workloads. Each module has their settings, a trait for the engines, and the load that runs on it.
 
+pub mod beside;
 pub mod cluster;
 pub mod compact;
 pub mod logs;
@@ -27,6 +28,7 @@ pub enum Workload {
     Table(table::Settings),
     Logs(logs::Settings),
     Compact(compact::Settings),
+    Beside(beside::Settings),
 }
 
 impl Workload {
@@ -63,6 +65,10 @@ impl Workload {
                 settings.mib = 4;
                 settings.keys = 1_000;
             }
+            Workload::Beside(settings) => {
+                settings.records_per_second = 2_000;
+                settings.partition_mib = 1;
+            }
         }
     }
 }
@@ -88,6 +94,12 @@ impl From<logs::Settings> for Workload {
 impl From<compact::Settings> for Workload {
     fn from(settings: compact::Settings) -> Workload {
         Workload::Compact(settings)
+    }
+}
+
+impl From<beside::Settings> for Workload {
+    fn from(settings: beside::Settings) -> Workload {
+        Workload::Beside(settings)
     }
 }
 

@@ -74,6 +74,11 @@ pub fn open(
     Ok(Box::new(Service { logs: Arc::new(logs), case, records }))
 }
 
+/// The workload on the logs of an open store.
+pub fn on_logs(store: Strandline, logs: Vec<Log>, case: Case, records: usize) -> impl Engine {
+    Service { logs: Arc::new(Logs::Strandline { logs, _store: store }), case, records }
+}
+
 /// raft-engine blocks, so a thread writes everything that is queued with one sync.
 fn group_commit(raft: &Raft, queue: &mpsc::Receiver<Request>, logs: usize) -> Result<()> {
     let mut indexes = vec![0_u64; logs];

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use strandline_measure::{Interrupt, Until, Window, poisson_arrivals};
+use strandline_measure::{Interrupt, Until, Window};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
@@ -92,8 +92,7 @@ impl Tasks {
     /// Starts a task for each batch that arrives within `time`.
     pub async fn open_loop(self: Rc<Self>, arrivals: Arrivals, time: Duration, interrupt: &Interrupt) -> Result<()> {
         let case = self.service.case;
-        let batches_per_second = arrivals.records_per_second / self.service.records as f64;
-        let schedule = poisson_arrivals(batches_per_second, arrivals.seed).take_while(move |offset| *offset < time);
+        let schedule = arrivals.schedule(self.service.records).take_while(move |offset| *offset < time);
         let mut due_times = start_timer(schedule);
         let mut pick = case.skew.picker(case.logs, !arrivals.seed);
         let mut appends = JoinSet::new();
@@ -161,7 +160,17 @@ mod tests {
     use crate::engine::{Kind, Setting};
     use crate::workload::{Layout, Mode};
     use strandline_measure::partitions::Case;
-    use strandline_measure::{Producers, Skew};
+    use strandline_measure::{Producers, Skew, poisson_arrivals};
+
+    #[test]
+    fn bursts_keep_the_mean_rate_and_leave_every_other_period_empty() {
+        let arrivals = Arrivals { burst: Some(Duration::from_secs(1)), ..Arrivals::steady(16_000.0, 1) };
+        let mut batches = [0; 4];
+        for time in arrivals.schedule(16).take_while(|time| time.as_secs() < 4) {
+            batches[time.as_secs() as usize] += 1;
+        }
+        assert!(matches!(batches, [1_900..2_100, 0, 1_900..2_100, 0]), "{batches:?}");
+    }
 
     #[test]
     fn both_engines_deliver_every_batch_of_both_loops() {
@@ -174,7 +183,7 @@ mod tests {
             let directory = tempfile::tempdir().expect("a directory");
             let engine = kind.open(directory.path(), setting, &interrupt).expect("opened");
             let mut window = Window::without_series();
-            let arrivals = Arrivals { records_per_second: 10_000.0, seed: 1 };
+            let arrivals = Arrivals::steady(10_000.0, 1);
             engine.open_loop(arrivals, time, &[7; 100], &interrupt, &mut window).expect("delivered");
             assert_eq!((window.records, window.bytes), (2 * batches, 200 * batches));
 
