@@ -6,7 +6,7 @@ use crate::cases::{
 };
 use strandline::config::{Config, ConfigError, Preallocate};
 use strandline::{Level, Removal, Work};
-use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, SimWorld, Times};
+use strandline_disk::sim::{Fault, FaultEffect, FaultTrigger, Times};
 use strandline_disk::{Errno, OperationKind};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::outcome;
@@ -75,26 +75,16 @@ fn dl_01_unlinks_run_in_bounded_batches_and_share_their_syncs() {
     }
 }
 
-/// Trims log 0. Returns the most bytes freed in any window of `window_ns`, and the total.
-fn most_freed(machine: &mut Machine, window_ns: u64) -> (u64, u64) {
-    let used = |world: &SimWorld| -> u64 {
-        let files = world.files().into_iter().filter(|(path, _)| path.starts_with("t0-"));
-        files.map(|(path, _)| world.allocated_blocks(&path) as u64 * 4096).sum()
-    };
-    let segments = machine.world.files().iter().filter(|(path, _)| path.starts_with("t0-")).count() as u64 - 2;
-    let first = used(&machine.world);
-    let mut seen = vec![(machine.world.now().boot_ns, 0)];
+/// Removes 64 full segments, and returns how many files were being unlinked at once.
+fn most_unlinks_in_flight(seed: u64, config: Config) -> usize {
+    const SEGMENTS: usize = 64;
+    let mut machine = with_segments_of(seed, config, SEGMENTS, FULL);
     machine.apply(TRIM).expect("a trim");
-    until_removed(machine, segments, |machine| {
-        // Log 0 gets no appends, so no growth offsets the freed bytes.
-        seen.push((machine.world.now().boot_ns, first.saturating_sub(used(&machine.world))));
-    });
     let mut most = 0;
-    for (index, (at, freed)) in seen.iter().enumerate() {
-        let within = seen[index..].iter().take_while(|(later, _)| later - at <= window_ns);
-        most = most.max(within.last().map_or(0, |(_, later)| later - freed));
-    }
-    (most, first - used(&machine.world))
+    until_removed(&mut machine, SEGMENTS as u64, |machine| {
+        most = most.max(machine.world.pending().iter().filter(|operation| operation.contains("Unlink")).count());
+    });
+    most
 }
 
 /// Fills most of a segment of 1 MiB.
@@ -108,14 +98,13 @@ fn large() -> Config {
 
 #[test]
 fn dl_02_bytes_are_freed_one_piece_at_a_time() {
-    const WINDOW_NS: u64 = 100_000;
-    let bound = 4 << 20; // One piece.
-
-    let (most, all) = most_freed(&mut with_segments_of(2, large(), 64, FULL), WINDOW_NS);
-    assert!(most <= bound && all > bound, "{most} of {all} bytes in {WINDOW_NS} ns, {bound} may go");
-    let unpaced = Config { removal: Removal::Unpaced, ..large() };
-    let (most, _) = most_freed(&mut with_segments_of(2, unpaced, 64, FULL), WINDOW_NS);
-    assert!(most > bound, "without the governor they go as fast as the disk: {most}");
+    const FILES_PER_PIECE: usize = 4;
+    for seed in 1..=3 {
+        let most = most_unlinks_in_flight(seed, large());
+        assert!((1..=FILES_PER_PIECE).contains(&most), "seed {seed}: {most} files at once");
+    }
+    let most = most_unlinks_in_flight(2, Config { removal: Removal::Unpaced, ..large() });
+    assert!(most > FILES_PER_PIECE, "without the governor they go as fast as the disk: {most}");
 }
 
 #[test]
