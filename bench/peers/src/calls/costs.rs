@@ -29,6 +29,11 @@ impl Costs {
         }
         Ok(Costs { time, cpu, flushes: flushes(directory) })
     }
+
+    /// The flushes per operation since an earlier moment, if known.
+    pub fn flushes_per_operation(&self, before: &Costs, operations: f64) -> Option<f64> {
+        Some((self.flushes? - before.flushes?) as f64 / operations)
+    }
 }
 
 /// Includes the threads that have ended, and is finer than the ticks in `/proc`.

@@ -59,7 +59,7 @@ impl Tally {
             p50_us: quantile(0.5),
             p99_us: quantile(0.99),
             cpu_us: after.cpu.saturating_sub(before.cpu).as_secs_f64() * 1e6 / operations,
-            flushes: after.flushes.zip(before.flushes).map(|(after, before)| (after - before) as f64 / operations),
+            flushes: after.flushes_per_operation(before, operations),
             read_mib_per_second: None,
         })
     }

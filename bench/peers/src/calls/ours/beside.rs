@@ -108,7 +108,7 @@ fn measure(setup: &Setup, background: &Background, append: impl FnOnce(&mut Wind
         p50_us: window.quantile_us(0.5),
         p99_us: window.quantile_us(0.99),
         cpu_us: window.cpu_seconds() * 1e6 / records,
-        flushes: after.flushes.zip(before.flushes).map(|(after, before)| (after - before) as f64 / records),
+        flushes: after.flushes_per_operation(&before, records),
         read_mib_per_second: read.map(|(bytes, last)| mib(bytes) / (last - before.time).as_secs_f64()),
     })
 }
